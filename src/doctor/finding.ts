@@ -7,7 +7,7 @@
  */
 export type FindingLevel = "error" | "warning" | "hint";
 
-/** The checks. docs/operating.md describes each. */
+/** The checks. docs/cli.md describes each. */
 export type CheckName =
   | "tables"
   | "indexes"

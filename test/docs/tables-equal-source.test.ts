@@ -48,15 +48,15 @@ test("docs/events.md has the level at which each event is logged", () => {
   expect(logged).toEqual(types.map((type, index) => `${type} ${events[index]?.["level"]}`));
 });
 
-test("docs/operating.md has each command of the source, in the same words", () => {
-  const commands = tableRows(readPage("docs/operating.md"), ["command", "does"]);
+test("docs/cli.md has each command of the source, in the same words", () => {
+  const commands = tableRows(readPage("docs/cli.md"), ["command", "does"]);
   expect(commands).toEqual(
     COMMANDS.map(({ name, summary }) => ({ command: `\`${name}\``, does: summary })),
   );
 });
 
-test("docs/operating.md has each check of doctor", () => {
-  const checks = tableRows(readPage("docs/operating.md"), ["check", "level", "finds"]);
+test("docs/cli.md has each check of doctor", () => {
+  const checks = tableRows(readPage("docs/cli.md"), ["check", "level", "finds"]);
   expect(checks.flatMap((row) => codesIn(row["check"] ?? "")).sort()).toEqual(
     union("src/doctor/finding.ts", "CheckName"),
   );

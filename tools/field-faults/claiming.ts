@@ -62,7 +62,7 @@ export const CLAIMING: readonly FieldFault[] = [
       ),
     ],
     reason:
-      "Throughput over minutes is measured by the benchmarks. [`drizzle-queue doctor`](../../docs/operating.md#what-doctor-checks) names the session that holds them.",
+      "Throughput over minutes is measured by the benchmarks. [`drizzle-queue doctor`](../../docs/cli.md#what-doctor-checks) names the session that holds them.",
   },
   {
     id: "C44",
@@ -185,7 +185,7 @@ export const CLAIMING: readonly FieldFault[] = [
       "is in no transaction, whatever is enqueued, and so keeps no notification from being discarded",
     ),
     reason:
-      "Another program's listener can still fill it: [`drizzle-queue doctor`](../../docs/operating.md#what-doctor-checks) tells. A notification is part of the enqueue's own statement: a connection that is cut there loses both.",
+      "Another program's listener can still fill it: [`drizzle-queue doctor`](../../docs/cli.md#what-doctor-checks) tells. A notification is part of the enqueue's own statement: a connection that is cut there loses both.",
   },
   {
     id: "C54",
