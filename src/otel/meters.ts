@@ -17,6 +17,7 @@ export interface Meters {
   readonly consumed: Count;
   readonly processDuration: Timing;
   readonly waitDuration: Timing;
+  readonly stepDuration: Timing;
 }
 
 /**
@@ -72,5 +73,6 @@ function metersOf(provider: MeterProvider, queues: BoundedQueues): Meters {
       "messaging.drizzle_queue.wait.duration",
       "How long jobs had been due when their handler was called.",
     ),
+    stepDuration: histogram("messaging.drizzle_queue.step.duration", "How long steps ran."),
   };
 }

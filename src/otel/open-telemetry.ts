@@ -51,7 +51,7 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): Instrumentati
         case "attempt":
           return traceAttempt(work, { tracer, meters, startsNewTrace });
         case "step":
-          return traceStep(work, tracer);
+          return traceStep(work, tracer, meters);
         case "worker":
         case "scheduler":
           // Workers and schedulers send many statements a second, and each would be a trace.

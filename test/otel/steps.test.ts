@@ -113,3 +113,31 @@ test("each step that runs is a span below its attempt, also one that errors", as
     "done",
   ]);
 });
+
+test("steps are timed by job and type of error, whatever their names are", async () => {
+  const attempt = { jobId: 7, jobName: "onboard", queue: "default", attempt: 1, leaseVersion: 1 };
+  const { around } = openTelemetry();
+  const startedMs = performance.now();
+  for (const step of ["page 1", "page 2"])
+    await around?.({ type: "step", ...attempt, step, run: () => Promise.resolve() });
+  const allSeconds = (performance.now() - startedMs) / 1_000;
+  const run = (): Promise<never> => Promise.reject(new TypeError("no paper"));
+  await around?.({ type: "step", ...attempt, step: "page 3", run });
+
+  const shared = {
+    "messaging.system": "drizzle_queue",
+    "messaging.operation.name": "process",
+    "messaging.operation.type": "process",
+    "messaging.destination.name": "default",
+    "messaging.drizzle_queue.job.name": "onboard",
+  };
+  const points = await telemetry.points("messaging.drizzle_queue.step.duration");
+  expect(points.map(({ attributes }) => attributes)).toEqual([
+    shared,
+    { ...shared, "error.type": "TypeError" },
+  ]);
+  expect(points.map(({ value }) => value)).toMatchObject([
+    { count: 2, sum: expect.toSatisfy((sum: number) => sum > 0 && sum <= allSeconds) },
+    { count: 1 },
+  ]);
+});
