@@ -51,6 +51,8 @@ export class StepRun {
   /** The steps that are at work, and how often these have changed. */
   readonly #work = new Set<Promise<unknown>>();
   #changes = 0;
+  /** How many steps the job has, with those that are not written yet: many may begin at once. */
+  #count: number | undefined;
   #isLeft = false;
   #isGivenBack = false;
 
@@ -130,10 +132,18 @@ export class StepRun {
 
   async #first(id: string, take: () => Taken): Taken {
     if (this.steps.isOpen(id)) return undefined;
-    if (this.steps.size < MOST_STEPS) return take();
-    throw new FailJob(
-      `The job has taken ${MOST_STEPS} steps, which is the most that one may have.`,
-    );
+    this.#count ??= this.steps.size;
+    if (this.#count >= MOST_STEPS)
+      throw new FailJob(
+        `The job has taken ${MOST_STEPS} steps, which is the most that one may have.`,
+      );
+    this.#count += 1;
+    try {
+      return await take();
+    } catch (error) {
+      this.#count -= 1;
+      throw error;
+    }
   }
 
   /**
