@@ -33,19 +33,19 @@ export interface NotJson<Reason extends string> {
 type PayloadReason =
   "drizzle-queue: a payload is stored as JSON; use z.iso.datetime(), z.codec(…), a string or a number";
 
-/** Gives the same type if it survives JSON, otherwise {@link NotJson} with the reason. */
-export type JsonCheck<T, Reason extends string = PayloadReason> = 0 extends 1 & T
+/** Gives the same type if it survives JSON, otherwise {@link NotJson} with the reason. `Also` is refused too. */
+export type JsonCheck<T, Reason extends string = PayloadReason, Also = never> = 0 extends 1 & T
   ? T
   : unknown extends T
     ? T
     : T extends JsonLeaf
       ? T
-      : T extends NonJson
+      : T extends NonJson | Also
         ? NotJson<Reason>
         : T extends readonly (infer E)[]
-          ? readonly JsonCheck<E, Reason>[]
+          ? readonly JsonCheck<E, Reason, Also>[]
           : T extends object
-            ? { [K in keyof T]: JsonCheck<T[K], Reason> }
+            ? { [K in keyof T]: JsonCheck<T[K], Reason, Also> }
             : T;
 
 type NonJson =
@@ -99,7 +99,8 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
    * whatever their names are.
    *
    * The next job starts when the one before is done, failed or cancelled. A job that waits for its
-   * time or for a retry holds up the jobs behind it. @default no key
+   * time or for a retry holds up the jobs behind it. So does a job that sleeps or waits in a step:
+   * it holds its key until it has ended, for days if need be. @default no key
    */
   readonly orderingKey?: ((payload: output<S>) => JobKey | null) | undefined;
   /**

@@ -23,5 +23,6 @@ export type {
 } from "./batch/batch-handler.js";
 export { createWorker, type StopReport, type Worker } from "./create-worker.js";
 export type { Days, Retention } from "./maintenance/retention.js";
-export type { ChildOptions, ChildResult, Kept, Step, StepName } from "./steps/step.js";
+export type { Kept } from "./steps/kept.js";
+export type { ChildOptions, ChildResult, Step, StepName } from "./steps/step.js";
 export type { WorkerOptions, WorkerSettings } from "./worker-options.js";

@@ -11,6 +11,7 @@ import { z } from "zod";
 import { installFixture } from "../support/matrix/install-fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom } from "../worker/room.js";
+import { STORY_END, tellStepsStory } from "./steps-story.js";
 
 /** The part of `ws` that is used, which has no types here. */
 interface WebSocketLike {
@@ -96,6 +97,15 @@ test("on Neon's driver over WebSockets a worker is notified, commits, and lives 
   await queue.enqueueNow(db, "work", {});
   await room.spy.next("job.done");
   await worker.stop();
+  await pool.end();
+  bridge.close();
+  await room.close();
+});
+
+test("on Neon's driver a job takes every kind of step, and hears a message", async () => {
+  const room = await openRoom();
+  const { pool, db, bridge } = await openNeon(room.url);
+  expect(await tellStepsStory(db)).toStrictEqual(STORY_END);
   await pool.end();
   bridge.close();
   await room.close();

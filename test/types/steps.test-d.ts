@@ -22,3 +22,9 @@ test("a value that JSON would change does not compile", () => {
   // @ts-expect-error So would one within an object.
   void step("now", () => ({ at: new Date() }));
 });
+
+test("`step.commit` keeps the type of what only looks like a driver's answer", () => {
+  const table = { rows: [1], fields: ["id"], statement: "May", columns: 1 };
+  expectTypeOf(step.commit("table", async () => table)).resolves.toEqualTypeOf<typeof table>();
+  expectTypeOf(step.commit("parsed", () => [JSON.parse("1")])).resolves.items.toBeAny();
+});

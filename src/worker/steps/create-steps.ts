@@ -2,7 +2,6 @@ import type { Executor } from "../../drizzle/executor.js";
 import { messageKeyOf } from "../../enqueue/enqueue-options.js";
 import { QueueError } from "../../errors.js";
 import { type Duration, durationMs } from "../../options/duration.js";
-import { isObject } from "../../options/option-checks.js";
 import type { ChildEnd } from "../../queries/steps/end-waits.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
 import { definitionOf } from "../../registry/define-jobs.js";
@@ -15,6 +14,7 @@ import type { HeldJob } from "../hold/held-job.js";
 import { childResult, resultOfOne } from "./child-result.js";
 import { dueOf } from "./due-of.js";
 import type { EnqueueChildren } from "./enqueue-children.js";
+import { keptOf } from "./kept.js";
 import type { ChildOptions, Step, StepName } from "./step.js";
 import { stepKey } from "./step-key.js";
 import { StepRun, type StepRunParts, type Taken } from "./step-run.js";
@@ -55,8 +55,7 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
         const end = await parts.transact(held, {
           effect: (tx) => run.inside(name, () => effect(tx)),
           async guard(executor, value) {
-            const kept = isPlain(value) ? value : undefined;
-            await write(textOf(name, kept, maxValueBytes), executor);
+            await write(textOf(name, keptOf(value), maxValueBytes), executor);
           },
         });
         if (end.fate !== "committed") throw end.error;
@@ -139,10 +138,3 @@ const watch =
 /** The JSON text of a step's value; null for undefined. */
 const textOf = (name: string, value: unknown, maxBytes: number): string | null =>
   value === undefined ? null : storedText(`Value of step "${name}"`, value, maxBytes);
-
-/** What a driver answers to an insert is an instance of a class of its own, and nobody means to keep it. */
-function isPlain(value: unknown): boolean {
-  if (!isObject(value) || Array.isArray(value)) return true;
-  const prototype: unknown = Object.getPrototypeOf(value);
-  return prototype === Object.prototype || prototype === null;
-}

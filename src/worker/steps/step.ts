@@ -4,6 +4,7 @@ import type { Duration } from "../../options/duration.js";
 import type { JsonCheck } from "../../registry/define-job.js";
 import type { JobKey, JobMap, ResultOutput } from "../../registry/job-definition.js";
 import type { MessageMap, MessageOutput } from "../../registry/messages.js";
+import type { DriverAnswer, Kept } from "./kept.js";
 
 /** Another name for a step, where two of one name would be taken in one run: 1 to 1,024 bytes. */
 export interface StepName {
@@ -28,24 +29,20 @@ type ValueReason =
   "drizzle-queue: a step's value is stored as JSON; return a string or a number, such as date.toISOString()";
 
 /** Refuses what JSON would change: then a value is the same in the first run as after a crash. */
-type MustBeKept<T> = [T] extends [JsonCheck<T, ValueReason> | void]
+type MustBeKept<T> = [T] extends [JsonCheck<T, ValueReason, DriverAnswer> | void]
   ? unknown
-  : JsonCheck<T, ValueReason>;
-
-/** What drivers answer to an insert without `returning`. */
-type Answer =
-  | { readonly fields: readonly { readonly dataTypeID: number }[] }
-  | { readonly statement: unknown; readonly columns: unknown };
-
-/** What `step.commit` gives back: a plain value. What an insert without `returning` answers is none. */
-export type Kept<T> = T extends Answer ? undefined : T extends JsonCheck<T> ? T : undefined;
+  : JsonCheck<T, ValueReason, DriverAnswer>;
 
 /**
  * The steps of a durable function.
  *
  * What stands outside of steps may run again; a step runs until it has succeeded once, and is known by its name. A
  * wait ends this run of the function without `catch` or `finally`, so hold nothing open across it: no transaction,
- * connection or lock. What runs beside a wait must be a step too.
+ * connection or lock. What runs beside a wait must be a step too. When its wait is over, the job goes behind the due
+ * jobs of its priority.
+ *
+ * Each kind of step has names of its own, so `step("charge", …)` and `step.job("charge", …)` are two steps. `step` and
+ * `step.commit` are one kind, and so are `step.job` and `step.jobs`.
  */
 export interface Step<M extends JobMap, S extends MessageMap, Tx> {
   /**
@@ -64,15 +61,20 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
   /**
    * Runs writes of the app and stores that they are done, in one transaction: they are committed once, or not at all.
    *
-   * Gives back what the function returns, if it is a plain value.
+   * Stores and gives back what the function returns, as `step` does: rows with a `Date` or a `bigint` do not compile.
+   * What the driver answers to `execute`, or to a write without `returning`, comes back as undefined.
    *
    * @example
    * await step.commit("account", (tx) => tx.insert(accounts).values({ userId }));
    */
-  commit<T>(name: string, run: (tx: Tx) => PromiseLike<T> | T): Promise<Kept<T>>;
+  commit<R>(
+    name: string,
+    run: (tx: Tx) => R & MustBeKept<Kept<Awaited<R>>>,
+  ): Promise<Kept<Awaited<R>>>;
 
   /**
    * Waits for a time, or until a `Date`. The job holds no slot and no attempt meanwhile, and survives restarts and deploys.
+   * It does hold its ordering key.
    *
    * @example
    * await step.sleep("trial", { days: 14 });
@@ -81,7 +83,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
 
   /**
    * Waits for a message that `queue.send` sends with this key: the first one since the job was enqueued that no
-   * earlier wait of this job has taken.
+   * earlier wait of this job has taken. The step is named after the message and the key, so only a second wait for the
+   * same key needs `as`.
    *
    * @returns Its value; with a time, undefined once that is over.
    * @example
