@@ -29,25 +29,27 @@ const MESSAGES: readonly Scenario[] = [
       ],
     }),
   ),
-  {
-    name: "a wait that times out and then one without a time, and the message",
-    job: "leaf",
-    who: ["first", "second"],
-    actors(sessions, held) {
-      const holder = at(sessions)(0);
-      const first = withSteps(held);
-      const next = withSteps(idle());
-      return [
-        actor("holder", [
-          atOnce(registers(holder, first, { dueInMs: 0 }), commits(holder)),
-          endsRun(holder, first),
-          goesOn(holder, next),
-          ...waitSteps(holder, next, "another"),
-        ]),
-        actor("sender", sendSteps(at(sessions)(1), "read committed")),
-      ];
-    },
-  },
+  ...LEVELS.map(
+    (level): Scenario => ({
+      name: `a wait that times out and then one without a time, and the message, sent in ${level}`,
+      job: "leaf",
+      who: ["first", "second"],
+      actors(sessions, held) {
+        const holder = at(sessions)(0);
+        const first = withSteps(held);
+        const next = withSteps(idle());
+        return [
+          actor("holder", [
+            atOnce(registers(holder, first, { dueInMs: 0 }), commits(holder)),
+            endsRun(holder, first),
+            goesOn(holder, next),
+            ...waitSteps(holder, next, "another"),
+          ]),
+          actor("sender", sendSteps(at(sessions)(1), level)),
+        ];
+      },
+    }),
+  ),
 ];
 
 const CHILDREN: readonly Scenario[] = [

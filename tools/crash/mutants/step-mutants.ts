@@ -37,7 +37,8 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     scenario: "one who fails a job with steps",
   },
   {
-    // The order of these statements is the actors' own.
+    // This changes the harness's actors, not the library. It shows that the order is needed and that the checker
+    // sees a wrong one, not that a worker keeps it.
     name: "a parent is woken before the end of its child is committed",
     changes: [
       [
@@ -50,6 +51,7 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     scenario: "the last two children of a job that waits for both",
   },
   {
+    // This too changes the harness's actors, not the library.
     name: "a job looks for its message before its wait is committed",
     changes: [
       [

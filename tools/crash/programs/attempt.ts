@@ -40,6 +40,7 @@ export interface Context {
   readonly signal: AbortSignal;
   readonly commit: (effect: (tx: Tx) => Promise<void>) => Promise<unknown>;
   readonly step: CrashStep;
+  readonly progress: (progress: { readonly note: string }) => void;
 }
 
 /** An attempt, as the ledger tells of it. */

@@ -42,6 +42,8 @@ export async function takeSteps(attempt: Attempt): Promise<void> {
     return randomUUID();
   });
   knows("dice", dice);
+  // After a step: a report may be written when the run is over, and the checker allows that only to jobs with steps.
+  attempt.progress({ note: "The dice are cast." });
   const quick = async (key: string): Promise<string> => {
     begins("quick", key);
     // Its end is to be written while the other one commits, now and then.

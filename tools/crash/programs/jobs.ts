@@ -60,7 +60,8 @@ export function createCrashQueue({ leaseMs }: Pick<Level, "leaseMs">) {
     echo: defineJob({ ...usual, payload: z.looseObject({ payload: z.unknown().optional() }) }),
     durable: defineJob({ ...usual, priority: 3 }),
     leaf: defineJob({ ...usual, result: z.object({ jobId: z.number(), dice: z.string() }) }),
-    "broken-leaf": defineJob({ ...usual, whenFailed: "echo" }),
+    // Only for a child with a key does its parent look for a deadlock.
+    "broken-leaf": defineJob({ ...usual, orderingKey: key, whenFailed: "echo" }),
     batched: defineJob(usual),
     ordered: defineJob({ ...usual, orderingKey: ({ no }) => lineOf(no) }),
     limited: defineJob({ ...usual, queue: "limited", limitKey: ({ no }) => customerOf(no) }),
