@@ -33,6 +33,11 @@ export type QueueWork =
        */
       readonly waitedMs: number | undefined;
       /**
+       * Only if several jobs share one call of their handler: the trace context of each. All their
+       * attempts have the same list, and the `run` of the first one calls the handler.
+       */
+      readonly batch?: readonly (TraceContext | undefined)[] | undefined;
+      /**
        * Calls the handler. Resolves when the attempt is settled or lost, or its worker has stopped.
        * Never rejects.
        */

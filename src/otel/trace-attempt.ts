@@ -13,6 +13,7 @@ import type { QueueWork } from "../instrumentation/listener.js";
 import { attributesOf, spanName } from "./attributes.js";
 import type { Meters } from "./meters.js";
 import { recordFailure } from "./record-error.js";
+import { traceBatch } from "./trace-batch.js";
 
 /** What {@link traceAttempt} needs. */
 export interface AttemptTracing {
@@ -34,7 +35,7 @@ const OUTCOMES: Readonly<Record<AttemptEndEvent["type"], string>> = {
 
 /**
  * Traces an attempt. Its handler runs within the span, which is a child of the enqueue's span or
- * linked to it.
+ * linked to it. A handler that runs several jobs at once runs within the span of their batch.
  */
 export async function traceAttempt(
   work: Extract<QueueWork, { type: "attempt" }>,
@@ -44,12 +45,13 @@ export async function traceAttempt(
   // Not the worker's own context, which has nothing to do with the job.
   const origin = propagation.extract(ROOT_CONTEXT, work.context ?? {});
   const creation = trace.getSpanContext(origin);
+  const batch = traceBatch(work, tracer);
   const span = tracer.startSpan(
     spanName("process", [work]),
     {
       kind: SpanKind.CONSUMER,
       root: startsNewTrace,
-      links: creation === undefined ? [] : [{ context: creation }],
+      links: [creation, batch?.span.spanContext()].flatMap((to) => (to ? [{ context: to }] : [])),
       attributes: {
         ...shared,
         "messaging.message.id": String(work.jobId),
@@ -58,10 +60,12 @@ export async function traceAttempt(
     },
     origin,
   );
+  const active = batch ? trace.setSpan(ROOT_CONTEXT, batch.span) : trace.setSpan(origin, span);
   const startedMs = performance.now();
-  const { end, handlerMs } = await context.with(trace.setSpan(origin, span), work.run);
+  const { end, handlerMs } = await context.with(active, work.run);
   const attributes = { ...shared, ...recordEnd(span, end, startedMs + handlerMs) };
   span.end(startedMs + handlerMs);
+  batch?.leave(startedMs + handlerMs);
   const { consumed, processDuration, waitDuration } = meters();
   consumed.add(1, attributes);
   processDuration.record(handlerMs / 1_000, attributes);

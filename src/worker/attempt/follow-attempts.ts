@@ -4,9 +4,10 @@ import type {
   EventAttempt,
   QueueEvent,
 } from "../../instrumentation/instrumentation.js";
-import type { QueueWork } from "../../instrumentation/listener.js";
+import type { QueueWork, TraceContext } from "../../instrumentation/listener.js";
 import { dueUs } from "../../queries/key-time.js";
 import { monotonicMs } from "../../time/clock.js";
+import type { Batch } from "../hold/batch.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
 import type { Outcome } from "./outcome.js";
 import type { RunJob } from "./run-job.js";
@@ -38,6 +39,16 @@ const isEnd = (event: QueueEvent): event is AttemptEndEvent => ENDS.has(event.ty
  * handler has ended.
  */
 const keyOf = ({ jobId, leaseVersion }: EventAttempt): string => `${jobId}:${leaseVersion}`;
+
+type BatchContexts = readonly (TraceContext | undefined)[];
+const contexts = new WeakMap<Batch, BatchContexts>();
+
+/** One list for all attempts of a batch: by it, listeners know that these belong together. */
+function contextsOf(batch: Batch): BatchContexts {
+  const list = contexts.get(batch) ?? batch.jobs.map(({ job }) => job.traceContext ?? undefined);
+  contexts.set(batch, list);
+  return list;
+}
 
 /**
  * Lets listeners follow each attempt, from the call of its handler to the event that ends it.
@@ -88,6 +99,7 @@ export function followAttempts(
           ...eventAttempt(held),
           context: traceContext ?? undefined,
           waitedMs: isRecovered ? undefined : Math.max(0, Date.now() - dueUs(place.atUs) / 1_000),
+          ...(batch !== undefined && batch.jobs.length > 1 && { batch: contextsOf(batch) }),
           run: () => run().end,
         }),
       ).outcome;
