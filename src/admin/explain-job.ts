@@ -135,7 +135,7 @@ function lost({ job, now }: JobCircumstances): JobReason | undefined {
 
 function suspect({ job }: JobCircumstances): JobReason | undefined {
   if (job.expiredLeases < 2) return undefined;
-  const text = `Its leases ran out ${job.expiredLeases} times, so it may be what kills its workers. Each worker runs only one such job at a time.`;
+  const text = `Its leases ran out ${job.expiredLeases} times, so it may be what kills its workers. A worker starts another such job only once this one has ended or has run for two seconds.`;
   return { reason: "suspect", text };
 }
 

@@ -1,21 +1,33 @@
-import type { Activity, JobActivity, TypicalTimes } from "../admin/activity.js";
+import type { Activity, ActivityPeriod, JobActivity, TypicalTimes } from "../admin/activity.js";
 import type { Admin } from "../admin/admin.js";
 import { preciseText } from "../admin/time-texts.js";
 import type { PgExecutor } from "../drizzle/executor.js";
 import { isQueueError } from "../errors.js";
 import { type Output, wrapped } from "./output.js";
 import { type Column, table } from "./table.js";
+import { UsageError } from "./usage-error.js";
 
 /** What ran of a queue and job name, in sum. */
 export type JobFigures = Omit<JobActivity, "slices">;
 
-/** Reads what ran in the last hour. Null if the app has not added the table for it yet. */
-export async function lastHour(
+/**
+ * Reads the option `--period`.
+ *
+ * @throws {UsageError} When it is no period.
+ */
+export function periodOf(given = "hour"): ActivityPeriod {
+  if (given === "hour" || given === "day" || given === "week") return given;
+  throw new UsageError(`--period must be hour, day or week, got "${given}".`);
+}
+
+/** Reads what ran in a period. Null if the app has not added the table for it yet. */
+export async function readActivity(
   admin: Admin,
   db: PgExecutor,
+  period: ActivityPeriod,
 ): Promise<readonly JobFigures[] | null> {
   try {
-    const ran = await admin.activity(db, { period: "hour" });
+    const ran = await admin.activity(db, { period });
     return ran.map(({ queue, name, done, failed, retried, waitedMs, tookMs }) => ({
       queue,
       name,
@@ -31,12 +43,16 @@ export async function lastHour(
   }
 }
 
-const NO_TABLE =
-  "What ran in the last hour is not known: there is no table for it, or this role may not read it. drizzle-queue doctor says more.";
+const noTable = (period: ActivityPeriod): string =>
+  `What ran in the last ${period} is not known: there is no table for it, or this role may not read it. drizzle-queue doctor says more.`;
 
-/** Writes what ran in the last hour as a table. Empty if nothing did. */
-export function lastHourText(output: Output, ran: readonly JobFigures[] | null): string {
-  if (ran === null) return wrapped(output, NO_TABLE);
+/** Writes what ran in a period as a table. Empty if nothing did. */
+export function activityText(
+  output: Output,
+  period: ActivityPeriod,
+  ran: readonly JobFigures[] | null,
+): string {
+  if (ran === null) return wrapped(output, noTable(period));
   if (ran.length === 0) return "";
   const time = (
     head: string,
@@ -60,5 +76,5 @@ export function lastHourText(output: Output, ran: readonly JobFigures[] | null):
     time("took", "median", ({ tookMs }) => tookMs),
     time("p99", "p99", ({ tookMs }) => tookMs),
   ];
-  return `In the last hour:\n\n${table(output, columns, ran)}`;
+  return `In the last ${period}:\n\n${table(output, columns, ran)}`;
 }

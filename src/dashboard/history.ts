@@ -1,4 +1,4 @@
-import type { StoredJobDetails, StoredStep, StoredSteps } from "../admin/index.js";
+import type { StoredError, StoredJobDetails, StoredStep, StoredSteps } from "../admin/index.js";
 import { distanceText, lengthText, utcText } from "../admin/time-texts.js";
 import { waitsForNoTime } from "../admin/wait-texts.js";
 import { html, type Markup, type Part } from "./html.js";
@@ -30,8 +30,7 @@ export function history(
     html` by a step of <a href="${paths.to({ page: "job", id: parent.id })}">${parent.name} <small>#${parent.id}</small></a>`;
   const moments = [
     { at: job.createdAt, what: html`<b>Enqueued</b>${by}` },
-    ...latestAttempt(job),
-    ...errorsOf(job),
+    ...attemptsOf(job, steps),
     ...steps.map((step) => stepMoment(request, step)),
     ...endOf(job, request.now),
   ].toSorted(byTime);
@@ -40,7 +39,8 @@ export function history(
   return html`<h2 id="history">History</h2>
 ${earlier > 0 && html`<p class="none">And ${quantity(earlier)} earlier moments.</p>`}
 <ol class="history" aria-labelledby="history">${shown.map((moment, nth) => item(request, moment, shown[nth - 1]))}</ol>
-${hasGaps(job) && html`<p class="none">Of earlier attempts only the latest ten errors are kept: neither when they began, nor which workers ran them.</p>`}`;
+${hasGaps(job) && html`<p class="none">Of earlier attempts only the latest ten that errored are kept.</p>`}
+${steps.length > 0 && job.errors.length > 0 && html`<p class="none">After each step, attempts count from 1 again.</p>`}`;
 }
 
 const byTime = (a: Moment, b: Moment): number => Number(a.at) - Number(b.at);
@@ -54,13 +54,56 @@ function item(
   return html`<li${mark !== undefined && html` class="${mark}"`}><p>${what}</p><small>${at && html`<time datetime="${at.toISOString()}" title="${distanceText(at, now)}">${utcText(at)}</time>`}${gapMs >= 1_000 && `, ${lengthText(gapMs)} later`}</small></li>`;
 }
 
-/** The end of each attempt that errored. */
-const errorsOf = ({ errors }: StoredJobDetails): readonly Moment[] =>
-  errors.map(({ attempt, at, code, name, message }) => ({
-    at: Number.isNaN(Date.parse(at)) ? null : new Date(at),
-    mark: "bad",
-    what: html`<b>Attempt ${attempt} errored</b> <a class="error" href="#errors">${code ?? name}: ${message}</a>`,
-  }));
+/** The beginning of an attempt. */
+interface Start {
+  readonly at: Date | null;
+  readonly attempt: number;
+  readonly worker: string | null;
+  readonly isRunning?: boolean;
+}
+
+/** Beginning and end of each attempt that errored, and the beginning of the latest one. */
+function attemptsOf(job: StoredJobDetails, steps: readonly StoredStep[]): readonly Moment[] {
+  const { errors, startedAt, attempts, lockedBy, status } = job;
+  const began = ({ at, attempt, worker, isRunning }: Start, nth: number): readonly Moment[] => {
+    if (at === null) return [];
+    const isFirst = nth === 0 && steps.every((step) => step.startedAt >= at);
+    // Each step resets the count, so the number that an attempt began with is not known.
+    const text = steps.length === 0 ? `Attempt ${attempt} began` : isFirst ? "Began" : "Resumed";
+    const what = html`<b>${text}</b>${worker !== null && html` on <code>${worker}</code>`}`;
+    return [{ at, mark: isRunning ? "open" : undefined, what }];
+  };
+  const errored = errors.flatMap((error, nth) => [
+    ...began(
+      { at: dateOf(error.startedAt), attempt: error.attempt, worker: error.worker ?? null },
+      nth,
+    ),
+    errorMoment(error),
+  ]);
+  if (endsWithError(job)) return errored;
+  const latest = { at: startedAt, attempt: Math.max(attempts, 1), worker: lockedBy };
+  return [...errored, ...began({ ...latest, isRunning: status === "running" }, errors.length)];
+}
+
+/** Whether the row tells of no attempt beyond that of its last error. */
+function endsWithError({ errors, startedAt, finishedAt }: StoredJobDetails): boolean {
+  const last = errors.at(-1);
+  // The claim that ends a lost job writes its own time and worker into the row, and runs nothing.
+  if (last?.code === "LEASE_EXPIRED" && isSame(startedAt, finishedAt)) return true;
+  return isSame(startedAt, dateOf(last?.startedAt));
+}
+
+const isSame = (a: Date | null, b: Date | null): boolean =>
+  a !== null && b !== null && Number(a) === Number(b);
+
+/** An error may have been written by hand, with any text for a time. */
+const dateOf = (text = ""): Date | null => (Number.isNaN(Date.parse(text)) ? null : new Date(text));
+
+const errorMoment = ({ attempt, at, code, name, message }: StoredError): Moment => ({
+  at: dateOf(at),
+  mark: "bad",
+  what: html`<b>Attempt ${attempt} errored</b> <a class="error" href="#errors">${code ?? name}: ${message}</a>`,
+});
 
 function stepMoment(request: PageRequest, step: StoredStep): Moment {
   const { startedAt, endedAt, hasFailed } = step;
@@ -69,24 +112,6 @@ function stepMoment(request: PageRequest, step: StoredStep): Moment {
     mark: endedAt === null ? "open" : hasFailed ? "bad" : undefined,
     what: html`${step.name}${stepDetails(request, step)} ${stepState(step, request.now)}`,
   };
-}
-
-/** The beginning of the latest attempt. Its worker is known while it runs, and if it was lost. */
-function latestAttempt({
-  startedAt,
-  attempts,
-  lockedBy,
-  status,
-}: StoredJobDetails): readonly Moment[] {
-  if (startedAt === null) return [];
-  const worker = lockedBy === null ? "" : html` on <code>${lockedBy}</code>`;
-  return [
-    {
-      at: startedAt,
-      mark: status === "running" ? "open" : undefined,
-      what: html`<b>Attempt ${Math.max(attempts, 1)} began</b>${worker}`,
-    },
-  ];
 }
 
 function endOf(job: StoredJobDetails, now: Date): readonly Moment[] {
@@ -105,6 +130,6 @@ function endOf(job: StoredJobDetails, now: Date): readonly Moment[] {
   return [...asked, { at: availableAt, mark: "open", what: html`<b>${next}</b>` }];
 }
 
-/** Whether attempts were made of which little is kept. */
-const hasGaps = ({ attempts, errors, startedAt }: StoredJobDetails): boolean =>
-  errors.length > 0 || attempts > (startedAt === null ? 0 : 1);
+/** Whether attempts may have been made of which nothing is kept. */
+const hasGaps = ({ attempts, errors }: StoredJobDetails): boolean =>
+  errors.length >= 10 || attempts > errors.length + 1;

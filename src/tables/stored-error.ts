@@ -16,4 +16,8 @@ export interface StoredError extends StoredCause {
   readonly attempt: number;
   /** ISO 8601, by the database's clock. */
   readonly at: string;
+  /** When the attempt was claimed, in the same form. Missing if a worker of 0.1.0 wrote the error. */
+  readonly startedAt?: string | undefined;
+  /** The id of the worker that made the attempt. Missing if a worker of 0.1.0 wrote the error. */
+  readonly worker?: string | undefined;
 }

@@ -138,8 +138,8 @@ describe("status", () => {
       "
     `);
     expect(Math.max(...table.split("\n").map((line) => line.length))).toBeLessThanOrEqual(80);
-    const { lastHour } = await json("status");
-    expect(lastHour[0]).toEqual({
+    const { activity } = await json("status");
+    expect(activity[0]).toEqual({
       queue: "default",
       name: "report",
       done: 2_400,
@@ -150,6 +150,26 @@ describe("status", () => {
     });
   });
 
+  test("tells what ran in the last day or week, and knows no other period", async () => {
+    await room.rows(
+      `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+       select minutes, date_bin(minutes * interval '1 minute', now(), 'epoch') - minutes * interval '3 minutes',
+         'default', 'report', done, 0, 0, '{}', '{}'
+       from (values (60, 24), (1440, 168)) as ran(minutes, done)`,
+    );
+    expect(await json("status")).toMatchObject({ period: "hour", activity: [] });
+    expect(await json("status", "--period", "day")).toMatchObject({
+      period: "day",
+      activity: [{ done: 24 }],
+    });
+    const { output } = await run("status", "--period", "week");
+    expect(output).toMatch(/In the last week:\n\n.+\ndefault +report +168 /);
+    expect(await run("status", "--period", "month")).toMatchObject({
+      code: 2,
+      errors: expect.stringContaining('--period must be hour, day or week, got "month".'),
+    });
+  });
+
   test("goes on where there is no table for what ran", async () => {
     await room.rows("alter table queue_activity rename to not_yet");
     const { code, output } = await run("status");
@@ -157,7 +177,7 @@ describe("status", () => {
       code: 0,
       output: expect.stringContaining("drizzle-queue doctor says more"),
     });
-    expect(await json("status")).toMatchObject({ counts: [], lastHour: null });
+    expect(await json("status")).toMatchObject({ counts: [], activity: null });
     await room.rows("alter table not_yet rename to queue_activity");
   });
 
@@ -262,6 +282,8 @@ describe("job", () => {
     const error = {
       attempt: 1,
       at: "2026-01-01T00:00:00Z",
+      startedAt: "2025-12-31T23:59:57.5Z",
+      worker: "host:1:a",
       name: "TypeError",
       message: "fetch failed",
       cause,
@@ -271,6 +293,7 @@ describe("job", () => {
       id,
     ]);
     const { output } = await run("job", String(id));
+    expect(output).toMatch(/attempt 1, 2026-01-01 .*, after 2\.5 s, on host:1:a\n/);
     expect(output).toMatch(
       /TypeError: fetch failed\n +caused by Error ECONNREFUSED: connect refused/,
     );

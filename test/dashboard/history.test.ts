@@ -1,4 +1,9 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import { createQueue, defineJob, fixed } from "drizzle-queue";
+import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { z } from "zod";
+import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "../worker/room.js";
 import { browse } from "./fixture.js";
 
@@ -41,8 +46,66 @@ test("a job's history goes from its enqueue over each attempt to its end", async
       "Attempt 2 began 2026-01-01 09:00:00 UTC , 50 min later",
       "Attempt 2 errored E_INK: no ink 2026-01-01 09:00:03 UTC , 3 s later",
       "Failed 2026-01-01 09:00:03 UTC",
-      "Of earlier attempts only the latest ten errors are kept: neither when they began, nor which workers ran them.",
     ].join(" "),
+  );
+});
+
+const queue = createQueue({
+  jobs: { report: defineJob({ payload: z.object({}), backoff: fixed({ delayMs: 5 }) }) },
+});
+
+/** Runs a job to its end. Gives its history without times, and with "ours" for the worker's id. */
+async function historyAfter(
+  id: number,
+  report: HandlerFor<typeof queue, "report", Room["db"]>,
+): Promise<string> {
+  await using worker = createWorker({
+    queue,
+    db: room.db,
+    pollIntervalMs: 50,
+    instrumentation: room.spy.listener,
+    handlers: { report },
+  });
+  await worker.start();
+  await waitUntil("the job has ended", async () => (await room.job(id))?.outcome !== null);
+  return (await historyOf(id))
+    .replaceAll(worker.id, "ours")
+    .replaceAll(/ (after \S+ \S+ )?\S+ \S+ UTC( , \S+ \S+ later)?/g, ";");
+}
+
+/** Inserts a job whose worker was lost in the first attempt. */
+const insertLost = (maxAttempts: number): Promise<readonly number[]> =>
+  insert(
+    `(queue, name, payload, status, attempts, max_attempts, started_at, lease_until, locked_by)
+     values ('default', 'report', '{}', 'running', 1, $1, now(), now(), 'gone:1:a')`,
+    [maxAttempts],
+  );
+
+const LOST =
+  "Enqueued; Attempt 1 began on gone:1:a; Attempt 1 errored LEASE_EXPIRED: The lease of gone:1:a ran out.;";
+
+test("each attempt that errored or was lost has its beginning and its worker", async () => {
+  const [id = 0] = await insertLost(2);
+  expect(await historyAfter(id, () => Promise.reject(new Error("no ink")))).toBe(
+    `${LOST} Attempt 2 began on ours; Attempt 2 errored Error: no ink; Failed;`,
+  );
+});
+
+test("the worker that only ends a lost job has made no attempt", async () => {
+  const [id = 0] = await insertLost(1);
+  expect(await historyAfter(id, () => undefined)).toBe(`${LOST} Failed;`);
+});
+
+test("a job that has taken steps resumes, and does not begin its first attempt again", async () => {
+  const { id } = await queue.enqueueNow(room.db, "report", {});
+  const text = await historyAfter(id, async ({ step, job }) => {
+    await step("customer", () => undefined);
+    // Moments are ordered by milliseconds.
+    await sleep(3);
+    if (job.attempt === 1) throw new Error("no ink");
+  });
+  expect(text).toBe(
+    "Enqueued; Began on ours; customer done; Attempt 1 errored Error: no ink; Resumed; Done; After each step, attempts count from 1 again.",
   );
 });
 

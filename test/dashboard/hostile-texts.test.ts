@@ -15,6 +15,8 @@ beforeAll(async () => {
     name: LONG,
     message: LONG,
     stack: LONG,
+    startedAt: "2026-01-01T00:00:00Z",
+    worker: HOSTILE,
   }));
   const text = [HOSTILE, JSON.stringify({ [HOSTILE]: LONG }), LONG, JSON.stringify(errors)];
   await room.rows(

@@ -2,7 +2,7 @@ import type { JobReason } from "../../admin/explain-job.js";
 import { journalText } from "../../admin/journal-text.js";
 import { progressText } from "../../admin/progress-text.js";
 import { stepsOfJob } from "../../admin/steps-of-job.js";
-import { timeText } from "../../admin/time-texts.js";
+import { preciseText, timeText } from "../../admin/time-texts.js";
 import { waitsForNoTime } from "../../admin/wait-texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredJobDetails } from "../../queries/operate/stored-job.js";
@@ -105,13 +105,24 @@ function errorsText(output: Output, errors: readonly StoredError[], now: Date): 
   const texts = errors
     .toReversed()
     .flatMap((error, nth) => [
-      output.styled("dim", `  attempt ${error.attempt}, ${timeText(new Date(error.at), now)}`),
+      output.styled("dim", `  ${attemptText(error, now)}`),
       `    ${errorText(error, nth === 0)}`,
       ...causesOf<StoredCause>(error).map(
         (cause) => `    caused by ${errorText(cause, nth === 0)}`,
       ),
     ]);
   return ["", output.styled("bold", "Errors"), ...texts];
+}
+
+/** When an attempt ended, and if that is known, after how long and on which worker. */
+function attemptText({ attempt, at, startedAt, worker }: StoredError, now: Date): string {
+  const tookMs = Date.parse(at) - Date.parse(startedAt ?? "");
+  return [
+    `attempt ${attempt}`,
+    timeText(new Date(at), now),
+    ...(tookMs >= 0 ? [`after ${preciseText(tookMs)}`] : []),
+    ...(worker === undefined ? [] : [`on ${printable(worker)}`]),
+  ].join(", ");
 }
 
 function errorText({ code, name, message, stack }: StoredCause, hasStack: boolean): string {

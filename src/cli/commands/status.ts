@@ -1,3 +1,4 @@
+import type { ActivityPeriod } from "../../admin/activity.js";
 import { backlogText } from "../../admin/backlog-text.js";
 import { fullKeyText } from "../../admin/full-key-text.js";
 import { distanceText, lengthText, timeText, utcText } from "../../admin/time-texts.js";
@@ -8,7 +9,7 @@ import type { Backlog } from "../../queries/operate/list-backlogs.js";
 import type { StoredWorker } from "../../queries/operate/list-workers.js";
 import type { PausedQueue } from "../../queries/operate/queue-controls.js";
 import type { Session } from "../../queries/server/read-session.js";
-import { type JobFigures, lastHour, lastHourText } from "../activity-text.js";
+import { activityText, type JobFigures, periodOf, readActivity } from "../activity-text.js";
 import { defineCommand } from "../command.js";
 import { integerOf } from "../integer-of.js";
 import { type Output, printable } from "../output.js";
@@ -22,7 +23,8 @@ interface Status extends Pick<Session, "database" | "now"> {
   readonly backlogs: readonly Backlog[];
   readonly unserved: readonly JobCounts[];
   readonly pausedQueues: readonly PausedQueue[];
-  readonly lastHour: readonly JobFigures[] | null;
+  readonly period: ActivityPeriod;
+  readonly activity: readonly JobFigures[] | null;
   readonly fullKeys: readonly FullKey[];
   readonly workers: readonly StoredWorker[];
 }
@@ -40,17 +42,23 @@ export const status = defineCommand({
 
 The backlog of a queue is all that is due, scheduled or blocked, with the size of the payloads.
 
-Then it tells what ran in the last hour. Of all attempts, half waited and took no longer than it
-says, and 99 of 100 no longer than the number behind it (p99).`,
+Then it tells what ran in the last hour, day or week. Of all attempts, half waited and took no
+longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
   options: {
     limit: {
       type: "string",
       value: "n",
       about: "count up to so many jobs of each queue and priority (10000)",
     },
+    period: {
+      type: "string",
+      value: "period",
+      about: "tell what ran in the last hour, day or week (hour)",
+    },
   },
-  examples: ["status", "status --json | jq '.unserved'"],
+  examples: ["status", "status --period week", "status --json | jq '.unserved'"],
   async run({ options, open }) {
+    const period = periodOf(options.period);
     const { admin, look } = await open();
     const limit = options.limit === undefined ? undefined : integerOf("--limit", options.limit);
     const found = await look(async (tx, { database, now }): Promise<Status> => {
@@ -61,7 +69,7 @@ says, and 99 of 100 no longer than the number behind it (p99).`,
       const fullKeys = hasKeys ? await admin.listFullKeys(tx) : [];
       const workers = await admin.listWorkers(tx);
       const unserved = unservedJobs(counts, workers);
-      const ran = await lastHour(admin, tx);
+      const activity = await readActivity(admin, tx, period);
       return {
         database,
         now,
@@ -70,7 +78,8 @@ says, and 99 of 100 no longer than the number behind it (p99).`,
         unserved,
         pausedQueues,
         fullKeys,
-        lastHour: ran,
+        period,
+        activity,
         workers,
       };
     });
@@ -81,7 +90,7 @@ says, and 99 of 100 no longer than the number behind it (p99).`,
 
 function statusText(output: Output, found: Status): string {
   const { database, now, pausedQueues, fullKeys } = found;
-  const ran = lastHourText(output, found.lastHour);
+  const ran = activityText(output, found.period, found.activity);
   const backlogs = found.backlogs.map((backlog) => `Backlog of ${printable(backlogText(backlog))}`);
   const paused = pausedQueues.map(
     ({ queue, pausedAt }) => `${printable(queue)}, since ${timeText(pausedAt, now)}`,

@@ -1,4 +1,4 @@
-import { boundedHistory } from "../settle/bounded-history.js";
+import { attemptFacts, boundedHistory } from "../settle/bounded-history.js";
 import {
   accountParts,
   claimable,
@@ -25,8 +25,8 @@ export const goesOn = `attempts < max_attempts and cancel_requested_at is null`;
 const countedLease = `expired_leases = least(expired_leases + (lease_until is not null)::int, 32767)`;
 const leaseError = `last_error = 'LEASE_EXPIRED: the worker that held this job was lost',
       error_history = ${boundedHistory}
-        || jsonb_build_object('attempt', attempts, 'at', statement_timestamp(), 'code', 'LEASE_EXPIRED', 'name', 'AttemptError',
-          'message', 'The lease of ' || coalesce(locked_by, 'an unknown worker') || ' ran out.', 'stack', null)`;
+        || (${attemptFacts} || jsonb_build_object('attempt', attempts, 'code', 'LEASE_EXPIRED', 'name', 'AttemptError',
+          'message', 'The lease of ' || coalesce(locked_by, 'an unknown worker') || ' ran out.', 'stack', null))`;
 const isLost = `id = any(array(select id from chosen where is_lost))`;
 
 /** A job whose lease ran out twice or more may be what kills its workers. */

@@ -1,7 +1,7 @@
 import type { NewJob } from "../enqueue/enqueue-parts.js";
 import { journaledColumns, writeJournal } from "../journal/write-journal.js";
 import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
-import { boundedHistory } from "./bounded-history.js";
+import { attemptFacts, boundedHistory } from "./bounded-history.js";
 import { followUpParts } from "./follow-ups.js";
 import { recordProcessedKeys } from "./record-processed-keys.js";
 import { leftToOthers } from "./unreadable-payloads.js";
@@ -170,7 +170,7 @@ const writes = ({ keepsJournal }: SettleShape): Readonly<Record<SettleWay, strin
       lease_until = null, locked_by = ${keepsJournal ? `case when ${endStatus} <> 'queued' then locked_by end` : "null"},
       last_error = coalesce(${ownText("errorLine")}, last_error),
       error_history = case when ${own("error")} is null then error_history
-        else ${boundedHistory} || jsonb_set(${own("error")}, '{at}', to_jsonb(statement_timestamp())) end,
+        else ${boundedHistory} || (${own("error")} || ${attemptFacts}) end,
       result = coalesce(${own("result")}, result)
     where ${locked("end")}`,
 });

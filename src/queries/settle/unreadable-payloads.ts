@@ -1,4 +1,5 @@
 import { dueFromNow } from "../key-time.js";
+import { attemptFacts } from "./bounded-history.js";
 
 /**
  * A worker that cannot read a stored payload leaves the job to the other workers, which may run
@@ -74,7 +75,7 @@ export const leftToOthers = (history: string, error: string, errorLine: string):
   attempts = attempts - (${status} <> 'failed')::int,
   lease_until = null, locked_by = null, last_error = ${errorLine},
   error_history = case when ${isUnreadable} then error_history - -1 else ${history} end
-    || (case when ${isUnreadable} then ${entry} else jsonb_set(${error}, '{at}', to_jsonb(statement_timestamp())) end
+    || (case when ${isUnreadable} then ${entry} else ${error} || ${attemptFacts} end
     || jsonb_build_object('dueAt', extract(epoch from ${dueNow}), 'triedBy', ${triedBy}))`;
 
 /**
