@@ -27,18 +27,22 @@ const TIMES = {
   cancelled: ["Cancelled", "finishedAt"],
 } as const satisfies Record<JobState, readonly [string, keyof StoredJob]>;
 
+/** How long a first page searches for jobs that fill it, in milliseconds. */
+const FILL_MS = 100;
 /**
- * How long to search for jobs that fill a page, in milliseconds. That is enough to find five jobs
- * among a hundred thousand others.
+ * The same once the visitor has asked to go on, or for jobs that were counted, and so are
+ * there. That is enough to find five jobs among a hundred thousand others.
  */
-const FILL_MS = 2_000;
+const LONG_FILL_MS = 2_000;
 
 /** The list of jobs of one state, page by page. */
 export async function jobsPage(request: PageRequest): Promise<Page> {
   const { admin, db, query, paths } = request;
   const selection = selectionOf(query);
   const after = query.get("after") || undefined;
-  const filter = { ...selection, after, limit: PAGE_SIZE, fillMs: FILL_MS };
+  const isCounted = selection.status === "running" || selection.error !== undefined;
+  const fillMs = after !== undefined || isCounted ? LONG_FILL_MS : FILL_MS;
+  const filter = { ...selection, after, limit: PAGE_SIZE, fillMs };
   const { jobs, next, searched } = await fillPage(admin, db, filter);
   const failures = after === undefined ? await failuresOf(request, selection) : undefined;
   const title = `${capital(selection.status)} jobs`;

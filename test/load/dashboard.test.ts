@@ -44,6 +44,20 @@ test.each<[path: string, most: number]>([
   expect(page.body.length).toBeLessThan(60_000);
 });
 
+test("no statement seems so dear to PostgreSQL that it would compile it", async () => {
+  const sent = new Map<string, unknown[]>();
+  const logQuery = (text: string, values: unknown[]): void => void sent.set(text, values);
+  const browser = browse(room, { db: drizzle(room.pool, { logger: { logQuery } }) });
+  for (const path of ["", "/jobs?status=failed"])
+    expect((await browser.get(path)).status).toBe(200);
+  expect(sent.size).toBeGreaterThan(5);
+  for (const [text, values] of sent) {
+    const [row] = await room.rows(`explain (format json) ${text}`, values);
+    // The default of jit_above_cost.
+    expect(row?.["QUERY PLAN"][0].Plan["Total Cost"]).toBeLessThan(100_000);
+  }
+});
+
 describe("of five failed payments behind a hundred thousand other failures", () => {
   const payments = "/jobs?status=done&queue=payments";
 

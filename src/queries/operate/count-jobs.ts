@@ -6,6 +6,7 @@ import { isUnreadable } from "../settle/unreadable-payloads.js";
 import { STEP_TIME_BEGINS } from "../step-time.js";
 import { template } from "../template.js";
 import { instantOrNull } from "./stored-job.js";
+import { withoutJit } from "./without-jit.js";
 
 /** How many jobs of one name are in a queue, by what they wait for. */
 export interface JobCounts {
@@ -52,22 +53,32 @@ export interface JobCounts {
 }
 
 /**
- * The first jobs of a queue and priority in one part of the index. Jobs with steps or limit keys stand
- * behind all others, so they have parts of their own: a backlog does not hide them.
+ * Counts the first jobs of a queue and priority in one part of the index. Jobs with steps or limit keys
+ * stand behind all others, so they have parts of their own: a backlog does not hide them.
  */
 const firstJobs = (part: string): string => `
-      select name, due_at, lease_until, is_unreadable, is_limited, row_number() over (order by available_at, id) as nth
+      select name, kind, count(*) as jobs, sum(count(*)) over () as seen, min(coalesce(lease_until, due_at)) as oldest_at,
+        count(*) filter (where is_unreadable) as unreadable, count(*) filter (where is_limited) as limited
       from (
-        select id, name, available_at, ${dueTime()} as due_at, lease_until, ${isUnreadable} as is_unreadable,
-          ${isInKeyTime()} as is_limited
+        select name, ${dueTime()} as due_at, lease_until, ${isInKeyTime()} as is_limited,
+          -- A null does not end an "and": the rest would be worked out for each job without an error.
+          last_error is not null and ${isUnreadable} as is_unreadable
         from {jobs}
         where queue = pair.queue and priority = pair.priority and finished_at is null and blockers = 0 and ${part}
         order by available_at, id limit $limit::int
-      ) as first`;
+      ) as first cross join lateral (
+        select case when lease_until <= statement_timestamp() then 'lost' when lease_until is not null then 'running'
+          when due_at <= statement_timestamp() then 'due' else 'scheduled' end as kind
+      ) as state
+      group by name, kind`;
+
+/** Adds up a column over the parts, for jobs of one kind. */
+const sumOf = (kind: string, column = "jobs"): string =>
+  `coalesce(sum(${column}) filter (where kind = '${kind}'), 0)`;
 
 /**
  * Finds each queue and priority by an index lookup, then reads its rows in the order of that index.
- * Grouping would read the whole table.
+ * Grouping would read the whole table. Each part is counted by itself, or all rows would be sorted.
  */
 const text = `
   with recursive pair as (
@@ -91,9 +102,7 @@ const text = `
     ) as next
   ),
   counted as (
-    select pair.queue, job.name, job.due_at, job.lease_until, job.nth, job.is_unreadable, job.is_limited,
-      case when job.lease_until <= statement_timestamp() then 'lost' when job.lease_until is not null then 'running'
-        when job.due_at <= statement_timestamp() then 'due' else 'scheduled' end as kind
+    select pair.queue, job.*
     from pair cross join lateral (
       ${firstJobs(`available_at < ${STEP_TIME_BEGINS}`)}
       union all
@@ -104,34 +113,36 @@ const text = `
       ${firstJobs(`available_at >= ${LINE_BEGINS}`)}
     ) as job
     union all
-    select blocked_queue.queue, job.name, null, null, job.nth, false, false, 'blocked'
+    select blocked_queue.queue, job.name, 'blocked', job.jobs, job.seen, null, 0, 0
     from blocked_queue cross join lateral (
-      select name, row_number() over () as nth
+      select name, count(*) as jobs, sum(count(*)) over () as seen
       from (
         select name from {jobs}
         where queue = blocked_queue.queue and finished_at is null and blockers = ${BLOCKED}
         order by ordering_key, id limit $limit::int
-      ) as first
+      ) as first group by name
     ) as job
     union all
-    (select queue, name, null, null, 0, false, false, 'failed' from {jobs}
-      where finished_at is not null and outcome = 'failed' order by finished_at desc, id desc limit $failed_limit::int)
+    select queue, name, 'failed', count(*), 0, null, 0, 0 from (
+      select queue, name from {jobs}
+      where finished_at is not null and outcome = 'failed' order by finished_at desc, id desc limit $failed_limit::int
+    ) as latest group by queue, name
   )
   select to_json(counts)::text as counts
   from (
     select queue, name,
-      count(*) filter (where kind = 'due') as due,
-      date_part('epoch', min(due_at) filter (where kind = 'due')) * 1000 as oldest_due_at,
-      count(*) filter (where kind = 'scheduled') as scheduled,
-      count(*) filter (where kind = 'blocked') as blocked,
-      count(*) filter (where kind = 'running') as running,
-      count(*) filter (where kind = 'lost') as lost,
-      date_part('epoch', min(lease_until) filter (where kind = 'lost')) * 1000 as oldest_lost_at,
-      count(*) filter (where kind = 'failed') as failed,
-      count(*) filter (where kind = 'due' and is_unreadable) as unreadable,
-      count(*) filter (where kind = 'due' and is_limited) as limited,
-      bool_or(max(nth) >= $limit::int) over (partition by queue)
-        or sum(count(*) filter (where kind = 'failed')) over () >= $failed_limit::int as is_at_least,
+      ${sumOf("due")} as due,
+      date_part('epoch', min(oldest_at) filter (where kind = 'due')) * 1000 as oldest_due_at,
+      ${sumOf("scheduled")} as scheduled,
+      ${sumOf("blocked")} as blocked,
+      ${sumOf("running")} as running,
+      ${sumOf("lost")} as lost,
+      date_part('epoch', min(oldest_at) filter (where kind = 'lost')) * 1000 as oldest_lost_at,
+      ${sumOf("failed")} as failed,
+      ${sumOf("due", "unreadable")} as unreadable,
+      ${sumOf("due", "limited")} as limited,
+      bool_or(max(seen) >= $limit::int) over (partition by queue)
+        or sum(${sumOf("failed")}) over () >= $failed_limit::int as is_at_least,
       exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as is_paused
     from counted group by queue, name
     order by queue, name
@@ -169,7 +180,7 @@ export interface CountLimits {
 export function countJobs(
   tables: TableNames,
 ): (executor: Executor, limits: CountLimits) => Promise<readonly JobCounts[]> {
-  const prepared = template("count_jobs", text, tables);
+  const prepared = template("count_jobs", withoutJit(text, "counts"), tables);
   return async (executor, { limit, failedLimit }) => {
     const rows = await executor.run(prepared.bind({ limit, failed_limit: failedLimit }));
     return rows.map((row) => {

@@ -3,6 +3,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { BLOCKED } from "../ordering/ordering.js";
 import { PAYLOAD_BYTES, queuedJobs } from "../queued-jobs.js";
 import { template } from "../template.js";
+import { withoutJit } from "./without-jit.js";
 
 /** What waits in a queue. */
 export interface Backlog {
@@ -41,7 +42,7 @@ const text = `
 export function listBacklogs(
   tables: TableNames,
 ): (executor: Executor, limit: number) => Promise<readonly Backlog[]> {
-  const prepared = template("list_backlogs", text, tables);
+  const prepared = template("list_backlogs", withoutJit(text, "backlog"), tables);
   return async (executor, limit) => {
     const rows = await executor.run(prepared.bind({ limit }));
     return rows.map((row): Backlog => JSON.parse(String(row["backlog"])));

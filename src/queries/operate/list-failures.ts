@@ -4,6 +4,7 @@ import { template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";
 import { failedIndex, failedLines, IN_LINE, IS_INDEXED, LATEST_FIRST } from "./failed-lines.js";
 import { instant } from "./stored-job.js";
+import { withoutJit } from "./without-jit.js";
 
 /** Failed jobs whose errors are alike. */
 export interface FailureGroup {
@@ -131,7 +132,7 @@ interface GroupJson extends Pick<FailureGroup, "error" | "jobs" | "of"> {
 export function listFailures(
   tables: TableNames,
 ): (executor: Executor, request: FailuresRequest) => Promise<FailureGroups> {
-  const prepared = template("list_failures", text, tables);
+  const prepared = template("list_failures", withoutJit(text, "failures"), tables);
   return async (executor, request) => {
     const [row] = await executor.run(
       prepared.bind({ ...request, failed_index: failedIndex(tables) }),

@@ -6,6 +6,7 @@ import { evenIfNotMigrated, holderOf, IS_HOLDER } from "../ordering/order-rules.
 import { BLOCKED, firstOf, openOf } from "../ordering/ordering.js";
 import { template } from "../template.js";
 import { instant, instantOrNull } from "./stored-job.js";
+import { withoutJit } from "./without-jit.js";
 
 /** An ordering key whose first job holds up the others. */
 export interface HeldUpKey {
@@ -92,7 +93,7 @@ type HeadJson = Omit<HeldUpKey["head"], "availableAt" | "startedAt"> & {
 export function listHeldUpKeys(
   tables: TableNames,
 ): (executor: Executor, limit: number) => Promise<readonly HeldUpKey[]> {
-  const prepared = template("list_held_up_keys", text, tables);
+  const prepared = template("list_held_up_keys", withoutJit(text, "found"), tables);
   return async (executor, limit) => {
     const rows = await executor.run(prepared.bind({ limit }));
     return rows.map((row) => {

@@ -14,6 +14,7 @@ import {
 } from "./job-place.js";
 import { listFailedJobs } from "./list-failed-jobs.js";
 import { storedJobColumns } from "./stored-job.js";
+import { withoutJit } from "./without-jit.js";
 
 /**
  * How many rows of the index are read for one page. If the wanted jobs are rare, a page is shorter,
@@ -63,7 +64,7 @@ const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string
   // Whole rows, since the columns of the answer are calculated only for the rows that fit.
   const walked = `
     select * from {jobs} where ${where} ${isFirst ? "" : `and ${behind}`} order by ${orderBy}`;
-  return `
+  const text = `
     with page as materialized (
       select job.* from ${WITHOUT_PROGRESS} cross join lateral (
         select ${storedJobColumns}, ${micros(at)} as at from (${walked} limit ${REACH}) as walked
@@ -83,6 +84,7 @@ const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string
         from (${walked} offset ${REACH} - 1 limit 1) as walked
       ) as place
     ) end`;
+  return withoutJit(text, "job", "last");
 };
 
 /**
