@@ -45,7 +45,7 @@ ${
 
 function figuresOf({ slices, ...sum }: JobActivity, period: ActivityPeriod): Markup {
   const [first, last] = [slices.at(0), slices.at(-1)];
-  const axis = html`<p class="axis"><span>${first && labelOf(first, period)}</span><span>${last && labelOf(last, period)}</span></p>`;
+  const axis = html`<p class="axis"><span>${first && axisLabel(first, period)}</span><span>${last && axisLabel(last, period)}</span></p>`;
   return html`<div class="large">
 <section>${countsText(sum)}${ranChart(slices)}${axis}</section>
 <section>${timesText("waited", waited(sum))}${timesChart(slices, waited)}${axis}</section>
@@ -69,6 +69,12 @@ function labelOf({ at }: ActivitySlice, period: ActivityPeriod): string {
     timeZone: "UTC",
   });
 }
+
+/** With the day, or an axis of 24 hours would seem to run backwards, from 06:00 to 05:00. */
+const axisLabel = (slice: ActivitySlice, period: ActivityPeriod): string =>
+  period === "day"
+    ? `${labelOf(slice, "week")}, ${labelOf(slice, period)}`
+    : labelOf(slice, period);
 
 function numbers(slice: ActivitySlice, period: ActivityPeriod): Markup {
   const { done, failed, retried } = slice;

@@ -94,7 +94,7 @@ function workerTable({ now }: PageRequest, workers: readonly StoredWorker[]): Ma
   if (workers.length === 0)
     return html`<p class="none">None was seen in the last 30 seconds. Drains, and workers behind a pooler, cannot be seen.</p>`;
   const left = workers.length - WORKERS_SHOWN;
-  return html`<table aria-labelledby="workers">
+  return html`<table class="workers" aria-labelledby="workers">
 <thead><tr><th scope="col">Worker</th><th scope="col">Queues</th><th scope="col" class="wide">Jobs</th><th scope="col" class="end">Started</th></tr></thead>
 <tbody>${workers.slice(0, WORKERS_SHOWN).map(
     ({ id, queues, names, startedAt }) => html`<tr>

@@ -36,7 +36,7 @@ export function stuckList(request: PageRequest, facts: StuckFacts): Markup {
     ...facts.heldUpKeys.map((key) => (key.head.status === "failed" ? held : heldUp)(request, key)),
     ...stuck.lost.map((count) => lost(request, count)),
     ...stuck.unreadable.map((count) => unreadable(request, count)),
-    ...stuck.late.map((count) => late(request, count)),
+    ...lateQueues(request, stuck.late),
     ...stuck.overdue.map(
       ({ name, nextDueAt }): Stuck => ({
         isBad: true,
@@ -56,7 +56,7 @@ const item = ({ mayAct }: PageRequest, { isBad, why, remedy, form }: Stuck): Mar
 
 const strong = (name: string): Markup => html`<b>${name}</b>`;
 
-const sum = (counts: readonly JobCounts[], what: "due" | "lost" | "blocked"): number =>
+const sum = (counts: readonly JobCounts[], what: "due" | "lost" | "running"): number =>
   counts.reduce((total, count) => total + count[what], 0);
 
 /** "37 jobs wait, the oldest for 7 min". */
@@ -175,11 +175,16 @@ function unreadable(request: PageRequest, count: JobCounts): Stuck {
   };
 }
 
-function late(request: PageRequest, count: JobCounts): Stuck {
-  const { queue, name, running } = count;
-  return {
-    isBad: false,
-    why: html`${nameOf(count)} is behind. ${waiting([count], request)}, and ${quantity(running)} ${running === 1 ? "runs" : "run"}.`,
-    remedy: html`Add workers, or raise their concurrency or the limit of the queue. ${listed(request, { status: "running", queue, name })}.`,
-  };
+/** One line for each queue: a backlog makes all its names late. */
+function lateQueues(request: PageRequest, late: readonly JobCounts[]): readonly Stuck[] {
+  return [...new Set(late.map(({ queue }) => queue))].map((queue) => {
+    const counts = late.filter((count) => count.queue === queue);
+    const only = counts.length === 1 ? counts[0] : undefined;
+    const running = sum(counts, "running");
+    return {
+      isBad: false,
+      why: html`${only ? nameOf(only) : html`Queue ${strong(queue)}`} is behind. ${waiting(counts, request)}, and ${quantity(running)} ${running === 1 ? "runs" : "run"}.`,
+      remedy: html`Add workers, or raise their concurrency or the limit of the queue. ${listed(request, { status: "running", queue, name: only?.name })}.`,
+    };
+  });
 }

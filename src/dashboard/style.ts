@@ -44,7 +44,8 @@ h1 small { font-size: 15px; }
 h2 { font-size: 14px; margin: 28px 0 8px; }
 p { margin: 0 0 12px; max-width: 75ch; }
 .none { color: var(--soft); }
-table + .none { margin-top: 8px; }
+table + .none, ul + .none { margin-top: 8px; }
+.workers th:first-child { width: 16em; }
 .notice { background: var(--tint); border-left: 3px solid var(--link); padding: 8px 12px; }
 .remark { border-left: 3px solid var(--warn); padding-left: 10px; margin-bottom: 8px; }
 

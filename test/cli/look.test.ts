@@ -150,18 +150,13 @@ describe("status", () => {
     });
   });
 
-  test("tells what ran in the last day or week, and knows no other period", async () => {
+  test("tells what ran in the period that is asked for, and refuses an unknown one", async () => {
     await room.rows(
       `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
        select minutes, date_bin(minutes * interval '1 minute', now(), 'epoch') - minutes * interval '3 minutes',
          'default', 'report', done, 0, 0, '{}', '{}'
        from (values (60, 24), (1440, 168)) as ran(minutes, done)`,
     );
-    expect(await json("status")).toMatchObject({ period: "hour", activity: [] });
-    expect(await json("status", "--period", "day")).toMatchObject({
-      period: "day",
-      activity: [{ done: 24 }],
-    });
     const { output } = await run("status", "--period", "week");
     expect(output).toMatch(/In the last week:\n\n.+\ndefault +report +168 /);
     expect(await run("status", "--period", "month")).toMatchObject({

@@ -94,6 +94,15 @@ test("lost jobs, a backlog and a schedule without a scheduler are told", async (
   expect(text).toContain("Schedule nightly was due 2 days ago, and nothing was enqueued.");
 });
 
+test("a queue that is behind with several names is told once", async () => {
+  await insertWorker("{letter,parcel}");
+  await insertJobs(20, dueFor(12));
+  await room.rows("update queue_jobs set name = 'parcel' where id % 2 = 0");
+  const text = await stuck();
+  expect(text).toContain("Queue mails is behind. 20 jobs wait,");
+  expect(text.match(/is behind/g)).toHaveLength(1);
+});
+
 test("a visitor who may only look sees why, and no button", async () => {
   await insertJobs(3, dueFor(7));
   await insertWorker("{letter}");
