@@ -1,8 +1,10 @@
+import { answers } from "./answers-benchmark.js";
 import { backlog } from "./backlog-benchmark.js";
 import { batches } from "./batch-benchmark.js";
 import type { Benchmark } from "./benchmark.js";
 import { claimCost, claimCostAsleep } from "./claim-cost-benchmark.js";
 import { commits, notifyCost } from "./commit-benchmarks.js";
+import { dashboardPages } from "./dashboard-benchmark.js";
 import { databaseSleep } from "./database-sleep-benchmark.js";
 import { drainBusy, drainNoOp, openTransaction } from "./drain-benchmarks.js";
 import { enqueueAlone, enqueueInTransaction } from "./enqueue-benchmarks.js";
@@ -57,6 +59,8 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(wakeUps, 0, 2, 2.5),
   plan(drainTenants, 50_000, 3, 2),
   plan(fairTurns, 0, 2, 3.5),
+  plan(answers, 0, 5, 0.6),
+  plan(dashboardPages, 100_000, 5, 4),
   plan(memory, 100_000, 1, 2.5),
   plan(soakOurs, 0, 1, 5.2),
   { benchmark: backlog },

@@ -1,6 +1,7 @@
 import { type Figure, figure, ratio } from "./benchmark.js";
 import { commitGoals } from "./commit-goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
+import { readingGoals } from "./reading-goals.js";
 
 /** A figure that was set as a goal before it was measured. */
 export interface Goal {
@@ -28,6 +29,7 @@ export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
     ...stepGoals(outcomes),
     ...commitGoals(outcomes),
     ...tenantGoals(outcomes),
+    ...readingGoals(outcomes),
   ];
 }
 

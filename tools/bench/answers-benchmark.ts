@@ -1,0 +1,94 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { migrate } from "drizzle-orm/node-postgres/migrator";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createWorker } from "drizzle-queue/worker";
+import pg from "pg";
+import { z } from "zod";
+import { type Benchmark, figure, percentile, type Result } from "./benchmark.js";
+
+const DATABASE = "answers";
+const queue = createQueue({
+  jobs: { bench: defineJob({ payload: z.object({ ms: z.number() }) }) },
+});
+const WAITS = 1_000;
+
+/** The label of the row that has goals. */
+export const FIRST_SECOND = "1,000 jobs end within a second";
+
+/** Over how many milliseconds the ends of the jobs are spread. */
+const CASES = { [FIRST_SECOND]: 1_000, "1,000 jobs end within five seconds": 5_000 };
+
+/** How soon `waitForJob` answers, and how many statements that takes. */
+export const answers: Benchmark = {
+  name: "answers",
+  title: "From a job's end to the answer of `waitForJob`",
+  async run({ server, rounds }): Promise<Result> {
+    await server.create(DATABASE);
+    const pool = new pg.Pool({ connectionString: server.urlOf(DATABASE) });
+    await migrate(drizzle(pool), { migrationsFolder: "drizzle" });
+    const rows: Result["rows"][number][] = [];
+    for (const [label, spreadMs] of Object.entries(CASES)) {
+      const runs: Answered[] = [];
+      for (let round = 0; round < rounds; round += 1) runs.push(await waitForAll(pool, spreadMs));
+      const cells = (["p50", "p99", "statementsPerSecond"] as const).map((what) =>
+        figure(runs.map((run) => run[what])),
+      );
+      rows.push({ label, cells });
+    }
+    await pool.end();
+    await server.untilLeft(DATABASE);
+    await server.drop(DATABASE);
+    return {
+      columns: ["p50, ms", "p99, ms", "statements/s"],
+      rows,
+      notes: [
+        "All waits begin at once, and the jobs end evenly over the time. Measured from the row's `finished_at`, so the commit counts too. The worker runs in the same process, and its statements are not counted.",
+      ],
+    };
+  },
+};
+
+interface Answered {
+  readonly p50: number;
+  readonly p99: number;
+  readonly statementsPerSecond: number;
+}
+
+async function waitForAll(pool: pg.Pool, spreadMs: number): Promise<Answered> {
+  await pool.query("truncate queue_jobs");
+  const db = drizzle(pool);
+  const items = Array.from({ length: WAITS }, (_, nth) => ({
+    name: "bench" as const,
+    payload: { ms: (nth * spreadMs) / WAITS },
+  }));
+  const jobs = await db.transaction((tx) => queue.enqueueMany(tx, items));
+  await using worker = createWorker({
+    queue,
+    db,
+    concurrency: WAITS,
+    handlers: { bench: ({ payload }) => sleep(payload.ms) },
+  });
+  await worker.start();
+  let statements = 0;
+  const logQuery = (): void => {
+    statements += 1;
+  };
+  // Waits on one pool share their statement, and the logger of the first of them.
+  const own = new pg.Pool({ connectionString: pool.options.connectionString });
+  await own.query("select");
+  const counted = drizzle(own, { logger: { logQuery } });
+  const beganMs = performance.now();
+  const answeredAtMs = await Promise.all(
+    jobs.map(({ id }) => queue.waitForJob(counted, { id, name: "bench" }).then(() => Date.now())),
+  );
+  const statementsPerSecond = (statements * 1_000) / (performance.now() - beganMs);
+  await own.end();
+  const { rows } = await pool.query<{ ms: number }>(
+    `select answer.at_ms - date_part('epoch', finished_at) * 1000 as ms
+     from unnest($1::bigint[], $2::float8[]) as answer(id, at_ms) join queue_jobs using (id) order by ms`,
+    [jobs.map(({ id }) => id), answeredAtMs],
+  );
+  const sorted = rows.map(({ ms }) => ms);
+  return { p50: percentile(sorted, 0.5), p99: percentile(sorted, 0.99), statementsPerSecond };
+}

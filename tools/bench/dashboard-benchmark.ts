@@ -1,0 +1,88 @@
+import { drizzle } from "drizzle-orm/node-postgres";
+import { migrate } from "drizzle-orm/node-postgres/migrator";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin, type FailureGroup } from "drizzle-queue/admin";
+import { createDashboard, type Dashboard } from "drizzle-queue/dashboard";
+import { z } from "zod";
+import { type Benchmark, figure, type Result } from "./benchmark.js";
+import { fillTables, RARE_NAME } from "./fill-tables.js";
+
+const DATABASE = "dashboard";
+const queue = createQueue({ jobs: { report: defineJob({ payload: z.object({}) }) } });
+
+/** How many rows the table gets for each of `--jobs`. */
+export const ROWS_PER_JOB = 100;
+
+/** The pages, by their labels. */
+const pagesOf = (rows: number, groups: readonly FailureGroup[]): Record<string, string> => ({
+  overview: "/",
+  "overview, all failed jobs counted": "/?failed=all",
+  "activity of an hour": "/activity",
+  "activity of a week": "/activity?period=week",
+  "activity of one name": "/activity?period=day&queue=default&name=report",
+  "queued jobs": "/jobs?status=queued",
+  "running jobs": "/jobs?status=running",
+  "done jobs": "/jobs?status=done",
+  "done jobs of a name that has none": `/jobs?status=done&name=${RARE_NAME}`,
+  "cancelled jobs": "/jobs?status=cancelled",
+  "failed jobs": "/jobs?status=failed",
+  "failed jobs of a common error": `/jobs?status=failed&error=${groups.at(0)?.error}`,
+  "the five oldest failed jobs, by name": `/jobs?status=failed&name=${RARE_NAME}`,
+  "the five oldest failed jobs, by error": `/jobs?status=failed&error=${groups.at(-1)?.error}`,
+  "a failed job": `/jobs/${groups.at(0)?.latest.id}`,
+  "a job far back in its queue": `/jobs/${Math.round(rows * 0.98)}`,
+  schedules: "/schedules",
+});
+
+/** How long each page of the dashboard takes when the jobs table is large. */
+export const dashboardPages: Benchmark = {
+  name: "dashboard",
+  title: "Pages of the dashboard over a large table",
+  async run(bench): Promise<Result> {
+    const { server, rounds } = bench;
+    const size = bench.jobs * ROWS_PER_JOB;
+    const failed = Math.min(100_000, size / 5);
+    await server.create(DATABASE);
+    const client = await server.connect(DATABASE);
+    // If a statement fails, the server is stopped. That must not hide the error.
+    client.on("error", () => undefined);
+    let statements = 0;
+    const logQuery = (): void => {
+      statements += 1;
+    };
+    const db = drizzle(client, { logger: { logQuery } });
+    await migrate(db, { migrationsFolder: "drizzle" });
+    const beganMs = performance.now();
+    await fillTables(client, size, failed);
+    bench.progress(
+      `${size} rows written in ${Math.round((performance.now() - beganMs) / 1_000)} s`,
+    );
+    const { groups } = await createAdmin({ queue }).listFailures(db);
+    const dashboard = createDashboard({ queue, db, basePath: "/", authorize: () => true });
+    const rows: Result["rows"][number][] = [];
+    for (const [label, path] of Object.entries(pagesOf(size, groups))) {
+      statements = 0;
+      const runs: number[] = [];
+      for (let round = 0; round < rounds; round += 1) runs.push(await pageMs(dashboard, path));
+      rows.push({ label, cells: [figure(runs), String(Math.round(statements / rounds))] });
+    }
+    await client.end();
+    await server.drop(DATABASE);
+    return {
+      columns: ["ms", "statements"],
+      rows,
+      notes: [
+        `From the request to the last byte, without a network; the first visit counts too. ${size.toLocaleString("en")} jobs of 20 names in 4 queues: a tenth is open, and ${failed.toLocaleString("en")} have failed, spread over a week. The table has just been vacuumed, and no worker runs.`,
+        "The page of one error reads up to 100,000 failed jobs, so that its button can say how many it will touch.",
+      ],
+    };
+  },
+};
+
+async function pageMs(dashboard: Dashboard, path: string): Promise<number> {
+  const beganMs = performance.now();
+  const response = await dashboard(new Request(`http://localhost${path}`));
+  const body = await response.text();
+  if (!response.ok) throw new Error(`${path} was answered with ${response.status}: ${body}`);
+  return performance.now() - beganMs;
+}

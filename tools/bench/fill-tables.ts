@@ -1,0 +1,84 @@
+import { queueExtrasSql } from "drizzle-queue/schema";
+import type pg from "pg";
+
+/** Twenty job names in four queues, by the number `n`. */
+const QUEUE = "(array['default', 'mails', 'media', 'billing'])[1 + n % 4]";
+const NAME = `(array['report', 'mail', 'resize', 'invoice'])[1 + n % 4] || (array['', '-daily', '-export', '-import', '-sync'])[1 + n % 5]`;
+const PAYLOAD = `'{"customerId": 4711, "format": "pdf"}'`;
+const ERROR = `case n % 7
+  when 0 then 'Error: connect ETIMEDOUT 10.0.0.' || n % 250 || ':443'
+  when 1 then 'Error: Request failed with status code 429'
+  when 2 then 'TypeError: Cannot read properties of undefined (reading ''address'')'
+  else 'Error: Order ' || n || ' was not found' end`;
+
+/** The name of the five oldest failed jobs, and of no others. */
+export const RARE_NAME = "refund";
+
+const RARE_JOBS = `
+  insert into queue_jobs (queue, name, payload, status, outcome, finished_at, last_error)
+  select 'billing', '${RARE_NAME}', ${PAYLOAD}, 'failed', 'failed', now() - interval '8 days', 'Error: The card has expired'
+  from generate_series(1, 5)`;
+
+/** Spread over a week. The failed ones lie evenly between the others, so few of them share a page. */
+const endedJobs = (count: number, failed: number): string => `
+  insert into queue_jobs (queue, name, payload, attempts, created_at, available_at, started_at, finished_at, status, outcome, last_error, error_history)
+  select ${QUEUE}, ${NAME}, ${PAYLOAD}, 1, at, at, at, at, status, status,
+    case when status = 'failed' then ${ERROR} end,
+    case when status = 'failed' then jsonb_build_array(jsonb_build_object('attempt', 1, 'at', at, 'name', 'Error', 'message', ${ERROR})) end
+  from (
+    select hashint8(nth) & 16777215 as n, now() - (${count} - nth) * (interval '168 hours' / ${count}) as at,
+      case when nth * ${failed} % ${count} < ${failed} then 'failed' when nth % 997 = 0 then 'cancelled' else 'done' end as status
+    from (select generate_series(1, ${count}::bigint) as nth) as series
+    offset 0
+  ) as job`;
+
+/** The first hundred run, the last tenth is due later, and the last thousand share 100 ordering keys. */
+const openJobs = (count: number): string => `
+  insert into queue_jobs (queue, name, payload, available_at, status, attempts, started_at, lease_until, locked_by, ordering_key, blockers)
+  select ${QUEUE}, ${NAME}, ${PAYLOAD}, now() + (n::float8 / ${count} - 0.9) * interval '1 hour',
+    case when runs then 'running' else 'queued' end, runs::int, case when runs then now() end,
+    case when runs then now() + interval '1 day' end, case when runs then 'worker-1:7:5f3a9c01d2e4' end,
+    case when n > ${count} - 1000 then 'account ' || n % 100 end, (n > ${count} - 900 and not runs)::int
+  from (select n, n <= 100 as runs from generate_series(1, ${count}) as n) as job`;
+
+/** Counts of times around one bucket. */
+const bell = (middle: string): string =>
+  `array(select (done / 10 * exp((bucket - (${middle})) ^ 2 / -30))::int from generate_series(0, 70) as bucket)`;
+
+/** As many minutes, hours and days as workers keep, and the row that says that all is summed up. */
+const ACTIVITY = `
+  insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+  select minutes, date_bin(minutes * interval '1 minute', now(), 'epoch') - ago * minutes * interval '1 minute', ${QUEUE}, ${NAME},
+    done, done * (ago % 3) / 100, done * (ago % 5) / 50, ${bell("25 + 6 * sin(ago / 5.0 + n)")}, ${bell("25 + n + ago % 2")}
+  from (values (1, 75), (60, 25), (1440, 8)) as kept(minutes, slices), generate_series(0, slices - 1) as ago, generate_series(1, 20) as n,
+    lateral (select minutes * (45 + 20 * sin(ago / 4.0 + n)) as done) as ran
+  union all
+  select 0, 'epoch', '', '', date_part('epoch', now()) / 60, 0, 0, '{}', '{}'`;
+
+/**
+ * Fills empty tables as a busy week does: of `rows` jobs a tenth is open, and `failed` have failed.
+ *
+ * For speed the jobs table is unlogged, which changes nothing for those who read it, and its two
+ * large indexes are built afterwards.
+ */
+export async function fillTables(client: pg.Client, rows: number, failed: number): Promise<void> {
+  const open = Math.round(rows / 10);
+  const index = await client.query(
+    "select pg_get_indexdef('queue_jobs_outcome_idx'::regclass) as text",
+  );
+  for (const statement of [
+    "set maintenance_work_mem = '1GB'",
+    queueExtrasSql(),
+    "alter table queue_jobs set unlogged, set (autovacuum_enabled = off), drop constraint queue_jobs_pkey",
+    "drop index queue_jobs_outcome_idx",
+    RARE_JOBS,
+    endedJobs(rows - open - 5, failed - 5),
+    openJobs(open),
+    ACTIVITY,
+    "alter table queue_jobs add primary key (id)",
+    String(index.rows[0].text),
+    "vacuum analyze",
+    "checkpoint",
+  ])
+    await client.query(statement);
+}

@@ -1,0 +1,35 @@
+import { FIRST_SECOND } from "./answers-benchmark.js";
+import type { Figure } from "./benchmark.js";
+import { ROWS_PER_JOB } from "./dashboard-benchmark.js";
+import type { Goal } from "./goals.js";
+import { asFigure, cellOf, type Outcome } from "./outcomes.js";
+
+/** What it may cost to look at jobs, and to wait for them. */
+export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
+  {
+    what: "the slowest page of the dashboard, with 10,000,000 jobs in the table",
+    unit: "ms",
+    atMost: 300,
+    measured: slowestPage(outcomes),
+  },
+  {
+    what: "from a job's end to the answer of `waitForJob`, in its first second, p50",
+    unit: "ms",
+    atMost: 50,
+    measured: asFigure(cellOf(outcomes, "answers", FIRST_SECOND, "p50, ms")),
+  },
+  {
+    what: "1,000 waits at once",
+    unit: "statements/s",
+    atMost: 20,
+    measured: asFigure(cellOf(outcomes, "answers", FIRST_SECOND, "statements/s")),
+  },
+];
+
+/** A run with a smaller table says nothing about the goal. */
+const slowestPage = (outcomes: readonly Outcome[]): Figure | undefined =>
+  outcomes
+    .find(({ name, run }) => name === "dashboard" && run.jobs * ROWS_PER_JOB >= 10_000_000)
+    ?.result.rows.flatMap(({ cells }) => asFigure(cells[0]) ?? [])
+    .toSorted((a, b) => a.median - b.median)
+    .at(-1);
