@@ -35,14 +35,15 @@ const FILL_MS = 100;
  */
 const LONG_FILL_MS = 2_000;
 
+const fillMsOf = ({ status, error }: JobsLink, after: string | undefined): number =>
+  after !== undefined || status === "running" || error !== undefined ? LONG_FILL_MS : FILL_MS;
+
 /** The list of jobs of one state, page by page. */
 export async function jobsPage(request: PageRequest): Promise<Page> {
   const { admin, db, query, paths } = request;
   const selection = selectionOf(query);
   const after = query.get("after") || undefined;
-  const isCounted = selection.status === "running" || selection.error !== undefined;
-  const fillMs = after !== undefined || isCounted ? LONG_FILL_MS : FILL_MS;
-  const filter = { ...selection, after, limit: PAGE_SIZE, fillMs };
+  const filter = { ...selection, after, limit: PAGE_SIZE, fillMs: fillMsOf(selection, after) };
   const { jobs, next, searched } = await fillPage(admin, db, filter);
   const failures = after === undefined ? await failuresOf(request, selection) : undefined;
   const title = `${capital(selection.status)} jobs`;
