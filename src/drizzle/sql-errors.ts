@@ -78,6 +78,9 @@ export const isTooLong = (error: unknown): boolean => sqlState(error) === "57014
 /** Another transaction held a lock for longer than our sessions wait. */
 export const isLockTimeout = (error: unknown): boolean => sqlState(error) === "55P03";
 
+/** Whether a prepared statement is gone, as after `discard all`. */
+export const isMissingPlan = (error: unknown): boolean => sqlState(error) === "26000";
+
 /** The role lacks a permission. */
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 

@@ -8,6 +8,7 @@ import {
   type TimeLimits,
 } from "../queries/server/begin-transaction.js";
 import { ReadOnlyError, setReadWrite } from "../queries/server/read-only-server.js";
+import type { Sql } from "../queries/without-parameters.js";
 import { jittered, pause } from "../time/clock.js";
 import type { Driver } from "./drivers/driver.js";
 import { type TransactionLink, transactOf } from "./drivers/transact.js";
@@ -85,7 +86,7 @@ export function writingTransact(
       // place of our error.
       found = undefined;
       let assumed = own;
-      const opening = (): readonly string[] => {
+      const opening = (): readonly Sql[] => {
         assumed = own;
         const limited = beginning(lower(limitMs(), assumed));
         // Not at the first try: if somebody has set the whole server to read-only, that is

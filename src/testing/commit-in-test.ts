@@ -17,7 +17,7 @@ export function commitInTest(transact: GuardedTransaction, maxResultBytes: numbe
   return {
     commit: createCommit({
       transact,
-      guard: { run: () => Promise.resolve("held"), text: () => undefined },
+      guard: { run: () => Promise.resolve("held"), withCommit: () => undefined },
       resultText(held, result) {
         const text = resultText(held, result, maxResultBytes);
         stored.set(held.job.id, text);

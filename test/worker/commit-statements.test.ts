@@ -54,9 +54,9 @@ test("a commit sends two statements beside those of its effect", async () => {
   });
   await pool.end();
   expect(sent).toEqual([
-    expect.stringMatching(/^begin isolation level read committed; select .*; set local /),
+    expect.stringMatching(/^begin isolation level read committed; .*; set local /),
     "insert into effects values (1, 1)",
-    expect.stringMatching(/^with done as .*; commit$/),
+    expect.stringMatching(/^(prepare \w+ as )?with done as .*; commit$/),
   ]);
 });
 

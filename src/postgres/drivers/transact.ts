@@ -1,5 +1,7 @@
 import { drizzleExecutor, type Row } from "../../drizzle/executor.js";
+import { isMissingPlan } from "../../drizzle/sql-errors.js";
 import type { PgDatabase, PgTransaction } from "../../drizzle/transaction.js";
+import { plainText, type Sql } from "../../queries/without-parameters.js";
 import { after, pause } from "../../time/clock.js";
 import { DeadlineError } from "../../time/deadline.js";
 import type { Driver } from "./driver.js";
@@ -20,20 +22,20 @@ export interface TransactionLink {
    */
   readonly giveUp: ((reason: Error) => void) | undefined;
   /**
-   * Has SQL without parameters travel with COMMIT, before it. If it errors, nothing is committed.
+   * Has SQL travel with COMMIT, before it. If it errors, nothing is committed.
    * Undefined if the driver cannot do that.
    */
-  readonly closeWith: ((sql: string) => void) | undefined;
+  readonly closeWith: ((sql: Sql) => void) | undefined;
 }
 
 /**
  * Runs work in a READ COMMITTED transaction of the app's database.
  *
- * @param opening Gives statements without parameters that are sent first, when there is a connection.
+ * @param opening Gives the statements that are sent first, when there is a connection.
  */
 export type Transact = (
   db: PgDatabase,
-  opening: () => readonly string[],
+  opening: () => readonly Sql[],
   work: (tx: PgTransaction, link: TransactionLink) => Promise<void>,
 ) => Promise<void>;
 
@@ -53,9 +55,9 @@ export function transactOf(driver: Driver): Transact {
 }
 
 /** Sends statements by themselves, each or as one text. */
-async function open(tx: PgTransaction, texts: readonly string[]): Promise<Row> {
+async function open(tx: PgTransaction, statements: readonly Sql[]): Promise<Row> {
   const answers: unknown[] = [];
-  for (const text of texts)
+  for (const text of statements.map(plainText))
     answers.push(
       await drizzleExecutor(tx, false).run({ name: "drizzle_queue_begin", text, values: [] }),
     );
@@ -117,6 +119,7 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   const pool = (db as { readonly $client?: unknown }).$client as object;
   let client: PooledClient | undefined;
   let lent: LentClient | undefined;
+  let hasOpened = false;
   let callOff = (): void => {};
   const giveUp = (error: Error): void => {
     surrender(error);
@@ -124,6 +127,7 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   };
   const run = async (tx: PgTransaction): Promise<void> => {
     const opened = (await lent?.opened()) ?? (await open(tx, opening()));
+    hasOpened = true;
     callOff();
     const closeWith = closing.has(pool) ? lent?.closeWith : undefined;
     await work(tx, { opened, isLost: () => reason() !== undefined, giveUp, closeWith });
@@ -142,6 +146,10 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
       surrendered,
     ]);
     if (lent?.hasClosed() === true) closing.add(pool);
+  } catch (error) {
+    if (hasOpened || !isMissingPlan(error)) throw error;
+    // The app has reset this session, which keeps no plans from now on. No work was done yet.
+    return transactOnNodePostgres(db, opening, work);
   } finally {
     callOff();
     // The pool may by now have lent the client to another transaction.
@@ -198,7 +206,8 @@ const transactOnPostgresJs: Transact = async (db, opening, work) => {
     try {
       callOff = after(BEGIN_DEADLINE_MS, () => giveUp(noAnswer()));
       // Set here and not by Drizzle's option, whose error this try block would not catch.
-      const opened = await open(tx, [[SET_READ_COMMITTED, ...opening()].join("; ")]);
+      const texts = [SET_READ_COMMITTED, ...opening().map(plainText)];
+      const opened = await open(tx, [texts.join("; ")]);
       callOff();
       await work(tx, { opened, isLost: () => isOver, giveUp, closeWith: undefined });
     } catch (error) {

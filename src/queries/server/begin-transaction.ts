@@ -1,4 +1,5 @@
-import type { Row } from "../../drizzle/executor.js";
+import type { Row, Statement } from "../../drizzle/executor.js";
+import type { Sql } from "../without-parameters.js";
 
 /**
  * Time limits of a transaction, in milliseconds: for each statement, and for each pause between two.
@@ -28,7 +29,11 @@ export interface BegunTransaction {
  * Asks what is to be known of a transaction, and counts it as writing. A function for each fact and
  * nothing else: to let the server find the shorter limit took it five times as long.
  */
-const FACTS = `select current_setting('statement_timeout') as statement, current_setting('idle_in_transaction_session_timeout') as pause, pg_backend_pid() as backend, case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction`;
+const FACTS: Statement = {
+  name: "drizzle_queue_begin",
+  text: `select current_setting('statement_timeout') as statement, current_setting('idle_in_transaction_session_timeout') as pause, pg_backend_pid() as backend, case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction`,
+  values: [],
+};
 
 /** Statements that limit the open transaction. Nothing of them outlives it. */
 export const limiting = ({ statementMs, pauseMs }: TimeLimits): readonly string[] => [
@@ -37,13 +42,16 @@ export const limiting = ({ statementMs, pauseMs }: TimeLimits): readonly string[
 ];
 
 /** The statements that begin a transaction's work. They have no parameters, so they can travel together. */
-export const beginning = (limits: TimeLimits): readonly string[] => [FACTS, ...limiting(limits)];
+export const beginning = (limits: TimeLimits): readonly Sql[] => [FACTS, ...limiting(limits)];
 
 /** The app's limits stay where they are shorter than `limitMs`. */
 export const lower = (limitMs: number, own: TimeLimits): TimeLimits => ({
-  statementMs: Math.min(limitMs, own.statementMs),
-  pauseMs: Math.min(limitMs, own.pauseMs),
+  statementMs: Math.min(rounded(limitMs), own.statementMs),
+  pauseMs: Math.min(rounded(limitMs), own.pauseMs),
 });
+
+/** Before PostgreSQL 18, each value that is set takes an entry of `pg_stat_statements`. */
+const rounded = (ms: number): number => (ms < 2_000 ? ms : Math.floor(ms / 200) * 200);
 
 /** The server takes whole milliseconds, and 0 for none. */
 const inMs = (ms: number): number => (ms === Infinity ? 0 : Math.max(1, Math.ceil(ms)));

@@ -2,7 +2,6 @@ import type { Executor, Statement } from "../../drizzle/executor.js";
 import { serverMessage } from "../../drizzle/sql-errors.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
-import { withoutParameters } from "../without-parameters.js";
 import { recordProcessedKeys } from "./record-processed-keys.js";
 
 /** The attempt that a commit completes. */
@@ -26,13 +25,13 @@ export interface Guard {
   /** Sends it as a statement of its own. */
   run(executor: Executor, attempt: GuardedAttempt): Promise<GuardAnswer>;
   /**
-   * Gives it as SQL without parameters, to be sent together with COMMIT. If the job is not held, or
-   * was processed already, that SQL errors, and nothing is committed. {@link refusedBy} reads the
+   * Gives it as a statement to be sent together with COMMIT. If the job is not held, or was
+   * processed already, that statement errors, and nothing is committed. {@link refusedBy} reads the
    * error.
    *
    * Undefined for a job with a result, which is a text of the app's.
    */
-  text(attempt: GuardedAttempt): string | undefined;
+  withCommit(attempt: GuardedAttempt): Statement | undefined;
 }
 
 const completeWith = (result: string): string => `
@@ -59,7 +58,8 @@ const withKey = `${recording("guarded", complete)} select ${isRecorded} as recor
 /** What PostgreSQL says of a text that is no number holds the text, in every language. */
 const LOST = "drizzle_queue: lease lost";
 const PROCESSED = "drizzle_queue: already processed";
-const orError = (held: string): string => `select coalesce((${held}), '${LOST}')::int`;
+/** Answers no row, which the driver would have to read. */
+const orError = (held: string): string => `select where coalesce((${held}), '${LOST}')::int = 0`;
 
 const withoutKeyOrError = `with done as (${completeOnly} returning id) ${orError("select '1' from done")}`;
 const withKeyOrError = `${recording("done", completeOnly)}
@@ -95,8 +95,7 @@ export function guardJob(tables: TableNames, processedKeysMs: number | null = nu
         throw new TypeError("The guard of commit gave an answer that cannot be read.");
       return "held";
     },
-    text: (attempt) =>
-      attempt.result === null ? withoutParameters(bound(orElse, attempt)) : undefined,
+    withCommit: (attempt) => (attempt.result === null ? bound(orElse, attempt) : undefined),
   };
 }
 

@@ -82,10 +82,10 @@ async function complete(
     hasKey: idempotencyKey !== null,
     result: resultText(held, result),
   };
-  const text = closeWith && guard.text(attempt);
-  if (text === undefined) refuse(held, await guard.run(executor, attempt));
-  else closeWith?.(text);
-  return text !== undefined;
+  const closing = closeWith && guard.withCommit(attempt);
+  if (closing === undefined) refuse(held, await guard.run(executor, attempt));
+  else closeWith?.(closing);
+  return closing !== undefined;
 }
 
 /** @throws {AttemptError} that says why nothing of a commit was written. */

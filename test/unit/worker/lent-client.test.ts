@@ -34,9 +34,9 @@ test("BEGIN and COMMIT take SQL along, and all else is sent as it is", async () 
   await query({ text: "commit" }, []);
   expect(lent.hasClosed()).toBe(true);
   expect(sent).toEqual([
-    [{ text: "begin isolation level read committed; select 1", types: 1, values: undefined }],
+    [{ text: "begin isolation level read committed; select 1" }],
     [{ text: "insert into t values ($1)" }, [1]],
-    [{ text: "select 2; commit", values: undefined }],
+    [{ text: "select 2; commit" }],
   ]);
 });
 

@@ -11,6 +11,7 @@ import { type GuardAnswer, guardJob, refusedBy } from "../../../src/queries/sett
 import { settleJobs } from "../../../src/queries/settle/settle.js";
 import type { SettleItem, Settlement } from "../../../src/queries/settle/settle-jobs.js";
 import type { SettleAnswer } from "../../../src/queries/settle/unsettled.js";
+import { plainText } from "../../../src/queries/without-parameters.js";
 import { tableNames } from "../../../src/tables/table-names.js";
 import { createScanPositions } from "../../../src/worker/claim/scan-positions.js";
 import type { Claim, Item } from "./commands.js";
@@ -121,7 +122,7 @@ export function createRealQueue(client: pg.Client): RealQueue {
       await client.query("begin isolation level read committed");
       const attempt = { id: jobId, leaseVersion: version, hasKey: true, result: null };
       try {
-        await client.query(`${guard.text(attempt)}; commit`);
+        await client.query(`${plainText(guard.withCommit(attempt) ?? "")}; commit`);
         return "held";
       } catch (error) {
         await client.query("rollback");

@@ -58,7 +58,8 @@ export function sqlOf({ type, bytes }: Message): string | undefined {
 export const isRequest = ({ type }: Message): boolean => type === "Q" || type === "E";
 
 /** Whether a message asks to commit. */
-export const isCommit = (message: Message): boolean => /^\s*commit\b/i.test(sqlOf(message) ?? "");
+export const isCommit = (message: Message): boolean =>
+  /(^|;)\s*commit\b/i.test(sqlOf(message) ?? "");
 
 /** Whether the server has said that it is done with what it was asked. */
 export const isReady = ({ type }: Message): boolean => type === "Z";

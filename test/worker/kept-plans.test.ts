@@ -1,0 +1,123 @@
+import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import pg from "pg";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from "vitest";
+import { driverOf } from "../../src/postgres/drivers/driver-of.js";
+import { writingTransact } from "../../src/postgres/writing-transact.js";
+import { guardJob, refusedBy } from "../../src/queries/settle/guard-job.js";
+import { tableNames } from "../../src/tables/table-names.js";
+import { createDatabase, type TestDatabase } from "../support/database.js";
+
+const guard = guardJob(tableNames({}));
+let database: TestDatabase;
+let pool: pg.Pool;
+let nowMs = 0;
+let effects = 0;
+
+beforeAll(async () => {
+  database = await createDatabase();
+  await database.pool.query("create table effects (job_id bigint)");
+});
+afterAll(() => database.drop());
+beforeEach(async () => {
+  vi.spyOn(performance, "now").mockImplementation(() => nowMs);
+  pool = new pg.Pool({ connectionString: database.url, max: 1, idleTimeoutMillis: 0 });
+  await pool.query("truncate queue_jobs, effects");
+  effects = 0;
+});
+afterEach(async () => {
+  vi.restoreAllMocks();
+  await pool.end();
+});
+
+/** Commits a new job that is held at version 1. The first commit of a pool has no `closeWith`. */
+async function commit(leaseVersion = 1, hasKey = false) {
+  const { rows } = await database.pool.query(
+    `insert into queue_jobs (queue, name, payload, status, lease_version, lease_until, idempotency_key)
+     values ('default', 'job', '{}', 'running', 1, now() + '1 hour', $1) returning id::int`,
+    [hasKey ? crypto.randomUUID() : null],
+  );
+  const attempt = { id: rows[0].id, leaseVersion, hasKey, result: null };
+  const db = drizzle(pool);
+  await writingTransact(driverOf("test", db), async () => false)(
+    db,
+    () => 30_000,
+    async (tx, { closeWith }) => {
+      effects += 1;
+      await tx.execute(sql`insert into effects values (${attempt.id})` as never);
+      closeWith?.(guard.withCommit(attempt) ?? "");
+    },
+  );
+}
+
+async function commitMany(count: number, hasKey = false) {
+  for (let n = 0; n < count; n += 1) await commit(1, hasKey);
+}
+
+const count = async (from: string) => (await pool.query(`select from ${from}`)).rowCount;
+const uses = async () =>
+  (
+    await pool.query(
+      "select (generic_plans + custom_plans)::int as uses from pg_prepared_statements",
+    )
+  ).rows.map((row) => row.uses);
+
+test.each([false, true])("a busy session keeps its plans, with a key: %s", async (hasKey) => {
+  await commitMany(10, hasKey);
+  expect(await count("pg_prepared_statements where generic_plans > 0")).toBe(2);
+  expect(await count("queue_jobs where status = 'done'")).toBe(9);
+  expect(await count("queue_processed_keys")).toBe(hasKey ? 9 : 0);
+});
+
+test("a kept guard refuses an outdated attempt, and is used again", async () => {
+  await commitMany(10);
+  expect(await commit(0).catch(refusedBy)).toBe("lost");
+  await commit();
+  expect(await count("effects")).toBe(11);
+  expect(await uses()).toEqual([11, 11]);
+});
+
+test("plans are made anew after some seconds, since the table may have grown", async () => {
+  await commitMany(10);
+  nowMs += 3_000;
+  await commitMany(2);
+  expect(await uses()).toEqual([1, 1]);
+});
+
+test("a quiet session prepares nothing", async () => {
+  for (let n = 0; n < 3; n += 1, nowMs += 3_000) await commit();
+  expect(await uses()).toEqual([]);
+});
+
+test("nothing is prepared if the session is not the one that the login has named", async () => {
+  const client = await pool.connect();
+  Object.assign(client, { processID: 1 });
+  client.release();
+  await commitMany(4);
+  expect(await uses()).toEqual([]);
+});
+
+test.each([
+  ["discard all", 0],
+  ["deallocate all", 3_000],
+])("after the app's %s no commit errors, and no effect runs twice", async (reset, laterMs) => {
+  await commitMany(3);
+  await pool.query(reset);
+  nowMs += laterMs;
+  await commitMany(3);
+  expect([effects, await count("effects"), await uses()]).toEqual([6, 6, []]);
+});
+
+test("a guard that errors while it is prepared does no harm to later commits", async () => {
+  await commit();
+  expect(await commit(0).catch(refusedBy)).toBe("lost");
+  await commitMany(2);
+  expect(await count("queue_jobs where status = 'done'")).toBe(2);
+});
+
+test("a migration does not break a kept plan", async () => {
+  await commitMany(10);
+  await database.pool.query("alter table queue_jobs add column added int");
+  await commit();
+  expect(await count("queue_jobs where status = 'done'")).toBe(10);
+});
