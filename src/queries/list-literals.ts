@@ -4,7 +4,7 @@
  * Drivers encode arrays differently, but all of them pass a text on unchanged.
  */
 export function integerList(numbers: readonly (number | null)[]): string {
-  return `{${numbers.map((number) => number ?? "null").join(",")}}`;
+  return `{${JSON.stringify(numbers).slice(1, -1)}}`;
 }
 
 /** Writes texts as a PostgreSQL array literal, for `$1::text::text[]`. */

@@ -79,8 +79,9 @@ const quoted = (states: readonly string[]): string =>
  *
  * A claim, a renewal and a release change `status`, `lease_until`, `lease_version`, `locked_by`,
  * `attempts`, `expired_leases` and `started_at`. No index may use one of these columns, neither as
- * a key nor in its predicate. Then these updates are HOT: they write half as much to the
- * write-ahead log, and leave no dead index entries behind (ADR 0009).
+ * a key nor in its predicate. Then these updates are HOT ("heap-only tuples"): they write half as
+ * much to the write-ahead log, and leave no dead index entries behind (ADR 0009). They also need
+ * free space in the row's page: see `tables/storage-settings.ts`.
  */
 export function defineJobsTable<Name extends string>(
   table: typeof pgTable,

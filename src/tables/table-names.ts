@@ -27,7 +27,7 @@ export interface TableNames {
   readonly journal: string;
   /** The NOTIFY channel of these tables: 30 bytes, however long their names are. */
   readonly channel: string;
-  /** The advisory lock for a full scan of these tables: a 64-bit integer in decimal. */
+  /** The advisory lock by which workers take turns to scan these tables: a 64-bit integer in decimal. */
   readonly sweepLock: string;
 }
 

@@ -1,7 +1,7 @@
 import { aside, dueInLine, INTO_LINE, inLine, KEY_TIME_BEGINS, keyInLine } from "../key-time.js";
 import { clock, given, open } from "./claim-parts.js";
 import { PAUSED } from "./claim-request.js";
-import { goesOn, isOthers, suspicion, takenParts } from "./scan.js";
+import { expiredLeases, isNotHeldHere, mayRunAgain, takenParts } from "./scan.js";
 
 /**
  * Invariant: of a limit key no more jobs run than its queue allows, whatever workers die of. The claim holds the queue's row,
@@ -58,13 +58,13 @@ const jobsOfKey = `
         ) as next
       )
       select job.* from named cross join lateral (
-        select id, available_at, priority, (attempts = 0 and max_attempts > 1 and lease_until is null{isPrefetched}) or not (${goesOn}) as may_wait,
-          lease_until is not null or attempts >= max_attempts as is_lost, not (${goesOn}) as is_over, ${suspicion} >= 2 as is_suspect
+        select id{batchName}, available_at, priority, (attempts = 0 and max_attempts > 1 and lease_until is null{isPrefetched}) or not (${mayRunAgain}) as may_wait,
+          lease_until is not null or attempts >= max_attempts as is_lost, not (${mayRunAgain}) as is_over, ${expiredLeases} >= 2 as is_suspected_crasher
         from {jobs}
         -- Not "name =": the index of all jobs of the queue would have the order that is left.
         where ${OF_KEY} and (name, available_at, id) >= (named.job_name, named.first_at, named.first_id) and name <= named.job_name
-          and (lease_until is null or (lease_until <= statement_timestamp() and ${isOthers}))
-          and (${suspicion} < 2 or $suspected_crashers::int > 0){notJustTried}
+          and (lease_until is null or (lease_until <= statement_timestamp() and ${isNotHeldHere}))
+          and (${expiredLeases} < 2 or $suspected_crashers::int > 0){notJustTried}
         order by name, available_at, id
         limit ${roomOf("turn.key")}
         for no key update skip locked
@@ -96,7 +96,7 @@ export const partsInTurns = `
   ),
   found_in_line as materialized (
     -- When they are due, by which the claim tells whom it has passed over.
-    select job.id, ${dueInLine("job.")} as available_at, job.priority, may_wait, is_lost, is_over, is_suspect, turn.key
+    select job.id{batchName}, ${dueInLine("job.")} as available_at, job.priority, may_wait, is_lost, is_over, is_suspected_crasher, turn.key
     from (
       select request.*, coalesce((select turns from present) ->> priority::text, '') as last_key from request order by rank
     ) as level
@@ -123,10 +123,10 @@ export const partsInTurns = `
     where nth_of_key <= ${roomOf("key")}
     order by place
   ),
-  due as materialized (select *, false as is_before from candidate where not is_suspect),
+  due as materialized (select *, false as is_before from candidate where not is_suspected_crasher),
   -- One at a time, so that a crash tells which job it was.
   suspected_crasher as materialized (
-    select *, is_over or $free::int > 0 as is_taken from candidate where is_suspect limit $suspected_crashers::int
+    select *, is_over or $free::int > 0 as is_taken from candidate where is_suspected_crasher limit $suspected_crashers::int
   ),
   ${takenParts},
   clock as (${clock("true")})`;
@@ -136,9 +136,9 @@ export const TURNS_NOTED = `, max_per_key = $per_key::int,
       -- Of several keys of a priority the last one counts. A key whose job got no slot has not had its turn.
       turns = turns || (
         select coalesce(jsonb_object_agg(priority, key), '{}') from (
-          select priority, key, bool_and(id in (select id from chosen)) over (partition by priority order by place) as is_served
+          select priority, key, bool_and(id in (select id from chosen)) over (partition by priority order by place) as had_turn
           from candidate
-        ) as turn where is_served
+        ) as turn where had_turn
       )`;
 
 /** What the answer tells of the keys. */

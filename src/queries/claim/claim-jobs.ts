@@ -52,6 +52,7 @@ export const claimPiece = (request: ClaimRequest, tables: TableNames): Piece => 
     return [parts, ...(endsLost(request) ? [failingPart] : [])]
       .join(", ")
       .replaceAll("{notJustTried}", request.avoidsTried ? notJustTried(dueTimeIn(kind)) : "")
+      .replaceAll("{batchName}", request.batchSizes === undefined ? "" : ", name")
       .replaceAll("{isPrefetched}", request.batchSizes === undefined ? "" : isPrefetched)
       .replaceAll("{fitsBatch}", request.batchSizes === undefined ? "" : fitsBatch(kind))
       .replaceAll("{notFailing}", endsLost(request) ? notFailing : "");

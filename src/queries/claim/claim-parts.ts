@@ -11,7 +11,9 @@ import { availableUs } from "./claimed-row.js";
  * leaves no dead index entries where rows find room in their pages. And it does
  * not look before its scan positions, so it does not walk again over those that settling leaves (ADR 0010).
  *
- * These are the parts that both kinds of claims share: the plain one and the scan.
+ * The one exception: a claim in turns moves jobs that have become due into the line of their key.
+ *
+ * These are the parts that all kinds of claims share (`claim-kinds.ts`).
  */
 
 /** Where the index is read. */
@@ -39,7 +41,7 @@ export const startedWith = (leasesByName: string): string => `
 /** What is looked up for each job, read once. */
 export const given = `given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words)`;
 const leasesByName = "(select leases from given)";
-export const placesOfWords = "(select words from given)";
+export const wordIndexes = "(select words from given)";
 export const leaseEnd = leaseEndFrom(leasesByName);
 export const started = startedWith(leasesByName);
 

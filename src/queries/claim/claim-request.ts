@@ -105,16 +105,16 @@ const asked = `
 export const requestedPairs = `request as materialized (${asked})`;
 
 /**
- * The queues and names of a request. Jobs tell theirs by a place in this list:
+ * The queues and names of a request. Jobs tell theirs by an index into this list:
  * to write each as JSON took the server a sixteenth of a claim.
  */
 export const wordsOf = ({ pairs, names }: ClaimRequest): readonly string[] => [
   ...new Set([...pairs.map(({ queue }) => queue), ...names]),
 ];
 
-/** The same for the server, as JSON: each word with its place as text. */
-const placesOf = (words: readonly string[]): string =>
-  JSON.stringify(Object.fromEntries(words.map((word, place) => [word, `${place}`])));
+/** The same for the server, as JSON: each word with its index as text. */
+const indexesOf = (words: readonly string[]): string =>
+  JSON.stringify(Object.fromEntries(words.map((word, index) => [word, `${index}`])));
 
 /** The queues that somebody has paused. */
 export const PAUSED = "select queue from {controls} where paused_at is not null";
@@ -151,7 +151,7 @@ export function claimValues(request: ClaimRequest, tables: TableNames): Record<s
     worker: request.workerId,
     lease_ms: request.leaseMs,
     leases: JSON.stringify(request.leaseMsByName),
-    words: placesOf(wordsOf(request)),
+    words: indexesOf(wordsOf(request)),
     wanted: request.free + request.prefetch,
     seen: request.free + request.prefetch + (request.peeks ? 1 : 0),
     free: request.free,

@@ -58,12 +58,12 @@ export interface ClaimAnswer {
   readonly limit?: LimitAnswer | undefined;
 }
 
-/** A job whose lease ran out twice or more may be what kills its workers: they are taken one at a time. */
+/** A job whose lease ran out twice or more may be what kills its workers. `held-jobs.ts` says when the next one may start. */
 export const isSuspectedCrasher = ({ expiredLeases }: ClaimedJob): boolean => expiredLeases >= 2;
 
 /** What a claim took in the order of its pairs; a scan takes its suspected crasher from anywhere. */
 export const takenInOrder = ({ jobs, ended }: ClaimAnswer): readonly ClaimedJob[] =>
-  [...jobs, ...ended].filter((job) => !isSuspectedCrasher(job));
+  jobs.concat(ended).filter((job) => !isSuspectedCrasher(job));
 
 /** A lost job that had no attempt left, or that somebody had asked to cancel. */
 export interface EndedJob extends ClaimedJob {
@@ -88,7 +88,7 @@ export const passedPriorityOf = (
 /** Not before 1970, so that '-infinity', which has no number, stops nobody. */
 export const availableUs = `round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint`;
 
-/** What few jobs have; left out where there is nothing of it. */
+/** What few jobs have; nulls at the end are left out. So a new value at the end needs its condition in each `case` before it. */
 const extras = `
   case when idempotency_key is not null or ordering_key is not null or trace_context is not null or parent_id is not null
     or last_error is not null then '[' || concat_ws(',',
@@ -105,28 +105,28 @@ const extras = `
     case when last_error is not null then 'true' end
   ) || ']' end`;
 
-/** A queue or name, by its place among the words of the request; what is not among them as JSON. */
-const word = (column: string, places: string): string =>
-  `coalesce(${places} ->> ${column}, to_json(${column})::text)`;
+/** A queue or name, by its index among the words of the request; what is not among them as JSON. */
+const word = (column: string, indexes: string): string =>
+  `coalesce(${indexes} ->> ${column}, to_json(${column})::text)`;
 
 /**
  * What a claim returns of a row, as {@link readJob} reads it; `about` is an SQL expression for a JSON string.
  *
  * `concat_ws` leaves nulls out, and what follows would move up: a column that may be null goes through `coalesce(…, 'null')`.
  */
-export const rowAbout = (about: string, places: string): string => `
+export const rowAbout = (about: string, indexes: string): string => `
   concat_ws(',', ${about}, id, lease_version, attempts, max_attempts, priority, expired_leases,
     -- date_part, not extract: that computes in numeric, which took 4 % of the statement's time.
     -- Rounded to microseconds a double is exact until the year 2106, and positions are in the past.
     ${availableUs},
     case when created_at = available_at then 0 when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint else 0 end,
-    ${word("queue", places)}, ${word("name", places)}, payload, ${extras}) as said`;
+    ${word("queue", indexes)}, ${word("name", indexes)}, payload, ${extras}) as said`;
 
-/** Of a job that nobody held. `places` is an SQL expression for those of the request's words, as jsonb; null: the words come back themselves. */
-export const claimedRow = (places: string): string => rowAbout(`'"claimed"'`, places);
+/** Of a job that nobody held. `indexes` is an SQL expression for those of the request's words, as jsonb; null: the words come back themselves. */
+export const claimedRow = (indexes: string): string => rowAbout(`'"claimed"'`, indexes);
 
 /** Of a job that others have lost: `running` again, or ended. */
-export const recoveredRow = (places: string): string => rowAbout(`'"' || status || '"'`, places);
+export const recoveredRow = (indexes: string): string => rowAbout(`'"' || status || '"'`, indexes);
 
 /** The values of {@link claimedRow}, behind the length that `said.ts` adds. */
 type JobRow = readonly [
@@ -232,7 +232,7 @@ export function readClaim(rows: readonly Said[], request: ClaimRequest): ClaimAn
   };
 }
 
-/** Reads the rows of a claim that answers nothing else, and was given no places of words. */
+/** Reads the rows of a claim that answers nothing else, and was given no indexes of words. */
 export const readClaimedJobs = (rows: readonly Said[]): readonly ClaimedJob[] =>
   rows.map((said) => readJob(said, [])).sort(inOrder);
 

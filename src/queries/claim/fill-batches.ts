@@ -23,7 +23,7 @@ const FOUND: Readonly<Record<ClaimKind, string>> = {
 export const fitsBatch = (kind: ClaimKind): string => ` and id not in (
   select id from (
     select id, name, row_number() over (partition by name order by place) as nth from (
-      select id, (select name from {jobs} where id = seen.id limit 1) as name, row_number() over () as place
+      select id, name, row_number() over () as place
       from ${FOUND[kind]} as seen where may_wait
     ) as seen
   ) as seen

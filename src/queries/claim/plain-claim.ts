@@ -1,5 +1,5 @@
 import { together } from "../said.js";
-import { accountParts, claimable, clock, given, placesOfWords, started } from "./claim-parts.js";
+import { accountParts, claimable, clock, given, started, wordIndexes } from "./claim-parts.js";
 import { unpausedPairs } from "./claim-request.js";
 import { claimedRow } from "./claimed-row.js";
 
@@ -10,7 +10,7 @@ import { claimedRow } from "./claimed-row.js";
 export const MANY = 100;
 
 /**
- * Such a claim sets a column of the ready index to what it is. Else, before a full page of that
+ * Changes no value, and spares PostgreSQL a futile clean-up of the ready index. Otherwise, before a full page of that
  * index is split, PostgreSQL looks for earlier versions of the rows to delete; but those that it finds are of
  * this very statement, and stay: a tenth of the server's time, where rows find no room in their pages.
  * The update stays HOT: what counts is whether the value changes (ADR 0009).
@@ -19,8 +19,8 @@ const splitsAtOnce = ", priority = priority";
 
 /** The jobs of one pair of a request that are due after its scan position and that nobody holds, but for suspected crashers. */
 const afterPosition = `
-      select ctid, id, available_at, priority, attempts = 0 and max_attempts > 1{isPrefetched} as may_wait
-      -- A table that inherits from this one has rows at the same places.
+      select ctid, id{batchName}, available_at, priority, attempts = 0 and max_attempts > 1{isPrefetched} as may_wait
+      -- A table that inherits from this one has rows with the same ctids.
       from only {jobs}
       where ${claimable("request")}
         and (available_at, id) > (request.position_at, request.position_id)
@@ -50,7 +50,7 @@ export const plainParts = (isOfMany: boolean): string => `
     update only {jobs} as job
     set ${started}${isOfMany ? splitsAtOnce : ""}
     -- An array, not "in (select … limit …)": that may be run again for each row and take more.
-    -- By its place, a row is found without the index. One that somebody has changed since this statement began is
+    -- By its ctid, a row is found without the index. One that somebody has changed since this statement began is
     -- not found there; as one that somebody has locked, it is left to the scans.
     where ctid = any(array(
       (select ctid from ranked limit $free::int)
@@ -59,7 +59,7 @@ export const plainParts = (isOfMany: boolean): string => `
       -- beyond the free slots, only jobs that can spare it.
       select ctid from (select ctid, may_wait{fitsBatch} as may_wait from ranked limit $wanted::int) as prefetched where may_wait
     ))
-    returning ${claimedRow(placesOfWords)}
+    returning ${claimedRow(wordIndexes)}
   ),
   ${isOfMany ? `gathered as (${together("claimed")}),` : ""}
   clock as (${clock("false")})`;

@@ -5,21 +5,21 @@ import {
   clock,
   given,
   leaseEnd,
-  placesOfWords,
   started,
+  wordIndexes,
 } from "./claim-parts.js";
 import { unpausedPairs } from "./claim-request.js";
 import { claimedRow, recoveredRow, rowAbout } from "./claimed-row.js";
 
 /** What this very worker still holds is not lost, whatever its lease says: it has an outcome of it to write, or will have. */
-export const isOthers = `(locked_by <> $worker or id <> all($held::text::bigint[]))`;
+export const isNotHeldHere = `(locked_by <> $worker or id <> all($held::text::bigint[]))`;
 
 const scannedRow = `
   (available_at, id) > (bound.from_at, bound.from_id) and (available_at, id) <= (bound.to_at, bound.to_id)
-  and (lease_until is null or ((select is_on from scan) and lease_until <= statement_timestamp() and ${isOthers}))`;
+  and (lease_until is null or ((select is_on from scan) and lease_until <= statement_timestamp() and ${isNotHeldHere}))`;
 
 /** Whether a lost job may have another attempt; else it is ended, not run, and needs no slot. */
-export const goesOn = `attempts < max_attempts and cancel_requested_at is null`;
+export const mayRunAgain = `attempts < max_attempts and cancel_requested_at is null`;
 
 /** What a row learns when its lease has run out. */
 const countedLease = `expired_leases = least(expired_leases + (lease_until is not null)::int, 32767)`;
@@ -29,8 +29,8 @@ const leaseError = `last_error = 'LEASE_EXPIRED: the worker that held this job w
           'message', 'The lease of ' || coalesce(locked_by, 'an unknown worker') || ' ran out.', 'stack', null))`;
 const isLost = `id = any(array(select id from chosen where is_lost))`;
 
-/** A job whose lease ran out twice or more may be what kills its workers. */
-export const suspicion = `expired_leases + (lease_until is not null)::int`;
+/** How often a job's lease has run out, this time included. From two on, the job may be what kills its workers. */
+export const expiredLeases = `expired_leases + (lease_until is not null)::int`;
 
 /**
  * What becomes of the jobs that a claim has found, some of which others have lost: of those of `due`, and of one in
@@ -56,21 +56,21 @@ export const takenParts = `
     update {jobs} as job
     set ${started}
     where id = any(array(select id from chosen where not is_lost))
-    returning ${claimedRow(placesOfWords)}
+    returning ${claimedRow(wordIndexes)}
   ),
   -- Recovery is the claim: there is no reaper that could die. A job without an attempt left ends here, and one that is to be cancelled.
   recovered as (
     update {jobs} as job
-    set status = case when ${goesOn} then 'running' when cancel_requested_at is null then 'failed' else 'cancelled' end,
-      outcome = case when ${goesOn} then null when cancel_requested_at is null then 'failed' else 'cancelled' end,
-      finished_at = case when ${goesOn} then null else statement_timestamp() end,
-      lease_until = case when ${goesOn} then ${leaseEnd} end,
-      attempts = attempts + (${goesOn})::int,
+    set status = case when ${mayRunAgain} then 'running' when cancel_requested_at is null then 'failed' else 'cancelled' end,
+      outcome = case when ${mayRunAgain} then null when cancel_requested_at is null then 'failed' else 'cancelled' end,
+      finished_at = case when ${mayRunAgain} then null else statement_timestamp() end,
+      lease_until = case when ${mayRunAgain} then ${leaseEnd} end,
+      attempts = attempts + (${mayRunAgain})::int,
       ${countedLease},
       lease_version = lease_version + 1, locked_by = $worker, started_at = statement_timestamp(),
       ${leaseError}
     where ${isLost}{notFailing}
-    returning ${recoveredRow(placesOfWords)}
+    returning ${recoveredRow(wordIndexes)}
   )`;
 
 /** The common table expressions of a scan: a claim that starts earlier, and also takes what others have lost. */
@@ -99,10 +99,11 @@ export const scanParts = `
     from (select * from bound order by priority, is_early desc, rank) as bound
     cross join lateral (
       -- What may wait is taken without a free slot, as in a plain claim; what is over is not run again, but ended.
-      select id, available_at, priority, (attempts = 0 and max_attempts > 1 and lease_until is null{isPrefetched}) or not (${goesOn}) as may_wait,
+      select id{batchName}, available_at, priority, (attempts = 0 and max_attempts > 1 and lease_until is null{isPrefetched}) or not (${mayRunAgain}) as may_wait,
+        -- A queued job without an attempt left is ended in the same way as a lost one.
         lease_until is not null or attempts >= max_attempts as is_lost
       from {jobs}
-      where ${claimable("bound")} and ${scannedRow} and ${suspicion} < 2
+      where ${claimable("bound")} and ${scannedRow} and ${expiredLeases} < 2
       order by available_at, id
       limit $seen::int
       for no key update skip locked
@@ -114,9 +115,9 @@ export const scanParts = `
     -- Before the scan positions only: with no suspected crasher there, the whole backlog above them would be walked in vain.
     from (select * from bound where is_before order by rank) as bound
     cross join lateral (
-      select id, available_at, priority, lease_until is not null or attempts >= max_attempts as is_lost, not (${goesOn}) as is_over
+      select id, available_at, priority, lease_until is not null or attempts >= max_attempts as is_lost, not (${mayRunAgain}) as is_over
       from {jobs}
-      where ${claimable("bound")} and ${scannedRow} and ${suspicion} >= 2
+      where ${claimable("bound")} and ${scannedRow} and ${expiredLeases} >= 2
       order by available_at, id
       limit 1
       for no key update skip locked
@@ -143,5 +144,5 @@ export const failingPart = `
       lease_version = lease_version + 1, locked_by = null,
       ${leaseError}
     where ${isLost} and ${isFailing}
-    returning ${rowAbout(`'"failing"'`, placesOfWords)}
+    returning ${rowAbout(`'"failing"'`, wordIndexes)}
   )`;

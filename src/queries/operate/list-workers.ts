@@ -25,7 +25,7 @@ export interface StoredWorker {
 const text = `
   select to_json(worker)::text as worker from (
     select id, queues, names, date_part('epoch', started_at) * 1000 as started_at,
-      -- The row of a resting worker is written ahead.
+      -- The seen_at of a resting worker lies in the future.
       date_part('epoch', least(seen_at, statement_timestamp())) * 1000 as seen_at, ${IS_ALIVE} as is_alive
     from {workers}
   ) as worker order by worker.started_at, worker.id`;

@@ -3,7 +3,11 @@ import type { TableNames } from "../../tables/table-names.js";
 import { integerList, textList } from "../list-literals.js";
 import { template } from "../template.js";
 
-/** `max_per_key` is not named: an app that upgrades adds it by its next migration, and needs it only if it limits keys. */
+/**
+ * Names one column of each table. A new column that every claim needs belongs here too.
+ *
+ * `max_per_key` is not named: an app that upgrades adds it by its next migration, and needs it only if it limits keys.
+ */
 const text = `
   select (select expired_leases from {jobs} limit 0) as jobs,
     (select expires_at from {processedKeys} limit 0) as processed_keys,

@@ -2,7 +2,7 @@ import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { readIntegers } from "../list-literals.js";
 import { template } from "../template.js";
-import { type BatchItem, batchValues, batchVersion } from "./hold-batch.js";
+import { type BatchItem, batchIds, batchValues, batchVersion } from "./hold-batch.js";
 import { recordProcessedKeys } from "./record-processed-keys.js";
 
 /** A job of a batch that is done. */
@@ -24,9 +24,9 @@ const textOf = (isFull: boolean): string => `
     update {jobs} as job
     set status = 'done', outcome = 'done', finished_at = statement_timestamp(), lease_until = null, locked_by = null
       ${isFull ? ", result = coalesce((select $results::text::jsonb) -> id::text, result)" : ""}
-    where id = any($ids::text::bigint[]) and lease_version = ${batchVersion} and status = 'running'
+    where id = any(${batchIds}) and lease_version = ${batchVersion} and status = 'running'
       and lease_until > statement_timestamp()
-    returning id, name, idempotency_key, input_hash, result
+    returning id${isFull ? ", name, idempotency_key, input_hash, result" : ""}
   )
   ${isFull ? `, recorded as (${recordProcessedKeys("completed")})` : ""}
   select (select count(*)::int from completed) as number ${isFull ? `, ${processed}` : ""}`;
@@ -50,7 +50,9 @@ export function completeBatch(
   const full = template("complete_batch_fully", textOf(true), tables);
   return async (executor, items) => {
     const isFull = items.some(({ hasKey, result }) => hasKey || result !== null);
-    const results = items.flatMap(({ id, result }) => (result === null ? [] : `"${id}":${result}`));
+    const results = items
+      .filter(({ result }) => result !== null)
+      .map(({ id, result }) => `"${id}":${result}`);
     const [row] = await executor.run(
       (isFull ? full : plain).bind({
         ...batchValues(items),

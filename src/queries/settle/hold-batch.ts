@@ -12,7 +12,10 @@ export interface BatchItem {
 /** The version that most jobs of a batch have, or the job's own. */
 export const batchVersion = `coalesce(((select $others::text::jsonb) ->> id::text)::int, $version::int)`;
 
-/** The values that {@link batchVersion} names, and the ids. */
+/** The ids of a batch. The subquery hides them from the planner, which would weigh each of them. */
+export const batchIds = "(select $ids::text::bigint[])::bigint[]";
+
+/** The values that {@link batchVersion} and {@link batchIds} name. */
 export function batchValues(items: readonly BatchItem[]) {
   const version = items[0]?.leaseVersion ?? 0;
   const others = items.filter(({ leaseVersion }) => leaseVersion !== version);
@@ -26,7 +29,7 @@ export function batchValues(items: readonly BatchItem[]) {
 const text = `
   with batch as materialized (
     select id from {jobs}
-    where id = any($ids::text::bigint[]) and lease_version = ${batchVersion} and status = 'running'
+    where id = any(${batchIds}) and lease_version = ${batchVersion} and status = 'running'
       and lease_until > statement_timestamp()
     -- A renewal may have a row for a moment: that is waited for, or its job would be left out.
     order by id for no key update

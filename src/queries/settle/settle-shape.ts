@@ -4,10 +4,9 @@ import { WAYS } from "./unsettled.js";
 
 /** Reads the shape of a batch. */
 export function shapeOf(items: readonly SettleItem[]): SettleShape {
-  const ways = new Set(items.map(({ settlement }) => settlement.way));
   const followUps = items.map(({ followUp }) => followUp).filter((job) => job !== undefined);
   return {
-    ways: WAYS.filter((way) => ways.has(way)),
+    ways: waysOf(items),
     recordsKeys: items.some((item) => item.recordsKey),
     keepsResults: items.some(
       ({ settlement }) => settlement.way === "remove" && settlement.result !== undefined,
@@ -17,4 +16,13 @@ export function shapeOf(items: readonly SettleItem[]): SettleShape {
     hasLimitKeys: followUps.some(({ limitKey }) => typeof limitKey === "string"),
     keepsJournal: items[0]?.journalWorker !== undefined,
   };
+}
+
+/** The ways in which the jobs of a batch are settled. Mostly all have the same. */
+export function waysOf(items: readonly SettleItem[]): SettleShape["ways"] {
+  const first = items[0]?.settlement.way;
+  const others = items.filter(({ settlement }) => settlement.way !== first);
+  return WAYS.filter(
+    (way) => way === first || others.some(({ settlement }) => settlement.way === way),
+  );
 }

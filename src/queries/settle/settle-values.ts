@@ -2,7 +2,7 @@ import type { Value } from "../../drizzle/executor.js";
 import { integerList } from "../list-literals.js";
 import { followUpValue } from "./follow-ups.js";
 import type { SettleItem, Settlement } from "./settle-jobs.js";
-import { WAYS } from "./unsettled.js";
+import { waysOf } from "./settle-shape.js";
 
 type End = Extract<Settlement, { way: "end" }>;
 
@@ -12,9 +12,8 @@ export function settleValues(
   processedKeysMs: number | null,
 ): Record<string, Value> {
   const values: Record<string, Value> = { processed_keys_ms: processedKeysMs };
-  for (const way of WAYS) {
+  for (const way of waysOf(items)) {
     const ofWay = items.filter((item) => item.settlement.way === way);
-    if (ofWay.length === 0) continue;
     const version = ofWay[0]?.leaseVersion ?? 0;
     const others = ofWay.filter((item) => item.leaseVersion !== version);
     values[`${way}_count`] = ofWay.length;

@@ -41,9 +41,9 @@ export function createJobRunner(options: JobRunnerOptions): RunJob {
 export function runEither(options: RunJobOptions & RunBatchOptions): RunJob {
   const runAlone = createRunJob(options);
   const runBatch = createRunBatch(options);
-  const runTogether = async (held: HeldJob, batch: Batch): Promise<Outcome> => {
+  const runTogether = (held: HeldJob, batch: Batch): Promise<Outcome> => {
     batch.ends ??= runBatch(batch.jobs);
-    return (await batch.ends).get(held) as Outcome;
+    return batch.ends.then((ends) => ends.get(held) as Outcome);
   };
   // Not "async": that would keep a frame for each job, and these are many.
   return (held, batch) => (batch === undefined ? runAlone(held) : runTogether(held, batch));

@@ -93,7 +93,8 @@ function completedItems(
   const results: readonly unknown[] = Array.isArray(returned) ? returned : [];
   return held.map((member, place) => {
     const result = resultText(Member.heldOf(member), results[place], maxResultBytes);
-    return { ...itemOf(member), hasKey: member.job.idempotencyKey !== null, result };
+    const { id, leaseVersion, idempotencyKey } = Member.heldOf(member).job;
+    return { id, leaseVersion, hasKey: idempotencyKey !== null, result };
   });
 }
 

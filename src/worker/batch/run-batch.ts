@@ -36,8 +36,10 @@ export function createRunBatch(options: RunBatchOptions): RunBatch {
     const ends = new Map<HeldJob, Outcome>();
     const members = await readable(options, jobs, ends);
     const end = await callHandler(options, members);
-    for (const member of members)
-      ends.set(Member.heldOf(member), await endOf(options, member, end));
+    for (const member of members) {
+      const outcome = endOf(options, member, end);
+      ends.set(Member.heldOf(member), outcome instanceof Promise ? await outcome : outcome);
+    }
     return ends;
   };
 }
@@ -140,11 +142,11 @@ async function isCommitted(
 }
 
 /** Decides how one job ends. What the app has said of it alone counts more than what ended all. */
-async function endOf(
+function endOf(
   options: RunBatchOptions,
   member: Member,
   { returned, thrown, hasCommitted }: CallEnd,
-): Promise<Outcome> {
+): Outcome | Promise<Outcome> {
   const held = Member.heldOf(member);
   const rejection = Member.rejectionOf(member);
   if (held.commit === "committed") {

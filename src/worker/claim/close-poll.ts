@@ -3,7 +3,7 @@ import { jittered } from "../../time/clock.js";
 /** The longest pause, which is jittered to 10 to 25 ms. */
 const LONGEST_MS = 10;
 /** A pause is so many times as long as the server has worked for the last claim, or longer. */
-const REST = 4;
+const PAUSE_FACTOR = 4;
 
 /**
  * How long a worker that nobody notifies pauses between two claims, in milliseconds (ADR 0007).
@@ -16,4 +16,4 @@ const REST = 4;
  * @param tookMs How long the server has worked for the last claim.
  */
 export const closePollMs = (gapMs: number, tookMs: number): number =>
-  Math.min(jittered(LONGEST_MS, 1.5), jittered(Math.max(gapMs, tookMs * REST)));
+  Math.min(jittered(LONGEST_MS, 1.5), jittered(Math.max(gapMs, tookMs * PAUSE_FACTOR)));

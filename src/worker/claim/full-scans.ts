@@ -45,7 +45,7 @@ const SLOW_MS = 25;
  * The next scan of a kind is so many durations away, so that each kind takes a tenth of the time at most. Only the
  * server's work counts. With the way there and back, a slow network let full scans rest for half a minute.
  */
-export const REST = 9;
+export const PAUSE_FACTOR = 9;
 
 const NEVER = Number.POSITIVE_INFINITY;
 
@@ -82,7 +82,7 @@ export function createFullScans(options: FullScansOptions): FullScans {
   const learnOfFull = ({ pairs, scan }: ClaimRequest, answer: ClaimAnswer, nowMs: number): void => {
     isRefused = false;
     tookMs = answer.tookMs;
-    restedMs = leavesLost ? nowMs : nowMs + tookMs * REST;
+    restedMs = leavesLost ? nowMs : nowMs + tookMs * PAUSE_FACTOR;
     nextMs = Math.max(restedMs, nowMs + (leavesLost ? 0 : options.intervalMs));
     unsearchedFrom = firstUnsearched(pairs, answer);
     if (scan?.suspectedCrashers !== 0)
@@ -116,7 +116,7 @@ export function createFullScans(options: FullScansOptions): FullScans {
         else {
           // Another worker was scanning.
           isAsked = true;
-          restedMs = nextMs = nowMs + answer.tookMs * REST;
+          restedMs = nextMs = nowMs + answer.tookMs * PAUSE_FACTOR;
         }
         if (scan === slow) slow = undefined;
       }
@@ -160,4 +160,4 @@ const REFUSED_MS = 1_000;
 
 /** When the next scan may leave after one that was refused. */
 export const restedAfterRefusalMs = ({ nowMs, tookMs }: ClaimError, intervalMs: number): number =>
-  nowMs + Math.max(tookMs * REST, Math.min(intervalMs, REFUSED_MS));
+  nowMs + Math.max(tookMs * PAUSE_FACTOR, Math.min(intervalMs, REFUSED_MS));

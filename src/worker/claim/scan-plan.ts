@@ -6,7 +6,7 @@ import type { ClaimRoom } from "./claim-room.js";
 import {
   createFullScans,
   type FullScansOptions,
-  REST,
+  PAUSE_FACTOR,
   restedAfterRefusalMs,
 } from "./full-scans.js";
 import { leavesLostJobs } from "./scan-answers.js";
@@ -47,7 +47,9 @@ const LONGEST_REST_MS = 1_000;
 
 /** Over many dead entries a near scan is slow. Even then it takes half of the time at most. */
 const restAfterNearMs = (tookMs: number, hasBacklog: boolean): number =>
-  hasBacklog ? tookMs * REST : Math.min(tookMs * REST, Math.max(tookMs, LONGEST_REST_MS));
+  hasBacklog
+    ? tookMs * PAUSE_FACTOR
+    : Math.min(tookMs * PAUSE_FACTOR, Math.max(tookMs, LONGEST_REST_MS));
 
 /** Creates a plan that begins with a full scan. */
 export function createScanPlan(options: FullScansOptions): ScanPlan {
@@ -86,18 +88,18 @@ export function createScanPlan(options: FullScansOptions): ScanPlan {
 
   return {
     next(nowMs, room, hasBacklog) {
-      const isFull = nowMs >= full.leavesMs(room);
+      const isFullScan = nowMs >= full.leavesMs(room);
       sought = missing;
-      if (!isFull && nowMs < nearMs) return undefined;
+      if (!isFullScan && nowMs < nearMs) return undefined;
       const scan = {
-        reachMs: isFull ? null : NEAR_REACH_MS,
+        reachMs: isFullScan ? null : NEAR_REACH_MS,
         // No turns among workers where something is sure to be found.
-        exclusive: hasBacklog && !(isFull && full.isSure(room)),
+        exclusive: hasBacklog && !(isFullScan && full.isSure(room)),
         suspectedCrashers: mayTakeCrasher(room) ? 1 : 0,
-        isSlow: isFull && full.isSlow(room),
+        isSlow: isFullScan && full.isSlow(room),
       };
       isNearAsked = false;
-      if (isFull) {
+      if (isFullScan) {
         missing = 0;
         full.leave(scan);
       }

@@ -21,7 +21,7 @@ export interface TurnsPlanOptions extends Omit<ClaimPlanOptions, "queues"> {
  * While there is more to do than places, the next claim waits for so many durations of the last one, and no longer than
  * that: each claim reads what runs, however few jobs it starts.
  */
-const REST = 3;
+const PAUSE_FACTOR = 3;
 const MOST_RESTED_MS = 25;
 
 const NEVER = Number.POSITIVE_INFINITY;
@@ -87,7 +87,7 @@ export function createTurnsPlan(options: TurnsPlanOptions): TurnsPlan {
         limit?.hasMore === true ||
         (hasFreed && hasFullKeys) ||
         (isFull && jobs.length + ended.length > 0);
-      restedMs = nowMs + Math.min(answer.tookMs * REST, MOST_RESTED_MS);
+      restedMs = nowMs + Math.min(answer.tookMs * PAUSE_FACTOR, MOST_RESTED_MS);
       nextPollMs = nowMs + Math.min(jittered(options.pollIntervalMs), dueInMs(answer));
     },
     forget() {

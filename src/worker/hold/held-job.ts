@@ -7,7 +7,7 @@ import type { JobDefinition } from "../../registry/job-definition.js";
 export type Phase = "waiting" | "running" | "ending" | "over";
 
 /** What may happen to a held job: from which phases, and to which. It is refused from any other. */
-const STEPS = {
+const TRANSITIONS = {
   start: { from: ["waiting"], to: "running" },
   end: { from: ["waiting", "running"], to: "ending" },
   /** A commit that came through after its lease seemed lost has done the job all the same. */
@@ -75,10 +75,10 @@ export class HeldJob {
     return this.#controller.signal;
   }
 
-  /** Its handler starts. Each step tells whether it was allowed. */
+  /** Its handler starts. Each transition tells whether it was allowed. */
   start(nowMs: number): boolean {
     this.startedAtMs = nowMs;
-    return this.#step("start");
+    return this.#move("start");
   }
 
   /** Its handler has returned. Tells how long that ran, in milliseconds. */
@@ -90,17 +90,17 @@ export class HeldJob {
 
   /** Its attempt has ended, and the outcome is to be written. Refused once the job is done. */
   end(isCommitted = false): boolean {
-    return !this.isDone && this.#step(isCommitted ? "endByCommit" : "end");
+    return !this.isDone && this.#move(isCommitted ? "endByCommit" : "end");
   }
 
   /** It has taken a step, and has all its attempts again. */
-  progress(): void {
+  resetAttempts(): void {
     this.#job = { ...this.#job, attempts: 1, expiredLeases: 0 };
   }
 
   /** It has left this worker's hands. */
   drop(): boolean {
-    return this.#step("drop");
+    return this.#move("drop");
   }
 
   /** Tells the handler to end, once; its `signal.reason` says why. */
@@ -121,8 +121,8 @@ export class HeldJob {
     return true;
   }
 
-  #step(step: keyof typeof STEPS): boolean {
-    const { from, to } = STEPS[step];
+  #move(transition: keyof typeof TRANSITIONS): boolean {
+    const { from, to } = TRANSITIONS[transition];
     if (!(from as readonly Phase[]).includes(this.#phase)) return false;
     this.#phase = to;
     return true;

@@ -54,7 +54,7 @@ export function createHeldJobs(jobs: JobMap, onReplaced: (held: HeldJob) => void
       const nowMs = monotonicMs();
       for (const { job, phase, startedAtMs } of suspectedCrashers) {
         const isOnTrial = phase !== "running" || nowMs - startedAtMs < TRIAL_MS;
-        // A step that it has taken clears it.
+        // Asked again, since storing a step resets `expiredLeases`.
         if (isSuspectedCrasher(job) && isOnTrial) return true;
       }
       return false;

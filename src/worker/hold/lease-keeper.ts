@@ -8,6 +8,8 @@ import type { HeldJob } from "./held-job.js";
  * Invariant: a handler runs under a lease that the server, too, holds valid;
  * where that cannot be known any more, it is told to end before anybody else may start.
  *
+ * If this worker dies, its leases run out, and other workers recover its jobs: `queries/claim/scan.ts`.
+ *
  * The local deadline counts from before the claim or renewal was sent, so it
  * is never later than the server's. It only ends handlers: whether their outcome
  * still counts, the lease version decides.

@@ -124,9 +124,9 @@ export function createSlots(options: SlotsOptions): Slots {
 
   const leave = (held: HeldJob): void => {
     const wasCounted = running.delete(held);
-    stuck.delete(held);
-    batches.delete(held);
+    if (batches.size > 0) batches.delete(held);
     if (wasCounted) fill();
+    else stuck.delete(held);
     if (free() > 0) onFree();
     if (running.size + stuck.size === 0) {
       for (const resolve of onIdle) resolve();
@@ -211,12 +211,15 @@ function createLine() {
     },
     length: () => line.length - position,
     take(most: number, isMeant: (held: HeldJob) => boolean): readonly HeldJob[] {
-      const left = line.slice(position).filter((held) => held.phase === "waiting");
-      const taken = new Set<HeldJob>();
-      for (const held of left) if (taken.size < most && isMeant(held)) taken.add(held);
-      line = left.filter((held) => !taken.has(held));
+      const taken: HeldJob[] = [];
+      const skipped: HeldJob[] = [];
+      for (; position < line.length && taken.length < most; position += 1) {
+        const held = line[position];
+        if (held?.phase === "waiting") (isMeant(held) ? taken : skipped).push(held);
+      }
+      line = skipped.concat(line.slice(position));
       position = 0;
-      return [...taken];
+      return taken;
     },
   };
 }

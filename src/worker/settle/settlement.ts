@@ -90,14 +90,17 @@ const failSettlement = (
 const releaseSettlement = (held: HeldJob, error: unknown): Settlement =>
   error === undefined ? GIVEN_BACK : { way: "leave", ...written(held, error) };
 
+const REMOVE: Settlement = { way: "remove" };
+const COMPLETE: Settlement = { way: "complete" };
+
 function doneSettlement(
   { job }: HeldJob,
   result: string | null,
   retention: DoneRetention,
 ): Settlement {
   if (retention === 0)
-    return { way: "remove", ...(result !== null && job.idempotencyKey !== null && { result }) };
-  return result === null ? { way: "complete" } : ended("done", { result });
+    return result === null || job.idempotencyKey === null ? REMOVE : { way: "remove", result };
+  return result === null ? COMPLETE : ended("done", { result });
 }
 
 type End = Extract<Settlement, { way: "end" }>;

@@ -153,7 +153,7 @@ export class KnownSteps {
   }
 
   #progress(): void {
-    this.#held.progress();
+    this.#held.resetAttempts();
     this.#hasWritten = true;
   }
 

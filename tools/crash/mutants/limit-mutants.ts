@@ -35,7 +35,7 @@ export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
     changes: [
       [
         IN_TURNS,
-        "(lease_until is null or (lease_until <= statement_timestamp() and ${isOthers}))",
+        "(lease_until is null or (lease_until <= statement_timestamp() and ${isNotHeldHere}))",
         "lease_until is null",
       ],
     ],

@@ -6,9 +6,11 @@ import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
 import { STEP_MUTANTS } from "./step-mutants.js";
 import { type MutantResult, mutantReport, tryMutant } from "./try-mutants.js";
 
-const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--out file]
+const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--part i/n] [--no-orders] [--out file]
   --only   the mutants whose name holds this text
   --seeds  how many seeds are tried until a mutant is seen (3)
+  --part   every n-th mutant from the i-th on, for runs side by side
+  --no-orders  do not count the orders of statements that show a mutant
   --out    write the table to this file too, in Markdown`;
 
 /** Tries the harness itself. */
@@ -16,6 +18,8 @@ const { values } = parseArgs({
   options: {
     only: { type: "string", default: "" },
     seeds: { type: "string", default: "3" },
+    part: { type: "string", default: "1/1" },
+    "no-orders": { type: "boolean", default: false },
     out: { type: "string" },
     help: { type: "boolean", default: false },
   },
@@ -26,12 +30,13 @@ async function main(): Promise<number> {
     process.stdout.write(`${usage}\n`);
     return 0;
   }
+  const [part = 1, parts = 1] = values.part.split("/").map(Number);
   const mutants = [...FENCE_MUTANTS, ...OTHER_MUTANTS, ...STEP_MUTANTS, ...JOURNAL_MUTANTS].filter(
-    ({ name }) => name.includes(values.only),
+    ({ name }, index) => name.includes(values.only) && index % parts === part - 1,
   );
   const results: MutantResult[] = [];
   for (const mutant of mutants) {
-    const result = await tryMutant(mutant, Number(values.seeds));
+    const result = await tryMutant(mutant, Number(values.seeds), !values["no-orders"]);
     results.push(result);
     const seen = result.seed === null ? "NOT SEEN" : `seed ${result.seed}, ${result.example}`;
     process.stderr.write(

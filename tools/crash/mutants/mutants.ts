@@ -53,7 +53,7 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
     changes: [
       [
         SCAN,
-        "((select is_on from scan) and lease_until <= statement_timestamp() and ${isOthers})",
+        "((select is_on from scan) and lease_until <= statement_timestamp() and ${isNotHeldHere})",
         "true",
       ],
     ],
@@ -118,7 +118,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "attempts are counted at the failure, not at the claim",
     changes: [
       [CLAIM, "attempts = attempts + 1, lease_until", "lease_until"],
-      [SCAN, "attempts = attempts + (${goesOn})::int", "attempts = attempts"],
+      [SCAN, "attempts = attempts + (${mayRunAgain})::int", "attempts = attempts"],
     ],
     expects: ["I9", "I5"],
   },
@@ -128,8 +128,8 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
       [SCAN, "attempts < max_attempts and cancel_requested_at", "cancel_requested_at"],
       [
         SCAN,
-        "attempts = attempts + (${goesOn})::int",
-        "attempts = least(attempts + (${goesOn})::int, max_attempts)",
+        "attempts = attempts + (${mayRunAgain})::int",
+        "attempts = least(attempts + (${mayRunAgain})::int, max_attempts)",
       ],
     ],
     expects: ["I5", "I9"],

@@ -20,12 +20,16 @@ export interface MutantResult {
 }
 
 /** Runs level T0 with seeds from 1 on, until the mutant is seen. */
-export async function tryMutant(mutant: Mutant, seeds: number): Promise<MutantResult> {
+export async function tryMutant(
+  mutant: Mutant,
+  seeds: number,
+  countsOrders: boolean,
+): Promise<MutantResult> {
   const t0 = LEVELS["T0"];
   if (t0 === undefined) throw new Error("There is no level T0.");
   // A mutant that strands jobs is not waited for as long as a healthy fleet is.
   const level: Level = { ...t0, quietMs: 40_000 };
-  const orders = await inOrders(mutant);
+  const orders = countsOrders ? await inOrders(mutant) : "–";
   const startedMs = performance.now();
   for (let seed = 1; seed <= seeds; seed += 1) {
     const { verdicts, folder } = await judgedRun({
