@@ -3,25 +3,35 @@ import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url));
 
-/** A room of test/: a folder whose tests `npm test` runs. */
-function room(name: string, limits: { testTimeout: number }): TestProjectInlineConfiguration {
+/** To optimise JavaScript, and PGlite's WebAssembly, takes V8 longer than it saves short tests. */
+const NO_OPTIMISER = ["--no-opt", "--liftoff-only"];
+
+/** A project for `npm test`. Its files share a process and what that has imported, which takes longer than most of them. */
+function quick(name: string, folders = [name]): TestProjectInlineConfiguration {
   return {
     extends: true,
     test: {
       name,
-      include: [`test/${name}/**/*.test.ts`],
-      hookTimeout: 60_000,
-      // Files share a process and what it has imported, which takes longer than most of them.
+      include: folders.map((folder) => `test/${folder}/**/*.test.ts`),
+      testTimeout: 30_000,
       isolate: false,
-      ...limits,
+      // Much of their time is spent waiting for leases and polls.
+      maxWorkers: 4,
+      sequence: { groupOrder: 1 },
+      execArgv: NO_OPTIMISER,
     },
   };
 }
 
-/** A room for `npm run test:slow`, which picks the projects whose names begin like this. */
-function slowRoom(name: string, limits: { testTimeout: number }): TestProjectInlineConfiguration {
-  const { test, ...rest } = room(name, limits);
-  return { ...rest, test: { ...test, name: `slow/${name}`, isolate: true } };
+/** A folder of test/ for `npm run test:slow`, which picks the projects whose names begin like this. */
+function slowRoom(
+  name: string,
+  settings: { testTimeout: number; isolate?: boolean; execArgv?: string[] },
+): TestProjectInlineConfiguration {
+  return {
+    extends: true,
+    test: { name: `slow/${name}`, include: [`test/${name}/**/*.test.ts`], ...settings },
+  };
 }
 
 const types: TestProjectInlineConfiguration = {
@@ -47,7 +57,6 @@ const firstRelease: TestProjectInlineConfiguration = {
     include: ["test/promises/programs/**/*.test.ts"],
     env: { COMMAND_LINE_PROGRAM: "node_modules/drizzle-queue-0.1.0/dist/cli/main.js" },
     testTimeout: 30_000,
-    hookTimeout: 60_000,
   },
 };
 
@@ -70,24 +79,28 @@ export default defineConfig({
     globalSetup: "test/support/global-setup.ts",
     // A test that needs a second try has found a fault.
     retry: 0,
+    hookTimeout: 60_000,
     // The server of the run and the processes that tests start want a share of the machine too.
     maxWorkers: 2,
     pool: "forks",
     coverage: { provider: "v8", include: ["src/**"] },
     projects: [
-      room("unit", { testTimeout: 10_000 }),
-      room("docs", { testTimeout: 120_000 }),
-      room("queries", { testTimeout: 30_000 }),
-      room("worker", { testTimeout: 30_000 }),
-      room("answers", { testTimeout: 30_000 }),
-      room("drivers", { testTimeout: 30_000 }),
-      room("scheduler", { testTimeout: 30_000 }),
-      room("drain", { testTimeout: 30_000 }),
-      room("admin", { testTimeout: 30_000 }),
-      room("dashboard", { testTimeout: 30_000 }),
-      room("cli", { testTimeout: 60_000 }),
-      room("otel", { testTimeout: 30_000 }),
-      room("testing", { testTimeout: 30_000 }),
+      quick("unit"),
+      // One project for all of these, since each project translates and imports the source anew.
+      quick("database", [
+        "queries",
+        "worker",
+        "answers",
+        "scheduler",
+        "drain",
+        "admin",
+        "dashboard",
+        "otel",
+        "testing",
+      ]),
+      slowRoom("drivers", { testTimeout: 30_000, isolate: false, execArgv: NO_OPTIMISER }),
+      slowRoom("cli", { testTimeout: 60_000, isolate: false }),
+      slowRoom("docs", { testTimeout: 120_000, isolate: false }),
       slowRoom("guarantees", { testTimeout: 60_000 }),
       slowRoom("connections", { testTimeout: 60_000 }),
       slowRoom("waits", { testTimeout: 60_000 }),

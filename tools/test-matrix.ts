@@ -36,9 +36,8 @@ const places: readonly Place[] = [
 ];
 
 const databaseRooms = [
-  "queries",
-  "worker",
-  "drivers",
+  "database",
+  "slow/drivers",
   "slow/connections",
   "slow/guarantees",
   "slow/migrations",

@@ -1,6 +1,7 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
+import type { TestProjectInlineConfiguration } from "vitest/config";
 import config from "../../vitest.config.js";
 import { projectFolder, readPage } from "./pages.js";
 
@@ -9,10 +10,10 @@ const { scripts } = JSON.parse(read("package.json")) as {
   readonly scripts: Readonly<Record<string, string>>;
 };
 
-const projects = (config.test?.projects ?? []).map((project) => {
-  const { test: settings } = project as { readonly test: { readonly name: string } };
-  return settings.name;
-});
+const settings = (config.test?.projects ?? []).map(
+  (project) => (project as TestProjectInlineConfiguration).test,
+);
+const projects = settings.map((project) => project?.name as string);
 
 /** The projects that a script runs, by its one pattern. */
 function runBy(script: string): readonly string[] {
@@ -21,9 +22,11 @@ function runBy(script: string): readonly string[] {
   return projects.filter((name) => name.startsWith(start) === (not === ""));
 }
 
-test("every folder of test/ is a project, or supports them", () => {
+test("every folder of test/ belongs to a project, or supports them", () => {
   const folders = readdirSync(join(projectFolder, "test"));
-  const rooms = projects.map((name) => name.replace("slow/", ""));
+  const rooms = settings
+    .flatMap((project) => project?.typecheck?.include ?? project?.include ?? [])
+    .map((pattern) => /^test\/([\w-]+)\/\*\*/.exec(pattern)?.[1]);
   expect(folders.filter((folder) => !rooms.includes(folder))).toEqual(["support"]);
 });
 

@@ -74,7 +74,7 @@ describe("an enqueue", () => {
       const log = createLog();
       await using worker = at.workerWith(log.handlers);
       await worker.start();
-      await pause(200);
+      await at.untilListening();
       await at.room.db.transaction(
         async (tx) => {
           await tx.execute("select 1 from queue_jobs");

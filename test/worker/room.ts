@@ -53,6 +53,15 @@ const JOB_QUERY = `
     (extract(epoch from started_at) * 1000)::float8 as "startedMs"
   from queue_jobs where id = $1`;
 
+/** Only tables that were written to: for each one, the server makes new files for all its indexes. */
+const CLEAR = `
+  do $$ begin execute (
+    select coalesce('truncate ' || string_agg(name, ', ') || ' cascade', '')
+    from unnest('{queue_jobs, queue_processed_keys, queue_workers, queue_controls, queue_schedules, queue_user_schedules,
+      queue_limits, queue_steps, queue_messages, queue_activity, queue_journal}'::text[]) as name
+    where pg_relation_size(name::regclass) > 0
+  ); end $$`;
+
 /** Opens a room on a fresh database. */
 export async function openRoom(): Promise<Room> {
   const database = await createDatabase();
@@ -70,9 +79,7 @@ export async function openRoom(): Promise<Room> {
     rows: async <T extends pg.QueryResultRow>(text: string, values: unknown[] = []) =>
       (await pool.query<T>(text, values)).rows,
     async clear() {
-      await pool.query(
-        "truncate queue_jobs, queue_processed_keys, queue_workers, queue_controls, queue_schedules, queue_user_schedules, queue_limits, queue_steps, queue_messages, queue_activity, queue_journal cascade",
-      );
+      await pool.query(CLEAR);
       spy = createEventSpy();
     },
     close: database.drop,
