@@ -65,7 +65,7 @@ const unknown = (count: number): string => `
 export const claimCost: Benchmark = {
   name: "claim-cost",
   title: "Claim cost by what else is in the table",
-  run: (bench) => measureBeside(bench, historiesOf(bench.jobs)),
+  run: (bench) => measureBeside(bench, Math.min(bench.jobs, 20_000), historiesOf(bench.jobs)),
 };
 
 /** Whether a claim costs more the more jobs sleep. */
@@ -73,14 +73,18 @@ export const claimCostAsleep: Benchmark = {
   name: "asleep",
   title: "Claim cost by how many jobs sleep in a step",
   run: (bench) =>
-    measureBeside(bench, [
+    // A long drain: in its first moment a worker does what it does for steps once a minute.
+    measureBeside(bench, bench.jobs, [
       { label: "empty table" },
       { label: `${bench.jobs.toLocaleString("en-US")} asleep`, fill: sleeping(bench.jobs) },
     ]),
 };
 
-async function measureBeside(bench: Bench, histories: readonly History[]): Promise<Result> {
-  const jobs = Math.min(bench.jobs, 20_000);
+async function measureBeside(
+  bench: Bench,
+  jobs: number,
+  histories: readonly History[],
+): Promise<Result> {
   const entries = bench.entries(/^drizzle-queue, done: 0$/);
   const places = entries.flatMap((entry, of) =>
     histories.map((history, index) => ({

@@ -122,8 +122,13 @@ export const fanOut: Benchmark = {
     // As many as one step may enqueue.
     const jobs = Math.min(bench.jobs, 10_000);
     const lines = [
-      line("drizzle-queue, enqueued by the app", OURS, ["jobs", jobs, 1]),
-      line("drizzle-queue, enqueued by one step that waits for all", OURS, ["fanOut", jobs, 1]),
+      line("drizzle-queue, enqueued by the app", OURS, ["jobs", jobs, 3]),
+      line("drizzle-queue, enqueued by the app, which then reads all results", OURS, [
+        "jobsAndResults",
+        jobs,
+        3,
+      ]),
+      line("drizzle-queue, enqueued by one step that waits for all", OURS, ["fanOut", jobs, 3]),
       line("DBOS, a function that waits for all", DBOS, ["fanOut", jobs / 20, 1]),
     ];
     await measure(bench, lines);

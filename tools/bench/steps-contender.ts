@@ -6,6 +6,8 @@ export interface StepsContender {
   steps(count: number): Promise<void>;
   /** Runs so many jobs that the app has enqueued. */
   jobs?(count: number): Promise<void>;
+  /** The same, and then reads and checks their results, as a function that waits for them does. */
+  jobsAndResults?(count: number): Promise<void>;
   /** Runs one function that enqueues so many jobs and waits for all their results. */
   fanOut?(count: number): Promise<void>;
   /** Sends a message to a function that waits for it. Gives the milliseconds from then on until that goes on. */

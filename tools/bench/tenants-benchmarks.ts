@@ -92,6 +92,8 @@ export const fairTurns: Benchmark = {
 const measure = (bench: Bench, entry: Entry, fill: string): Promise<Delays> =>
   withLive(bench, entry, 20, async ({ worker, producer, database }) => {
     if (fill !== "") await bench.server.query(database, `${fill}; analyze queue_jobs`);
+    // Otherwise the system writes the million to disk at some later moment, and every commit waits for that.
+    await bench.server.query(database, "checkpoint");
     await sleep(2_000);
     const produced = await producer.call("produce", { count: 9 * SECONDS, perSecond: 9 });
     // For the last ones.

@@ -82,6 +82,23 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
   });
   const worker = createWorker({ queue, db, concurrency, handlers });
 
+  const runJobs = async (count: number): Promise<readonly number[]> => {
+    small = 0;
+    const all = new Promise<void>((resolve) => {
+      onSmall = () => {
+        if (small === count) resolve();
+      };
+    });
+    const items = Array.from({ length: count }, (_, n) => ({
+      name: "small" as const,
+      payload: { n },
+    }));
+    const enqueued = await db.transaction((tx) => queue.enqueueMany(tx, items));
+    await all;
+    await untilSettled();
+    return enqueued.map(({ id }) => id);
+  };
+
   return {
     async start() {
       await migrate(db, { migrationsFolder: "drizzle" });
@@ -90,20 +107,11 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
     async steps(count) {
       await run((n) => queue.enqueueNow(db, "steps", { n, count }));
     },
-    async jobs(count) {
-      small = 0;
-      const all = new Promise<void>((resolve) => {
-        onSmall = () => {
-          if (small === count) resolve();
-        };
-      });
-      const items = Array.from({ length: count }, (_, n) => ({
-        name: "small" as const,
-        payload: { n },
-      }));
-      await db.transaction((tx) => queue.enqueueMany(tx, items));
-      await all;
-      await untilSettled();
+    jobs: async (count) => void (await runJobs(count)),
+    async jobsAndResults(count) {
+      const text = "select id, status, result from queue_jobs where id = any($1) order by id";
+      const { rows } = await pool.query(text, [await runJobs(count)]);
+      for (const { result } of rows) numbered.parse(result);
     },
     async fanOut(count) {
       await run((n) => queue.enqueueNow(db, "fanOut", { n, count }));

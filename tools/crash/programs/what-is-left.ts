@@ -1,5 +1,5 @@
 import process from "node:process";
-import { queryObjects } from "node:v8";
+import { getHeapCodeStatistics, queryObjects } from "node:v8";
 import type { RestEntry } from "../ledger/entries.js";
 
 /** Node's own class of timers, which has no other name. */
@@ -12,11 +12,14 @@ clearTimeout(probe);
  */
 const CLASSES = { AbortSignal, Promise, Timeout: probe.constructor };
 
-/** The heap without garbage. */
+/** The heap without garbage, and without compiled code, which grows until every function that runs is optimised. */
 export function heapBytes(): number {
   if (globalThis.gc === undefined) throw new Error("Start this with --expose-gc.");
   globalThis.gc();
-  return process.memoryUsage().heapUsed;
+  const code = getHeapCodeStatistics();
+  return (
+    process.memoryUsage().heapUsed - code.code_and_metadata_size - code.bytecode_and_metadata_size
+  );
 }
 
 /** Counts what is left in this process. Without garbage, so that the same work leaves the same. */

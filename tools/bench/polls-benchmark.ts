@@ -1,0 +1,59 @@
+import { type Bench, type Benchmark, figure, interleave, type Result } from "./benchmark.js";
+import { startChild } from "./child.js";
+import type { Entry } from "./contender.js";
+import { withLive } from "./live.js";
+
+const PER_SECOND = 400;
+const JOBS = 2_000;
+
+const CLAIMS = `
+  select coalesce(sum(calls), 0)::int as calls from pg_stat_statements
+  where query like '%lease_version = lease_version +%' and dbid = (select oid from pg_database where datname = current_database())`;
+
+/** Whether more workers send more claims for the same jobs. */
+export const polls: Benchmark = {
+  name: "polls",
+  title: "Claims under load, by how many workers run",
+  async run(bench): Promise<Result> {
+    const [entry] = bench.entries(/^drizzle-queue, rows kept \(default\)$/);
+    if (entry === undefined) throw new Error("There is no entry with defaults.");
+    const lines = [1, 4, 16].map((workers) => ({ workers, runs: [] as number[] }));
+    await interleave(lines, bench.rounds, async ({ workers, runs }) => {
+      runs.push(await claimsPerJob(bench, entry, workers));
+    });
+    return {
+      columns: ["claims for each job"],
+      rows: lines.map(({ workers, runs }) => ({
+        label: `workers: ${workers}`,
+        cells: [figure(runs)],
+      })),
+      notes: [
+        `${JOBS} jobs at ${PER_SECOND} a second, after as many that are not counted. Each worker is a process.`,
+      ],
+    };
+  },
+};
+
+const claimsPerJob = (bench: Bench, entry: Entry, workers: number): Promise<number> =>
+  withLive(bench, entry, 5, async ({ producer, database }) => {
+    const { server } = bench;
+    const options = {
+      url: server.urlOf(database),
+      concurrency: bench.concurrency,
+      settings: entry.settings,
+    };
+    const others = await Promise.all(
+      Array.from({ length: workers - 1 }, () => startChild(entry, options)),
+    );
+    const claimsAfterJobs = async (first: number): Promise<number> => {
+      await producer.call("produce", { count: JOBS, first, perSecond: PER_SECOND });
+      return (await server.query<{ calls: number }>(database, CLAIMS))[0]?.calls ?? Number.NaN;
+    };
+    try {
+      await Promise.all(others.map((worker) => worker.call("work", { handlerMs: 5 })));
+      const before = await claimsAfterJobs(0);
+      return ((await claimsAfterJobs(JOBS)) - before) / JOBS;
+    } finally {
+      await Promise.all(others.map((worker) => worker.kill()));
+    }
+  });
