@@ -25,9 +25,9 @@ interface Contest {
  *
  * Left to chance that is rare: a worker stops by itself when a lease runs out,
  * and the server ends its transaction. So the handler of a contested job says
- * when it has the job. From then on this process's renewals, its settling and
- * the first statements of its commits are on their way until another process
- * says that it has the job now.
+ * when it has the job. From then on this process's renewals and its settling
+ * are on their way until another process says that it has the job now. A handler
+ * that commits keeps its transaction busy for as long.
  */
 export function contest(proxy: Proxy, all: readonly Slot[], leaseMs: number): void {
   const contests = new Map<Slot, Contest>();
@@ -64,9 +64,5 @@ export function contest(proxy: Proxy, all: readonly Slot[], leaseMs: number): vo
 
 const CONTESTED = /^select 'contested (\d+)'$/;
 
-/**
- * Renewals, whatever settles, and the limit of a commit's transaction. Once the
- * limit has arrived, nothing but the guard keeps that transaction from completing the job.
- */
-const WORDS =
-  /^renew|^(complete|remove|discard|wait|end)(_|$)(?!waits)|set_config\('statement_timeout'/;
+/** Renewals, and whatever settles. */
+const WORDS = /^renew|^(journal_)?(complete|remove|discard|wait|end)(_|$)(?!waits)/;

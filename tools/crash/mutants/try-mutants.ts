@@ -1,7 +1,7 @@
 import { rmSync } from "node:fs";
 import { walkAll } from "../interleavings/walk-all.js";
 import { judgedRun } from "../judge.js";
-import { LEVELS, type Level } from "../plan/level.js";
+import { LEVELS } from "../plan/level.js";
 import { makePlan } from "../plan/make-plan.js";
 import { sourceState, table } from "../report/markdown.js";
 import { type Mutant, mutation } from "./mutant.js";
@@ -25,10 +25,9 @@ export async function tryMutant(
   seeds: number,
   countsOrders: boolean,
 ): Promise<MutantResult> {
-  const t0 = LEVELS["T0"];
-  if (t0 === undefined) throw new Error("There is no level T0.");
-  // A mutant that strands jobs is not waited for as long as a healthy fleet is.
-  const level: Level = { ...t0, quietMs: 40_000 };
+  // With less time to come to rest than a healthy fleet gets, a slow machine would pass for a fault.
+  const level = LEVELS["T0"];
+  if (level === undefined) throw new Error("There is no level T0.");
   const orders = countsOrders ? await inOrders(mutant) : "–";
   const startedMs = performance.now();
   for (let seed = 1; seed <= seeds; seed += 1) {

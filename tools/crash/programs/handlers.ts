@@ -63,8 +63,11 @@ export function createHandlers(tools: HandlerTools) {
       }),
     ),
     contested: tell(async (attempt) => {
-      await contend(attempt);
-      await attempt.commit((tx) => effect(tx, attempt));
+      await attempt.commit(async (tx) => {
+        await contend(attempt);
+        await outlastLease(tx, attempt);
+        await effect(tx, attempt);
+      });
     }),
     "contested-settle": tell(async (attempt) => {
       await tellOutside(attempt);
@@ -134,6 +137,23 @@ async function attemptOf(
 async function contend({ payload, job, tools }: Attempt): Promise<void> {
   await tools.outside.query(contestedText(payload.no));
   if (job.attempt > 1) await pauseFor(LINGER_MS);
+}
+
+/**
+ * Keeps a transaction busy, so that the server does not end it, until the lease is renewed or another worker has the
+ * job. Every other job goes on as soon as its lease has run out. Then nothing but the guard refuses the commit.
+ */
+async function outlastLease(tx: Tx, { job, version, payload }: Attempt): Promise<void> {
+  const beyond = payload.no % 2 === 0 ? "0" : "3 seconds";
+  const leaseEnd = async (): Promise<unknown> => {
+    const { rows } = await tx.execute(sql`
+      select lease_until::text from public.queue_jobs
+      where id = ${job.id} and lease_version = ${version} and lease_until + ${beyond}::interval > clock_timestamp()`);
+    return rows[0]?.["lease_until"];
+  };
+  const first = await leaseEnd();
+  if (first === undefined) return;
+  while ((await leaseEnd()) === first) await pauseFor(50);
 }
 
 /** Keeps the process's only thread busy, as a large synchronous computation does. */

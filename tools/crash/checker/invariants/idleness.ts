@@ -30,12 +30,11 @@ const mostObjects = (stuck: number): Readonly<Record<string, number>> => ({
 });
 
 /**
- * What a heap gains by working at all: compiled code, prepared statements, pools,
- * what was loaded when first used. 3 MB after 300 attempts, 4.1 after 850; 3,000 jobs with steps in one
- * process add nothing after the first 500. It is too coarse to see what a few hundred jobs leave behind, which is why
+ * What a heap gains by working at all, compiled code aside: prepared statements, pools, what was loaded when first
+ * used. 2.7 MB after 3,100 attempts. It is too coarse to see what a few hundred jobs leave behind, which is why
  * objects are counted besides.
  */
-const WARM_UP_BYTES = 5_000_000;
+const WARM_UP_BYTES = 4_000_000;
 /** 1 MB per 100,000 jobs, in bytes. A held job is a kilobyte at least. */
 const BYTES_PER_JOB = 10;
 
