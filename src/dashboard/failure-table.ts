@@ -1,4 +1,5 @@
 import type { FailureGroup, FailureGroups, FailuresFilter } from "../admin/index.js";
+import { shellWord } from "../admin/shell-word.js";
 import { button } from "./button.js";
 import { html, type Markup, type Part } from "./html.js";
 import type { PageRequest } from "./page-request.js";
@@ -32,29 +33,29 @@ export function failureTable(
 ${left > 0 && html`<p class="none"><a href="${request.paths.toJobs({ status: "failed", ...filter })}">And ${quantity(left, isAtLeast)} more ${left === 1 ? "error" : "errors"}</a>, not seen since.</p>`}`;
 }
 
-function row(
-  request: PageRequest,
-  group: FailureGroup,
-  { queue, name, error: only }: Filter,
-): Markup {
+function row(request: PageRequest, group: FailureGroup, { queue, name }: Filter): Markup {
   const { now, paths, mayAct } = request;
   const { error, jobs, isAtLeast, firstAt, latest } = group;
   const alike = { error, queue, name };
-  const all = paths.toJobs({ status: "failed", ...alike });
+  // Among many failed jobs, those of one queue and name are found by an index.
+  const narrowed = isAtLeast && group.of.length === 1 ? group.of[0] : undefined;
+  const all = paths.toJobs({ status: "failed", ...alike, ...narrowed });
   return html`<tr>
 <th scope="row"><a class="error" href="${all}">${latest.lastError || "No error is stored"}</a><small><a href="${paths.to({ page: "job", id: latest.id })}">${latest.name} #${latest.id}</a>${otherNames(group)}</small><small class="narrow">${quantity(jobs, isAtLeast)} failed, the last ${moment(latest.finishedAt, now)}</small></th>
 <td class="wide end">${moment(firstAt, now)}</td>
 <td class="wide end">${moment(latest.finishedAt, now)}</td>
 <td class="wide end">${quantity(jobs, isAtLeast)}</td>
-${mayAct && html`<td class="end">${isAtLeast ? uncounted(all, only) : requeue(jobs, alike)}</td>`}
+${mayAct && html`<td class="end">${isAtLeast ? uncounted(request, alike) : requeue(jobs, alike)}</td>`}
 </tr>`;
 }
 
-/** The page of a single error counts as many as one request may change. */
-const uncounted = (all: string, only: string | undefined): Markup =>
-  only === undefined
-    ? html`<a href="${all}">Count all</a>`
-    : html`<code>npx drizzle-queue requeue --error ${only}</code>`;
+/** "Count all" counts as many as one request may change. The command line takes more. */
+const uncounted = ({ paths, query }: PageRequest, alike: Filter): Markup =>
+  query.get("count") !== "all"
+    ? html`<a href="${paths.toJobs({ status: "failed", ...alike, count: "all" })}">Count all</a>`
+    : html`<code>npx drizzle-queue requeue ${Object.entries(alike)
+        .flatMap(([flag, value]) => (value === undefined ? [] : `--${flag} ${shellWord(value)}`))
+        .join(" ")}</code>`;
 
 /** It says how many jobs it is for. So there is none where not all were counted. */
 const requeue = (jobs: number, alike: Readonly<Record<string, string | undefined>>): Markup =>

@@ -66,19 +66,20 @@ ${next !== null && html`<a rel="next" href="${paths.toJobs({ ...selection, after
 /** So many groups are shown above the list of failed jobs. */
 const GROUPS_SHOWN = 20;
 
-/** Failed jobs by their error. For a single error so many are looked at as one request may change. */
+/** Failed jobs by their error. After "Count all", so many are looked at as one request may change. */
 async function failuresOf(
   request: PageRequest,
   { status, ...filter }: JobsLink,
 ): Promise<Markup | undefined> {
   if (status !== "failed") return undefined;
   const isOne = filter.error !== undefined;
+  const countsAll = isOne && request.query.get("count") === "all";
   const failures = await request.admin.listFailures(request.db, {
     queue: filter.queue,
     name: filter.name,
     error: filter.error,
     limit: GROUPS_SHOWN,
-    reach: isOne ? MAX_LISTED : LOOKED_AT,
+    reach: countsAll ? MAX_LISTED : LOOKED_AT,
   });
   if (failures.groups.length === 0) return undefined;
   return html`<h2 id="errors">${isOne ? "This error" : "By error"}</h2>

@@ -14,6 +14,8 @@ import { moment } from "./times.js";
 const COUNTED = 10_000;
 /** How many failed jobs are counted if the visitor asks for more. */
 const MOST_FAILED = 1_000_000;
+/** How many failed jobs are grouped by their error, which takes ten times as long as to count them. */
+const GROUPED = 2_000;
 const FAILURES_SHOWN = 8;
 const KEYS_SHOWN = 5;
 const JOBS_SHOWN = 8;
@@ -34,7 +36,7 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   const heldUpKeys = mayBeHeldUp ? await admin.listHeldUpKeys(db, { limit: KEYS_SHOWN }) : [];
   const facts = { counts, paused, workers, defined: defined.queues, limit: COUNTED, failedLimit };
   const { total, queues } = summarise(facts);
-  const failures = await admin.listFailures(db, { limit: FAILURES_SHOWN, reach: COUNTED });
+  const failures = await admin.listFailures(db, { limit: FAILURES_SHOWN, reach: GROUPED });
   const period = periodOf(query);
   const ran = await readActivity(request, period);
   const overview = request.paths.to({ page: "overview" });

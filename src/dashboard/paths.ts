@@ -14,6 +14,8 @@ export interface JobsLink {
   readonly name?: string | undefined;
   /** The kind of error of failed jobs. */
   readonly error?: string | undefined;
+  /** Whether to count all jobs with that error, which may take a second. */
+  readonly count?: "all" | undefined;
   readonly after?: string | undefined;
 }
 

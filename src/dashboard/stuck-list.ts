@@ -36,7 +36,7 @@ export function stuckList(request: PageRequest, facts: StuckFacts): Markup {
     ...facts.heldUpKeys.map((key) => (key.head.status === "failed" ? held : heldUp)(request, key)),
     ...stuck.lost.map((count) => lost(request, count)),
     ...stuck.unreadable.map((count) => unreadable(request, count)),
-    ...lateQueues(request, stuck.late),
+    ...lateQueues(request, stuck.late, facts),
     ...stuck.overdue.map(
       ({ name, nextDueAt }): Stuck => ({
         isBad: true,
@@ -176,11 +176,18 @@ function unreadable(request: PageRequest, count: JobCounts): Stuck {
 }
 
 /** One line for each queue: a backlog makes all its names late. */
-function lateQueues(request: PageRequest, late: readonly JobCounts[]): readonly Stuck[] {
+function lateQueues(
+  request: PageRequest,
+  late: readonly JobCounts[],
+  facts: StuckFacts,
+): readonly Stuck[] {
   return [...new Set(late.map(({ queue }) => queue))].map((queue) => {
     const counts = late.filter((count) => count.queue === queue);
     const only = counts.length === 1 ? counts[0] : undefined;
-    const running = sum(counts, "running");
+    const running = sum(
+      only ? counts : facts.counts.filter((count) => count.queue === queue),
+      "running",
+    );
     return {
       isBad: false,
       why: html`${only ? nameOf(only) : html`Queue ${strong(queue)}`} is behind. ${waiting(counts, request)}, and ${quantity(running)} ${running === 1 ? "runs" : "run"}.`,

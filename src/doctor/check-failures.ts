@@ -1,6 +1,6 @@
+import { shellWord } from "../admin/shell-word.js";
 import type { FailureFacts } from "../queries/operate/failure-facts.js";
 import type { Finding } from "./finding.js";
-import { shellWord } from "./shell-word.js";
 
 /** A finding needs this many failed jobs of one name in a day. Fewer may be chance. */
 export const FEWEST_FAILED = 5;

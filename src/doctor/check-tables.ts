@@ -1,8 +1,8 @@
+import { shellWord } from "../admin/shell-word.js";
 import type { IndexFacts, TableFacts } from "../queries/server/table-facts.js";
 import type { TableNames } from "../tables/table-names.js";
 import type { ExpectedTable } from "./expected-tables.js";
 import { type Finding, listText } from "./finding.js";
-import { shellWord } from "./shell-word.js";
 
 /**
  * The columns that a claim, a renewal or a release changes. An index on one of them prevents HOT

@@ -1,10 +1,10 @@
+import { shellWord } from "../admin/shell-word.js";
 import { stuckWork, type Work } from "../admin/stuck-work.js";
 import { lengthText } from "../admin/time-texts.js";
 import type { JobCounts } from "../queries/operate/count-jobs.js";
 import type { StoredWorker } from "../queries/operate/list-workers.js";
 import type { StoredSchedule } from "../queries/schedules/schedule-controls.js";
 import { type Finding, listText } from "./finding.js";
-import { shellWord } from "./shell-word.js";
 
 /** Checks whether workers run the jobs, and in time. */
 export function checkWork(work: Work): readonly Finding[] {

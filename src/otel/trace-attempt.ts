@@ -65,7 +65,7 @@ export async function traceAttempt(
   const { end, handlerMs } = await context.with(active, work.run);
   const attributes = { ...shared, ...recordEnd(span, end, startedMs + handlerMs) };
   span.end(startedMs + handlerMs);
-  batch?.leave(startedMs + handlerMs);
+  batch?.leave(startedMs + handlerMs, "error.type" in attributes);
   const { consumed, processDuration, waitDuration } = meters();
   consumed.add(1, attributes);
   processDuration.record(handlerMs / 1_000, attributes);

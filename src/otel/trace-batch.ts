@@ -3,6 +3,7 @@ import {
   propagation,
   ROOT_CONTEXT,
   type Span,
+  SpanStatusCode,
   type Tracer,
   trace,
 } from "@opentelemetry/api";
@@ -12,8 +13,8 @@ import { attributesOf } from "./attributes.js";
 /** One call of a handler for several jobs. */
 export interface TracedBatch {
   readonly span: Span;
-  /** Says when the attempt of one job has ended. The span ends with the last one. */
-  leave(atMs: number): void;
+  /** Says when the attempt of one job has ended. The span ends with the last one, and has errored if any has. */
+  leave(atMs: number, hasErrored: boolean): void;
 }
 
 const batches = new WeakMap<object, TracedBatch>();
@@ -38,7 +39,8 @@ export function traceBatch(
   const links = batch.flatMap(linkTo);
   const span = tracer.startSpan(`batch ${jobName}`, { attributes, links }, ROOT_CONTEXT);
   const endsMs: number[] = [];
-  const leave = (atMs: number): void => {
+  const leave = (atMs: number, hasErrored: boolean): void => {
+    if (hasErrored) span.setStatus({ code: SpanStatusCode.ERROR });
     endsMs.push(atMs);
     if (endsMs.length === batch.length) span.end(Math.max(...endsMs));
   };

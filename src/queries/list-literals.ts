@@ -1,5 +1,5 @@
 /**
- * Writes integers as a PostgreSQL array literal, for `$1::text::bigint[]`.
+ * Writes integers as a PostgreSQL array literal, for `$1::text::bigint[]`. They must be finite.
  *
  * Drivers encode arrays differently, but all of them pass a text on unchanged.
  */

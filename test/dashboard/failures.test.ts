@@ -68,9 +68,22 @@ test("a group that is too large for one look is counted on its own page", async 
   await insertFailed(10_050, "Error: no paper for order ");
   const browser = browse(room);
   const { body, text } = await browser.get();
-  expect(text).toMatch(/10,000\+ Count all/);
+  expect(text).toMatch(/2,000\+ Count all/);
   const path = /href="[^"]*(\/jobs[^"]*)">Count all</.exec(body)?.[1] ?? "";
   expect((await browser.get(path.replaceAll("&amp;", "&"))).text).toContain("Requeue 10,050");
+});
+
+test("among many failed jobs, a rare error leads to the jobs of its queue and name", async () => {
+  await insertFailed(10_050, "Error: no paper for order ");
+  await insertFailed(5, "Error: no ink for order ", "letter");
+  await insertFailed(2, "Error: no stamp for order ", "letter");
+  const browser = browse(room);
+  const path =
+    /href="[^"]*(\/jobs[^"]*)">Error: no ink/.exec((await browser.get()).body)?.[1] ?? "";
+  expect(path).toContain("name=letter");
+  const { text } = await browser.get(path.replaceAll("&amp;", "&"));
+  expect(text).toContain("Requeue 5");
+  expect(text).toContain("All 5 shown");
 });
 
 test.each<[string, Readonly<Record<string, string>>]>([

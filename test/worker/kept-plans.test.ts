@@ -108,11 +108,20 @@ test.each([
   expect([effects, await count("effects"), await uses()]).toEqual([6, 6, []]);
 });
 
-test("a guard that errors while it is prepared does no harm to later commits", async () => {
+test("a guard that errors before it is prepared does no harm to later commits", async () => {
+  await commit();
+  await pool.query("alter table queue_jobs rename locked_by to gone");
+  await expect(commit()).rejects.toMatchObject({ cause: { code: "42703" } });
+  await pool.query("alter table queue_jobs rename gone to locked_by");
+  await commitMany(2);
+  expect(await count("queue_jobs where status = 'done'")).toBe(2);
+});
+
+test("a guard that refuses at its first use is kept", async () => {
   await commit();
   expect(await commit(0).catch(refusedBy)).toBe("lost");
   await commitMany(2);
-  expect(await count("queue_jobs where status = 'done'")).toBe(2);
+  expect(await uses()).toEqual([3, 3]);
 });
 
 test("a migration does not break a kept plan", async () => {

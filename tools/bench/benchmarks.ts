@@ -11,6 +11,7 @@ import { enqueueAlone, enqueueInTransaction } from "./enqueue-benchmarks.js";
 import { idle } from "./idle-benchmark.js";
 import { lateCommits, latencyIdle, latencyLoaded, punctuality } from "./latency-benchmarks.js";
 import { memory, memoryOfPeers } from "./memory-benchmark.js";
+import { polls } from "./polls-benchmark.js";
 import { processes } from "./processes-benchmark.js";
 import { soakOurs, soakPeers } from "./soak-benchmark.js";
 import { fanOut, stepCost, wakeUps } from "./steps-benchmarks.js";
@@ -45,6 +46,7 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(enqueueAlone, 30_000, 2, 1.5),
   plan(latencyIdle, 0, 5, 9.5),
   plan(latencyLoaded, 0, 2, 1.5),
+  plan(polls, 0, 1, 1),
   plan(punctuality, 0, 2, 1.5),
   plan(lateCommits, 0, 2, 1),
   plan(idle, 0, 1, 1.5),

@@ -13,10 +13,12 @@ const queue = createQueue({ jobs: { report: defineJob({ payload: z.object({}) })
 /** How many rows the table gets for each of `--jobs`. */
 export const ROWS_PER_JOB = 100;
 
+/** Begins the label of a count that a visitor asks for, and that reads all failed jobs. */
+export const ON_REQUEST = "on request:";
+
 /** The pages, by their labels. */
 const pagesOf = (rows: number, groups: readonly FailureGroup[]): Record<string, string> => ({
   overview: "/",
-  "overview, all failed jobs counted": "/?failed=all",
   "activity of an hour": "/activity",
   "activity of a week": "/activity?period=week",
   "activity of one name": "/activity?period=day&queue=default&name=report",
@@ -28,10 +30,12 @@ const pagesOf = (rows: number, groups: readonly FailureGroup[]): Record<string, 
   "failed jobs": "/jobs?status=failed",
   "failed jobs of a common error": `/jobs?status=failed&error=${groups.at(0)?.error}`,
   "the five oldest failed jobs, by name": `/jobs?status=failed&name=${RARE_NAME}`,
-  "the five oldest failed jobs, by error": `/jobs?status=failed&error=${groups.at(-1)?.error}`,
+  "the five oldest failed jobs, by the link of their error": `/jobs?status=failed&error=${groups.at(-1)?.error}&queue=billing&name=${RARE_NAME}`,
   "a failed job": `/jobs/${groups.at(0)?.latest.id}`,
   "a job far back in its queue": `/jobs/${Math.round(rows * 0.98)}`,
   schedules: "/schedules",
+  [`${ON_REQUEST} "Count more" of the overview`]: "/?failed=all",
+  [`${ON_REQUEST} "Count all" of the rarest error`]: `/jobs?status=failed&error=${groups.at(-1)?.error}&count=all`,
 });
 
 /** How long each page of the dashboard takes when the jobs table is large. */
@@ -73,7 +77,7 @@ export const dashboardPages: Benchmark = {
       rows,
       notes: [
         `From the request to the last byte, without a network; the first visit counts too. ${size.toLocaleString("en")} jobs of 20 names in 4 queues: a tenth is open, and ${failed.toLocaleString("en")} have failed, spread over a week. The table has just been vacuumed, and no worker runs.`,
-        "The page of one error reads up to 100,000 failed jobs, so that its button can say how many it will touch.",
+        "The counts on request read all failed jobs.",
       ],
     };
   },

@@ -29,6 +29,8 @@ export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
     ...stepGoals(outcomes),
     ...commitGoals(outcomes),
     ...tenantGoals(outcomes),
+    loadedGoal(outcomes, "p50", 5),
+    loadedGoal(outcomes, "p99", 30),
     ...readingGoals(outcomes),
   ];
 }
@@ -51,6 +53,13 @@ function tenantGoals(outcomes: readonly Outcome[]): readonly Goal[] {
     },
   ];
 }
+
+const loadedGoal = (outcomes: readonly Outcome[], percentile: string, atMost: number): Goal => ({
+  what: `enqueue to start at 400 jobs a second, ${percentile}`,
+  unit: "ms",
+  atMost,
+  measured: asFigure(cellOf(outcomes, "latency-loaded", KEPT, `${percentile}, ms`)),
+});
 
 function drainGoals(outcomes: readonly Outcome[]): readonly Goal[] {
   const rate = (row: string) => cellOf(outcomes, "drain", row, "jobs/s");

@@ -1,13 +1,13 @@
 import { FIRST_SECOND } from "./answers-benchmark.js";
 import type { Figure } from "./benchmark.js";
-import { ROWS_PER_JOB } from "./dashboard-benchmark.js";
+import { ON_REQUEST, ROWS_PER_JOB } from "./dashboard-benchmark.js";
 import type { Goal } from "./goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
 
 /** What it may cost to look at jobs, and to wait for them. */
 export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
   {
-    what: "the slowest page of the dashboard, with 10,000,000 jobs in the table",
+    what: "the slowest page of the dashboard, with 10,000,000 jobs in the table, except for counts on request",
     unit: "ms",
     atMost: 300,
     measured: slowestPage(outcomes),
@@ -30,6 +30,7 @@ export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
 const slowestPage = (outcomes: readonly Outcome[]): Figure | undefined =>
   outcomes
     .find(({ name, run }) => name === "dashboard" && run.jobs * ROWS_PER_JOB >= 10_000_000)
-    ?.result.rows.flatMap(({ cells }) => asFigure(cells[0]) ?? [])
+    ?.result.rows.filter(({ label }) => !label.startsWith(ON_REQUEST))
+    .flatMap(({ cells }) => asFigure(cells[0]) ?? [])
     .toSorted((a, b) => a.median - b.median)
     .at(-1);

@@ -1,4 +1,4 @@
-import { shellWord } from "../../doctor/shell-word.js";
+import { shellWord } from "../../admin/shell-word.js";
 import { defineNameChange } from "../define-name-change.js";
 
 export const pauseQueue = defineNameChange({

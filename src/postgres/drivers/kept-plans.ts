@@ -1,5 +1,6 @@
 import type { Statement } from "../../drizzle/executor.js";
 import { isMissingPlan } from "../../drizzle/sql-errors.js";
+import { refusedBy } from "../../queries/settle/guard-job.js";
 import { asArguments, plainText, type Sql } from "../../queries/without-parameters.js";
 import { monotonicMs } from "../../time/clock.js";
 
@@ -49,9 +50,9 @@ export class KeptPlans {
       else texts.push(...this.#executing(sql));
     }
     return query(texts.join("; ")).catch((error: unknown) => {
-      // A rollback undoes neither `prepare` nor `deallocate`, and the error does not tell whether they ran.
-      const wasPreparing = texts.length > all.length;
-      if (wasPreparing || isMissingPlan(error)) this.#isAllowed = false;
+      // A rollback undoes neither `prepare` nor `deallocate`, and only a refusal by the guard tells that they ran.
+      const isInDoubt = texts.length > all.length && refusedBy(error) === undefined;
+      if (isInDoubt || isMissingPlan(error)) this.#isAllowed = false;
       throw error;
     });
   }

@@ -119,15 +119,16 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   const pool = (db as { readonly $client?: unknown }).$client as object;
   let client: PooledClient | undefined;
   let lent: LentClient | undefined;
-  let hasOpened = false;
+  let isOpening = false;
   let callOff = (): void => {};
   const giveUp = (error: Error): void => {
     surrender(error);
     client?.connection?.stream?.destroy(error);
   };
   const run = async (tx: PgTransaction): Promise<void> => {
+    isOpening = lent?.opened() !== undefined;
     const opened = (await lent?.opened()) ?? (await open(tx, opening()));
-    hasOpened = true;
+    isOpening = false;
     callOff();
     const closeWith = closing.has(pool) ? lent?.closeWith : undefined;
     await work(tx, { opened, isLost: () => reason() !== undefined, giveUp, closeWith });
@@ -147,7 +148,7 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
     ]);
     if (lent?.hasClosed() === true) closing.add(pool);
   } catch (error) {
-    if (hasOpened || !isMissingPlan(error)) throw error;
+    if (!isOpening || !isMissingPlan(error)) throw error;
     // The app has reset this session, which keeps no plans from now on. No work was done yet.
     return transactOnNodePostgres(db, opening, work);
   } finally {

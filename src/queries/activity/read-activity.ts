@@ -43,8 +43,7 @@ const text = `
   )
   select json_build_object('queue', queue, 'name', name, 'lastMinute', (select date_part('epoch', last) / 60 from period))::text as about,
     -- Written by hand: json_agg takes twice as long.
-    string_agg(concat('[', (date_part('epoch', begins_at) / 60)::bigint, ',', done, ',', failed, ',', retried, ',',
-      translate(waited::text, '{}', '[]'), ',', translate(took::text, '{}', '[]'), ']'), ',') as counts
+    string_agg(concat('[', (date_part('epoch', begins_at) / 60)::bigint, ',', done, ',', failed, ',', retried, ',', waited, ',', took, ']'), ',') as counts
   from period cross join part cross join lateral (
     select * from {activity}
     where minutes = part.minutes and begins_at >= part.since and begins_at < last + ${slice}
@@ -62,7 +61,7 @@ export function readActivity(
     const rows = await executor.run(prepared.bind({ minutes, slices, delay_ms: delayMs }));
     return rows.map(({ about, counts }) => ({
       ...JSON.parse(String(about)),
-      counts: JSON.parse(`[${String(counts)}]`),
+      counts: JSON.parse(`[${String(counts).replaceAll("{", "[").replaceAll("}", "]")}]`),
     }));
   };
 }

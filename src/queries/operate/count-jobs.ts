@@ -125,7 +125,8 @@ const text = `
     union all
     select queue, name, 'failed', count(*), 0, null, 0, 0 from (
       select queue, name from {jobs}
-      where finished_at is not null and outcome = 'failed' order by finished_at desc, id desc limit $failed_limit::int
+      -- With a constant, the plan may be to read and sort the whole index of failed jobs.
+      where finished_at is not null and outcome = (select 'failed'::text) order by finished_at desc, id desc limit $failed_limit::int
     ) as latest group by queue, name
   )
   select to_json(counts)::text as counts

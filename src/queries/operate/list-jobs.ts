@@ -60,6 +60,13 @@ const ended: Order = {
   at: "finished_at",
 };
 
+/** The same for the failed jobs of one queue and name, which have an index of their own. Until its migration has run, all failed jobs may be read. */
+const failedOfName: Order = {
+  ...ended,
+  where:
+    "finished_at is not null and outcome = 'failed' and queue = $queue::text and name = $name::text",
+};
+
 const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string => {
   // Whole rows, since the columns of the answer are calculated only for the rows that fit.
   const walked = `
@@ -106,12 +113,14 @@ export function listJobs(
     blocked: prepare("blocked_queue", ofQueue(blocked)),
   };
   const ofEnded = prepare("ended", ended);
+  const ofName = prepare("failed_named", failedOfName);
   const ofFailed = listFailedJobs(tables);
   const listEnded = async (executor: Executor, request: JobsRequest): Promise<JobsFound> => {
     const { status, queue, name, kind } = request;
-    const hasIndex = status === "failed" && (queue ?? name) !== null && kind === null;
-    const found = hasIndex ? await ofFailed(executor, request) : undefined;
-    return found ?? walk(executor, ofEnded, request);
+    if (status !== "failed" || (queue ?? name) === null) return walk(executor, ofEnded, request);
+    if (kind === null)
+      return (await ofFailed(executor, request)) ?? walk(executor, ofEnded, request);
+    return walk(executor, queue === null || name === null ? ofEnded : ofName, request);
   };
   return async (executor, request) => {
     const { status, queue, limit, after: place } = request;
