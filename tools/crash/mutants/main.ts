@@ -6,10 +6,11 @@ import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
 import { STEP_MUTANTS } from "./step-mutants.js";
 import { type MutantResult, mutantReport, tryMutant } from "./try-mutants.js";
 
-const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--part i/n] [--no-orders] [--out file]
+const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--jobs n] [--part i/n] [--no-orders] [--out file]
   --only   the mutants whose name holds this text
   --seeds  how many seeds are tried until a mutant is seen (3)
-  --part   every n-th mutant from the i-th on, for runs side by side
+  --jobs   how many ordinary jobs a run has (2000)
+  --part   every n-th mutant from the i-th on, for runs on several machines
   --no-orders  do not count the orders of statements that show a mutant
   --out    write the table to this file too, in Markdown`;
 
@@ -18,6 +19,7 @@ const { values } = parseArgs({
   options: {
     only: { type: "string", default: "" },
     seeds: { type: "string", default: "3" },
+    jobs: { type: "string", default: "2000" },
     part: { type: "string", default: "1/1" },
     "no-orders": { type: "boolean", default: false },
     out: { type: "string" },
@@ -36,7 +38,11 @@ async function main(): Promise<number> {
   );
   const results: MutantResult[] = [];
   for (const mutant of mutants) {
-    const result = await tryMutant(mutant, Number(values.seeds), !values["no-orders"]);
+    const result = await tryMutant(mutant, {
+      seeds: Number(values.seeds),
+      jobs: Number(values.jobs),
+      countsOrders: !values["no-orders"],
+    });
     results.push(result);
     const seen = result.seed === null ? "NOT SEEN" : `seed ${result.seed}, ${result.example}`;
     process.stderr.write(

@@ -5,12 +5,13 @@ const SCAN = "queries/claim/scan.ts";
 const CLAIM_REQUEST = "queries/claim/claim-request.ts";
 const TRANSACTION = "worker/attempt/guarded-transaction.ts";
 
-/** The processed key is written by a statement of its own, before the transaction ends. */
+/** The processed key is written by a statement of its own, a second before the transaction ends. */
 const KEY_FIRST = `
-  await own.run({ name: "mutant_key", values: [held.job.id], text:
+  if (held.job?.idempotencyKey) await own.run({ name: "mutant_key", values: [held.job.id], text:
     'insert into public.queue_processed_keys (name, idempotency_key, job_id, input_hash, processed_at) ' +
     'select name, idempotency_key, id, input_hash, statement_timestamp() from public.queue_jobs ' +
-    'where id = $1::bigint and idempotency_key is not null on conflict do nothing' });`;
+    'where id = $1::bigint and idempotency_key is not null on conflict do nothing' })
+    .then(() => new Promise((resolve) => setTimeout(resolve, 1000)));`;
 
 /** Faults at fences and atomicity: each is to be seen in a T0 run. */
 export const FENCE_MUTANTS: readonly Mutant[] = [
@@ -202,7 +203,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
       [
         "worker/claim/claim-plan.ts",
         ": jittered(options.pollIntervalMs);",
-        ": jittered(CLOSE_POLL_MS);",
+        ": jittered(10);",
       ],
     ],
     expects: ["I15"],

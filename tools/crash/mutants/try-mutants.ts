@@ -19,15 +19,23 @@ export interface MutantResult {
   readonly orders: string;
 }
 
+/** How hard a mutant is looked for. */
+export interface Effort {
+  readonly seeds: number;
+  /** In place of the level's. */
+  readonly jobs: number;
+  readonly countsOrders: boolean;
+}
+
 /** Runs level T0 with seeds from 1 on, until the mutant is seen. */
 export async function tryMutant(
   mutant: Mutant,
-  seeds: number,
-  countsOrders: boolean,
+  { seeds, jobs, countsOrders }: Effort,
 ): Promise<MutantResult> {
   // With less time to come to rest than a healthy fleet gets, a slow machine would pass for a fault.
-  const level = LEVELS["T0"];
-  if (level === undefined) throw new Error("There is no level T0.");
+  const t0 = LEVELS["T0"];
+  if (t0 === undefined) throw new Error("There is no level T0.");
+  const level = { ...t0, jobs };
   const orders = countsOrders ? await inOrders(mutant) : "–";
   const startedMs = performance.now();
   for (let seed = 1; seed <= seeds; seed += 1) {
