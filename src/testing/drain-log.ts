@@ -28,8 +28,12 @@ export interface DrainReport<N extends string = string> {
   /** Errored jobs that wait for their next attempt. */
   readonly retrying: readonly (ErroredJob<N> & { readonly retryInMs: number })[];
   readonly snoozed: readonly (DrainedJob<N> & { readonly delayMs: number })[];
-  /** They wait in a step: for a message or a job; with `dueInMs` for a time too, which is null without one. */
-  readonly waiting: readonly (DrainedJob<N> & { readonly dueInMs: number | null })[];
+  /**
+   * They wait in a step: for a message or a job; with `dueInMs` for a time too, which is null without one.
+   *
+   * Absent if no job waits, so that tests which compare the whole report need not know of steps.
+   */
+  readonly waiting?: readonly (DrainedJob<N> & { readonly dueInMs: number | null })[];
   readonly cancelled: readonly DrainedJob<N>[];
   /**
    * Jobs whose attempt did not count, since another worker took the job, or its row was deleted.
@@ -58,7 +62,9 @@ export interface DrainLog {
   report(): DrainReport;
 }
 
-type Ends = { -readonly [K in Exclude<keyof DrainReport, "errors">]: DrainReport[K][number] };
+type Ends = {
+  -readonly [K in Exclude<keyof DrainReport, "errors">]: Required<DrainReport>[K][number];
+};
 type End = { [K in keyof Ends]: { readonly as: K; readonly job: Ends[K] } }[keyof Ends];
 
 /**
@@ -141,7 +147,7 @@ export function createDrainLog(
       failed: all("failed"),
       retrying: all("retrying"),
       snoozed: all("snoozed"),
-      waiting: all("waiting"),
+      ...(all("waiting").length > 0 && { waiting: all("waiting") }),
       cancelled: all("cancelled"),
       lost: all("lost"),
       errors,

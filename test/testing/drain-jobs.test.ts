@@ -69,7 +69,6 @@ const NOTHING = {
   failed: [],
   retrying: [],
   snoozed: [],
-  waiting: [],
   cancelled: [],
   lost: [],
   errors: [],

@@ -25,7 +25,6 @@ const NOTHING = {
   failed: [],
   retrying: [],
   snoozed: [],
-  waiting: [],
   cancelled: [],
   errors: [],
 };

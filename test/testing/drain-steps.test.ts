@@ -67,7 +67,9 @@ const drain = (more: object = {}) =>
 
 test("sleeps and time-outs are over at once, however long they are", async () => {
   const { id } = await queue.enqueueNow(room.db, "trial", {});
-  expect(await drain()).toMatchObject({ done: [{ id }], waiting: [] });
+  const last = await drain();
+  expect(last.done).toMatchObject([{ id }]);
+  expect(last.waiting).toBeUndefined();
   expect((await room.job(id))?.result).toBe("nobody");
 });
 
@@ -94,7 +96,7 @@ test("jobs that a step waits for run, with their delays, retries and waits", asy
 
 test("without runsScheduled a wait is what is left, and it is named", async () => {
   const { id } = await queue.enqueueNow(room.db, "trial", {});
-  const { waiting } = await drain({ runsScheduled: false });
+  const { waiting = [] } = await drain({ runsScheduled: false });
   expect(waiting).toEqual([
     { id, name: "trial", queue: "default", attempt: 1, dueInMs: expect.any(Number) },
   ]);
@@ -113,7 +115,6 @@ test("what waits for a message only is left, and goes on once that was sent", as
   await room.db.transaction((tx) => queue.send(tx, "approved", ["ada", 1], { by: "bob" }));
   expect(await drain({ handlers: approval, runsScheduled: false })).toMatchObject({
     done: [{ id }],
-    waiting: [],
   });
 });
 

@@ -147,15 +147,16 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
       surrendered,
     ]);
     if (lent?.hasClosed() === true) closing.add(pool);
+    return;
   } catch (error) {
     if (!isOpening || !isMissingPlan(error)) throw error;
-    // The app has reset this session, which keeps no plans from now on. No work was done yet.
-    return transactOnNodePostgres(db, opening, work);
   } finally {
     callOff();
     // The pool may by now have lent the client to another transaction.
     client = undefined;
   }
+  // The app has reset this session, which keeps no plans from now on. No work was done yet.
+  await transactOnNodePostgres(db, opening, work);
 };
 
 /**

@@ -200,11 +200,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   {
     name: "an idle worker polls as a busy one does",
     changes: [
-      [
-        "worker/claim/claim-plan.ts",
-        ": jittered(options.pollIntervalMs);",
-        ": jittered(10);",
-      ],
+      ["worker/claim/claim-plan.ts", ": jittered(options.pollIntervalMs);", ": jittered(10);"],
     ],
     expects: ["I15"],
   },
