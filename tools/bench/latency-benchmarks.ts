@@ -146,17 +146,17 @@ export const lateCommits: Benchmark = {
   name: "late-commits",
   title: "Commit to start, transactions open 5–50 ms, 600,000 dead entries under a held snapshot",
   async run(bench): Promise<Result> {
-    const [entry] = bench.entries(/kept \(default\)/);
-    if (entry === undefined) throw new Error("There is no entry with defaults.");
-    const runs: Delays[] = [];
-    await interleave([entry], bench.rounds, async (_, round) => {
+    const lines = bench
+      .entries(/kept \(default\)/)
+      .map((entry) => ({ entry, runs: [] as Delays[] }));
+    await interleave(lines, bench.rounds, async ({ entry, runs }, round) => {
       const measured = await measureLateCommits(bench, entry);
       runs.push(measured);
       bench.progress(`round ${round + 1}/${bench.rounds}: p99 ${measured.p99.toFixed(1)} ms`);
     });
     return {
       columns: DELAY_COLUMNS,
-      rows: [{ label: entry.name, cells: delayCells(runs) }],
+      rows: lines.map(({ entry, runs }) => ({ label: entry.name, cells: delayCells(runs) })),
       notes: [
         "3,500 jobs at 350 a second. A negative figure: started before the producer had heard of its commit.",
         "The jobs begin 5 s after the rows died. The first scan over them is longer than any before, and holds up claims once, for as long as it takes: 0.3 to 0.5 s here.",

@@ -127,6 +127,8 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "an exhausted job runs on",
     changes: [
       [SCAN, "attempts < max_attempts and cancel_requested_at", "cancel_requested_at"],
+      // Jobs with a follow-up end in another way.
+      [SCAN, "attempts >= max_attempts and cancel_requested_at is null and name", "false and name"],
       [
         SCAN,
         "attempts = attempts + (${mayRunAgain})::int",
