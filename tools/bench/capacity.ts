@@ -17,7 +17,10 @@ const CORES = [2, 8, 32];
 
 /** What tools/bench/scaling.md calculates with, from this run's costs. */
 export function capacity(outcomes: readonly Outcome[]): string {
-  const rows = LINES.map(([label, name, row]) => {
+  const measured = LINES.filter(
+    ([, name, row]) => cellOf(outcomes, name, row, "jobs/s") !== undefined,
+  );
+  const rows = measured.map(([label, name, row]) => {
     const cost = (column: string): number => {
       const cell = cellOf(outcomes, name, row, column);
       return typeof cell === "object" ? figure(cell.runs).median : Number.NaN;

@@ -123,19 +123,28 @@ export const fanOut: Benchmark = {
     const jobs = Math.min(bench.jobs, 10_000);
     const lines = [
       line("drizzle-queue, enqueued by the app", OURS, ["jobs", jobs, 3]),
-      line("drizzle-queue, enqueued by the app, which then reads all results", OURS, [
-        "jobsAndResults",
-        jobs,
-        3,
-      ]),
       line("drizzle-queue, enqueued by one step that waits for all", OURS, ["fanOut", jobs, 3]),
       line("DBOS, a function that waits for all", DBOS, ["fanOut", jobs / 20, 1]),
     ];
     await measure(bench, lines);
-    return costTable("job", lines, [
+    const costs = costTable("job", lines, [
       `${jobs.toLocaleString("en-US")} jobs, of DBOS a twentieth, that do nothing, each with a small result; from the first call on until all have ended.`,
       DBOS_SETTINGS,
     ]);
+    const whileRunning = lines.map(
+      ({ module, size, runs }): Cell =>
+        module === OURS
+          ? figure(runs.flatMap(({ delaysMs }) => delaysMs.map((ms) => (size * 1_000) / ms)))
+          : "–",
+    );
+    return {
+      ...costs,
+      columns: [...costs.columns, "jobs/s from the first start to the last"],
+      rows: costs.rows.map((row, index) => ({
+        ...row,
+        cells: [...row.cells, whileRunning[index] ?? ""],
+      })),
+    };
   },
 };
 

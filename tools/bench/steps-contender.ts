@@ -4,12 +4,10 @@ export interface StepsContender {
   start(): Promise<void>;
   /** Runs one function of so many steps, one after the other; each gives a small value that is stored. */
   steps(count: number): Promise<void>;
-  /** Runs so many jobs that the app has enqueued. */
-  jobs?(count: number): Promise<void>;
-  /** The same, and then reads and checks their results, as a function that waits for them does. */
-  jobsAndResults?(count: number): Promise<void>;
-  /** Runs one function that enqueues so many jobs and waits for all their results. */
-  fanOut?(count: number): Promise<void>;
+  /** Runs so many jobs that the app has enqueued. Gives the milliseconds from the first start to the last. */
+  jobs?(count: number): Promise<number>;
+  /** Runs one function that enqueues so many jobs and waits for all their results. May give the same time. */
+  fanOut?(count: number): Promise<number | undefined>;
   /** Sends a message to a function that waits for it. Gives the milliseconds from then on until that goes on. */
   message?(): Promise<number>;
   /** Lets a function wait for a job. Gives the milliseconds from the job's end on until the function goes on. */

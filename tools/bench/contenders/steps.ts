@@ -31,6 +31,8 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
   const endedAt = new Map<number, number>();
   let last = 0;
   let small = 0;
+  let firstSmallMs = 0;
+  let lastSmallMs = 0;
   let onSmall = (): void => {};
 
   const end = (n: number): void => ends.get(n)?.();
@@ -71,6 +73,8 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
       end(n);
     },
     small({ payload: { n } }) {
+      lastSmallMs = performance.now();
+      if (small === 0) firstSmallMs = lastSmallMs;
       small += 1;
       onSmall();
       return { n };
@@ -82,7 +86,7 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
   });
   const worker = createWorker({ queue, db, concurrency, handlers });
 
-  const runJobs = async (count: number): Promise<readonly number[]> => {
+  const runJobs = async (count: number): Promise<number> => {
     small = 0;
     const all = new Promise<void>((resolve) => {
       onSmall = () => {
@@ -93,10 +97,10 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
       name: "small" as const,
       payload: { n },
     }));
-    const enqueued = await db.transaction((tx) => queue.enqueueMany(tx, items));
+    await db.transaction((tx) => queue.enqueueMany(tx, items));
     await all;
     await untilSettled();
-    return enqueued.map(({ id }) => id);
+    return lastSmallMs - firstSmallMs;
   };
 
   return {
@@ -107,15 +111,12 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
     async steps(count) {
       await run((n) => queue.enqueueNow(db, "steps", { n, count }));
     },
-    jobs: async (count) => void (await runJobs(count)),
-    async jobsAndResults(count) {
-      const text = "select id, status, result from queue_jobs where id = any($1) order by id";
-      const { rows } = await pool.query(text, [await runJobs(count)]);
-      for (const { result } of rows) numbered.parse(result);
-    },
+    jobs: runJobs,
     async fanOut(count) {
+      small = 0;
       await run((n) => queue.enqueueNow(db, "fanOut", { n, count }));
       await untilSettled();
+      return lastSmallMs - firstSmallMs;
     },
     async message() {
       let sentAt = 0;

@@ -10,6 +10,8 @@ export interface Mutant {
   readonly changes: readonly Change[];
   /** The invariants one of which must be violated; any other may be besides. */
   readonly expects: readonly string[];
+  /** Only faults of these kinds strike, if kills would mostly wipe out its traces. */
+  readonly faults?: readonly string[];
 }
 
 const folder = (path: string): string => fileURLToPath(new URL(path, import.meta.url));

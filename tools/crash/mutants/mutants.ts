@@ -159,6 +159,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
       ["queries/claim/renew-leases.ts", "where cancel_requested_at is not null", "where false"],
     ],
     expects: ["C1"],
+    faults: ["cancel"],
   },
   {
     name: "an errored attempt is followed by another, asked to end or not",
@@ -257,6 +258,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
       ],
     ],
     expects: ["L1", "I12"],
+    faults: ["half-open", "swallow"],
   },
   {
     name: "the claim loop ends at its first error",

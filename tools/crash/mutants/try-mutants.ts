@@ -39,10 +39,12 @@ export async function tryMutant(
   const orders = countsOrders ? await inOrders(mutant) : "–";
   const startedMs = performance.now();
   for (let seed = 1; seed <= seeds; seed += 1) {
+    const plan = makePlan(level, seed);
+    const faults = plan.faults.filter(({ action }) => mutant.faults?.includes(action.kind) ?? true);
     const { verdicts, folder } = await judgedRun({
       level,
       seed,
-      plan: makePlan(level, seed),
+      plan: { ...plan, faults },
       mutation: [mutation(mutant)],
     });
     if (folder !== undefined) rmSync(folder, { recursive: true, force: true });
