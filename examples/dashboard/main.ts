@@ -50,7 +50,7 @@ await events.next("job.failed");
 console.log(`Without a password: ${(await fetch(origin)).status}`);
 const headers = { authorization: credentials, origin };
 const page = await (await fetch(`${origin}/jobs/${id}`, { headers })).text();
-console.log(`The page of Ada's letter: ${/<code>(.*?)<\/code>/.exec(page)?.[1]}`);
+console.log(`The page of Ada's letter: ${/<code>(Error.*?)<\/code>/.exec(page)?.[1]}`);
 // What the button sends.
 const body = new URLSearchParams({ action: "requeue", job: String(id) });
 const answer = await fetch(`${origin}/jobs/${id}`, { method: "POST", headers, body });
