@@ -10,4 +10,6 @@ export interface StepChildren {
   readonly name: string;
   /** Each with its idempotency key: one that was there before may be gone, and the key tells that it was done. */
   readonly jobs: readonly (readonly [id: number, key: string | null])[];
+  /** Their first and last id, if the step has inserted all of them, in this order. */
+  readonly range?: readonly [first: number, last: number];
 }

@@ -4,7 +4,7 @@ import { keyTaken } from "../enqueue/insert-batch.js";
 import type { Admission } from "../enqueue/prepare-job.js";
 import { QueueError } from "../errors.js";
 import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
-import type { ChildEnd } from "../queries/steps/end-waits.js";
+import type { ChildEnd } from "../queries/steps/child-ends.js";
 import type { NewStep, StepAttempt, WrittenStep } from "../queries/steps/write-step.js";
 import type { GuardedTransaction } from "../worker/attempt/guarded-transaction.js";
 import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-children.js";

@@ -94,13 +94,13 @@ const extras = `
     or last_error is not null then '[' || concat_ws(',',
     coalesce(to_json(idempotency_key)::text, 'null'), coalesce(to_json(ordering_key)::text, 'null'),
     coalesce(trace_context::text, 'null'),
-    case when idempotency_key is not null or parent_id is not null or last_error is not null then coalesce((
+    case when idempotency_key is not null then coalesce((
       -- Not "exists": that may be planned as a hash of the whole table. The limit keeps it a probe.
       select 'true' from {processedKeys} as processed
       where processed.name = job.name and processed.idempotency_key = job.idempotency_key
         and (processed.expires_at is null or processed.expires_at > statement_timestamp())
       limit 1
-    ), 'false') end,
+    ), 'false') when parent_id is not null or last_error is not null then 'false' end,
     case when parent_id is not null or last_error is not null then coalesce(parent_id::text, 'null') end,
     case when last_error is not null then 'true' end
   ) || ']' end`;

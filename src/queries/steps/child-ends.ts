@@ -1,14 +1,69 @@
 /**
- * How the jobs of a step have ended, as its row keeps it: a JSON array, stored as one JSON string.
+ * A step that has waited for jobs keeps how they ended: an array of {@link ChildEnd}, stored as one JSON string.
  *
  * PostgreSQL only copies the string. To build 10,000 nested values took it longer than to run as many jobs.
- *
- * @param ends SQL: the array as text.
  */
-export const storedEnds = (ends: string): string => `to_jsonb(${ends})`;
+
+/** How a job ended that a step has waited for. */
+export interface ChildEnd {
+  readonly id: number;
+  /** `deleted`: its row is gone, and nothing says that it was done. */
+  readonly status: "done" | "failed" | "cancelled" | "deleted";
+  readonly result?: unknown;
+  /** Its last error in one line. */
+  readonly error?: string | null;
+}
 
 /** The array as jsonb; null if nothing is stored. */
 export const childEnds = (value: string): string => `(${value} #>> '{}')::jsonb`;
 
-/** The value of a step as json, whatever its kind is. */
-export const valueAsJson = `case when kind = 'jobs' then (value #>> '{}')::json else value::json end`;
+/** The value of a step as JSON text, whatever its kind is. */
+export const valueText = `case when kind = 'jobs' then value #>> '{}' else value::text end`;
+
+/** One {@link ChildEnd} as JSON text. */
+const childEnd = `
+  case when status = 'done' then concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}')
+    else concat('{"id":', id, ',"status":"', status, '","error":', coalesce(to_json(error), 'null'), '}') end`;
+
+/** Joins the ends of these children. Gives no row if one of them is missing or has not ended. */
+const gathered = (children: string): string => `
+  select to_jsonb('[' || string_agg(${childEnd}, ',' order by place) || ']') as value,
+    bool_or(status <> 'done') as has_failed, max(at) as at
+  from (${children}) as child
+  having count(status) = jsonb_array_length(wait.children -> 'jobs')`;
+
+/** The children in one pass over their range of ids, which takes a sixth of the time of a lookup for each. */
+const inRange = `
+  select id as place, id, finished_at as at, last_error as error, outcome as status, result from {jobs}
+  where id between (select (wait.children #>> '{range,0}')::bigint) and (select (wait.children #>> '{range,1}')::bigint)
+    and parent_id = wait.id`;
+
+/**
+ * The children one by one. A child whose row is gone was done if its key is recorded. After a requeue, the step's earlier
+ * value tells that too.
+ */
+const oneByOne = `
+  select listed.place, (listed.child ->> 0)::bigint as id, job.finished_at as at, job.last_error as error,
+    case
+      when job.id is not null then job.outcome
+      when processed.id is not null or listed.earlier ->> 'status' = 'done' then 'done'
+      else 'deleted'
+    end as status,
+    case when job.id is not null then job.result else coalesce(processed.result, listed.earlier -> 'result') end as result
+  from rows from (jsonb_array_elements(wait.children -> 'jobs'), jsonb_array_elements(${childEnds("wait.value")}))
+    with ordinality as listed(child, earlier, place)
+  left join lateral (
+    select id, finished_at, outcome, result, last_error from {jobs} where id = (listed.child ->> 0)::bigint limit 1
+  ) as job on true
+  left join lateral (
+    select id, result from {processedKeys}
+    -- The subquery runs once. Without it, the whole list would be read from its table again for each child.
+    where job.id is null and name = (select wait.children ->> 'name') and idempotency_key = listed.child ->> 1 limit 1
+  ) as processed on true`;
+
+/**
+ * How the children of the step `wait` have ended: `value`, `has_failed` and `at`. No row while one of them is open.
+ *
+ * Both parts give the same answer, and the second runs only if the first gives none.
+ */
+export const gatherChildEnds = `${gathered(inRange)} union all ${gathered(oneByOne)} limit 1`;

@@ -1,20 +1,10 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
-import { childEnds, storedEnds } from "./child-ends.js";
-import { type EndedStep, endedStep } from "./load-steps.js";
+import { gatherChildEnds, valueText } from "./child-ends.js";
+import { type EndedStep, readEndedSteps } from "./load-steps.js";
 import { openChildOf } from "./open-children.js";
 import { heldForStep, type StepAttempt } from "./write-step.js";
-
-/** How a job ended that a step has waited for. */
-export interface ChildEnd {
-  readonly id: number;
-  /** `deleted`: its row is gone, and nothing says that it was done. */
-  readonly status: "done" | "failed" | "cancelled" | "deleted";
-  readonly result?: unknown;
-  /** Its last error in one line. */
-  readonly error?: string | null;
-}
 
 /** Since when messages count. */
 const since = `
@@ -44,43 +34,12 @@ const heard = `
     ) as message
   )`;
 
-/** What is said of a job that has ended, as JSON text: there may be 10,000 of them, and functions for JSON took most of the time. */
-const childEnd = `
-  '{"id":' || child.id || ',"status":"' || child.status || case
-    when child.status = 'done' then '","result":' || coalesce(child.result::text, 'null')
-    else '","error":' || coalesce(to_json(child.error)::text, 'null')
-  end || '}'`;
-
-/** A job whose row is gone was done if its key is recorded: a worker may delete at once what is done. */
+/** The waits for jobs that have all ended. */
 const answered = `
   answered as materialized (
     select wait.id, ends.value, ends.has_failed, ends.at
     from (select * from open where children is not null and (${openChildOf("open")}) is null) as wait
-    cross join lateral (
-      select ${storedEnds(`'[' || string_agg(${childEnd}, ',' order by child.place) || ']'`)} as value,
-        bool_or(child.status <> 'done') as has_failed, max(child.at) as at
-      from (
-        select listed.place, (listed.child ->> 0)::bigint as id, job.finished_at as at, job.last_error as error,
-          case
-            when job.finished_at is not null then job.outcome
-            when job.id is not null then 'open'
-            when processed.id is not null or earlier.ended ->> 'status' = 'done' then 'done'
-            else 'deleted'
-          end as status,
-          case when job.id is not null then job.result else coalesce(processed.result, earlier.ended -> 'result') end as result
-        from jsonb_array_elements(wait.children -> 'jobs') with ordinality as listed(child, place)
-        left join lateral (
-          select id, finished_at, outcome, result, last_error from {jobs} where id = (listed.child ->> 0)::bigint limit 1
-        ) as job on true
-        left join lateral (
-          select id, result from {processedKeys}
-          where job.id is null and name = wait.children ->> 'name' and idempotency_key = listed.child ->> 1 limit 1
-        ) as processed on true
-        -- After a requeue the step waits again, and knows what had succeeded: those jobs may be pruned.
-        left join jsonb_array_elements(${childEnds("wait.value")}) with ordinality as earlier(ended, place) on earlier.place = listed.place
-      ) as child
-      having not bool_or(child.status = 'open')
-    ) as ends
+    cross join lateral (${gatherChildEnds}) as ends
   )`;
 
 const text = `
@@ -102,7 +61,7 @@ const text = `
       message_id = over.message_id, has_failed = over.has_failed
     from (select *, row_number() over (order by at, id) - 1 as nth from over) as over
     where step.id = over.id and exists (select from held)
-    returning step.kind, step.name, step.position, step.value
+    returning step.kind, step.name, step.position, over.value
   ),
   told as (
     select * from ended
@@ -110,8 +69,8 @@ const text = `
     union all select kind, name, position, value from {steps}
       where job_id = $job_id::bigint and ended_at is not null and position >= $position::int and kind <> 'step'
   )
-  select (select count(*) from held)::int as held,
-    coalesce((select json_agg(${endedStep} order by position) from told), '[]')::text as ended`;
+  select (select count(*) from held)::int as held, kind, name, position, ${valueText} as value
+  from (select) as answer left join told on true`;
 
 /**
  * Looks at the waits of a job, and writes the ends of those that are over.
@@ -132,9 +91,9 @@ export function endWaits(
 ) => Promise<readonly EndedStep[] | undefined> {
   const prepared = template("end_waits", text, tables);
   return async (executor, { jobId, leaseVersion }, position) => {
-    const [row] = await executor.run(
+    const rows = await executor.run(
       prepared.bind({ job_id: jobId, version: leaseVersion, position }),
     );
-    return Number(row?.["held"]) === 0 ? undefined : JSON.parse(String(row?.["ended"]));
+    return Number(rows[0]?.["held"]) === 0 ? undefined : readEndedSteps(rows);
   };
 }

@@ -1,8 +1,8 @@
-import type { Executor } from "../../drizzle/executor.js";
+import type { Executor, Row } from "../../drizzle/executor.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
-import { valueAsJson } from "./child-ends.js";
+import { valueText } from "./child-ends.js";
 
 /** A step that has ended. */
 export interface EndedStep {
@@ -31,21 +31,29 @@ export interface JobSteps {
   readonly startId: number;
 }
 
-/**
- * An ended step as a JSON object: without `value` where that is undefined. As json, not jsonb, each value is written out once:
- * the 10,000 results of a step took a second otherwise.
- */
-export const endedStep = `
-  case when value is null then json_build_object('kind', kind, 'name', name, 'position', position)
-    else json_build_object('kind', kind, 'name', name, 'position', position, 'value', ${valueAsJson}) end`;
+/** Reads the rows of the steps that have ended, in the order of their ends. Sorted here, since the values may be large. */
+export const readEndedSteps = (rows: readonly Row[]): readonly EndedStep[] =>
+  rows
+    .filter(({ position }) => position !== null)
+    .map(({ kind, name, position, value }) => ({
+      kind: kind as StepKind,
+      name: String(name),
+      position: Number(position),
+      ...(value !== null && { value: JSON.parse(String(value)) }),
+    }))
+    .sort((a, b) => a.position - b.position);
+
+const readOpenWait = ({ id, kind, name, due }: Row): OpenWait => ({
+  id: Number(id),
+  kind: kind as StepKind,
+  name: String(name),
+  dueInMs: due === null ? null : Number(due),
+});
 
 const text = `
-  select coalesce(json_agg(case
-      when ended_at is not null then ${endedStep}
-      else json_build_object('id', id, 'kind', kind, 'name', name,
-        'dueInMs', date_part('epoch', due_at - statement_timestamp()) * 1000)
-    end order by position) filter (where kind <> 'start'), '[]')::text as steps,
-    coalesce(max(id) filter (where kind = 'start'), 0)::text as start
+  select id::text as id, kind, name, position, ended_at is null as open,
+    case when ended_at is not null then ${valueText} end as value,
+    date_part('epoch', due_at - statement_timestamp()) * 1000 as due
   from {steps} where job_id = $job_id::bigint`;
 
 /** Reads the steps of a job. Locks nothing. */
@@ -54,12 +62,12 @@ export function loadSteps(
 ): (executor: Executor, jobId: number) => Promise<JobSteps> {
   const prepared = template("load_steps", text, tables);
   return async (executor, jobId) => {
-    const [row] = await executor.run(prepared.bind({ job_id: jobId }));
-    const steps: readonly (EndedStep | OpenWait)[] = JSON.parse(String(row?.["steps"]));
+    const rows = await executor.run(prepared.bind({ job_id: jobId }));
+    const starts = rows.filter(({ kind }) => kind === "start");
     return {
-      ended: steps.filter((step) => "position" in step),
-      open: steps.filter((step) => "id" in step),
-      startId: Number(row?.["start"]),
+      ended: readEndedSteps(rows),
+      open: rows.filter(({ open }) => open === true).map(readOpenWait),
+      startId: Math.max(0, ...starts.map(({ id }) => Number(id))),
     };
   };
 }

@@ -1,5 +1,5 @@
 import { JobFailedError } from "../../errors.js";
-import type { ChildEnd } from "../../queries/steps/end-waits.js";
+import type { ChildEnd } from "../../queries/steps/child-ends.js";
 import type { JobDefinition } from "../../registry/job-definition.js";
 import { readResult } from "../../registry/read-result.js";
 import type { ChildResult } from "./step.js";

@@ -2,7 +2,7 @@ import type { Executor } from "../../drizzle/executor.js";
 import { messageKeyOf } from "../../enqueue/enqueue-options.js";
 import { QueueError } from "../../errors.js";
 import { type Duration, durationMs } from "../../options/duration.js";
-import type { ChildEnd } from "../../queries/steps/end-waits.js";
+import type { ChildEnd } from "../../queries/steps/child-ends.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
 import { definitionOf } from "../../registry/define-jobs.js";
 import { firstNameOf } from "../../registry/earlier-names.js";

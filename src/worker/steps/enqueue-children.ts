@@ -1,4 +1,5 @@
 import { drizzleExecutor, type Executor } from "../../drizzle/executor.js";
+import type { Enqueued } from "../../enqueue/enqueue.js";
 import { type BatchParts, insertBatch } from "../../enqueue/insert-batch.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
@@ -10,6 +11,7 @@ import { findDeadlock } from "../../queries/steps/find-deadlock.js";
 import type { WrittenStep } from "../../queries/steps/write-step.js";
 import type { JobMap } from "../../registry/job-definition.js";
 import type { QueueLimits } from "../../registry/queue-limits.js";
+import type { StepChildren } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import type { HeldJob } from "../hold/held-job.js";
@@ -114,6 +116,7 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
             // The name under which their processed keys are found, also after a rename.
             name: (jobs.find((job) => job.idempotencyKey !== null) ?? children).name,
             jobs: inserted.map(({ id }, place) => [id, jobs[place]?.idempotencyKey ?? null]),
+            ...rangeOf(inserted),
           },
           queue: jobs[0]?.queue ?? "",
           created: jobs.length - earlier.length,
@@ -125,6 +128,13 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
     if (end.fate !== "committed") throw end.error;
     return end.result;
   };
+}
+
+/** An earlier job may lie anywhere in the table, so only new ones have a range. */
+function rangeOf(jobs: readonly Enqueued[]): Pick<StepChildren, "range"> {
+  const ids = jobs.map(({ id }) => id);
+  const isInOrder = jobs.every(({ id, created }, place) => created && id > (ids[place - 1] ?? 0));
+  return isInOrder ? { range: [Math.min(...ids), Math.max(...ids)] } : {};
 }
 
 function refuseDeadlock({ job: parent }: HeldJob, child: NewJob): void {
