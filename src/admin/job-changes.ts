@@ -66,8 +66,8 @@ export interface JobChanges<N extends string> {
    * Runs a failed or cancelled job again: it is due at once, and has all its attempts.
    *
    * Its errors and its idempotency key stay. So do its steps that have succeeded. Waits that timed
-   * out begin again, and jobs of its steps that failed are requeued too. With `{ anew: true }` it
-   * forgets all its steps.
+   * out begin again, and jobs of its steps that failed are requeued too, unless it has handled
+   * that and gone on. With `{ anew: true }` it forgets all its steps.
    *
    * Two kinds of jobs are not requeued:
    *

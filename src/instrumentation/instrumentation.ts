@@ -136,9 +136,10 @@ export type QueueEvent =
       readonly durationMs: number;
     })
   | (EventAttempt & {
-      /** A handler has called a step after its run had ended, as beside a wait: the call is never answered. */
+      /** A handler went on after its run had ended, as beside a wait. `step` names the step, or is "commit" or "return". It has no effect. */
       readonly type: "step.ignored";
       readonly step: string;
+      readonly advice: string;
     })
   | (EventAttempt & { readonly type: "job.snoozed"; readonly delayMs: number })
   | (EventAttempt & { readonly type: "job.released" })

@@ -44,6 +44,8 @@ export interface StepStore {
   begin(): number;
   /** Makes transactions take away what they have written here when they are not committed. */
   recording(transact: GuardedTransaction): GuardedTransaction;
+  /** @param value As JSON text; null for undefined. */
+  record(name: string, value: string | null): void;
   steps(): readonly StoredStep[];
   children(): readonly StoredChild[];
   endChild(id: number, end: Omit<ChildEnd, "id">): void;
@@ -75,6 +77,7 @@ export function createStepStore(admission: Admission): StepStore {
   const dueInMs = ({ dueAtMs }: StoredStep): number | null => dueAtMs && dueAtMs - nowMs();
   const written = (step: StoredStep): WrittenStep => ({
     id: step.id,
+    value: step.value,
     dueInMs: dueInMs(step),
   });
 
@@ -117,6 +120,25 @@ export function createStepStore(admission: Admission): StepStore {
     return over.flatMap(({ id }) => steps.find((step) => step.id === id) ?? []);
   };
 
+  const add = (executor: Executor, step: NewStep): WrittenStep => {
+    lastId += 1;
+    const added: StoredStep = {
+      id: lastId,
+      kind: step.kind,
+      name: step.name,
+      position: step.position,
+      value: step.value == null ? null : inJsonbOrder(step.value),
+      dueAtMs: dueAtMs(step),
+      message: step.message ?? null,
+      key: step.key ?? null,
+      messageId: null,
+      jobs: null,
+      executor,
+    };
+    steps = [...steps, added];
+    return written(added);
+  };
+
   const statements: StepStatements = {
     load: () =>
       Promise.resolve({
@@ -135,22 +157,7 @@ export function createStepStore(admission: Admission): StepStore {
       if (!isHeld(attempt)) return undefined;
       const before = steps.find(({ kind, name }) => kind === step.kind && name === step.name);
       if (before !== undefined) return written(before);
-      lastId += 1;
-      const added: StoredStep = {
-        id: lastId,
-        kind: step.kind,
-        name: step.name,
-        position: step.position,
-        value: step.value == null ? null : inJsonbOrder(step.value),
-        dueAtMs: dueAtMs(step),
-        message: step.message ?? null,
-        key: step.key ?? null,
-        messageId: null,
-        jobs: null,
-        executor,
-      };
-      steps = [...steps, added];
-      return written(added);
+      return add(executor, step);
     },
     async endWaits(_, attempt, position) {
       if (!isHeld(attempt)) return undefined;
@@ -198,6 +205,10 @@ export function createStepStore(admission: Admission): StepStore {
       });
       if (end.fate !== "committed") steps = steps.filter(({ executor }) => executor !== used);
       return end;
+    },
+    record(name, value) {
+      const position = (ended(steps).at(-1)?.position ?? 0) + 1;
+      add(NOWHERE, { kind: "step", name, position, value });
     },
     steps: () => steps,
     children: () => children,

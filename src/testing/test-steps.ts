@@ -7,6 +7,7 @@ import type { JobKey, JobMap, PayloadInput, ResultInput } from "../registry/job-
 import { type MessageInput, type MessageMap, messageSchema } from "../registry/messages.js";
 import { parseMessage, parseResult } from "../registry/parse-payload.js";
 import { errorLine, storedError } from "../worker/attempt/stored-error.js";
+import { checkStepName, stepValueText } from "../worker/steps/step-rules.js";
 import { inJsonbOrder } from "./jsonb-order.js";
 import { createStepStore, type StepStore } from "./step-store.js";
 import { ended } from "./stored-step.js";
@@ -57,6 +58,13 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
    * steps.pass({ days: 14 });
    */
   pass(time: Duration): void;
+  /**
+   * Records a `step` or a `step.commit` as if an earlier run had taken it: the handler gets this value, and the step's function is not called.
+   *
+   * @example
+   * steps.record("customer", { id: "c1" });
+   */
+  record(name: string, value?: unknown): void;
   /** Sends a message, as `queue.send` does. */
   send<N extends keyof S & string>(message: N, key: JobKey, value: MessageInput<S[N]>): void;
   /**
@@ -146,6 +154,15 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
       if (ms === undefined)
         throw invalidOption("steps.pass()", "a time such as { days: 14 }", time);
       store.pass(ms);
+    },
+    record(name, value) {
+      checkStepName(name);
+      if (store.steps().some((step) => step.kind === "step" && step.name === name))
+        throw new QueueError(
+          "INVALID_OPTION",
+          `steps.record(): step "${name}" is recorded already.`,
+        );
+      store.record(name, stepValueText(name, value, maxPayloadBytes));
     },
     send(message, givenKey, value) {
       const schema = messageSchema(messages, message);

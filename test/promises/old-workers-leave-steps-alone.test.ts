@@ -85,3 +85,42 @@ test("a worker of the first release runs no job that has taken a step, and none 
   expect(open.rowCount).toBe(0);
   await database.drop();
 });
+
+test("an earlier job that a worker of the first release ends with `done: 0` answers the step that waits for it", async () => {
+  const database = await createFirstTables();
+  await upgradeTables(database);
+  const { db, pool } = database;
+  const app = appOn(present);
+  const spy = createEventSpy();
+  const runPresentUntil = async (type: "job.waits" | "job.done") => {
+    await using worker = present.worker.createWorker({
+      queue: app,
+      db,
+      instrumentation: spy.listener,
+      only: ["durable"],
+      handlers: {
+        durable: async ({ step }) => void (await step.job("child", 1, { idempotencyKey: "k" })),
+      },
+    });
+    await worker.start();
+    await spy.next(type);
+  };
+  await app.enqueueNow(db, "child", 1, { idempotencyKey: "k" });
+  await app.enqueueNow(db, "durable", "has a child");
+  await runPresentUntil("job.waits");
+
+  const old = first.worker.createWorker({
+    queue: appOn(first),
+    db,
+    retention: { done: 0 },
+    handlers: { durable() {}, child() {}, plain() {} },
+  });
+  await old.start();
+  const left = async () => (await pool.query("select name, status from queue_jobs")).rows;
+  await expect.poll(left, { timeout: 10_000 }).toEqual([{ name: "durable", status: "queued" }]);
+  await old.stop();
+
+  await runPresentUntil("job.done");
+  expect(await left()).toEqual([{ name: "durable", status: "done" }]);
+  await database.drop();
+});

@@ -338,3 +338,13 @@ test("steps that nobody has made, and fake timers, are refused", async () => {
     vi.useRealTimers();
   }
 });
+
+test("a test can begin behind steps that it has recorded", async () => {
+  const create = vi.fn<() => { id: string }>();
+  steps.record("customer", { id: "c1" });
+  expect(await run(async ({ step }) => (await step("customer", create)).id)).toMatchObject({
+    result: "c1",
+  });
+  expect(create).not.toHaveBeenCalled();
+  expect(() => steps.record("customer")).toThrow("recorded already");
+});

@@ -63,7 +63,7 @@ const resultOf = async (id: number): Promise<unknown> => {
   return (await room.job(id))?.result;
 };
 const errorOf = async (name: Name) =>
-  (await room.spy.next("attempt.errored", ({ jobName }) => jobName === name)).error;
+  (await room.spy.next("job.failed", ({ jobName }) => jobName === name)).error;
 
 test("a step after the end of the attempt throws, so that the handler ends too", async () => {
   let thrown: unknown;

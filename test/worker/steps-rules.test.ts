@@ -60,7 +60,7 @@ const saying = (code: string, text: string): object => ({
   message: expect.stringContaining(text),
 });
 const tooMany = { name: "FailJob", message: expect.stringContaining("1000 steps") };
-const tooLarge = saying("INVALID_PAYLOAD", 'step "a" is invalid: is larger than 65536 bytes');
+const tooLarge = saying("STEP_MISUSED", 'step "a" is invalid: is larger than 65536 bytes');
 
 const REFUSALS: readonly Refusal[] = [
   {

@@ -12,7 +12,12 @@ export interface ChildEnd {
   readonly result?: unknown;
   /** Its last error in one line. */
   readonly error?: string | null;
+  /** Its result is left out, since those of the step exceed {@link MAX_RESULTS_BYTES}. */
+  readonly isTooLarge?: true;
 }
+
+/** How large the results of one step's jobs may be in all, as JSON. One statement copies them, and has ten seconds. */
+export const MAX_RESULTS_BYTES = 32 * 1_024 * 1_024;
 
 /** The array as jsonb; null if nothing is stored. */
 export const childEnds = (value: string): string => `(${value} #>> '{}')::jsonb`;
@@ -22,8 +27,11 @@ export const valueText = `case when kind = 'jobs' then value #>> '{}' else value
 
 /** One {@link ChildEnd} as JSON text. */
 const childEnd = `
-  case when status = 'done' then concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}')
-    else concat('{"id":', id, ',"status":"', status, '","error":', coalesce(to_json(error), 'null'), '}') end`;
+  case
+    when status <> 'done' then concat('{"id":', id, ',"status":"', status, '","error":', coalesce(to_json(error), 'null'), '}')
+    when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+    else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}')
+  end`;
 
 /** Joins the ends of these children. Gives no row if one of them is missing or has not ended. */
 const gathered = (children: string): string => `
@@ -32,11 +40,15 @@ const gathered = (children: string): string => `
   from (${children}) as child
   having count(status) = jsonb_array_length(wait.children -> 'jobs')`;
 
-/** The children in one pass over their range of ids, which takes a sixth of the time of a lookup for each. */
+/**
+ * The children in one pass over their range of ids, which takes a sixth of the time of a lookup for each. Only those
+ * with small results, whose size needs no check.
+ */
 const inRange = `
-  select id as place, id, finished_at as at, last_error as error, outcome as status, result from {jobs}
+  select id as place, id, finished_at as at, last_error as error, outcome as status, result, false as is_too_large
+  from {jobs}
   where id between (select (wait.children #>> '{range,0}')::bigint) and (select (wait.children #>> '{range,1}')::bigint)
-    and parent_id = wait.id`;
+    and parent_id = wait.id and coalesce(pg_column_size(result), 0) <= 512 and pg_column_compression(result) is null`;
 
 /**
  * The children one by one. A child whose row is gone was done if its key is recorded. After a requeue, the step's earlier
@@ -49,7 +61,8 @@ const oneByOne = `
       when processed.id is not null or listed.earlier ->> 'status' = 'done' then 'done'
       else 'deleted'
     end as status,
-    case when job.id is not null then job.result else coalesce(processed.result, listed.earlier -> 'result') end as result
+    case when job.id is not null then job.result else coalesce(processed.result, listed.earlier -> 'result') end as result,
+    job.id is null and listed.earlier -> 'isTooLarge' is not null as was_too_large
   from rows from (jsonb_array_elements(wait.children -> 'jobs'), jsonb_array_elements(${childEnds("wait.value")}))
     with ordinality as listed(child, earlier, place)
   left join lateral (
@@ -61,9 +74,17 @@ const oneByOne = `
     where job.id is null and name = (select wait.children ->> 'name') and idempotency_key = listed.child ->> 1 limit 1
   ) as processed on true`;
 
+/** The same with their size checked. The running sum stops at the limit, so the results beyond it are never read. */
+const checked = `
+  with found as materialized (${oneByOne})
+  select *, was_too_large or exists (
+    select from (select sum(octet_length(result::text)) over (rows unbounded preceding) as bytes from found) as so_far
+    where bytes > ${MAX_RESULTS_BYTES}
+  ) as is_too_large from found`;
+
 /**
  * How the children of the step `wait` have ended: `value`, `has_failed` and `at`. No row while one of them is open.
  *
  * Both parts give the same answer, and the second runs only if the first gives none.
  */
-export const gatherChildEnds = `${gathered(inRange)} union all ${gathered(oneByOne)} limit 1`;
+export const gatherChildEnds = `${gathered(inRange)} union all ${gathered(checked)} limit 1`;

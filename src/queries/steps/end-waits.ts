@@ -34,11 +34,21 @@ const heard = `
     ) as message
   )`;
 
+/** A step with more children is *large*. A statement gathers one large step, so that it ends in time however many there are. */
+const FEW_CHILDREN = 100;
+
 /** The waits for jobs that have all ended. */
 const answered = `
+  ready as materialized (
+    select id, children, value, jsonb_array_length(children -> 'jobs') > ${FEW_CHILDREN} as is_large
+    from open where children is not null and (${openChildOf("open")}) is null
+  ),
+  large as materialized (
+    select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > $after::bigint
+  ),
   answered as materialized (
     select wait.id, ends.value, ends.has_failed, ends.at
-    from (select * from open where children is not null and (${openChildOf("open")}) is null) as wait
+    from (select * from ready where not is_large or id = (select id from large)) as wait
     cross join lateral (${gatherChildEnds}) as ends
   )`;
 
@@ -50,27 +60,27 @@ const text = `
   over as materialized (
     select id, message_id, value, false as has_failed, at from heard
     union all select id, null, value, has_failed, at from answered
-    -- A message weighs more than a time-out that nobody has seen.
+    -- A message weighs more than a time-out that nobody has seen. So do the large steps before the last one.
     union all select id, null, null, kind <> 'sleep', due_at from open
-      where due_at <= statement_timestamp() and id not in (select id from heard)
+      where due_at <= statement_timestamp() and id not in (select id from heard) and not (select has_more from large)
+  ),
+  -- What this statement has ended when it was sent before, and its answer was lost: nobody else had these positions then.
+  earlier as materialized (
+    select kind, name, position, value from {steps}
+    where job_id = $job_id::bigint and ended_at is not null and position >= $position::int and kind <> 'step'
   ),
   ${heldForStep("exists (select from over)")},
   ended as (
     update {steps} as step
-    set ended_at = statement_timestamp(), position = $position::int + nth, value = over.value,
+    set ended_at = statement_timestamp(), position = $position::int + (select count(*) from earlier) + nth, value = over.value,
       message_id = over.message_id, has_failed = over.has_failed
     from (select *, row_number() over (order by at, id) - 1 as nth from over) as over
     where step.id = over.id and exists (select from held)
     returning step.kind, step.name, step.position, over.value
-  ),
-  told as (
-    select * from ended
-    -- What this statement has ended when it was sent before, and its answer was lost: nobody else had these positions then.
-    union all select kind, name, position, value from {steps}
-      where job_id = $job_id::bigint and ended_at is not null and position >= $position::int and kind <> 'step'
   )
-  select (select count(*) from held)::int as held, kind, name, position, ${valueText} as value
-  from (select) as answer left join told on true`;
+  select (select count(*) from held)::int as held, case when has_more then large.id::text end as next,
+    kind, name, position, ${valueText} as value
+  from large left join (select * from earlier union all select * from ended) as told on true`;
 
 /**
  * Looks at the waits of a job, and writes the ends of those that are over.
@@ -91,9 +101,20 @@ export function endWaits(
 ) => Promise<readonly EndedStep[] | undefined> {
   const prepared = template("end_waits", text, tables);
   return async (executor, { jobId, leaseVersion }, position) => {
-    const rows = await executor.run(
-      prepared.bind({ job_id: jobId, version: leaseVersion, position }),
-    );
-    return Number(rows[0]?.["held"]) === 0 ? undefined : readEndedSteps(rows);
+    const ended: EndedStep[] = [];
+    for (let after = 0; ; ) {
+      const values = {
+        job_id: jobId,
+        version: leaseVersion,
+        position: position + ended.length,
+        after,
+      };
+      const rows = await executor.run(prepared.bind(values));
+      const { held, next = null } = rows[0] ?? {};
+      if (Number(held) === 0) return undefined;
+      ended.push(...readEndedSteps(rows));
+      if (next === null) return ended;
+      after = Number(next);
+    }
   };
 }

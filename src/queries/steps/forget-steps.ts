@@ -11,6 +11,25 @@ const childrenOf = (step: string, fits: string): string => `
 const isGone = `
   (${childEnds("value")} @> '[{"status": "done"}]') is not true and (${childrenOf("step", "true")} limit 1) is null`;
 
+/** Whether the function of the step's job gave up by itself. With the same records it would do that again. */
+const gaveUp = `coalesce((
+  select outcome = 'failed' and error_history -> -1 ->> 'name' in ('FailJob', 'JobFailedError') from {jobs} where id = step.job_id
+), false)`;
+
+/** Whether the step's job has no such step. */
+const hasNo = (fits: string): string =>
+  `(select id from {steps} as later where later.job_id = step.job_id and ${fits} limit 1) is null`;
+
+/**
+ * Whether a wait has failed, and that may be why its job ended. If the function took further steps, it has dealt with the
+ * failure: a second try could run both branches, such as a charge and its fallback. The exception is the last failure
+ * before the function gave up.
+ */
+const isUnhandled = `step.has_failed and (
+  ${hasNo("later.started_at > step.ended_at")}
+  or (${gaveUp} and ${hasNo("later.has_failed and later.ended_at > step.ended_at")})
+)`;
+
 /**
  * The jobs of `chosen`, and those that their steps have waited for in vain, with the one that each is there for.
  * `held` has those whose rows could be locked.
@@ -34,7 +53,7 @@ const isComplete = "root not in (select root from family where id not in (select
 
 /**
  * CTEs for a requeue: the jobs of `chosen` forget what has failed, else they would fail at the same
- * place again. What has succeeded stays.
+ * place again. What has succeeded stays, and so do failures that they have handled.
  *
  * - A wait that has timed out begins anew, with the same time.
  * - A step that has waited for jobs waits for them again. Those that failed or were cancelled are
@@ -45,12 +64,13 @@ const isComplete = "root not in (select root from family where id not in (select
  * @param isOver SQL: whether a job can be requeued.
  */
 export const forgetFailures = (isOver: string): string => `
-  ${familyOf(isOver, "and (step.ended_at is null or step.has_failed)")},
+  ${familyOf(isOver, `and (step.ended_at is null or ${isUnhandled})`)},
   requeued as materialized (select distinct id from family where ${isComplete}),
   failed_wait as materialized (
     select id, children is null or not (${isGone}) as waits_again from {steps} as step
     where job_id = any(array(select id from requeued)) and (
-      has_failed or (ended_at is null and (children is not null or (message is not null and due_at <= statement_timestamp())))
+      ${isUnhandled}
+      or (ended_at is null and (children is not null or (message is not null and due_at <= statement_timestamp())))
     )
   ),
   forgotten as (

@@ -39,7 +39,7 @@ export const readEndedSteps = (rows: readonly Row[]): readonly EndedStep[] =>
       kind: kind as StepKind,
       name: String(name),
       position: Number(position),
-      ...(value !== null && { value: JSON.parse(String(value)) }),
+      ...(typeof value === "string" && { value: JSON.parse(value) }),
     }))
     .sort((a, b) => a.position - b.position);
 

@@ -29,6 +29,8 @@ export interface NewStep {
 /** The step as it stands. */
 export interface WrittenStep {
   readonly id: number;
+  /** JSON text, as later runs read it; null for undefined. */
+  readonly value: string | null;
   /** How long until it is due, in milliseconds; null: it has no time. */
   readonly dueInMs: number | null;
 }
@@ -65,7 +67,7 @@ const insertFrom = (job: string): string => `
   from ${job}
   -- Written before, by a statement whose answer was lost: nobody else writes under this lease version.
   on conflict (job_id, kind, name) do update set name = excluded.name
-  returning step.id::text as id, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due`;
+  returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due`;
 
 const first = `with ${heldForStep()} ${insertFrom("held")}`;
 
@@ -104,6 +106,10 @@ export function writeStep(
     );
     if (row === undefined) return undefined;
     const due = row["due"];
-    return { id: Number(row["id"]), dueInMs: due === null ? null : Number(due) };
+    return {
+      id: Number(row["id"]),
+      value: row["value"] as string | null,
+      dueInMs: due === null ? null : Number(due),
+    };
   };
 }

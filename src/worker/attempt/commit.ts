@@ -24,6 +24,9 @@ export interface CommitOptions {
 /** Runs an app's effect and completes its job in one transaction. */
 export type CommitJob = (held: HeldJob, effect: (tx: never) => unknown) => Promise<unknown>;
 
+/** The same for one job. */
+export type CommitEffect = (effect: (tx: never) => unknown) => Promise<unknown>;
+
 /** Creates `commit` for all jobs of a worker. */
 export function createCommit(options: CommitOptions): CommitJob {
   return async (held, effect) => {

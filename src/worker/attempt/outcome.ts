@@ -1,4 +1,4 @@
-import { type AttemptError, errorKind, type SnoozeJob } from "../../errors.js";
+import { type AttemptError, errorKind, isQueueError, type SnoozeJob } from "../../errors.js";
 import { refusePromise } from "../../options/option-checks.js";
 import { isSuspectedCrasher } from "../../queries/claim/claimed-row.js";
 import { retryDelayMs } from "../../registry/backoff.js";
@@ -53,8 +53,9 @@ export function outcomeOf(thrown: unknown, held: HeldJob): Outcome {
   if (reason !== undefined) return outcomeOfReason(reason, held);
   const kind = errorKind(thrown);
   if (kind === "SnoozeJob") return { kind: "snooze", delayMs: (thrown as SnoozeJob).delayMs };
-  // If a job that it waited for has failed, a further attempt would meet the same.
-  const isFinal = kind === "FailJob" || kind === "JobFailedError";
+  // A further attempt would meet the same failed child, or misuse its steps in the same way.
+  const isFinal =
+    kind === "FailJob" || kind === "JobFailedError" || isQueueError(thrown, "STEP_MISUSED");
   return isFinal && !held.isTogether ? { kind: "fail", error: thrown } : retryOrFail(thrown, held);
 }
 

@@ -12,7 +12,7 @@ import {
   tellStart,
 } from "./attempt-end.js";
 import type { CheckedHandlers } from "./check-handlers.js";
-import type { CommitJob } from "./commit.js";
+import type { CommitEffect, CommitJob } from "./commit.js";
 import { describeJob, type HandlerJob, readPayload } from "./handler-job.js";
 import type { Outcome } from "./outcome.js";
 
@@ -69,11 +69,9 @@ function callHandler(options: RunJobOptions, held: HeldJob, used: Used): unknown
   if (typeof handler !== "function")
     throw new TypeError(`Job "${held.job.name}" has no handler of its own.`);
   const commit: CommitEffect = (effect) => {
-    const { steps } = used;
-    const running = options.commit(
-      held,
-      steps === undefined ? effect : (tx) => steps.run.inside("commit", () => effect(tx)),
-    );
+    const running =
+      used.steps?.run.commit((given) => options.commit(held, given), effect) ??
+      options.commit(held, effect);
     used.commits.push(running);
     // The error is handled below. Until then it must not count as unhandled, which would end the
     // process.
@@ -82,8 +80,6 @@ function callHandler(options: RunJobOptions, held: HeldJob, used: Used): unknown
   };
   return handler(new Context(options, held, commit, used) as never);
 }
-
-type CommitEffect = (effect: (tx: never) => unknown) => Promise<unknown>;
 
 /** What a handler gets, as `HandlerContext` describes it. */
 class Context {

@@ -1,20 +1,25 @@
 import { JobFailedError } from "../../errors.js";
-import type { ChildEnd } from "../../queries/steps/child-ends.js";
+import { type ChildEnd, MAX_RESULTS_BYTES } from "../../queries/steps/child-ends.js";
 import type { JobDefinition } from "../../registry/job-definition.js";
 import { readResult } from "../../registry/read-result.js";
 import type { ChildResult } from "./step.js";
+import { misused } from "./step-rules.js";
 
 /**
  * Tells how a job of a step ended, with its result read by its schema.
  *
- * @throws {QueueError} `INVALID_PAYLOAD` when the stored result does not fit that.
+ * @throws {QueueError} `INVALID_PAYLOAD` when the stored result does not fit that; `STEP_MISUSED` when the results are too large.
  */
 export function childResult(
   name: string,
   definition: JobDefinition,
-  { id, status, error = null, result }: ChildEnd,
+  { id, status, error = null, result, isTooLarge }: ChildEnd,
 ): ChildResult<JobDefinition> {
   if (status !== "done") return { status, id, error };
+  if (isTooLarge)
+    throw misused(
+      `The results of step.jobs("${name}") are larger than ${MAX_RESULTS_BYTES} bytes in all. Store them in a table of your own, and return their ids.`,
+    );
   return { status, id, result: readResult({ id, name }, definition, result) };
 }
 

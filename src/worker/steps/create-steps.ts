@@ -8,7 +8,7 @@ import { definitionOf } from "../../registry/define-jobs.js";
 import { firstNameOf } from "../../registry/earlier-names.js";
 import type { JobKey, JobMap } from "../../registry/job-definition.js";
 import { type MessageMap, messageSchema } from "../../registry/messages.js";
-import { readStored, storedText } from "../../registry/parse-payload.js";
+import { readStored } from "../../registry/parse-payload.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { childResult, resultOfOne } from "./child-result.js";
@@ -17,6 +17,7 @@ import type { EnqueueChildren } from "./enqueue-children.js";
 import { keptOf } from "./kept.js";
 import type { ChildOptions, Step, StepName } from "./step.js";
 import { stepKey } from "./step-key.js";
+import { inside, stepValueText } from "./step-rules.js";
 import { StepRun, type StepRunParts, type Taken } from "./step-run.js";
 
 export interface StepsParts extends StepRunParts {
@@ -45,7 +46,7 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
       run.end(name, async (write) => {
         const { id: jobId, createdMs } = held.job;
         const key = stepKey({ jobId, createdMs, startId: run.steps.startId, name });
-        await write(textOf(name, await run.inside(name, () => call(key)), maxValueBytes));
+        await write(stepValueText(name, await inside(held, name, () => call(key)), maxValueBytes));
       }),
     );
 
@@ -53,9 +54,9 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     run.take("step", name, () =>
       run.end(name, async (write) => {
         const end = await parts.transact(held, {
-          effect: (tx) => run.inside(name, () => effect(tx)),
+          effect: (tx) => inside(held, name, () => effect(tx)),
           async guard(executor, value) {
-            await write(textOf(name, keptOf(value), maxValueBytes), executor);
+            await write(stepValueText(name, keptOf(value), maxValueBytes), executor);
           },
         });
         if (end.fate !== "committed") throw end.error;
@@ -99,8 +100,14 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     const wait: NewStep = { kind: "jobs", name: as, position: null };
     const write = (executor: Executor): Promise<WrittenStep> => run.steps.write(wait, executor);
     const enqueue = async (): Taken => {
-      const { step, hadSome } = await parts.enqueue(held, { name, payloads, options }, write);
-      return run.wait(wait, step, hadSome);
+      const { step, hadSome, checkAgain } = await parts.enqueue(
+        held,
+        { name, payloads, options },
+        write,
+      );
+      const ended = await run.wait(wait, step, hadSome);
+      if (ended === undefined) await checkAgain?.();
+      return ended;
     };
     return (await run.take("jobs", as, enqueue)) as readonly ChildEnd[];
   };
@@ -134,7 +141,3 @@ const watch =
     taken.catch(() => undefined);
     return taken;
   };
-
-/** The JSON text of a step's value; null for undefined. */
-const textOf = (name: string, value: unknown, maxBytes: number): string | null =>
-  value === undefined ? null : storedText(`Value of step "${name}"`, value, maxBytes);

@@ -1,3 +1,4 @@
+import { MAX_DELAY_MS } from "../../errors.js";
 import { type Duration, durationMs } from "../../options/duration.js";
 import { invalidOption } from "../../options/option-checks.js";
 
@@ -8,7 +9,7 @@ export function dueOf(time: Duration | Date): { dueInMs: number } | { dueAt: str
     if (dueInMs !== undefined) return { dueInMs };
     throw invalidOption("step.sleep()", "a Date, or a time such as { days: 14 }", time);
   }
-  const year = time.getUTCFullYear();
-  if (year >= 1970 && year < 3000) return { dueAt: time.toISOString() };
-  throw invalidOption("step.sleep()", "a valid Date in the years 1970 to 2999", time);
+  const atMs = time.getTime();
+  if (atMs >= 0 && atMs <= Date.now() + MAX_DELAY_MS) return { dueAt: time.toISOString() };
+  throw invalidOption("step.sleep()", "a valid Date from 1970 to ten years from now", time);
 }

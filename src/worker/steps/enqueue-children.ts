@@ -2,7 +2,6 @@ import { drizzleExecutor, type Executor } from "../../drizzle/executor.js";
 import type { Enqueued } from "../../enqueue/enqueue.js";
 import { type BatchParts, insertBatch } from "../../enqueue/insert-batch.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
-import { QueueError } from "../../errors.js";
 import { type NewJob, withParent } from "../../queries/enqueue/enqueue-parts.js";
 import { insertJobsTemplates } from "../../queries/enqueue/insert-jobs.js";
 import { withdrawJobsTemplate } from "../../queries/enqueue/withdraw-jobs.js";
@@ -15,7 +14,9 @@ import type { StepChildren } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import type { HeldJob } from "../hold/held-job.js";
+import { resend } from "./resend.js";
 import type { ChildOptions } from "./step.js";
+import { misused } from "./step-rules.js";
 
 /** The jobs that a step is to enqueue. */
 export interface NewChildren {
@@ -29,6 +30,8 @@ export interface StepOfChildren {
   readonly step: WrittenStep;
   /** Whether one of them was there before, and may have ended. */
   readonly hadSome: boolean;
+  /** Looks for a deadlock once more. Two jobs that begin to wait for each other at once see that only after their commits. */
+  readonly checkAgain?: (() => Promise<void>) | undefined;
 }
 
 /**
@@ -46,6 +49,8 @@ export interface ChildrenParts extends Pick<BatchParts, "emit" | "follow" | "max
   readonly jobs: JobMap;
   readonly limits: QueueLimits;
   readonly tables: TableNames;
+  /** The worker's own connection. */
+  readonly connection: Executor;
   readonly transact: GuardedTransaction;
 }
 
@@ -76,19 +81,22 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
   const { tables, emit, follow, maxPayloadBytes, transact } = parts;
   const adopt = adoptChildren(tables);
   const deadlock = findDeadlock(tables);
+  /** Gives the same check for after the commit. */
   const refuseCircle = async (
     executor: Executor,
-    { job: parent }: HeldJob,
-    jobs: readonly NewJob[],
-    earlier: readonly number[],
-  ): Promise<void> => {
-    const keys = [...new Set(jobs.flatMap(({ orderingKey }) => orderingKey ?? []))];
-    if (earlier.length === 0 && keys.length === 0) return;
-    const [{ queue, name } = { queue: "", name: "" }] = jobs;
-    if (await deadlock(executor, parent.id, { earlier, keys, queue }))
-      throw misused(
-        `Job "${name}" waits for a job that would wait for it, so neither could ever go on. Give it another idempotency key or ordering key.`,
-      );
+    parent: HeldJob,
+    children: readonly Enqueued[],
+  ): Promise<() => Promise<void>> => {
+    const ids = children.map(({ id }) => id);
+    const refuseIf = (isCircle: boolean): void => {
+      if (isCircle)
+        throw misused(
+          `Job "${children[0]?.name}" waits for a job that would wait for it, so neither could ever go on. Give it another idempotency key or ordering key.`,
+        );
+    };
+    refuseIf(await deadlock(executor, parent.job.id, ids));
+    return () =>
+      resend(parent, () => deadlock(parts.connection, parent.job.id, ids)).then(refuseIf);
   };
   const partsOf = (stepId: number): BatchParts => ({
     maxPayloadBytes,
@@ -110,7 +118,11 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
         const step = await write(executor);
         const inserted = await insertBatch(partsOf(step.id), tx, jobs);
         const earlier = inserted.filter(({ created }) => !created).map(({ id }) => id);
-        await refuseCircle(executor, parent, jobs, earlier);
+        const mayWait = earlier.length > 0 || jobs.some(({ orderingKey }) => orderingKey !== null);
+        const checkAgain =
+          mayWait && mayBeAwaited(parent)
+            ? await refuseCircle(executor, parent, inserted)
+            : undefined;
         await adopt(executor, step.id, {
           children: {
             // The name under which their processed keys are found, also after a rename.
@@ -122,13 +134,16 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
           created: jobs.length - earlier.length,
           earlier,
         });
-        return { step, hadSome: earlier.length > 0 };
+        return { step, hadSome: earlier.length > 0, checkAgain };
       },
     });
     if (end.fate !== "committed") throw end.error;
     return end.result;
   };
 }
+
+const mayBeAwaited = ({ job }: HeldJob): boolean =>
+  job.parentId !== null || job.idempotencyKey !== null || job.orderingKey !== null;
 
 /** An earlier job may lie anywhere in the table, so only new ones have a range. */
 function rangeOf(jobs: readonly Enqueued[]): Pick<StepChildren, "range"> {
@@ -151,5 +166,3 @@ function refuseDeadlock({ job: parent }: HeldJob, child: NewJob): void {
       `Job "${child.name}" has the ordering key of the job that would wait for it, so neither could ever go on. Give it another key or queue.`,
     );
 }
-
-const misused = (message: string): QueueError => new QueueError("STEP_MISUSED", message);

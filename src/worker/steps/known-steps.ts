@@ -1,11 +1,13 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { isAnswered, isLockTimeout } from "../../drizzle/sql-errors.js";
+import { createOneAtATime } from "../../postgres/one-at-a-time.js";
 import type { EndedStep, JobSteps } from "../../queries/steps/load-steps.js";
 import type { NewStep, StepAttempt, WrittenStep } from "../../queries/steps/write-step.js";
 import type { StepKind } from "../../tables/step-kinds.js";
-import { jittered, monotonicMs } from "../../time/clock.js";
-import { attemptError, type HeldJob, leaseEndMs } from "../hold/held-job.js";
+import { monotonicMs } from "../../time/clock.js";
+import { attemptError, type HeldJob } from "../hold/held-job.js";
 import type { Handover } from "./handover.js";
+import { resend } from "./resend.js";
+import { MOST_STEPS } from "./step-rules.js";
 
 /** The statements on steps, for one set of tables. */
 export interface StepStatements {
@@ -30,24 +32,25 @@ export interface KnownStepsParts {
 }
 
 /** Writes the end of a step: its value as JSON text, null for undefined. Without an executor over the worker's own connection. */
-export type WriteEnd = (value: string | null, executor?: Executor) => Promise<WrittenStep>;
-
-/** How soon a statement without an answer is sent again, in milliseconds. */
-const RESEND_MS = 100;
-/** The longest pause where somebody has locked the row of the job. */
-const LOCKED_MS = 2_500;
+export type WriteEnd = (value: string | null, executor?: Executor) => Promise<void>;
 
 /** Steps are known by kind and name. */
 export const idOf = (kind: StepKind, name: string): string => `${kind} ${name}`;
 
 /** What a run knows of its job's steps: all that is written, by earlier runs and by itself. */
 export class KnownSteps {
+  /** Whether a look has errored. It may have ended a wait, for which nobody would wake the job any more. */
+  mayHaveMissed = false;
   readonly #held: HeldJob;
   readonly #parts: KnownStepsParts;
   readonly #handover: Handover;
   readonly #ended = new Map<string, EndedStep>();
   /** The waits that are not over, and when each is due on the local clock. */
   readonly #open = new Map<string, number>();
+  /** A run sends one statement at a time, so that 1,000 steps at once hold up no claim and no renewal. */
+  readonly #inTurn = createOneAtATime();
+  /** The look at the waits that has not begun yet. */
+  #nextLook: Promise<readonly EndedStep[]> | undefined;
   #loading: Promise<void> | undefined;
   /** Whether a step of this run is committed. */
   #hasWritten = false;
@@ -96,14 +99,15 @@ export class KnownSteps {
     try {
       await work(async (value, executor) => {
         position ??= this.#reserve(1);
-        ended = { kind, name, position, ...(value !== null && { value: JSON.parse(value) }) };
-        return this.write({ kind, name, position, value }, executor);
+        // The value as it is stored: jsonb orders the keys of objects, and each run is to get the same.
+        const { value: stored } = await this.write({ kind, name, position, value }, executor);
+        ended = { kind, name, position, ...(stored !== null && { value: JSON.parse(stored) }) };
       });
     } finally {
       if (position !== undefined) this.#handover.written(position);
     }
     if (ended === undefined) throw new TypeError(`Step "${name}" has not written its end.`);
-    this.#progress();
+    this.#noteProgress();
     this.#ended.set(idOf(kind, name), ended);
     return ended;
   }
@@ -116,34 +120,49 @@ export class KnownSteps {
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
     const { connection, statements } = this.#parts;
+    const write = (over: Executor): Promise<WrittenStep | undefined> =>
+      statements.write(over, this.#attempt, step, this.#hasWritten);
     const written = await (executor === undefined
-      ? this.#resent(() => statements.write(connection, this.#attempt, step, this.#hasWritten))
-      : statements.write(executor, this.#attempt, step, this.#hasWritten));
+      ? this.#inTurn(() => resend(this.#held, () => write(connection)))
+      : write(executor));
     if (written === undefined) throw this.#lost();
     return written;
   }
 
   /** The job waits for what was written from now on. */
   wait({ kind, name }: NewStep, { dueInMs }: WrittenStep): void {
-    this.#progress();
+    this.#noteProgress();
+    if (this.#ended.has(idOf(kind, name))) return;
     this.#open.set(
       idOf(kind, name),
       dueInMs === null ? Number.POSITIVE_INFINITY : monotonicMs() + dueInMs,
     );
   }
 
-  /** Looks which waits are over, those of earlier runs too. */
-  async endWaits(): Promise<readonly EndedStep[]> {
+  /** Looks which waits are over, those of earlier runs too. Calls share a look that has not begun. */
+  endWaits(): Promise<readonly EndedStep[]> {
+    this.#nextLook ??= Promise.resolve().then(() => this.#inTurn(() => this.#look()));
+    return this.#nextLook;
+  }
+
+  async #look(): Promise<readonly EndedStep[]> {
     const { connection, statements } = this.#parts;
-    const position = this.#reserve(this.#open.size);
+    this.#nextLook = undefined;
+    // Also for waits that are committed while the statement is on its way.
+    const position = this.#reserve(MOST_STEPS);
     let ended: readonly EndedStep[] | undefined;
     try {
-      ended = await this.#resent(() => statements.endWaits(connection, this.#attempt, position));
+      ended = await resend(this.#held, () =>
+        statements.endWaits(connection, this.#attempt, position),
+      );
+    } catch (error) {
+      this.mayHaveMissed = true;
+      throw error;
     } finally {
       this.#handover.written(position);
     }
     if (ended === undefined) throw this.#lost();
-    if (ended.length > 0) this.#progress();
+    if (ended.length > 0) this.#noteProgress();
     for (const step of ended) {
       const id = idOf(step.kind, step.name);
       this.#open.delete(id);
@@ -152,7 +171,7 @@ export class KnownSteps {
     return ended;
   }
 
-  #progress(): void {
+  #noteProgress(): void {
     this.#held.resetAttempts();
     this.#hasWritten = true;
   }
@@ -164,7 +183,7 @@ export class KnownSteps {
 
   async #load(): Promise<void> {
     const { connection, statements } = this.#parts;
-    const { ended, open, startId } = await this.#resent(() =>
+    const { ended, open, startId } = await resend(this.#held, () =>
       statements.load(connection, this.#held.job.id),
     );
     const nowMs = monotonicMs();
@@ -192,23 +211,5 @@ export class KnownSteps {
       "LEASE_LOST",
       "another attempt may hold the job now; this step was not written.",
     );
-  }
-
-  /**
-   * Sends a statement that may be sent twice, until there is an answer or the lease has run out. That somebody
-   * has locked the row of the job is no answer: what the step has done must not be done again for it.
-   */
-  async #resent<T>(send: () => Promise<T>): Promise<T> {
-    for (let pauseMs = RESEND_MS; ; ) {
-      try {
-        return await send();
-      } catch (error) {
-        const isFinal = isAnswered(error) && !isLockTimeout(error);
-        if (isFinal || monotonicMs() >= leaseEndMs(this.#held)) throw error;
-        // Each try keeps the worker's connection waiting for the lock.
-        if (isAnswered(error)) pauseMs = Math.min(LOCKED_MS, pauseMs * 5);
-        await new Promise((resolve) => setTimeout(resolve, jittered(pauseMs)));
-      }
-    }
   }
 }

@@ -1,17 +1,18 @@
-import { AsyncLocalStorage } from "node:async_hooks";
-import { FailJob, QueueError } from "../../errors.js";
+import { FailJob } from "../../errors.js";
 import { followed } from "../../instrumentation/emitter.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { QueueWork } from "../../instrumentation/listener.js";
-import { checkText } from "../../options/option-checks.js";
 import type { EndedStep } from "../../queries/steps/load-steps.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import { monotonicMs } from "../../time/clock.js";
+import type { CommitEffect } from "../attempt/commit.js";
 import type { Outcome } from "../attempt/outcome.js";
 import { eventAttempt, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
 import { createHandover } from "./handover.js";
 import { idOf, KnownSteps, type KnownStepsParts, type WriteEnd } from "./known-steps.js";
+import { createRunWork } from "./run-work.js";
+import { checkStepName, inside, MOST_STEPS, misused, refuseInside } from "./step-rules.js";
 
 export interface StepRunParts extends KnownStepsParts {
   /** Ends the run of a job that waits, or that is given back between two steps; its handler never goes on. */
@@ -23,19 +24,18 @@ export interface StepRunParts extends KnownStepsParts {
 /** What comes of a step that is taken for the first time: its end; nothing if the job has to wait for it. */
 export type Taken = Promise<EndedStep | undefined>;
 
-/** So many steps and waits a job may have. */
-const MOST_STEPS = 1_000;
-const MAX_NAME_BYTES = 1_024;
+/** How often a run that is at work checks whether the time of a wait is over, in milliseconds. */
+const DUE_CHECK_MS = 100;
 
-/** Which function of a run is being called: a step inside of it would hold a slot while it waits. */
-const within = new AsyncLocalStorage<{ readonly run: StepRun; readonly name: string }>();
+const ADVICE =
+  "The run had ended before this. While a wait is open, even one that has lost a race, await only steps and commit.";
 
 const never = <T>(): Promise<T> => new Promise(() => {});
 
 /**
  * One run of a handler, as far as its steps go.
  *
- * It ends without its handler's return once the handler does nothing but wait: when no step is at work, and the event
+ * It ends without its handler's return once the handler does nothing but wait: when no step or commit is at work, and the event
  * loop has turned twice. The promise of a wait then never settles, so neither `catch` nor `finally` runs. Nothing points
  * at such a promise any more, and it is collected with all that the handler holds.
  */
@@ -48,12 +48,14 @@ export class StepRun {
   readonly #waiting = new Map<string, (ended: EndedStep) => void>();
   /** The steps of this run. */
   readonly #names = new Set<string>();
-  /** The steps that are at work, and how often these have changed. */
-  readonly #work = new Set<Promise<unknown>>();
-  #changes = 0;
+  readonly #work = createRunWork(() => this.#leaveIfWaiting());
+  /** How many calls of `commit` have not ended. */
+  #commits = 0;
+  #dueCheck: NodeJS.Timeout | undefined;
   /** How many steps the job has, with those that are not written yet: many may begin at once. */
   #count: number | undefined;
   #isLeft = false;
+  #hasReturned = false;
   #isGivenBack = false;
 
   constructor(held: HeldJob, parts: StepRunParts) {
@@ -72,16 +74,31 @@ export class StepRun {
     this.#check(kind, name);
     if (this.#held.abortReason !== undefined) return this.#giveBack();
     const id = idOf(kind, name);
-    const ended = await this.#atWork(() => this.#endOf(id, take));
+    const ended = await this.#work.add(() => this.#endOf(id, take));
     if (ended !== undefined) return ended.value;
+    if (!this.#hasReturned)
+      this.#dueCheck ??= setInterval(() => this.#checkDue(), DUE_CHECK_MS).unref();
     return new Promise((resolve) => {
       this.#waiting.set(id, (late) => resolve(late.value));
+      // The look of another wait may have ended this one meanwhile.
+      this.#tell(id);
     });
   }
 
-  /** Calls a function of the app, in which no step may be taken. */
-  inside<T>(name: string, call: () => T): T {
-    return within.run({ run: this, name }, call);
+  /** Calls the handler's `commit` once the steps at work have ended: it completes the job, and they could not be recorded after that. */
+  async commit(commit: CommitEffect, effect: (tx: never) => unknown): Promise<unknown> {
+    if (this.#isLeft && this.#isOver("commit")) return never();
+    // A copy of the context makes a run too, for a handler that knows nothing of steps.
+    const hasSteps = this.#names.size > 0;
+    if (hasSteps) refuseInside(this.#held, "commit was called");
+    this.#commits += 1;
+    try {
+      if (hasSteps) await this.#work.ended();
+      return await commit((tx) => inside(this.#held, "commit", () => effect(tx)));
+    } finally {
+      this.#commits -= 1;
+      this.#work.checkIdle();
+    }
   }
 
   /** Does the work of a step, which writes the step's end when it is done. */
@@ -104,7 +121,7 @@ export class StepRun {
    */
   async wait(step: NewStep, written: WrittenStep, mayBeOver: boolean): Taken {
     this.steps.wait(step, written);
-    if (mayBeOver) for (const ended of await this.steps.endWaits()) this.#tell(ended);
+    if (mayBeOver) await this.#look();
     return this.steps.ended(idOf(step.kind, step.name));
   }
 
@@ -113,8 +130,11 @@ export class StepRun {
    *
    * @throws what ended the first of them that failed: a step that nobody awaits is not to be lost without a word.
    */
-  async finish(): Promise<void> {
-    while (this.#work.size > 0) await Promise.all(this.#work);
+  finish(): Promise<void> {
+    if (this.#isLeft && this.#held.commit !== "committed") this.#tellIgnored("return");
+    this.#hasReturned = true;
+    clearInterval(this.#dueCheck);
+    return this.#work.ended();
   }
 
   async #endOf(id: string, take: () => Taken): Taken {
@@ -154,17 +174,17 @@ export class StepRun {
   #isOver(name: string): boolean {
     if (!this.#isLeft && this.#held.phase === "running") return false;
     if (!this.#isLeft) refuseWhenAborted(this.#held);
-    this.#parts.emit?.({ type: "step.ignored", ...eventAttempt(this.#held), step: String(name) });
+    this.#tellIgnored(String(name));
     return true;
   }
 
+  #tellIgnored(step: string): void {
+    this.#parts.emit?.({ type: "step.ignored", ...eventAttempt(this.#held), step, advice: ADVICE });
+  }
+
   #check(kind: StepKind, name: string): void {
-    checkText("The name of a step", name, MAX_NAME_BYTES);
-    const caller = within.getStore();
-    if (caller?.run === this)
-      throw misused(
-        `Step "${name}" was taken inside of "${caller.name}". Take one after the other.`,
-      );
+    checkStepName(name);
+    refuseInside(this.#held, `Step "${name}" was taken`);
     if (this.#held.commit !== "none")
       throw misused(`Step "${name}" was taken after commit had begun, which completes the job.`);
     const id = idOf(kind, name);
@@ -179,50 +199,43 @@ export class StepRun {
   /** Its worker stops: another one goes on from here, as after a wait. */
   #giveBack(): Promise<never> {
     this.#isGivenBack = true;
-    this.#leaveWhenIdle();
+    this.#work.checkIdle();
     return never();
   }
 
-  /** A wait is over that the handler is in. */
-  #tell(ended: EndedStep): void {
-    const id = idOf(ended.kind, ended.name);
+  async #look(): Promise<void> {
+    for (const { kind, name } of await this.steps.endWaits()) this.#tell(idOf(kind, name));
+  }
+
+  /** A sleep or a time-out also ends beside a long step, so that it can win a race against it. */
+  #checkDue(): void {
+    if (this.#held.abortReason !== undefined) clearInterval(this.#dueCheck);
+    else if (this.#held.commit === "none" && this.steps.dueMs <= monotonicMs())
+      // After an error, the next check or the next run looks again.
+      void this.#work.add(() => this.#look().catch(() => undefined));
+  }
+
+  /** Hands over the value of a wait that the handler is in, if that is over. */
+  #tell(id: string): void {
+    const ended = this.steps.ended(id);
     const tell = this.#waiting.get(id);
-    if (tell === undefined) return;
+    if (ended === undefined || tell === undefined) return;
     this.#waiting.delete(id);
-    void this.#atWork(() => this.#handover.turn(ended.position)).then(() => tell(ended));
+    void this.#work.add(() => this.#handover.turn(ended.position)).then(() => tell(ended));
   }
 
-  async #atWork<T>(work: () => Promise<T>): Promise<T> {
-    const running = work();
-    this.#work.add(running);
-    try {
-      return await running;
-    } finally {
-      this.#work.delete(running);
-      this.#leaveWhenIdle();
-    }
-  }
-
-  #leaveWhenIdle(): void {
-    this.#changes += 1;
-    const changes = this.#changes;
-    const leave = (): void => {
-      const waits = this.#waiting.size > 0 || this.#isGivenBack;
-      if (this.#changes === changes && this.#work.size === 0 && waits) this.#leave();
-    };
-    if (this.#work.size === 0) setImmediate(() => setImmediate(leave));
-  }
-
-  #leave(): void {
-    if (this.#isLeft) return;
+  #leaveIfWaiting(): void {
+    if (this.#isLeft || this.#hasReturned || this.#commits > 0) return;
+    if (this.#waiting.size === 0 && !this.#isGivenBack) return;
     // Also where the attempt was ended meanwhile, and this outcome comes too late: the slot gets free.
     this.#isLeft = true;
-    const dueInMs = Math.max(0, this.steps.dueMs - monotonicMs());
-    this.#parts.leave(
-      this.#held,
-      this.#isGivenBack ? { kind: "release" } : { kind: "wait", dueInMs },
-    );
+    clearInterval(this.#dueCheck);
+    this.#parts.leave(this.#held, this.#outcome());
+  }
+
+  #outcome(): Outcome {
+    if (this.#held.commit === "committed") return { kind: "committed" };
+    if (this.#isGivenBack || this.steps.mayHaveMissed) return { kind: "release" };
+    return { kind: "wait", dueInMs: Math.max(0, this.steps.dueMs - monotonicMs()) };
   }
 }
-
-const misused = (message: string): QueueError => new QueueError("STEP_MISUSED", message);

@@ -1,0 +1,54 @@
+/** What one run of a handler has at work. The run does not end in the middle of it. */
+export interface RunWork {
+  add<T>(work: () => Promise<T>): Promise<T>;
+  /**
+   * Waits until nothing is at work.
+   *
+   * @throws the first error meanwhile, after all the other work has ended.
+   */
+  ended(): Promise<void>;
+  /** Calls `onIdle` if nothing is at work for the next two turns of the event loop. Each end of work does that too. */
+  checkIdle(): void;
+}
+
+/** Creates it for one run. */
+export function createRunWork(onIdle: () => void): RunWork {
+  const atWork = new Set<Promise<unknown>>();
+  const errors: unknown[] = [];
+  let checks = 0;
+
+  const checkIdle = (): void => {
+    checks += 1;
+    const check = checks;
+    const tell = (): void => {
+      if (checks === check && atWork.size === 0) onIdle();
+    };
+    if (atWork.size === 0) setImmediate(() => setImmediate(tell));
+  };
+
+  return {
+    async add(work) {
+      const running = work();
+      atWork.add(running);
+      try {
+        return await running;
+      } catch (error) {
+        errors.push(error);
+        throw error;
+      } finally {
+        atWork.delete(running);
+        checkIdle();
+      }
+    },
+    async ended() {
+      const earlier = errors.length;
+      while (atWork.size > 0) {
+        await Promise.allSettled(atWork);
+        // The handler may take a further step with a value that has just come.
+        await new Promise(setImmediate);
+      }
+      if (errors.length > earlier) throw errors[earlier];
+    },
+    checkIdle,
+  };
+}

@@ -1,0 +1,38 @@
+import { AsyncLocalStorage } from "node:async_hooks";
+import { isQueueError, QueueError } from "../../errors.js";
+import { checkText } from "../../options/option-checks.js";
+import { storedText } from "../../registry/parse-payload.js";
+import type { HeldJob } from "../hold/held-job.js";
+
+/** So many steps and waits a job may have. */
+export const MOST_STEPS = 1_000;
+
+/** A mistake in the use of steps. It fails the job at once, since each further attempt would repeat it. */
+export const misused = (message: string): QueueError => new QueueError("STEP_MISUSED", message);
+
+/** Which function of an attempt is being called: a step inside of it would hold a slot while it waits. */
+const within = new AsyncLocalStorage<{ readonly held: HeldJob; readonly name: string }>();
+
+/** Calls a function of the app in which no step may be taken. */
+export const inside = <T>(held: HeldJob, name: string, call: () => T): T =>
+  within.run({ held, name }, call);
+
+/** @throws {QueueError} `STEP_MISUSED` when it is called inside of such a function. */
+export function refuseInside(held: HeldJob, what: string): void {
+  const caller = within.getStore();
+  if (caller?.held === held)
+    throw misused(`${what} inside of "${caller.name}". Take one after the other.`);
+}
+
+/** @throws {QueueError} `INVALID_OPTION` when it is no text of 1 to 1,024 bytes. */
+export const checkStepName = (name: string): void => checkText("The name of a step", name, 1_024);
+
+/** The JSON text of a step's value; null for undefined. */
+export function stepValueText(name: string, value: unknown, maxBytes: number): string | null {
+  try {
+    return value === undefined ? null : storedText(`Value of step "${name}"`, value, maxBytes);
+  } catch (error) {
+    // A retry would repeat the step's effect, and could not record it either.
+    throw isQueueError(error) ? misused(error.message) : error;
+  }
+}
