@@ -36,6 +36,13 @@ async function main(): Promise<number> {
   const mutants = [...FENCE_MUTANTS, ...OTHER_MUTANTS, ...STEP_MUTANTS, ...JOURNAL_MUTANTS].filter(
     ({ name }, index) => name.includes(values.only) && index % parts === part - 1,
   );
+  if (
+    mutants.length === 0 ||
+    ![values.seeds, values.jobs].every((count) => /^[1-9]\d*$/.test(count))
+  ) {
+    process.stderr.write(`These options would try nothing.\n${usage}\n`);
+    return 2;
+  }
   const results: MutantResult[] = [];
   for (const mutant of mutants) {
     const result = await tryMutant(mutant, {
