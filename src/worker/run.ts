@@ -75,6 +75,7 @@ export function createRun(options: RunOptions): Run {
     alarm: rest.createAlarm(),
     connection: main,
     aside: () => over("aside"),
+    held: () => holdings.all(),
     leave: (held, outcome) => holdings.leave(held, outcome),
     onError: (error, retryInMs) => report("wake waiting jobs", error, retryInMs),
   });

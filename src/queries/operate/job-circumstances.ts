@@ -19,6 +19,7 @@ import {
   type StoredJob,
   storedJobColumns,
 } from "./stored-job.js";
+import { withoutJit } from "./without-jit.js";
 
 /** A job, and everything that decides whether it runs, as of one moment. */
 export interface JobCircumstances {
@@ -138,7 +139,7 @@ const ONLY_WAITS: StepsRequest = { onlyOpen: true, maxValueBytes: 0 };
 export function jobCircumstances(
   tables: TableNames,
 ): (executor: Executor, id: number) => Promise<JobCircumstances | undefined> {
-  const prepared = template("job_circumstances", text, tables);
+  const prepared = template("job_circumstances", withoutJit(text, "job"), tables);
   const steps = listSteps(tables);
   const stateOfKey = keyState(tables);
   return async (executor, id) => {

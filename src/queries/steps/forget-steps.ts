@@ -11,36 +11,37 @@ const childrenOf = (step: string, fits: string): string => `
 const isGone = `
   (${childEnds("value")} @> '[{"status": "done"}]') is not true and (${childrenOf("step", "true")} limit 1) is null`;
 
-/** Whether the function of the step's job gave up by itself. With the same records it would do that again. */
-const gaveUp = `coalesce((
-  select outcome = 'failed' and error_history -> -1 ->> 'name' in ('FailJob', 'JobFailedError') from {jobs} where id = step.job_id
-), false)`;
+/** Whether the job's function gave up by itself. With the same records it would do that again. */
+const gaveUp = (jobId: string): string => `(
+  select outcome = 'failed' and error_history -> -1 ->> 'name' in ('FailJob', 'JobFailedError') from {jobs} where id = ${jobId}
+)`;
 
-/** Whether the step's job has no such step. */
-const hasNo = (fits: string): string =>
-  `(select id from {steps} as later where later.job_id = step.job_id and ${fits} limit 1) is null`;
+const allSteps = (jobId: string): string => `select * from {steps} where job_id = ${jobId}`;
 
 /**
- * Whether a wait has failed, and that may be why its job ended. If the function took further steps, it has dealt with the
- * failure: a second try could run both branches, such as a charge and its fallback. The exception is the last failure
- * before the function gave up.
+ * The waits of a job that are open, or whose failure may be why the job ended.
+ *
+ * If the function took a step after a failure, it has handled that: a second try could run both branches, such as a charge
+ * and its fallback. The exception is the last failure before the function gave up.
  */
-const isUnhandled = `step.has_failed and (
-  ${hasNo("later.started_at > step.ended_at")}
-  or (${gaveUp} and ${hasNo("later.has_failed and later.ended_at > step.ended_at")})
-)`;
+const unhandledWaits = (jobId: string): string => `
+  select * from (
+    select *, max(started_at) over () as last_start, max(ended_at) filter (where has_failed) over () as last_failure
+    from {steps} where job_id = ${jobId}
+  ) as step
+  where ended_at is null or (has_failed and (ended_at >= last_start or (ended_at = last_failure and ${gaveUp(jobId)})))`;
 
 /**
  * The jobs of `chosen`, and those that their steps have waited for in vain, with the one that each is there for.
  * `held` has those whose rows could be locked.
  */
-const familyOf = (isOver: string, whichSteps = ""): string => `
+const familyOf = (isOver: string, stepsOf: (jobId: string) => string): string => `
   family (root, id) as (
     select id, id from chosen
     union
     select family.root, child.id from family cross join lateral (
-      select failed.id from {steps} as step cross join lateral (${childrenOf("step", isOver)}) as failed
-      where step.job_id = family.id and step.children is not null ${whichSteps}
+      select failed.id from (${stepsOf("family.id")}) as step cross join lateral (${childrenOf("step", isOver)}) as failed
+      where step.children is not null
     ) as child
   ),
   held as materialized (
@@ -64,14 +65,12 @@ const isComplete = "root not in (select root from family where id not in (select
  * @param isOver SQL: whether a job can be requeued.
  */
 export const forgetFailures = (isOver: string): string => `
-  ${familyOf(isOver, `and (step.ended_at is null or ${isUnhandled})`)},
+  ${familyOf(isOver, unhandledWaits)},
   requeued as materialized (select distinct id from family where ${isComplete}),
   failed_wait as materialized (
-    select id, children is null or not (${isGone}) as waits_again from {steps} as step
-    where job_id = any(array(select id from requeued)) and (
-      ${isUnhandled}
-      or (ended_at is null and (children is not null or (message is not null and due_at <= statement_timestamp())))
-    )
+    select step.id, children is null or not (${isGone}) as waits_again
+    from requeued cross join lateral (${unhandledWaits("requeued.id")}) as step
+    where has_failed or children is not null or (message is not null and due_at <= statement_timestamp())
   ),
   forgotten as (
     delete from {steps} where id = any(array(select id from failed_wait where not waits_again))
@@ -93,7 +92,7 @@ export const forgetFailures = (isOver: string): string => `
  * @param isOver SQL: whether a job can be requeued.
  */
 export const forgetSteps = (isOver: string): string => `
-  ${familyOf(isOver)},
+  ${familyOf(isOver, allSteps)},
   requeued as materialized (select id from family where id = root and ${isComplete}),
   replaced as (
     update {jobs} set idempotency_key = null

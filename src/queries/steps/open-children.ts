@@ -1,6 +1,7 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList, readIntegers } from "../list-literals.js";
+import { withoutJit } from "../operate/without-jit.js";
 import { template } from "../template.js";
 import { stepsInUse } from "./steps-in-use.js";
 
@@ -39,7 +40,7 @@ export function listOpenChildren(
   tables: TableNames,
 ): (executor: Executor, ids: readonly number[]) => Promise<readonly number[]> {
   const inUse = stepsInUse(tables);
-  const prepared = template("list_open_children", text, tables);
+  const prepared = template("list_open_children", withoutJit(text, "ids"), tables);
   return async (executor, ids) => {
     if (!(await inUse(executor))) return [];
     const [row] = await executor.run(prepared.bind({ ids: integerList(ids) }));

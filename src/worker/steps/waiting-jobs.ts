@@ -35,6 +35,8 @@ export interface WaitingJobsOptions {
   readonly inUse: () => Promise<boolean>;
   /** Answers the steps whose jobs are locked, and have to be woken later. */
   readonly wakeParents: (stepIds: readonly number[]) => Promise<readonly number[]>;
+  /** The steps of which this worker holds an open job. They cannot be over yet, and the end of that job is told too. */
+  readonly stepsInHand: () => ReadonlySet<number | null>;
   readonly deliver: (after: number) => Promise<Delivery>;
   /** How often to look for messages, in milliseconds: not every worker hears notifications. Infinity where the app declares none. */
   readonly messagePollMs: number;
@@ -64,8 +66,10 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
 
   const wakeParents = async (): Promise<void> => {
     if (ended.size === 0) return;
-    const ids = [...ended];
+    const inHand = options.stepsInHand();
+    const ids = [...ended].filter((id) => !inHand.has(id));
     ended = new Set();
+    if (ids.length === 0) return;
     isWaking = true;
     let left: readonly number[] = ids;
     try {

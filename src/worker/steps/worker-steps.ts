@@ -26,6 +26,8 @@ export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connecti
   readonly transact: GuardedTransaction;
   /** Gives the connection for what no claim is to wait for. */
   readonly aside: () => Executor;
+  /** Gives the jobs that the worker holds. */
+  readonly held: () => Iterable<HeldJob>;
   readonly onError: (error: unknown, retryInMs: number) => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
   readonly follow: ((work: QueueWork) => void) | undefined;
@@ -45,6 +47,7 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
   const waiting = createWaitingJobs({
     alarm: options.alarm,
     messagePollMs: hasMessages ? options.settings.pollIntervalMs : Number.POSITIVE_INFINITY,
+    stepsInHand: () => new Set([...options.held()].filter(isOpen).map(({ job }) => job.parentId)),
     onError: options.onError,
     ...waitingStatements(tables, options.aside),
   });
@@ -65,3 +68,7 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
   };
   return { of: (held) => createSteps(parts, held), waiting };
 }
+
+/** After a commit or an abort, a job may have ended while its handler goes on. */
+const isOpen = ({ commit, abortReason }: HeldJob): boolean =>
+  commit === "none" && abortReason === undefined;

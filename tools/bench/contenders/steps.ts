@@ -47,7 +47,9 @@ export function open({ url, concurrency }: StepsOptions): StepsContender {
   };
   /** The last outcomes are still on their way. */
   const untilSettled = async (): Promise<void> => {
-    const text = "select id from queue_jobs where finished_at is null limit 1";
+    // In the order of the index: a scan of the table would take a core from what is measured.
+    const text = `select id from queue_jobs where finished_at is null and blockers = 0
+      order by queue desc, priority desc, available_at desc, id desc limit 1`;
     while ((await pool.query(text)).rows.length > 0) await sleep(5);
   };
 
