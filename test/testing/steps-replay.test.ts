@@ -1,0 +1,123 @@
+import { setImmediate as turn } from "node:timers/promises";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createTestSteps, runHandler } from "drizzle-queue/testing";
+import type { HandlerFor } from "drizzle-queue/worker";
+import fc from "fast-check";
+import { afterAll, beforeAll, expect, test, vi } from "vitest";
+import { z } from "zod";
+
+const queue = createQueue({
+  jobs: defineJobs({
+    flow: defineJob({ payload: z.string(), maxAttempts: 100 }),
+    child: defineJob({ payload: z.string() }),
+  }),
+  messages: { word: z.number() },
+});
+type Flow = HandlerFor<typeof queue, "flow", never>;
+type Step = Parameters<Flow>[0]["step"];
+
+type Program =
+  /** Takes so many turns of the event loop. */
+  | { readonly kind: "step"; readonly turns: number; readonly failsOnce: boolean }
+  | { readonly kind: "sleep" | "timed wait"; readonly days: number }
+  | { readonly kind: "wait" | "job" }
+  | { readonly kind: "sequence" | "all" | "race"; readonly parts: readonly Program[] };
+
+const anyLeaf: fc.Arbitrary<Program> = fc.oneof(
+  fc.record({ kind: fc.constant("step"), turns: fc.nat(4), failsOnce: fc.boolean() }),
+  fc.record({ kind: fc.constantFrom("sleep", "timed wait"), days: fc.integer({ min: 1, max: 3 }) }),
+  fc.record({ kind: fc.constantFrom("wait", "job") }),
+);
+const anyProgram = (depth: number): fc.Arbitrary<Program> =>
+  fc.record({
+    kind: fc.constantFrom("race", "sequence", "all"),
+    parts: fc.array(depth === 0 ? anyLeaf : fc.oneof(anyLeaf, anyProgram(depth - 1)), {
+      minLength: 2,
+      maxLength: 3,
+    }),
+  });
+
+const EVENTS = ["message", "day", "job done", "job failed"] as const;
+type Event = (typeof EVENTS)[number];
+/** What happens before each of the first runs. */
+const anyHistory = fc.array(fc.array(fc.constantFrom(...EVENTS), { maxLength: 3 }));
+
+/** Only `steps.pass` lets time pass, so the speed of the machine decides no race. */
+beforeAll(() => void vi.useFakeTimers({ toFake: ["Date"] }));
+afterAll(() => void vi.useRealTimers());
+
+/** Runs a program to its end, and gives the faults that it has met. */
+async function play(program: Program, history: readonly (readonly Event[])[]): Promise<string[]> {
+  const steps = createTestSteps(queue);
+  const faults: string[] = [];
+  const winners = new Map<string, number>();
+  const failed = new Set<string>();
+
+  async function take(step: Step, part: Program, as: string): Promise<unknown> {
+    const branch = (each: Program, at: number) => take(step, each, `${as}.${at}`).then(() => at);
+    switch (part.kind) {
+      case "step":
+        return step(as, async () => {
+          if (steps.taken.some(({ name }) => name === as)) faults.push(`${as} ran again`);
+          for (let left = part.turns; left > 0; left -= 1) await turn();
+          if (!part.failsOnce || failed.has(as)) return;
+          failed.add(as);
+          throw new Error("Down.");
+        });
+      case "sleep":
+        return step.sleep(as, { days: part.days });
+      case "timed wait":
+        return step.waitFor("word", "key", { as, days: part.days });
+      case "wait":
+        return step.waitFor("word", "key", { as });
+      case "job":
+        return step.job("child", as, { as }).catch(() => undefined);
+      case "sequence":
+        for (const [at, each] of part.parts.entries()) await branch(each, at);
+        return undefined;
+      case "all":
+        return Promise.all(part.parts.map(branch));
+      case "race": {
+        const winner = await Promise.race(part.parts.map(branch));
+        const before = winners.get(as) ?? winner;
+        if (before !== winner) faults.push(`${as} was won by ${before}, then by ${winner}`);
+        return winners.set(as, winner);
+      }
+    }
+  }
+
+  const flow: Flow = async ({ step }) => {
+    await take(step, program, "root");
+    // So the last race is replayed too.
+    await step.sleep("end", { days: 1 });
+  };
+
+  const happen = (event: Event): void => {
+    const hasJob = steps.jobs.some(({ status }) => status === "open");
+    if (event === "message") steps.send("word", "key", 0);
+    if (event === "day") steps.pass({ days: 1 });
+    if (event === "job done" && hasJob) steps.endJob("child");
+    if (event === "job failed" && hasJob) steps.failJob("child", "No.");
+  };
+
+  for (let run = 0; run < 100; run += 1) {
+    for (const event of history[run] ?? EVENTS) happen(event);
+    const end = await runHandler({ queue, name: "flow", payload: "", handlers: { flow }, steps });
+    if (end.kind === "done") return faults;
+    const goesOn =
+      end.kind === "retry"
+        ? String(end.error) === "Error: Down."
+        : end.kind === "wait" && steps.waits.length > 0;
+    if (!goesOn) return [...faults, `run ${run} ended with an unexpected ${end.kind}`];
+  }
+  return [...faults, `it still waits for ${JSON.stringify(steps.waits)}`];
+}
+
+test("in whatever order things come, a job ends, each race keeps its winner, and no recorded step runs again", async () => {
+  await fc.assert(
+    fc.asyncProperty(anyProgram(2), anyHistory, async (program, history) => {
+      expect(await play(program, history)).toEqual([]);
+    }),
+    { numRuns: 80, seed: 1 },
+  );
+});
