@@ -18,7 +18,7 @@ export function stepState(step: StoredStep, now: Date): Markup {
     ? ["failed", kind === "message" ? "timed out" : "not all done"]
     : ["done", "done"];
   const ms = Number(endedAt) - Number(startedAt);
-  return html`<span class="badge ${state}">${text}</span>${kind !== "step" && ms >= 1_000 && ` after ${lengthText(ms)}`}`;
+  return html`<span class="badge ${state}">${text}</span>${ms >= 1_000 && ` after ${lengthText(ms)}`}`;
 }
 
 /** What a step waited for, and its value if payloads are shown. */

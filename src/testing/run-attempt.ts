@@ -99,6 +99,10 @@ export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[
     statements: store.statements,
     transact: store.recording(transaction.transact),
     enqueue: store.enqueue,
+    beforeStep() {
+      misuse = fakeTimers("runHandler() of a handler that takes steps");
+      if (misuse !== undefined) throw misuse;
+    },
     leave: (held, outcome) => holdings.leave(held, outcome),
     emit,
   };
@@ -114,11 +118,7 @@ export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[
       isReadOnly: () => Promise.resolve(false),
       handlers,
       ...commits,
-      steps(held) {
-        misuse = fakeTimers("runHandler() of a handler that takes steps");
-        if (misuse !== undefined) throw misuse;
-        return createSteps(stepsParts, held);
-      },
+      steps: (held) => createSteps(stepsParts, held),
       progress({ job }, given) {
         progress.set(job.id, checkProgress(given));
       },

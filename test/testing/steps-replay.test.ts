@@ -21,7 +21,11 @@ type Program =
   | { readonly kind: "step"; readonly turns: number; readonly failsOnce: boolean }
   | { readonly kind: "sleep" | "timed wait"; readonly days: number }
   | { readonly kind: "wait" | "job" }
-  | { readonly kind: "sequence" | "all" | "race"; readonly parts: readonly Program[] };
+  | Group;
+interface Group {
+  readonly kind: "sequence" | "all" | "race";
+  readonly parts: readonly Program[];
+}
 
 const anyLeaf: fc.Arbitrary<Program> = fc.oneof(
   fc.record({ kind: fc.constant("step"), turns: fc.nat(4), failsOnce: fc.boolean() }),
@@ -54,7 +58,9 @@ async function play(program: Program, history: readonly (readonly Event[])[]): P
   const failed = new Set<string>();
 
   async function take(step: Step, part: Program, as: string): Promise<unknown> {
-    const branch = (each: Program, at: number) => take(step, each, `${as}.${at}`).then(() => at);
+    // As a helper does that awaits something before its step.
+    if (as.endsWith("1")) await Promise.resolve();
+    if ("parts" in part) return takeGroup(step, part, as);
     switch (part.kind) {
       case "step":
         return step(as, async () => {
@@ -72,6 +78,12 @@ async function play(program: Program, history: readonly (readonly Event[])[]): P
         return step.waitFor("word", "key", { as });
       case "job":
         return step.job("child", as, { as }).catch(() => undefined);
+    }
+  }
+
+  async function takeGroup(step: Step, part: Group, as: string): Promise<unknown> {
+    const branch = (each: Program, at: number) => take(step, each, `${as}.${at}`).then(() => at);
+    switch (part.kind) {
       case "sequence":
         for (const [at, each] of part.parts.entries()) await branch(each, at);
         return undefined;
@@ -118,6 +130,6 @@ test("in whatever order things come, a job ends, each race keeps its winner, and
     fc.asyncProperty(anyProgram(2), anyHistory, async (program, history) => {
       expect(await play(program, history)).toEqual([]);
     }),
-    { numRuns: 80, seed: 1 },
+    { numRuns: 80, seed: 2 },
   );
 });

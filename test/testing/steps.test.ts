@@ -348,3 +348,27 @@ test("a test can begin behind steps that it has recorded", async () => {
   expect(create).not.toHaveBeenCalled();
   expect(() => steps.record("customer")).toThrow("recorded already");
 });
+
+test("a step gives the results of its jobs though its list is empty by now", async () => {
+  const count = (urls: string[]) =>
+    run(
+      async ({ step }) =>
+        `${
+          (
+            await step.jobs(
+              "page",
+              urls.map((url) => ({ url })),
+            )
+          ).length
+        }`,
+    );
+  await count(["a"]);
+  steps.endJob("page", 1);
+  expect(await count([])).toMatchObject({ result: "1" });
+});
+
+test("a handler without steps may copy its context under fake timers", async () => {
+  vi.useFakeTimers();
+  const end = await run((context) => ({ ...context }).payload.userId).finally(vi.useRealTimers);
+  expect(end).toMatchObject({ result: "ada" });
+});

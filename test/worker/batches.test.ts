@@ -403,7 +403,7 @@ test("a batch handler takes no steps, and says so", async () => {
   });
   await enqueue(room, "embed", 1);
   await worker.start();
-  expect(await room.spy.next("attempt.errored")).toMatchObject({
+  expect(await room.spy.next("job.failed")).toMatchObject({
     error: { code: "STEP_MISUSED", message: expect.stringContaining('"embed"') },
   });
 });

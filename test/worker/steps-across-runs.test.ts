@@ -139,6 +139,15 @@ describe("a requeue", () => {
     "time-out": ({ step }) => step.waitFor("approved", "ada", { seconds: 0.01 }),
   };
 
+  test("begins a wait again that timed out beside a slow step", async () => {
+    const result = await afterRequeue(async ({ step }) => {
+      const approval = step.waitFor("approved", "ada", { seconds: 1 });
+      await step("slow", () => approval.then(() => 1));
+      return (await approval) ?? failWhileDown();
+    });
+    expect(result).toBe("yes");
+  });
+
   describe.for(Object.entries(failures))("after a failed %s", ([, first]) => {
     test.for(["step", "job"])("keeps the fallback if a later %s failed", async (later) => {
       const paidBy = await afterRequeue(async (context) => {

@@ -90,16 +90,54 @@ test("a slow step is recorded though two beside it fail", async () => {
   expect(await app.recorded()).toEqual(["slow"]);
 });
 
+test("no step begins after the handler has thrown", async () => {
+  await using _worker = await app.start(({ step }) =>
+    Promise.all([
+      step("fraud", () => Promise.reject(new Error("No."))),
+      step("reserve", () => 1).then(() => step("charge", () => 1)),
+    ]),
+  );
+  await app.error(await app.add());
+  expect(await app.recorded()).toEqual(["reserve"]);
+});
+
+test("a job is given back if a look at its waits has errored", async () => {
+  await app.room.rows(`
+    create sequence refusals;
+    create function refuse_once() returns trigger language plpgsql as $$ begin
+      if nextval('public.refusals') = 1 then raise 'No.'; end if;
+      return null;
+    end $$;
+    create trigger refuse_once after update of ended_at on queue_steps execute function refuse_once()`);
+  const hasErrored = async () =>
+    (await app.room.rows("select from refusals where is_called")).length > 0;
+  await using _worker = await app.start(({ step }) =>
+    Promise.all([
+      step("slow", () =>
+        expect
+          .poll(hasErrored, { timeout: 10_000 })
+          .toBe(true)
+          .then(() => 1),
+      ),
+      step.sleep("nap", { seconds: 0.01 }),
+    ]).then(([value]) => value),
+  );
+  const id = await app.add();
+  await app.room.spy.next("job.released");
+  expect(await app.result(id)).toBe(1);
+});
+
 describe("a commit beside steps", () => {
   test("waits until they are recorded", async () => {
     await using _worker = await app.start(({ step, commit }) =>
       Promise.all([
-        step.commit("a", () => pause(100)).then(() => step("b", () => pause(100))),
+        step.commit("a", () => pause(100)),
+        step("b", () => pause(100)),
         commit(() => 1),
       ]),
     );
     await app.result(await app.add());
-    expect(await app.recorded()).toEqual(["a", "b"]);
+    expect(new Set(await app.recorded())).toEqual(new Set(["a", "b"]));
   });
 
   test("does not complete the job if one of them fails", async () => {
@@ -107,6 +145,14 @@ describe("a commit beside steps", () => {
       Promise.all([step("a", failsAfter(100)), commit(() => 1)]),
     );
     expect(await app.error(await app.add())).toMatchObject({ message: "No." });
+  });
+
+  test("does not complete the job if a further step was to follow", async () => {
+    await using _worker = await app.start(({ step, commit }) =>
+      Promise.all([step("a", () => 1).then(() => step("b", () => 1)), commit(() => 1)]),
+    );
+    expect(await app.error(await app.add())).toMatchObject({ code: "STEP_MISUSED" });
+    expect(await app.recorded()).toEqual(["a"]);
   });
 
   test("is refused inside of one", async () => {

@@ -34,7 +34,7 @@ export interface StoredStep {
   /** `step` a function that has run · `sleep` · `message` a wait for a message · `jobs` a wait for other jobs. */
   readonly kind: Exclude<StepKind, "start">;
   readonly name: string;
-  /** When it was written for the first time: a function after it has run, a wait when it began. */
+  /** When the wait began, or the call of the function that succeeded. */
   readonly startedAt: Date;
   /** When a sleep is over, or a wait times out. Null without a time. */
   readonly dueAt: Date | null;

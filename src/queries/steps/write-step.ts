@@ -1,4 +1,4 @@
-import type { Executor } from "../../drizzle/executor.js";
+import type { Executor, Row } from "../../drizzle/executor.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { mayHaveSteps } from "../key-time.js";
@@ -19,6 +19,8 @@ export interface NewStep {
   readonly position: number | null;
   /** JSON text; null for undefined. */
   readonly value?: string | null;
+  /** How long ago its function began, in milliseconds. */
+  readonly tookMs?: number;
   /** When a sleep is over or a wait times out, in milliseconds from now, or as ISO 8601. */
   readonly dueInMs?: number | null;
   readonly dueAt?: string | null;
@@ -60,7 +62,7 @@ export const heldForStep = (isProgress = "true"): string => `
 
 const insertFrom = (job: string): string => `
   insert into {steps} as step (job_id, kind, name, position, value, started_at, ended_at, due_at, message, key)
-  select id, $kind::text, $name::text, $position::int, $value::text::jsonb, statement_timestamp(),
+  select id, $kind::text, $name::text, $position::int, $value::text::jsonb, statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
     case when $position::int is not null then statement_timestamp() end,
     coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
     $message::text, $key::text
@@ -98,18 +100,19 @@ export function writeStep(
         name: step.name,
         position: step.position,
         value: step.value ?? null,
+        took_ms: step.tookMs ?? 0,
         due_in_ms: step.dueInMs ?? null,
         due_at: step.dueAt ?? null,
         message: step.message ?? null,
         key: step.key ?? null,
       }),
     );
-    if (row === undefined) return undefined;
-    const due = row["due"];
-    return {
-      id: Number(row["id"]),
-      value: row["value"] as string | null,
-      dueInMs: due === null ? null : Number(due),
-    };
+    return row && readWritten(row);
   };
 }
+
+const readWritten = ({ id, value, due }: Row): WrittenStep => ({
+  id: Number(id),
+  value: value as string | null,
+  dueInMs: due === null ? null : Number(due),
+});

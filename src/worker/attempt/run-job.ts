@@ -47,7 +47,7 @@ export function createRunJob(options: RunJobOptions): RunJob {
       if (hasEnds(used) && (await isCommitted(options, held, used))) return { kind: "committed" };
       return endOfReturn(options, held, returned);
     } catch (error) {
-      await Promise.allSettled([...used.commits, used.steps?.run.finish()]);
+      await Promise.allSettled([...used.commits, used.steps?.run.finish("threw")]);
       return endOfThrown(options, held, error);
     }
   };
@@ -129,7 +129,7 @@ async function isCommitted(
   held: HeldJob,
   { commits, steps }: Used,
 ): Promise<boolean> {
-  await steps?.run.finish();
+  await steps?.run.finish("returned");
   const results = await Promise.allSettled(commits);
   const errors: unknown[] = results.flatMap((result) =>
     result.status === "rejected" ? [result.reason] : [],

@@ -100,6 +100,8 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     const wait: NewStep = { kind: "jobs", name: as, position: null };
     const write = (executor: Executor): Promise<WrittenStep> => run.steps.write(wait, executor);
     const enqueue = async (): Taken => {
+      // There is nothing to wait for, so nothing is recorded.
+      if (payloads.length === 0) return { ...wait, position: 0, value: [] };
       const { step, hadSome, checkAgain } = await parts.enqueue(
         held,
         { name, payloads, options },
@@ -123,7 +125,6 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     options?: ChildOptions,
   ): Promise<unknown> => {
     const definition = definitionOf(jobs, name);
-    if (payloads.length === 0) return [];
     const ends = await children(name, payloads, options);
     return ends.map((end) => childResult(name, definition, end));
   };

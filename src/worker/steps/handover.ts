@@ -33,8 +33,8 @@ export function createHandover(): Handover {
   const work = async (): Promise<void> => {
     if (isAtWork) return;
     isAtWork = true;
-    // Whatever the handler asks for at the same time is there by then.
-    await Promise.resolve();
+    // Whatever the handler asks for at the same time is there by then, however deep its async functions are.
+    await new Promise(setImmediate);
     for (let first = next(); first !== undefined; first = next()) {
       const given = first;
       asked = asked.filter((each) => each !== given);

@@ -51,6 +51,7 @@ export class KnownSteps {
   readonly #inTurn = createOneAtATime();
   /** The look at the waits that has not begun yet. */
   #nextLook: Promise<readonly EndedStep[]> | undefined;
+  #isLooking = false;
   #loading: Promise<void> | undefined;
   /** Whether a step of this run is committed. */
   #hasWritten = false;
@@ -77,6 +78,11 @@ export class KnownSteps {
     return Math.min(...this.#open.values());
   }
 
+  /** Whether the time of a wait is over, and no look is under way. */
+  get needsLook(): boolean {
+    return !this.#isLooking && this.dueMs <= monotonicMs();
+  }
+
   /** Reads what is written, once. */
   load(): Promise<void> {
     this.#loading ??= this.#load();
@@ -94,13 +100,15 @@ export class KnownSteps {
   /** Does the work of a step, which writes the step's end. That counts once `work` has resolved. */
   async end(name: string, work: (write: WriteEnd) => Promise<unknown>): Promise<EndedStep> {
     const kind = "step";
+    const startedAtMs = monotonicMs();
     let position: number | undefined;
     let ended: EndedStep | undefined;
     try {
       await work(async (value, executor) => {
         position ??= this.#reserve(1);
+        const step: NewStep = { kind, name, position, value, tookMs: monotonicMs() - startedAtMs };
         // The value as it is stored: jsonb orders the keys of objects, and each run is to get the same.
-        const { value: stored } = await this.write({ kind, name, position, value }, executor);
+        const { value: stored } = await this.write(step, executor);
         ended = { kind, name, position, ...(stored !== null && { value: JSON.parse(stored) }) };
       });
     } finally {
@@ -148,6 +156,7 @@ export class KnownSteps {
   async #look(): Promise<readonly EndedStep[]> {
     const { connection, statements } = this.#parts;
     this.#nextLook = undefined;
+    this.#isLooking = true;
     // Also for waits that are committed while the statement is on its way.
     const position = this.#reserve(MOST_STEPS);
     let ended: readonly EndedStep[] | undefined;
@@ -159,6 +168,7 @@ export class KnownSteps {
       this.mayHaveMissed = true;
       throw error;
     } finally {
+      this.#isLooking = false;
       this.#handover.written(position);
     }
     if (ended === undefined) throw this.#lost();

@@ -44,7 +44,7 @@ export function createRunWork(onIdle: () => void): RunWork {
       const earlier = errors.length;
       while (atWork.size > 0) {
         await Promise.allSettled(atWork);
-        // The handler may take a further step with a value that has just come.
+        // First the handler acts on what has just come: it may throw.
         await new Promise(setImmediate);
       }
       if (errors.length > earlier) throw errors[earlier];

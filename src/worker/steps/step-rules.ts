@@ -1,11 +1,18 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { isQueueError, QueueError } from "../../errors.js";
+import { FailJob, isQueueError, QueueError } from "../../errors.js";
 import { checkText } from "../../options/option-checks.js";
 import { storedText } from "../../registry/parse-payload.js";
 import type { HeldJob } from "../hold/held-job.js";
 
 /** So many steps and waits a job may have. */
 export const MOST_STEPS = 1_000;
+
+export const tooManySteps = (): FailJob =>
+  new FailJob(`The job has taken ${MOST_STEPS} steps, which is the most that one may have.`);
+
+/** What the event `step.ignored` advises. */
+export const IGNORED_ADVICE =
+  "The run had ended before this. While a wait is open, even one that has lost a race, await only steps and commit.";
 
 /** A mistake in the use of steps. It fails the job at once, since each further attempt would repeat it. */
 export const misused = (message: string): QueueError => new QueueError("STEP_MISUSED", message);

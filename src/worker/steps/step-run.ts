@@ -1,4 +1,3 @@
-import { FailJob } from "../../errors.js";
 import { followed } from "../../instrumentation/emitter.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { QueueWork } from "../../instrumentation/listener.js";
@@ -11,12 +10,23 @@ import type { Outcome } from "../attempt/outcome.js";
 import { eventAttempt, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
 import { createHandover } from "./handover.js";
 import { idOf, KnownSteps, type KnownStepsParts, type WriteEnd } from "./known-steps.js";
+import { createRunWaits, type RunWaits } from "./run-waits.js";
 import { createRunWork } from "./run-work.js";
-import { checkStepName, inside, MOST_STEPS, misused, refuseInside } from "./step-rules.js";
+import {
+  checkStepName,
+  IGNORED_ADVICE,
+  inside,
+  MOST_STEPS,
+  misused,
+  refuseInside,
+  tooManySteps,
+} from "./step-rules.js";
 
 export interface StepRunParts extends KnownStepsParts {
   /** Ends the run of a job that waits, or that is given back between two steps; its handler never goes on. */
   readonly leave: (held: HeldJob, outcome: Outcome) => void;
+  /** May refuse a step by throwing. */
+  readonly beforeStep?: () => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
   readonly follow?: ((work: QueueWork) => void) | undefined;
 }
@@ -24,11 +34,7 @@ export interface StepRunParts extends KnownStepsParts {
 /** What comes of a step that is taken for the first time: its end; nothing if the job has to wait for it. */
 export type Taken = Promise<EndedStep | undefined>;
 
-/** How often a run that is at work checks whether the time of a wait is over, in milliseconds. */
-const DUE_CHECK_MS = 100;
-
-const ADVICE =
-  "The run had ended before this. While a wait is open, even one that has lost a race, await only steps and commit.";
+type HandlerEnd = "returned" | "threw";
 
 const never = <T>(): Promise<T> => new Promise(() => {});
 
@@ -44,24 +50,24 @@ export class StepRun {
   readonly #held: HeldJob;
   readonly #parts: StepRunParts;
   readonly #handover = createHandover();
-  /** The waits that the handler is in. */
-  readonly #waiting = new Map<string, (ended: EndedStep) => void>();
+  readonly #waits: RunWaits;
   /** The steps of this run. */
   readonly #names = new Set<string>();
   readonly #work = createRunWork(() => this.#leaveIfWaiting());
   /** How many calls of `commit` have not ended. */
   #commits = 0;
-  #dueCheck: NodeJS.Timeout | undefined;
   /** How many steps the job has, with those that are not written yet: many may begin at once. */
   #count: number | undefined;
   #isLeft = false;
-  #hasReturned = false;
+  /** How the handler has ended. No step begins after that. */
+  #handlerEnd: HandlerEnd | undefined;
   #isGivenBack = false;
 
   constructor(held: HeldJob, parts: StepRunParts) {
     this.#held = held;
     this.#parts = parts;
     this.steps = new KnownSteps(held, parts, this.#handover);
+    this.#waits = createRunWaits(held, this.steps, this.#work, this.#handover);
   }
 
   /**
@@ -75,14 +81,7 @@ export class StepRun {
     if (this.#held.abortReason !== undefined) return this.#giveBack();
     const id = idOf(kind, name);
     const ended = await this.#work.add(() => this.#endOf(id, take));
-    if (ended !== undefined) return ended.value;
-    if (!this.#hasReturned)
-      this.#dueCheck ??= setInterval(() => this.#checkDue(), DUE_CHECK_MS).unref();
-    return new Promise((resolve) => {
-      this.#waiting.set(id, (late) => resolve(late.value));
-      // The look of another wait may have ended this one meanwhile.
-      this.#tell(id);
-    });
+    return ended === undefined ? this.#waits.enter(id) : ended.value;
   }
 
   /** Calls the handler's `commit` once the steps at work have ended: it completes the job, and they could not be recorded after that. */
@@ -94,6 +93,10 @@ export class StepRun {
     this.#commits += 1;
     try {
       if (hasSteps) await this.#work.ended();
+      // Either way a step may be missing, so the job must not be completed.
+      if (this.#isGivenBack) throw this.#held.signal.reason;
+      if (hasSteps && this.#handlerEnd === "threw")
+        throw misused("commit came after the handler had thrown.");
       return await commit((tx) => inside(this.#held, "commit", () => effect(tx)));
     } finally {
       this.#commits -= 1;
@@ -121,19 +124,19 @@ export class StepRun {
    */
   async wait(step: NewStep, written: WrittenStep, mayBeOver: boolean): Taken {
     this.steps.wait(step, written);
-    if (mayBeOver) await this.#look();
+    if (mayBeOver) await this.#waits.look();
     return this.steps.ended(idOf(step.kind, step.name));
   }
 
   /**
-   * Waits for the steps that are still at work when the handler has returned.
+   * Waits for the steps that are still at work when the handler has ended.
    *
    * @throws what ended the first of them that failed: a step that nobody awaits is not to be lost without a word.
    */
-  finish(): Promise<void> {
+  finish(end: HandlerEnd): Promise<void> {
     if (this.#isLeft && this.#held.commit !== "committed") this.#tellIgnored("return");
-    this.#hasReturned = true;
-    clearInterval(this.#dueCheck);
+    this.#handlerEnd = end;
+    this.#waits.stop();
     return this.#work.ended();
   }
 
@@ -153,10 +156,7 @@ export class StepRun {
   async #first(id: string, take: () => Taken): Taken {
     if (this.steps.isOpen(id)) return undefined;
     this.#count ??= this.steps.size;
-    if (this.#count >= MOST_STEPS)
-      throw new FailJob(
-        `The job has taken ${MOST_STEPS} steps, which is the most that one may have.`,
-      );
+    if (this.#count >= MOST_STEPS) throw tooManySteps();
     this.#count += 1;
     try {
       return await take();
@@ -172,20 +172,27 @@ export class StepRun {
    * @throws why the attempt was ended, if that was before the handler's own end: it goes on, and holds a slot until it ends.
    */
   #isOver(name: string): boolean {
-    if (!this.#isLeft && this.#held.phase === "running") return false;
+    if (!this.#isLeft && this.#handlerEnd === undefined && this.#held.phase === "running")
+      return false;
     if (!this.#isLeft) refuseWhenAborted(this.#held);
     this.#tellIgnored(String(name));
     return true;
   }
 
   #tellIgnored(step: string): void {
-    this.#parts.emit?.({ type: "step.ignored", ...eventAttempt(this.#held), step, advice: ADVICE });
+    this.#parts.emit?.({
+      type: "step.ignored",
+      ...eventAttempt(this.#held),
+      step,
+      advice: IGNORED_ADVICE,
+    });
   }
 
   #check(kind: StepKind, name: string): void {
+    this.#parts.beforeStep?.();
     checkStepName(name);
     refuseInside(this.#held, `Step "${name}" was taken`);
-    if (this.#held.commit !== "none")
+    if (this.#commits > 0 || this.#held.commit !== "none")
       throw misused(`Step "${name}" was taken after commit had begun, which completes the job.`);
     const id = idOf(kind, name);
     if (this.#names.has(id))
@@ -203,33 +210,12 @@ export class StepRun {
     return never();
   }
 
-  async #look(): Promise<void> {
-    for (const { kind, name } of await this.steps.endWaits()) this.#tell(idOf(kind, name));
-  }
-
-  /** A sleep or a time-out also ends beside a long step, so that it can win a race against it. */
-  #checkDue(): void {
-    if (this.#held.abortReason !== undefined) clearInterval(this.#dueCheck);
-    else if (this.#held.commit === "none" && this.steps.dueMs <= monotonicMs())
-      // After an error, the next check or the next run looks again.
-      void this.#work.add(() => this.#look().catch(() => undefined));
-  }
-
-  /** Hands over the value of a wait that the handler is in, if that is over. */
-  #tell(id: string): void {
-    const ended = this.steps.ended(id);
-    const tell = this.#waiting.get(id);
-    if (ended === undefined || tell === undefined) return;
-    this.#waiting.delete(id);
-    void this.#work.add(() => this.#handover.turn(ended.position)).then(() => tell(ended));
-  }
-
   #leaveIfWaiting(): void {
-    if (this.#isLeft || this.#hasReturned || this.#commits > 0) return;
-    if (this.#waiting.size === 0 && !this.#isGivenBack) return;
+    if (this.#isLeft || this.#handlerEnd !== undefined || this.#commits > 0) return;
+    if (this.#waits.isEmpty() && !this.#isGivenBack) return;
     // Also where the attempt was ended meanwhile, and this outcome comes too late: the slot gets free.
     this.#isLeft = true;
-    clearInterval(this.#dueCheck);
+    this.#waits.stop();
     this.#parts.leave(this.#held, this.#outcome());
   }
 
