@@ -36,7 +36,7 @@ const plan = (benchmark: Benchmark, jobs: number, rounds: number, minutes: numbe
   share: { jobs, rounds, minutes },
 });
 
-/** All of them, in the report's order. What has a share takes about 40 minutes in all. */
+/** All of them, in the report's order. */
 export const BENCHMARKS: readonly Planned[] = [
   plan(drainNoOp, 100_000, 7, 7),
   plan(drainBusy, 10_000, 2, 2),

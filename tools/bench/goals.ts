@@ -191,6 +191,15 @@ function stepGoals(outcomes: readonly Outcome[]): readonly Goal[] {
     atMost: 100,
     measured: asFigure(cellOf(outcomes, "wake-ups", row, "p99, ms")),
   });
+  const children = (what: string, column: string): Goal => ({
+    what,
+    unit: "×",
+    atLeast: 0.9,
+    measured: ratio(
+      cellOf(outcomes, "fan-out", "drizzle-queue, enqueued by one step that waits for all", column),
+      cellOf(outcomes, "fan-out", "drizzle-queue, enqueued by the app", column),
+    ),
+  });
   const thousand = cellOf(outcomes, "steps", "drizzle-queue, 1,000 steps a function", cpu);
   const hundred = cellOf(outcomes, "steps", "drizzle-queue, 100 steps a function", cpu);
   return [
@@ -206,20 +215,14 @@ function stepGoals(outcomes: readonly Outcome[]): readonly Goal[] {
       atMost: 1.1,
       measured: ratio(thousand, hundred),
     },
-    {
-      what: "10,000 jobs of one step, jobs/s against those that the app enqueues",
-      unit: "×",
-      atLeast: 0.9,
-      measured: ratio(
-        cellOf(
-          outcomes,
-          "fan-out",
-          "drizzle-queue, enqueued by one step that waits for all",
-          "jobs/s",
-        ),
-        cellOf(outcomes, "fan-out", "drizzle-queue, enqueued by the app", "jobs/s"),
-      ),
-    },
+    children(
+      "10,000 jobs of one step, jobs/s while they run, against those that the app enqueues",
+      "jobs/s from the first start to the last",
+    ),
+    children(
+      "the same with their enqueue, and with the function that records and reads all results",
+      "jobs/s",
+    ),
     wakeUp("a message", "drizzle-queue, message"),
     wakeUp("the end of a job", "drizzle-queue, end of a job"),
     {

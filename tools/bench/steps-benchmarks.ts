@@ -122,13 +122,13 @@ export const fanOut: Benchmark = {
     // As many as one step may enqueue.
     const jobs = Math.min(bench.jobs, 10_000);
     const lines = [
-      line("drizzle-queue, enqueued by the app", OURS, ["jobs", jobs, 3]),
-      line("drizzle-queue, enqueued by one step that waits for all", OURS, ["fanOut", jobs, 3]),
+      line("drizzle-queue, enqueued by the app", OURS, ["jobs", jobs, 10]),
+      line("drizzle-queue, enqueued by one step that waits for all", OURS, ["fanOut", jobs, 10]),
       line("DBOS, a function that waits for all", DBOS, ["fanOut", jobs / 20, 1]),
     ];
     await measure(bench, lines);
     const costs = costTable("job", lines, [
-      `${jobs.toLocaleString("en-US")} jobs, of DBOS a twentieth, that do nothing, each with a small result; from the first call on until all have ended.`,
+      `${jobs.toLocaleString("en-US")} jobs, of DBOS a twentieth, that do nothing, each with a small result; from the first call on until all have ended. The functions also record and read all results; the app does not.`,
       DBOS_SETTINGS,
     ]);
     const whileRunning = lines.map(
