@@ -134,7 +134,12 @@ export const fanOut: Benchmark = {
     const whileRunning = lines.map(
       ({ module, size, runs }): Cell =>
         module === OURS
-          ? figure(runs.flatMap(({ delaysMs }) => delaysMs.map((ms) => (size * 1_000) / ms)))
+          ? figure(
+              runs.map(
+                ({ delaysMs }) =>
+                  (size * delaysMs.length * 1_000) / delaysMs.reduce((sum, ms) => sum + ms),
+              ),
+            )
           : "–",
     );
     return {
