@@ -87,9 +87,10 @@ function compile(folder: string, file: string): Cost {
     extends: join(projectFolder, "tsconfig.json"),
     compilerOptions: {
       noUnusedLocals: false,
+      // As in an app: with the sources, the check of the library itself would count.
       paths: {
-        "drizzle-queue": [join(projectFolder, "src/index.ts")],
-        "drizzle-queue/worker": [join(projectFolder, "src/worker/index.ts")],
+        "drizzle-queue": [join(projectFolder, "dist/index.d.ts")],
+        "drizzle-queue/worker": [join(projectFolder, "dist/worker/index.d.ts")],
       },
     },
     files: [file],
@@ -122,7 +123,6 @@ try {
   const rounds = Array.from({ length: Number(args.rounds) }, () =>
     Object.keys(sources).map((file) => compile(folder, file)),
   );
-  // The library's own sources are checked along, which an app that installs the package does not do.
   const costs = Object.keys(sources).map((file, index) => ({
     file,
     "check, s": median(rounds.map((round) => round[index]?.checkSeconds ?? Number.NaN)),
