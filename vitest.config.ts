@@ -26,13 +26,16 @@ function quick(name: string, folders = [name]): TestProjectInlineConfiguration {
 /** A folder of test/ for `npm run test:slow`, which picks the projects whose names begin like this. */
 function slowRoom(
   name: string,
-  settings: { testTimeout: number; isolate?: boolean; execArgv?: string[] },
+  settings: TestProjectInlineConfiguration["test"] & { testTimeout: number },
 ): TestProjectInlineConfiguration {
   return {
     extends: true,
     test: { name: `slow/${name}`, include: [`test/${name}/**/*.test.ts`], ...settings },
   };
 }
+
+/** For rooms that leave the machine mostly idle: they run after the others, more of them at once. */
+const MOSTLY_WAITING = { maxWorkers: 4, sequence: { groupOrder: 2 } };
 
 const types: TestProjectInlineConfiguration = {
   extends: true,
@@ -102,8 +105,8 @@ export default defineConfig({
       slowRoom("cli", { testTimeout: 60_000, isolate: false }),
       slowRoom("docs", { testTimeout: 120_000, isolate: false }),
       slowRoom("guarantees", { testTimeout: 60_000 }),
-      slowRoom("connections", { testTimeout: 60_000 }),
-      slowRoom("waits", { testTimeout: 60_000 }),
+      slowRoom("connections", { testTimeout: 60_000, ...MOSTLY_WAITING }),
+      slowRoom("waits", { testTimeout: 60_000, ...MOSTLY_WAITING }),
       slowRoom("load", { testTimeout: 120_000 }),
       types,
       slowRoom("compile-errors", { testTimeout: 30_000 }),
