@@ -119,10 +119,7 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
         const inserted = await insertBatch(partsOf(step.id), tx, jobs);
         const earlier = inserted.filter(({ created }) => !created).map(({ id }) => id);
         const mayWait = earlier.length > 0 || jobs.some(({ orderingKey }) => orderingKey !== null);
-        const checkAgain =
-          mayWait && mayBeAwaited(parent)
-            ? await refuseCircle(executor, parent, inserted)
-            : undefined;
+        const checkAgain = mayWait ? await refuseCircle(executor, parent, inserted) : undefined;
         await adopt(executor, step.id, {
           children: {
             // The name under which their processed keys are found, also after a rename.
@@ -141,9 +138,6 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
     return end.result;
   };
 }
-
-const mayBeAwaited = ({ job }: HeldJob): boolean =>
-  job.parentId !== null || job.idempotencyKey !== null || job.orderingKey !== null;
 
 /** An earlier job may lie anywhere in the table, so only new ones have a range. */
 function rangeOf(jobs: readonly Enqueued[]): Pick<StepChildren, "range"> {

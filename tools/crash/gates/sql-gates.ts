@@ -54,9 +54,9 @@ export function unqualifiedNames(sent: SentStatements): string[] {
   });
 }
 
-/** The names of the recursive expressions inside of subqueries. */
+/** The names of the expressions with which subqueries begin. */
 const innerPartsOf = (sql: string): readonly string[] =>
-  [...sql.matchAll(/\bwith recursive (\w+)/g)].map(([, name = ""]) => name);
+  [...sql.matchAll(/\bwith (?:recursive )?(\w+) ?(?:as\b|\()/g)].map(([, name = ""]) => name);
 
 /** Names that a subquery or a list was given: `(…) as bound`, `… lateral (…) known on true`. */
 const aliasesOf = (sql: string): ReadonlySet<string> =>
