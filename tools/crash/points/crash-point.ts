@@ -32,6 +32,8 @@ export interface CrashPoint {
   readonly follows?: RegExp;
   /** What must have happened before, so that the statement is sent at all. */
   readonly after?: { readonly statement: RegExp; readonly deed: Deed };
+  /** Whether the worker is woken until it sends the statement. On a slow machine, each of its claims could be a scan otherwise. */
+  readonly needsWaking?: true;
   /** Which statements there are depends on whether done jobs stay. */
   readonly retention?: "keep" | "delete" | "journal";
 }
@@ -130,7 +132,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "register worker", by: "worker", statement: /^register/ },
   { name: "unregister worker", by: "worker", statement: /^unregister/ },
   { name: "claim with scan", by: "worker", statement: /^scan/ },
-  { name: "claim", by: "worker", statement: /^(?!limited)(.*_)?claim/ },
+  { name: "claim", by: "worker", statement: /^(?!limited)(.*_)?claim/, needsWaking: true },
   ...LIMIT_POINTS,
   { name: "search for jobs of ordering keys", by: "worker", statement: /^search_heads/ },
   { name: "free the next job of a key", by: "worker", statement: /^unblock_heads/ },

@@ -1,6 +1,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { tableNames } from "../../../src/tables/table-names.js";
 import { checkRun } from "../checker/check-run.js";
 import { countJobs } from "../fleet/count-jobs.js";
 import { createFleet, type Fleet } from "../fleet/fleet.js";
@@ -51,7 +52,7 @@ export async function runPoint(
   const proxy = createProxy(url);
   const trap = setTrap(proxy, point, deed);
   try {
-    await conduct({ stage, folder, url, proxy, trap, worker: workerOf(point) });
+    await conduct({ stage, folder, url, proxy, trap, point });
   } finally {
     writeFileSync(join(folder, "proxy.log"), proxy.events().join("\n"));
     await proxy.close();
@@ -140,10 +141,10 @@ interface Scene {
   readonly url: string;
   readonly proxy: Proxy;
   readonly trap: PointTrap;
-  readonly worker: string;
+  readonly point: CrashPoint;
 }
 
-async function conduct({ stage, folder, url, proxy, trap, worker }: Scene): Promise<void> {
+async function conduct({ stage, folder, url, proxy, trap, point }: Scene): Promise<void> {
   const journal = openJournal<FleetEntry>(join(folder, "fleet.jsonl"));
   const startedAtMs = Date.now();
   const fleet = createFleet({
@@ -154,11 +155,12 @@ async function conduct({ stage, folder, url, proxy, trap, worker }: Scene): Prom
     startedAtMs: machineMs(),
     urlFor: proxy.urlFor,
     journal,
-    slots: [worker, "p1"],
+    slots: [workerOf(point), "p1"],
   });
   trap.attach(fleet);
   try {
     fleet.start();
+    if (point.needsWaking) await wakeUntilStruck(url, trap);
     const drainedAtMs = await quiet(url, fleet);
     const rollCall = await callRoll(fleet, proxy, "main");
     await fleet.stop(STOP_LIMIT_MS);
@@ -181,6 +183,16 @@ async function conduct({ stage, folder, url, proxy, trap, worker }: Scene): Prom
     fleet.abandon();
     journal.close();
   }
+}
+
+async function wakeUntilStruck(url: string, trap: PointTrap): Promise<void> {
+  const client = await connectDirectly(url);
+  const untilMs = performance.now() + POINT.quietMs;
+  while (!trap.hasStruck() && performance.now() < untilMs) {
+    await client.query("select pg_notify($1, id) from queue_workers", [tableNames().channel]);
+    await new Promise((resolve) => setTimeout(resolve, 10));
+  }
+  await client.end();
 }
 
 async function quiet(url: string, fleet: Fleet): Promise<number | null> {
