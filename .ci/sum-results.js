@@ -3,7 +3,7 @@
  * whose tests could not even be started, counts as one failure.
  */
 import { readdirSync, readFileSync } from "node:fs";
-import { join } from "node:path";
+import { join, relative } from "node:path";
 import process from "node:process";
 
 const [folder, ...failedSteps] = process.argv.slice(2);
@@ -12,8 +12,19 @@ let failed = 0;
 let skipped = 0;
 const explained = new Set();
 
+/** Names each failure again, so that the end of the log is enough to find it. */
+function printFailures({ name, status, message, assertionResults }) {
+  if (status !== "failed") return;
+  const tests = assertionResults.filter((test) => test.status === "failed");
+  const start = (text) => text.split("\n").slice(0, 4).join("\n").slice(0, 600);
+  console.log(`FAIL ${relative(".", name)} ${start(message)}`);
+  for (const test of tests.slice(0, 3))
+    console.log(`  ${test.fullName}\n  ${start(test.failureMessages.join("\n"))}`);
+}
+
 for (const file of readdirSync(folder)) {
   const report = JSON.parse(readFileSync(join(folder, file), "utf8"));
+  report.testResults.forEach(printFailures);
   passed += report.numPassedTests;
   failed += report.numFailedTests;
   skipped += report.numPendingTests + report.numTodoTests;
