@@ -112,7 +112,8 @@ describe("stop", () => {
     const report = await stopping;
     expect(report.abandoned).toEqual([]);
     expect(report.released).toBeGreaterThanOrEqual(released);
-    expect(report.released).toBe(room.spy.all("job.released").length);
+    const releasedIds = new Set(room.spy.all("job.released").map(({ jobId }) => jobId));
+    expect(report.released).toBe(releasedIds.size);
     expect(await byStatus()).toEqual([
       { status: "done", attempts: 1, count: 202 },
       { status: "queued", attempts: 0, count: 38 },

@@ -46,7 +46,7 @@ export interface Holdings
   withdraw(queues: ReadonlySet<string>): void;
   /** Takes no more jobs and gives back those that have not started, now or when they come in. */
   close(): void;
-  /** How many were given back since. */
+  /** How many jobs were given back since, without having started. */
   released(): number;
   /** Tells every handler that the worker stops. */
   abortAll(): void;
@@ -71,7 +71,9 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   const batchRoom = createBatchRoom(batchSizes, prefetch.most);
   let reserved = 0;
   let isClosed = false;
-  let released = 0;
+  // By id, since a claim that is under way at `close` may bring a job that has just been given back.
+  const released = new Set<number>();
+  const runningAtClose = new Set<number>();
 
   const unblock = ({ queue, orderingKey: key }: ClaimedJob): void => {
     if (key !== null) options.onOrderedEnd({ queue, key });
@@ -126,7 +128,7 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   const forced = createForcedEnds({ ...options, end });
 
   const giveBack = (held: HeldJob): void => {
-    if (isClosed) released += 1;
+    if (isClosed && !runningAtClose.has(held.job.id)) released.add(held.job.id);
     end(held, { kind: "release" });
   };
 
@@ -220,9 +222,10 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     withdraw: (queues) => slots.withdraw(({ job }) => queues.has(job.queue)).forEach(giveBack),
     close() {
       isClosed = true;
+      for (const { job } of slots.running()) runningAtClose.add(job.id);
       slots.withdraw(() => true).forEach(giveBack);
     },
-    released: () => released,
+    released: () => released.size,
     abortAll() {
       for (const held of slots.running()) held.abort("WORKER_STOPPING", "the worker is stopping.");
     },

@@ -147,7 +147,7 @@ test("each event of a worker comes with its fields", async () => {
   await admin.resumeQueue(db, "sums");
   await spy.next("queue.resumed");
   await room.rows(
-    "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'drizzle-queue main'",
+    "select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database() and application_name = 'drizzle-queue main'",
   );
   await spy.next("connection.restored");
   await room.rows("alter table queue_jobs rename to elsewhere");
@@ -159,6 +159,8 @@ test("each event of a worker comes with its fields", async () => {
 
   await queue.enqueueNow(db, "index", { product: "a", price: 1 }, { delayMs: 0 });
   await spy.next("job.started", ({ jobName }) => jobName === "index");
+  // The first release counts the job as released if a claim takes it again during the stop.
+  await admin.pauseQueue(db, "default");
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_500);
   await spy.next("event_loop.blocked");
   await worker.stop({ gracePeriodMs: 0 });

@@ -184,17 +184,21 @@ describe("a worker", () => {
   test("aborts what runs when it stops, and gives it back", async () => {
     const reasons: AttemptErrorCode[] = [];
     const started = createGate();
-    const worker = await startWorker({
-      add: ({ signal }) => {
-        started.open();
-        return new Promise((_, reject) => {
-          signal.addEventListener("abort", () => {
-            if (isAttemptError(signal.reason)) reasons.push(signal.reason.code);
-            reject(signal.reason);
+    // No slot stays free: the first release counts the job as released if a claim takes it again during the stop.
+    const worker = await startWorker(
+      {
+        add: ({ signal }) => {
+          started.open();
+          return new Promise((_, reject) => {
+            signal.addEventListener("abort", () => {
+              if (isAttemptError(signal.reason)) reasons.push(signal.reason.code);
+              reject(signal.reason);
+            });
           });
-        });
+        },
       },
-    });
+      { concurrency: 1 },
+    );
     const { id } = await queue.enqueueNow(room.db, "add", { numbers: [] });
     await started.opened;
     expect(worker.id).toMatch(/^.+:\d+:[0-9a-f]+$/);

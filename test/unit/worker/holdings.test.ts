@@ -75,6 +75,28 @@ test("a job whose retry is claimed before its outcome was answered is not taken 
   expect([...holdings.all()].map(({ job }) => job.leaseVersion)).toEqual([2]);
 });
 
+test("a stop counts each job once, and none that had started, also if a late claim brings them again", async () => {
+  const holdings = createHoldings({
+    ...options(),
+    concurrency: 1,
+    async runJob(held) {
+      held.start(performance.now());
+      return { kind: "release" };
+    },
+  });
+  const claim = (leaseVersion: number, ids: number[]) =>
+    holdings.take(claimAnswer({ jobs: ids.map((id) => claimedJob({ id, leaseVersion })) }), 0, 1);
+  claim(1, [1, 2]);
+  holdings.close();
+  await holdings.idle();
+  holdings.outcomes.answered(holdings.outcomes.take(performance.now()) ?? [], new Map());
+  expect(holdings.released()).toBe(1);
+
+  claim(2, [1, 2, 3]);
+  expect(holdings.outcomes.size()).toBe(3);
+  expect(holdings.released()).toBe(2);
+});
+
 test.each([
   ["is settled at once", false],
   ["keeps its place until its handler has returned, where only so many may run", true],
