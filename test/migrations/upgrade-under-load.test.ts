@@ -104,7 +104,7 @@ async function openReport() {
 /** The statement of this kind that waits for a lock, or for the transactions of others. */
 async function isWaiting(kind: string): Promise<boolean> {
   const { rowCount } = await database.pool.query(
-    "select from pg_stat_activity where wait_event_type = 'Lock' and query ~* $1",
+    "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock' and query ~* $1",
     [`^\\s*${kind}`],
   );
   return rowCount === 1;

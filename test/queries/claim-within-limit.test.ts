@@ -188,7 +188,7 @@ describe("of two claims at once", () => {
     const answer = claimOn(late);
     await waitUntil("it waits at the gate", async () => {
       const { rows } = await run(
-        "select from pg_locks where locktype = 'advisory' and not granted",
+        "select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'",
       );
       return rows.length === 1;
     });

@@ -128,7 +128,9 @@ describe("commit in a batch", () => {
         await client.query("update queue_jobs set lease_until = lease_until + interval '1 second'");
         const committing = commit((_, held) => void told.push(held.length));
         await waitUntil("the commit waits for the rows", async () => {
-          const waiting = await room.rows("select from pg_locks where not granted");
+          const waiting = await room.rows(
+            "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'",
+          );
           return waiting.length > 0;
         });
         await client.query("commit");
