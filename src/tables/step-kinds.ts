@@ -8,8 +8,11 @@ export type StepKind = "step" | "sleep" | "message" | "jobs" | "start";
 export interface StepChildren {
   /** The name of all of them. */
   readonly name: string;
-  /** Each with its idempotency key: one that was there before may be gone, and the key tells that it was done. */
-  readonly jobs: readonly (readonly [id: number, key: string | null])[];
+  readonly count: number;
+  /** In their order, as an array literal such as `{7,8,9}`. PostgreSQL stores one text much faster than 10,000 numbers. */
+  readonly ids: string;
+  /** Their idempotency keys, if any has one. A job that was there before may be gone, and its key tells that it was done. */
+  readonly keys?: readonly (string | null)[];
   /** Their first and last id, if the step has inserted all of them, in this order. */
   readonly range?: readonly [first: number, last: number];
 }

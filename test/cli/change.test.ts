@@ -171,7 +171,7 @@ describe("a job with steps", () => {
     await room.rows(
       `with step as (
          insert into queue_steps (job_id, kind, name, children)
-         values ($1, 'jobs', 'pages', jsonb_build_object('name', 'page', 'jobs', jsonb_build_array(jsonb_build_array($2::int), jsonb_build_array($3::int))))
+         values ($1, 'jobs', 'pages', jsonb_build_object('name', 'page', 'count', 2, 'ids', array[$2::int, $3::int]::text))
          returning id
        ) update queue_jobs set parent_id = (select id from step) where name = 'page'`,
       [parent, ...children],

@@ -33,7 +33,7 @@ beforeAll(async () => {
   await room.rows(
     `insert into queue_steps (job_id, kind, name, message, key, ended_at, value, children)
      values (1, 'message', $1, $1, $1, null, null, null), (1, 'step', $1, null, null, now(), $2, null),
-       (1, 'jobs', $1, null, null, null, null, jsonb_build_object('name', $1::text, 'jobs', '[[2, null], [99, null]]'::jsonb))`,
+       (1, 'jobs', $1, null, null, null, null, jsonb_build_object('name', $1::text, 'count', 2, 'ids', '{2,99}'))`,
     [HOSTILE, JSON.stringify({ [HOSTILE]: LONG })],
   );
   // So it is in step time, and waits for the message and the jobs.

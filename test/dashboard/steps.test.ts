@@ -29,8 +29,9 @@ async function insertFamily(children: number): Promise<{ parent: number; child: 
     [children],
   );
   await room.rows(
-    `update queue_steps set children = jsonb_build_object('name', 'mail', 'jobs',
-       (select jsonb_agg(jsonb_build_array(id, null) order by id) from queue_jobs where name = 'mail'))
+    `update queue_steps set children = (
+       select jsonb_build_object('name', 'mail', 'count', count(*), 'ids', array_agg(id order by id)::text)
+       from queue_jobs where name = 'mail')
      where kind = 'jobs'`,
   );
   if (row === undefined) throw new Error("Nothing was inserted.");

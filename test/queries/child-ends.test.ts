@@ -66,7 +66,7 @@ const endedJobs = (stepId: number | null, count: number, status = "done") =>
     status,
   );
 
-const listed = (ids: number[]) => ({ jobs: ids.map((id) => [id, null]) });
+const listed = (ids: number[]) => ({ count: ids.length, ids: `{${ids}}` });
 const inRange = (ids: number[]) => ({ ...listed(ids), range: [ids[0], ids.at(-1)] });
 
 test.for(Object.entries({ listed, inRange }))(
@@ -122,7 +122,7 @@ test("10,000 children of which only the keys are left cost a few pages each", as
      select 'page', key, 1000000 + n, 'hash', to_jsonb(n) from unnest($1::text[]) with ordinality as given(key, n)`,
     keys,
   );
-  await parent.waitFor({ jobs: keys.map((key, n) => [1_000_001 + n, key]) });
+  await parent.waitFor({ ...listed(keys.map((_, n) => 1_000_001 + n)), keys });
   expect(await parent.pagesRead()).toBeLessThan(100_000);
   expect(await parent.stored()).toEqual(
     keys.map((_, n) => ({ id: 1_000_001 + n, status: "done", result: n + 1 })),

@@ -26,7 +26,7 @@ test("two jobs that wait for one other are woken when that has ended, and not be
     select id, 'default', 'waits', '{}', now() + interval '110 years' from generate_series(1, 3) as id`);
   await database.pool.query(`
     insert into queue_steps (job_id, kind, name, started_at, children)
-    select id, 'jobs', 'other', now(), '{"name": "other", "jobs": [[3, null]]}' from generate_series(1, 2) as id`);
+    select id, 'jobs', 'other', now(), '{"name": "other", "count": 1, "ids": "{3}"}' from generate_series(1, 2) as id`);
   // Only one step is its parent.
   await database.pool.query(
     "update queue_jobs set parent_id = (select id from queue_steps where job_id = 1) where id = 3",

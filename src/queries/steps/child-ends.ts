@@ -1,3 +1,5 @@
+import { childCount, childIds } from "./child-ids.js";
+
 /**
  * A step that has waited for jobs keeps how they ended: an array of {@link ChildEnd}, stored as one JSON string.
  *
@@ -38,7 +40,7 @@ const gathered = (children: string): string => `
   select to_jsonb('[' || string_agg(${childEnd}, ',' order by place) || ']') as value,
     bool_or(status <> 'done') as has_failed, max(at) as at
   from (${children}) as child
-  having count(status) = jsonb_array_length(wait.children -> 'jobs')`;
+  having count(status) = ${childCount("wait")}`;
 
 /**
  * The children in one pass over their range of ids, which takes a sixth of the time of a lookup for each. Only those
@@ -55,7 +57,7 @@ const inRange = `
  * value tells that too.
  */
 const oneByOne = `
-  select listed.place, (listed.child ->> 0)::bigint as id, job.finished_at as at, job.last_error as error,
+  select listed.place, listed.id, job.finished_at as at, job.last_error as error,
     case
       when job.id is not null then job.outcome
       when processed.id is not null or listed.earlier ->> 'status' = 'done' then 'done'
@@ -63,15 +65,16 @@ const oneByOne = `
     end as status,
     case when job.id is not null then job.result else coalesce(processed.result, listed.earlier -> 'result') end as result,
     job.id is null and listed.earlier -> 'isTooLarge' is not null as was_too_large
-  from rows from (jsonb_array_elements(wait.children -> 'jobs'), jsonb_array_elements(${childEnds("wait.value")}))
-    with ordinality as listed(child, earlier, place)
+  from rows from (
+    unnest(${childIds("wait")}), jsonb_array_elements_text(wait.children -> 'keys'), jsonb_array_elements(${childEnds("wait.value")})
+  ) with ordinality as listed(id, key, earlier, place)
   left join lateral (
-    select id, finished_at, outcome, result, last_error from {jobs} where id = (listed.child ->> 0)::bigint limit 1
+    select id, finished_at, outcome, result, last_error from {jobs} where id = listed.id limit 1
   ) as job on true
   left join lateral (
     select id, result from {processedKeys}
     -- The subquery runs once. Without it, the whole list would be read from its table again for each child.
-    where job.id is null and name = (select wait.children ->> 'name') and idempotency_key = listed.child ->> 1 limit 1
+    where job.id is null and name = (select wait.children ->> 'name') and idempotency_key = listed.key limit 1
   ) as processed on true`;
 
 /** The same with their size checked. The running sum stops at the limit, so the results beyond it are never read. */

@@ -2,6 +2,7 @@ import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
 import { gatherChildEnds, valueText } from "./child-ends.js";
+import { childCount } from "./child-ids.js";
 import { type EndedStep, readEndedSteps } from "./load-steps.js";
 import { openChildOf } from "./open-children.js";
 import { heldForStep, type StepAttempt } from "./write-step.js";
@@ -40,7 +41,7 @@ const FEW_CHILDREN = 100;
 /** The waits for jobs that have all ended. */
 const answered = `
   ready as materialized (
-    select id, children, value, jsonb_array_length(children -> 'jobs') > ${FEW_CHILDREN} as is_large
+    select id, children, value, ${childCount("open")} > ${FEW_CHILDREN} as is_large
     from open where children is not null and (${openChildOf("open")}) is null
   ),
   large as materialized (

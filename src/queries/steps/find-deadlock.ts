@@ -4,6 +4,7 @@ import { integerList } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
 import { BLOCKED, firstOf } from "../ordering/ordering.js";
 import { template } from "../template.js";
+import { childIds } from "./child-ids.js";
 
 /** An open job waits for the children of its open steps. A blocked one waits for the head of its ordering key. */
 const text = `
@@ -15,7 +16,7 @@ const text = `
       select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1
     ) as job
     cross join lateral (
-      select (jsonb_array_elements(children -> 'jobs') ->> 0)::bigint as id from {steps}
+      select unnest(${childIds("step")}) as id from {steps} as step
       where job_id = job.id and kind = 'jobs' and ended_at is null
       union all
       select id from (${firstOf("job.queue", "job.ordering_key", 0)}) as head where job.blockers = ${BLOCKED}

@@ -2,6 +2,7 @@ import type { Executor, Row } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAUSED } from "../claim/claim-request.js";
 import { template } from "../template.js";
+import { childIds } from "./child-ids.js";
 import { stepsInUse } from "./steps-in-use.js";
 
 const text = `
@@ -16,8 +17,8 @@ const text = `
           where delivered_at is null and sent.name = step.message and sent.key = step.key
         ))
         or (children is not null and not exists (
-          select from jsonb_array_elements(step.children -> 'jobs') as listed(child)
-          join {jobs} as open on open.id = (child ->> 0)::bigint and open.finished_at is null
+          select from unnest(${childIds("step")}) as listed(id)
+          join {jobs} as open on open.id = listed.id and open.finished_at is null
         ))
       )
     )

@@ -1,10 +1,11 @@
 import { childEnds } from "./child-ends.js";
+import { childIds } from "./child-ids.js";
 
 /** The rows of the jobs that a step has enqueued, as far as they are there. */
 const childrenOf = (step: string, fits: string): string => `
-  select child.id from jsonb_array_elements(${step}.children -> 'jobs') as listed(entry)
+  select child.id from unnest(${childIds(step)}) as listed(id)
   cross join lateral (
-    select id from {jobs} where id = (listed.entry ->> 0)::bigint and ${fits} limit 1
+    select id from {jobs} where id = listed.id and ${fits} limit 1
   ) as child`;
 
 /** Whether nothing is left of the jobs that a step has waited for: no row, and no success that was noted. */

@@ -5,6 +5,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { instant, instantOrNull } from "../operate/stored-job.js";
 import { template } from "../template.js";
 import { childEnds } from "./child-ends.js";
+import { childCount, childIds } from "./child-ids.js";
 import { openJobsOf } from "./open-children.js";
 import { stepsTableThere } from "./steps-in-use.js";
 
@@ -72,11 +73,11 @@ const CHILDREN_LISTED = 20;
 
 /** The listed children of few: each with the state of its row. What was done may be pruned by now. */
 const ofFew = `
-  select (entry ->> 0)::bigint as id, place, coalesce(child.status, (
-    select ended ->> 'status' from jsonb_array_elements(${childEnds("value")}) as ended where ended -> 'id' = entry -> 0
+  select listed.id, place, coalesce(child.status, (
+    select ended ->> 'status' from jsonb_array_elements(${childEnds("value")}) as ended where ended -> 'id' = to_jsonb(listed.id)
   ), 'deleted') as status
-  from jsonb_array_elements(children -> 'jobs') with ordinality as listed(entry, place)
-  left join lateral (select status from {jobs} where id = (entry ->> 0)::bigint limit 1) as child on true`;
+  from unnest(${childIds("step")}) with ordinality as listed(id, place)
+  left join lateral (select status from {jobs} where id = listed.id limit 1) as child on true`;
 
 /** The listed children of many that have ended. */
 const ofEnded = `
@@ -99,10 +100,10 @@ const text = `
       'given', case when kind <> 'jobs' and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
       'children', case when children is not null then jsonb_build_object(
         'name', children ->> 'name',
-        'count', jsonb_array_length(children -> 'jobs'),
+        'count', ${childCount("step")},
         'open', case when ended_at is null then (select count(*) from (${openJobsOf("step")}) as open) else 0 end,
         'first', coalesce(case
-          when jsonb_array_length(children -> 'jobs') <= ${CHILDREN_LISTED} then ${childList(ofFew)}
+          when ${childCount("step")} <= ${CHILDREN_LISTED} then ${childList(ofFew)}
           when ended_at is not null then ${childList(ofEnded)}
           else ${childList(`select id, status, id as place from (${openJobsOf("step")} order by id limit ${CHILDREN_LISTED}) as open`)}
         end, '[]')

@@ -3,6 +3,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { integerList, readIntegers } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
 import { template } from "../template.js";
+import { childIds } from "./child-ids.js";
 import { stepsInUse } from "./steps-in-use.js";
 
 /** SQL for the jobs that a step has enqueued and that have not ended, by their index. */
@@ -15,9 +16,9 @@ export const openChildOf = (step: string): string =>
 
 /** SQL for the open jobs that a step waits for, also those whose parent is another step: by their ids. */
 export const openJobsOf = (step: string): string => `
-  select open.id, open.status from jsonb_array_elements(${step}.children -> 'jobs') as listed(entry)
+  select open.id, open.status from unnest(${childIds(step)}) as listed(id)
   cross join lateral (
-    select id, status from {jobs} where id = (entry ->> 0)::bigint and finished_at is null limit 1
+    select id, status from {jobs} where id = listed.id and finished_at is null limit 1
   ) as open`;
 
 const text = `

@@ -5,6 +5,7 @@ import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import { type NewJob, withParent } from "../../queries/enqueue/enqueue-parts.js";
 import { insertJobsTemplates } from "../../queries/enqueue/insert-jobs.js";
 import { withdrawJobsTemplate } from "../../queries/enqueue/withdraw-jobs.js";
+import { integerList } from "../../queries/list-literals.js";
 import { adoptChildren } from "../../queries/steps/adopt-children.js";
 import { findDeadlock } from "../../queries/steps/find-deadlock.js";
 import type { WrittenStep } from "../../queries/steps/write-step.js";
@@ -121,12 +122,7 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
         const mayWait = earlier.length > 0 || jobs.some(({ orderingKey }) => orderingKey !== null);
         const checkAgain = mayWait ? await refuseCircle(executor, parent, inserted) : undefined;
         await adopt(executor, step.id, {
-          children: {
-            // The name under which their processed keys are found, also after a rename.
-            name: (jobs.find((job) => job.idempotencyKey !== null) ?? children).name,
-            jobs: inserted.map(({ id }, place) => [id, jobs[place]?.idempotencyKey ?? null]),
-            ...rangeOf(inserted),
-          },
+          children: recordOf(children.name, jobs, inserted),
           queue: jobs[0]?.queue ?? "",
           created: jobs.length - earlier.length,
           earlier,
@@ -139,11 +135,26 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
   };
 }
 
-/** An earlier job may lie anywhere in the table, so only new ones have a range. */
-function rangeOf(jobs: readonly Enqueued[]): Pick<StepChildren, "range"> {
-  const ids = jobs.map(({ id }) => id);
-  const isInOrder = jobs.every(({ id, created }, place) => created && id > (ids[place - 1] ?? 0));
-  return isInOrder ? { range: [Math.min(...ids), Math.max(...ids)] } : {};
+/** What a step keeps of the jobs that it has enqueued. */
+function recordOf(
+  name: string,
+  jobs: readonly NewJob[],
+  inserted: readonly Enqueued[],
+): StepChildren {
+  const ids = inserted.map(({ id }) => id);
+  const keyed = jobs.find((job) => job.idempotencyKey !== null);
+  // An earlier job may lie anywhere in the table, so only new ones have a range.
+  const isInOrder = inserted.every(
+    ({ id, created }, place) => created && id > (ids[place - 1] ?? 0),
+  );
+  return {
+    // The name under which their processed keys are found, also after a rename.
+    name: keyed?.name ?? name,
+    count: ids.length,
+    ids: integerList(ids),
+    ...(keyed !== undefined && { keys: jobs.map((job) => job.idempotencyKey) }),
+    ...(isInOrder && { range: [Math.min(...ids), Math.max(...ids)] }),
+  };
 }
 
 function refuseDeadlock({ job: parent }: HeldJob, child: NewJob): void {

@@ -177,8 +177,8 @@ export const hasChildren =
          from public.queue_steps as step join public.queue_jobs as job on job.id = step.job_id, generate_series(1, $2)
          where step.job_id = $1 returning id
        )
-       update public.queue_steps set children = jsonb_build_object('name', 'leaf', 'jobs',
-         (select jsonb_agg(jsonb_build_array(id, null)) from child))
+       update public.queue_steps set children = (
+         select jsonb_build_object('name', 'leaf', 'count', count(*), 'ids', array_agg(id)::text) from child)
        where job_id = $1`,
       [hold.jobId, count],
     );
