@@ -10,7 +10,7 @@ import type { GuardedTransaction } from "../worker/attempt/guarded-transaction.j
 import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-children.js";
 import type { StepStatements } from "../worker/steps/known-steps.js";
 import { inJsonbOrder } from "./jsonb-order.js";
-import { ended, type StoredStep } from "./stored-step.js";
+import { ended, type StoredStep, withinLimit } from "./stored-step.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {
@@ -98,7 +98,7 @@ export function createStepStore(admission: Admission): StepStore {
     const awaited = jobs?.flatMap((id) => children[id - FIRST_CHILD] ?? []);
     if (awaited === undefined || awaited.some(({ end }) => end === undefined)) return undefined;
     return {
-      value: JSON.stringify(awaited.map(({ end }) => end)),
+      value: JSON.stringify(withinLimit(awaited.flatMap(({ end }) => end ?? []))),
       atMs: Math.max(...awaited.map(({ endedAtMs }) => endedAtMs)),
     };
   };

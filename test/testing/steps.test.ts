@@ -1,39 +1,9 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  FailJob,
-  fixed,
-  JobFailedError,
-  type PgDatabase,
-} from "drizzle-queue";
+import { FailJob, type PgDatabase } from "drizzle-queue";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import { defineHandlers, type HandlerFor } from "drizzle-queue/worker";
 import { beforeEach, describe, expect, test, vi } from "vitest";
-import { z } from "zod";
+import { type Onboard, payload, queue } from "./onboarding.js";
 
-const user = z.object({ userId: z.string() });
-const queue = createQueue({
-  jobs: defineJobs({
-    onboard: defineJob({
-      payload: user,
-      result: z.string(),
-      maxAttempts: 3,
-      backoff: fixed({ delayMs: 1_000, jitter: 0 }),
-    }),
-    charge: defineJob({ payload: user, result: z.object({ receipt: z.string() }) }),
-    refund: defineJob({ payload: user }),
-    page: defineJob({
-      payload: z.object({ url: z.string() }),
-      result: z.number(),
-      idempotencyKey: ({ url }) => url,
-    }),
-  }),
-  messages: { approved: z.object({ by: z.string() }) },
-});
-const payload = { userId: "ada" };
-
-type Onboard = HandlerFor<typeof queue, "onboard", never>;
 let steps = createTestSteps(queue);
 beforeEach(() => {
   steps = createTestSteps(queue);
@@ -150,83 +120,6 @@ describe("a wait", () => {
     steps.pass({ days: 30 });
     expect(await run(onboard)).toMatchObject({ result: "three" });
     expect(steps.taken.map(({ name }) => name)).toEqual(["three", "seven", "rest"]);
-  });
-});
-
-describe("jobs that a step enqueues", () => {
-  test("end one after the other, each with its result", async () => {
-    const onboard: Onboard = async ({ step }) => {
-      const pages = await step.jobs("page", [{ url: "a" }, { url: "b" }, { url: "a" }]);
-      return pages.map((page) => (page.status === "done" ? page.result : page.error)).join();
-    };
-    await run(onboard);
-    // The idempotency key of the third is that of the first.
-    expect(steps.jobs).toMatchObject([{ payload: { url: "a" } }, { payload: { url: "b" } }]);
-    steps.endJob("page", 5);
-    expect(await run(onboard)).toMatchObject({ kind: "wait" });
-    steps.failJob("page", "Not found.");
-    expect(await run(onboard)).toMatchObject({ result: "5,Error: Not found.,5" });
-    expect(steps.jobs.map(({ status }) => status)).toEqual(["done", "failed"]);
-  });
-
-  test("fail as on a worker, and what was done before is made undone", async () => {
-    const onboard: Onboard = async ({ step, payload }) => {
-      try {
-        return (await step.job("charge", payload)).receipt;
-      } catch (error) {
-        if (!(error instanceof JobFailedError)) throw error;
-        await step.job("refund", payload);
-        return error.message;
-      }
-    };
-    await run(onboard);
-    steps.failJob("charge", "No money.");
-    await run(onboard);
-    steps.endJob("refund");
-    expect(await run(onboard)).toMatchObject({
-      result: 'Job 2 ("charge") has failed: Error: No money.',
-    });
-  });
-
-  test("are kept apart, also if they are enqueued at once", async () => {
-    const onboard: Onboard = async ({ step, payload }) => {
-      const charges = await Promise.all([
-        step.job("charge", payload, { as: "one" }),
-        step.job("charge", payload, { as: "two" }),
-      ]);
-      return charges.map(({ receipt }) => receipt).join();
-    };
-    await run(onboard);
-    steps.endJob("charge", { receipt: "r1" });
-    steps.endJob("charge", { receipt: "r2" });
-    expect(await run(onboard)).toMatchObject({ result: "r1,r2" });
-  });
-
-  test("are refused if their idempotency key belongs to another input", async () => {
-    const onboard: Onboard = async ({ step, payload }) => {
-      await step.jobs("refund", [payload, { userId: "bob" }], { idempotencyKey: "once" });
-      return "";
-    };
-    expect(await run(onboard)).toMatchObject({ error: { code: "IDEMPOTENCY_CONFLICT" } });
-    expect([steps.jobs, steps.waits]).toEqual([[], []]);
-  });
-
-  test("are checked as by enqueue", async () => {
-    const onboard: Onboard = async ({ step }) => {
-      await step.job("charge", { userId: 5 } as never);
-      return "";
-    };
-    expect(await run(onboard)).toMatchObject({ error: { code: "INVALID_PAYLOAD" } });
-    expect(steps.jobs).toEqual([]);
-  });
-
-  test("can only be ended while they are open, with a result that fits", async () => {
-    expect(() => steps.endJob("refund")).toThrow('no job "refund" is open. Open are: none.');
-    await run(async ({ step, payload }) => (await step.job("charge", payload)).receipt);
-    expect(() => steps.endJob("refund")).toThrow('Open are: "charge".');
-    expect(() => steps.endJob("charge", { receipt: 5 } as never)).toThrow(
-      'Result of job "charge" is invalid: receipt',
-    );
   });
 });
 
@@ -347,24 +240,6 @@ test("a test can begin behind steps that it has recorded", async () => {
   });
   expect(create).not.toHaveBeenCalled();
   expect(() => steps.record("customer")).toThrow("recorded already");
-});
-
-test("a step gives the results of its jobs though its list is empty by now", async () => {
-  const count = (urls: string[]) =>
-    run(
-      async ({ step }) =>
-        `${
-          (
-            await step.jobs(
-              "page",
-              urls.map((url) => ({ url })),
-            )
-          ).length
-        }`,
-    );
-  await count(["a"]);
-  steps.endJob("page", 1);
-  expect(await count([])).toMatchObject({ result: "1" });
 });
 
 test("a handler without steps may copy its context under fake timers", async () => {
