@@ -62,7 +62,8 @@ export async function stopRun(options: StopOptions): Promise<StopReport> {
     holdings.abortAll();
     await within(ABORT_MS, holdings.idle());
   }
-  const abandoned = holdings.running().map(({ job }) => job.id);
+  // Handlers of several attempts of one job may be stuck.
+  const abandoned = [...new Set(holdings.running().map(({ job }) => job.id))];
   const reported = options.reports.finish();
   loops.finish();
   await within(

@@ -210,3 +210,11 @@ test("a commit that waited for the app's pool beyond the timeout writes nothing"
   await worker.stop();
   await pool.end();
 });
+
+test("a stop names a job once, though two of its attempts are stuck", async () => {
+  const worker = createWorker({ ...common(), handlers: { normal: () => {}, slow: () => never } });
+  await worker.start();
+  const { id } = await queue.enqueueNow(room.db, "slow", {});
+  await room.spy.next("job.started", ({ attempt }) => attempt === 2);
+  expect((await worker.stop({ gracePeriodMs: 0 })).abandoned).toEqual([id]);
+});
