@@ -25,6 +25,8 @@ export interface IdleWorker {
 const REST_MS = 25_000;
 /** Whoever looks for jobs for so long, and sends no more than it must, is at rest. */
 const CALM_MS = 3_000;
+/** What it sends meanwhile: four polls a second, and a few other statements. */
+const CALM_STATEMENTS = 15;
 
 /** How long a worker may take to count what is left in it, on a machine that is busy. */
 const COUNT_MS = 10_000;
@@ -69,7 +71,7 @@ export async function watchIdle(
 async function untilCalm(fleet: Fleet, proxy: Proxy): Promise<void> {
   const isCalm = ({ slot, asked }: { readonly slot: Slot; readonly asked: Asked }): boolean => {
     const { statements, onJobs } = since(asked, proxy.asked(slot));
-    return onJobs > 0 && statements <= (3 * CALM_MS) / 1_000;
+    return onJobs > 0 && statements <= CALM_STATEMENTS;
   };
   const untilMs = performance.now() + REST_MS;
   while (performance.now() < untilMs) {

@@ -4,15 +4,18 @@ import type { Ledger } from "../../ledger/read-ledger.js";
 import { inquire, type Verdict } from "../verdict.js";
 
 /**
- * What an idle worker may send in a minute, on the jobs table and in all. Each second it looks for jobs, and for
+ * What an idle worker may send in a minute. Each second it looks for jobs, and for
  * messages, since the app declares some. A queue has limits for keys: there it looks for jobs with a key and for the others.
  */
 const STATEMENTS_A_MINUTE = 255;
 
+/** Of these, so many are the minute's round of pruning and waking. All of it may fall into a short watch. */
+const ROUND = 11;
+const OF_ROUND = /^(find_old_|prune_|wake_forgotten)/;
+
 /**
- * What a short watch may add to that. An edge of it may cut off a poll, one; a
- * worker's row is renewed and what has expired is deleted at longer intervals, one
- * each; the app's pool may let a session go. A worker that turns in a circle sends hundreds.
+ * What a short watch may add to the others: a poll at its edge, and what is sent at longer intervals, such as the
+ * renewal of the worker's row. A worker that turns in a circle sends hundreds.
  */
 const SLACK = 6;
 
@@ -51,7 +54,7 @@ export function idlenessIsCheap({ facts, attempts }: Ledger): Verdict {
   for (const worker of facts.idle) {
     const { who } = worker;
     for (const wrong of [
-      ...wrongSent(worker),
+      ...wrongSent(worker, attempts.filter((entry) => hasPruned(who, entry)).length),
       ...wrongLeft(who, rests.get(who), stuck.get(who) ?? 0),
     ])
       inquiry.look(wrong);
@@ -66,10 +69,25 @@ function stuckHandlers(entry: AttemptEntry): (readonly [string, number])[] {
   return type === "handler.stuck" ? [[entry.who, Number(stuck)]] : [];
 }
 
+const hasPruned = (who: string, entry: AttemptEntry): boolean =>
+  entry.what === "event" &&
+  entry.who === who &&
+  (entry.event as { readonly type?: unknown }).type === "jobs.pruned";
+
 type Found = readonly (string | false)[];
 
-function wrongSent({ who, spanMs, statements, onJobs, byLabel }: IdleWorker): Found {
-  const most = (spanMs / 60_000) * STATEMENTS_A_MINUTE + SLACK;
+/** @param batches How often the worker has deleted old jobs. That is work, of two statements each. */
+function wrongSent(
+  { who, spanMs, statements, onJobs, byLabel }: IdleWorker,
+  batches: number,
+): Found {
+  const ofRound = Object.entries(byLabel)
+    .filter(([label]) => OF_ROUND.test(label))
+    .reduce((sum, [, count]) => sum + count, 0);
+  const most =
+    (spanMs / 60_000) * (STATEMENTS_A_MINUTE - ROUND) +
+    SLACK +
+    Math.min(ofRound, ROUND + 2 * batches);
   const told = `in ${(spanMs / 1_000).toFixed(1)} s with nothing to do: ${JSON.stringify(byLabel)}`;
   return [
     statements > most && `${who} sent ${statements} statements ${told}`,
