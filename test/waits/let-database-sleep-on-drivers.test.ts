@@ -1,11 +1,16 @@
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
-import { expect, test } from "vitest";
+import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { hasPgBouncer, startPgBouncer } from "../connections/pgbouncer.js";
 import { type AppDatabase, DATABASES, DRIVERS } from "../drivers/drivers.js";
 import { createEventSpy } from "../support/events.js";
-import { openRoom } from "../worker/room.js";
+import { useQuietServer } from "./resting-workers.js";
+
+const openRoom = useQuietServer();
+// Polls come at full multiples of their distance. The date stands still, so each rest is a whole one.
+beforeEach(() => void vi.useFakeTimers({ toFake: ["Date"], now: Date.UTC(2026, 0, 1) }));
+afterEach(() => void vi.useRealTimers());
 
 const queue = createQueue({ jobs: defineJobs({ note: defineJob({ payload: z.number() }) }) });
 

@@ -99,6 +99,21 @@ describe("a worker that lets the database sleep", () => {
     await at.room.spy.next("worker.resting", ({ workerId }) => workerId === worker.id);
   });
 
+  test("behind a pooler, stays awake for an enqueue in the newest transaction of the server", async () => {
+    await at.startResting({ throughPooler: true });
+    const tries = () => at.sent.filter((name) => name.includes("pg_current_snapshot")).length;
+    const before = tries();
+    await at.room.db.transaction(async (tx) => {
+      await at.queue.enqueue(tx, "note", { n: 1 });
+      await waitUntil(
+        "it has tried twice to rest, or rests",
+        () => tries() > before + 1 || at.room.spy.all("worker.resting").length > 1,
+      );
+      expect(at.room.spy.all("worker.resting")).toHaveLength(1);
+    });
+    await at.room.spy.next("job.done", undefined, 3_000);
+  });
+
   test("finds a job of an ordering key whose predecessor was deleted by hand, at its next awakening", async () => {
     const [ahead, behind] = await at.room.db.transaction((tx) =>
       at.others.enqueueMany(tx, [

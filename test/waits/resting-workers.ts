@@ -10,6 +10,10 @@ import {
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, vi } from "vitest";
 import { z } from "zod";
+import {
+  type PostgresServer,
+  startPostgresServer,
+} from "../../examples/support/postgres-server.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const note = z.object({ n: z.number() });
@@ -30,8 +34,19 @@ const jobs = jobsOf({ defineJob, defineJobs });
 /** A time after which a worker begins to rest within a second or two. */
 export const LONG: Duration = { seconds: 10 };
 
+/** Gives a file its own server: no worker rests while another test keeps a transaction open there. */
+export function useQuietServer(): () => Promise<Room> {
+  let server: PostgresServer;
+  beforeAll(async () => {
+    server = await startPostgresServer();
+  });
+  afterAll(() => server.dispose());
+  return () => openRoom(server.url);
+}
+
 /** Workers that let the database sleep, and all that they send; stopped after each test of the file. */
 export function useRestingWorkers() {
+  const openQuietRoom = useQuietServer();
   let room: Room;
   let pool: pg.Pool;
   let workers: Worker[];
@@ -44,7 +59,9 @@ export function useRestingWorkers() {
       const query = this.query.bind(this) as (...args: unknown[]) => unknown;
       const record = (...args: unknown[]): unknown => {
         const [statement] = args as [string | { readonly text?: string; readonly name?: string }];
-        sent.push(typeof statement === "string" ? statement : (statement.name ?? "unnamed"));
+        sent.push(
+          typeof statement === "string" ? statement : (statement.name ?? statement.text ?? ""),
+        );
         return query(...args);
       };
       this.query = record as pg.Client["query"];
@@ -52,7 +69,7 @@ export function useRestingWorkers() {
   }
 
   beforeAll(async () => {
-    room = await openRoom();
+    room = await openQuietRoom();
     pool = new pg.Pool({ connectionString: room.url, Client: RecordedClient });
     pool.on("error", () => undefined);
   });

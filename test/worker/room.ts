@@ -1,6 +1,6 @@
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import type pg from "pg";
-import { createDatabase } from "../support/database.js";
+import { createDatabase, createDatabaseOn } from "../support/database.js";
 import { createEventSpy, type EventSpy } from "../support/events.js";
 
 /** What a test of the worker needs: a database of its own, and a spy for its events. */
@@ -62,9 +62,9 @@ const CLEAR = `
     where pg_relation_size(name::regclass) > 0
   ); end $$`;
 
-/** Opens a room on a fresh database. */
-export async function openRoom(): Promise<Room> {
-  const database = await createDatabase();
+/** Opens a room on a fresh database, by default on the server that all tests share. */
+export async function openRoom(serverUrl?: string): Promise<Room> {
+  const database = await (serverUrl === undefined ? createDatabase() : createDatabaseOn(serverUrl));
   const { pool, url } = database;
   let spy = createEventSpy();
   return {

@@ -10,7 +10,9 @@ export interface OpenTransactions {
 
 const statement: Statement = {
   name: "drizzle_queue_open_transactions",
-  text: `select pg_snapshot_xmin(snapshot)::text as first, pg_snapshot_xmax(snapshot)::text as next
+  // A snapshot's xmax follows the last transaction that has ended. Its age is how many have begun to write since.
+  text: `select pg_snapshot_xmin(snapshot)::text as first,
+      (pg_snapshot_xmax(snapshot)::text::bigint + pg_catalog.age(pg_snapshot_xmax(snapshot)::xid))::text as next
     from pg_current_snapshot() as snapshot`,
   values: [],
 };
