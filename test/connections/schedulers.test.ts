@@ -65,8 +65,13 @@ describe("a scheduler", () => {
       let isTurn = false;
       let isCut = false;
       let unanswered: number | undefined;
+      const cut = (connection: { cut(): void }) => {
+        connection.cut();
+        return "drop" as const;
+      };
       proxy.intercept((chunk, direction, connection) => {
-        if (direction === "toClient") return connection.id === unanswered ? "drop" : "pass";
+        if (direction === "toClient")
+          return connection.id === unanswered ? cut(connection) : "pass";
         const text = chunk.toString("latin1");
         // A look commits too, but inserts no job.
         isTurn ||= text.includes('insert into "public"."queue_jobs"');
@@ -74,8 +79,7 @@ describe("a scheduler", () => {
         isCut = true;
         // Lost on its way, or carried out and not answered.
         unanswered = connection.id;
-        setTimeout(() => connection.cut(), fate === "pass" ? 50 : 0);
-        return fate;
+        return fate === "drop" ? cut(connection) : "pass";
       });
       const yearly = { job: "note", cron: "0 0 1 1 *", payload: at } as const;
       await room.create({ yearly }, proxy.url).start();

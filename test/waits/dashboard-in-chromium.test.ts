@@ -74,15 +74,17 @@ test.skipIf(chromiumPath === undefined)(
   async () => {
     await insertEnded(room, "failed", 3);
     const page = await browser.newPage();
-    await page.clock.install();
+    // Time passes only by `runFor`: the page pauses longer after a slow answer.
+    await page.clock.install({ time: 0 });
+    await page.clock.pauseAt(60_000);
     await page.goto(origin);
     await page.getByLabel("Live").check();
     const refreshed = () => page.waitForResponse((response) => response.url() === `${origin}/`);
     const before = statements;
     for (let passed = 0; passed < 60; passed += 10) {
-      const response = refreshed();
+      const shown = await page.locator("main").elementHandle();
       await page.clock.runFor(10_000);
-      await (await response).finished();
+      await shown?.waitForElementState("hidden");
     }
     const sent = statements - before;
     expect(sent).toBeGreaterThan(6);

@@ -9,18 +9,22 @@ import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
 
 const payload = z.object({});
-const queue = createQueue({
-  jobs: defineJobs({
-    slow: defineJob({
-      payload,
-      leaseMs: 2_000,
-      timeoutMs: 150,
-      maxAttempts: 3,
-      backoff: fixed({ delayMs: 400, jitter: 0 }),
+const queueWith = (timeoutMs: number, delayMs: number) =>
+  createQueue({
+    jobs: defineJobs({
+      slow: defineJob({
+        payload,
+        leaseMs: 2_000,
+        timeoutMs,
+        maxAttempts: 3,
+        backoff: fixed({ delayMs, jitter: 0 }),
+      }),
+      normal: defineJob({ payload }),
     }),
-    normal: defineJob({ payload }),
-  }),
-});
+  });
+const queue = queueWith(150, 400);
+/** Where the next attempt has to commit in its time, also on a busy machine. */
+const patientQueue = queueWith(1_500, 1_500);
 
 let room: Room;
 beforeAll(async () => {
@@ -92,6 +96,7 @@ test("a commit after the timeout is refused, and the retry does not come before 
   const refusals: unknown[] = [];
   await using worker = createWorker({
     ...common(),
+    queue: patientQueue,
     handlers: {
       normal: () => {},
       slow: async ({ job, commit }) => {
@@ -117,7 +122,7 @@ test("a commit after the timeout is refused, and the retry does not come before 
   ]);
   const job = await room.job(id);
   expect(job).toMatchObject({ status: "done", attempts: 2 });
-  expect(job?.startedMs).toBeGreaterThanOrEqual(Date.parse(job?.errors[0]?.at ?? "") + 400);
+  expect(job?.startedMs).toBeGreaterThanOrEqual(Date.parse(job?.errors[0]?.at ?? "") + 1_500);
 });
 
 test("handlers that never settle give their slots to others, and stop still returns", async () => {
@@ -158,6 +163,7 @@ test("a commit whose effect does not end does not keep its job from being tried 
   const gate = createGate();
   await using worker = createWorker({
     ...common(),
+    queue: patientQueue,
     handlers: {
       normal: () => {},
       slow: async ({ job, commit }) => {
