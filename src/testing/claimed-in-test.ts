@@ -1,6 +1,6 @@
 import type { ClaimedJob } from "../queries/claim/claimed-row.js";
 import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
-import { inJsonbOrder } from "./jsonb-order.js";
+import { inJsonbOrder } from "./jsonb-text.js";
 
 /** The parts of a new job that its handler sees. */
 export type PreparedJob = Omit<NewJob, "runAt" | "delayMs" | "input" | "traceContext">;

@@ -4,7 +4,7 @@ import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { JobDefinition, ResultOutput } from "../registry/job-definition.js";
 import { parseStored } from "../registry/parse-payload.js";
 import type { Progress } from "../tables/progress.js";
-import { inJsonbOrder } from "./jsonb-order.js";
+import { inJsonbOrder } from "./jsonb-text.js";
 import type { AttemptEnd } from "./run-attempt.js";
 
 /** What is told of every attempt. */

@@ -9,7 +9,7 @@ import type { NewStep, StepAttempt, WrittenStep } from "../queries/steps/write-s
 import type { GuardedTransaction } from "../worker/attempt/guarded-transaction.js";
 import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-children.js";
 import type { StepStatements } from "../worker/steps/known-steps.js";
-import { inJsonbOrder } from "./jsonb-order.js";
+import { inJsonbOrder } from "./jsonb-text.js";
 import { ended, type StoredStep, withinLimit } from "./stored-step.js";
 
 /** A job that a step has enqueued. */

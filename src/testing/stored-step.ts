@@ -1,6 +1,7 @@
 import type { Executor } from "../drizzle/executor.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "../queries/steps/child-ends.js";
 import type { NewStep } from "../queries/steps/write-step.js";
+import { jsonbBytes } from "./jsonb-text.js";
 
 /** A row of the steps table. */
 export interface StoredStep {
@@ -39,12 +40,9 @@ export const ended = (steps: readonly StoredStep[]) =>
     )
     .sort((a, b) => a.position - b.position);
 
-/** Leaves out the results of a step's jobs if they are too large in all. PostgreSQL also counts a space after each colon and comma. */
+/** Leaves out the results of a step's jobs if they are too large in all. */
 export function withinLimit(ends: readonly ChildEnd[]): readonly ChildEnd[] {
-  const bytes = ends.reduce(
-    (sum, { result }) => sum + Buffer.byteLength(JSON.stringify(result ?? null)),
-    0,
-  );
+  const bytes = ends.reduce((sum, { result }) => sum + jsonbBytes(result ?? null), 0);
   if (bytes <= MAX_RESULTS_BYTES) return ends;
   return ends.map((end) =>
     end.status === "done" ? { id: end.id, status: "done", isTooLarge: true } : end,

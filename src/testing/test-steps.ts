@@ -8,7 +8,7 @@ import { type MessageInput, type MessageMap, messageSchema } from "../registry/m
 import { parseMessage, parseResult } from "../registry/parse-payload.js";
 import { errorLine, storedError } from "../worker/attempt/stored-error.js";
 import { checkStepName, stepValueText } from "../worker/steps/step-rules.js";
-import { inJsonbOrder } from "./jsonb-order.js";
+import { inJsonbOrder } from "./jsonb-text.js";
 import { createStepStore, type StepStore } from "./step-store.js";
 import { ended } from "./stored-step.js";
 

@@ -5,6 +5,7 @@ import { drizzleExecutor } from "../../src/drizzle/executor.js";
 import { endWaits } from "../../src/queries/steps/end-waits.js";
 import { loadSteps } from "../../src/queries/steps/load-steps.js";
 import { tableNames } from "../../src/tables/table-names.js";
+import { jsonbBytes } from "../../src/testing/jsonb-text.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();
@@ -66,7 +67,7 @@ const endedJobs = (stepId: number | null, count: number, status = "done") =>
     status,
   );
 
-const listed = (ids: number[]) => ({ count: ids.length, ids: `{${ids}}` });
+const listed = (ids: number[]) => ({ count: ids.length, ids: `{${ids.join()}}` });
 const inRange = (ids: number[]) => ({ ...listed(ids), range: [ids[0], ids.at(-1)] });
 
 test.for(Object.entries({ listed, inRange }))(
@@ -127,4 +128,12 @@ test("10,000 children of which only the keys are left cost a few pages each", as
   expect(await parent.stored()).toEqual(
     keys.map((_, n) => ({ id: 1_000_001 + n, status: "done", result: n + 1 })),
   );
+});
+
+test("the test kit measures a result as the server does", async () => {
+  const result = { list: [1, [2, 3], [], {}, null], text: 'ä, "b": c', nested: { yes: true } };
+  const { rows } = await database.pool.query("select octet_length($1::jsonb::text) as bytes", [
+    result,
+  ]);
+  expect(rows).toEqual([{ bytes: jsonbBytes(result) }]);
 });
