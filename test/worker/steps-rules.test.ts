@@ -199,8 +199,7 @@ test("messages are deleted after 30 days, also more than one statement takes", a
       select 'approved', 'old', '"yes"', now() - interval '30 days 2 hours' from generate_series(1, 1001);
     insert into queue_messages (name, key, value, sent_at)
       values ('approved', 'young', '"yes"', now() - interval '29 days 22 hours')`);
-  // A worker sees to messages once it knows that steps are in use.
-  await queue.enqueueNow(room.db, "onboard", "ada");
+  // No job has ever taken a step.
   await using _worker = await start(({ step }) => step("a", one));
   await waitUntil("the old ones are gone", async () => {
     const old = await room.rows("select id from queue_messages where key = 'old' limit 1");

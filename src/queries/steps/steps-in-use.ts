@@ -20,14 +20,26 @@ export function stepsTableThere(tables: TableNames): (executor: Executor) => Pro
   };
 }
 
-/** Tells whether there are any steps. */
-export function stepsInUse(tables: TableNames): (executor: Executor) => Promise<boolean> {
+const hasRows = (table: string): string =>
+  `(select id from ${table} order by id limit 1) is not null`;
+
+/**
+ * Tells whether there are any steps.
+ *
+ * @param orMessages Whether a message counts too: it has to be pruned, though no job has ever waited for one.
+ */
+export function stepsInUse(
+  tables: TableNames,
+  orMessages = false,
+): (executor: Executor) => Promise<boolean> {
   const isThere = stepsTableThere(tables);
-  const inUse = template(
-    "steps_in_use",
-    "select (select id from {steps} order by id limit 1) is not null as used",
-    tables,
-  );
+  const inUse = orMessages
+    ? template(
+        "steps_in_use_or_messages",
+        `select ${hasRows("{steps}")} or ${hasRows("{messages}")} as used`,
+        tables,
+      )
+    : template("steps_in_use", `select ${hasRows("{steps}")} as used`, tables);
   return async (executor) => {
     if (!(await isThere(executor))) return false;
     const [step] = await executor.run(inUse.bind({}));

@@ -31,7 +31,7 @@ export interface WaitingJobs {
 
 export interface WaitingJobsOptions {
   readonly alarm: Alarm;
-  /** Whether there are any steps. */
+  /** Whether there are any steps or messages. */
   readonly inUse: () => Promise<boolean>;
   /** Answers the steps whose jobs are locked, and have to be woken later. */
   readonly wakeParents: (stepIds: readonly number[]) => Promise<readonly number[]>;

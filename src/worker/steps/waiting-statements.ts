@@ -13,12 +13,14 @@ const KEEP_DAYS = 30;
  * Binds the statements that wake jobs.
  *
  * @param connection Gives the one that nobody waits for at the moment.
+ * @param hasMessages Whether the app declares any.
  */
 export function waitingStatements(
   tables: TableNames,
   connection: () => Executor,
+  hasMessages: boolean,
 ): Pick<WaitingJobsOptions, "inUse" | "wakeParents" | "deliver" | "rounds"> {
-  const inUse = stepsInUse(tables);
+  const inUse = stepsInUse(tables, hasMessages);
   const wake = wakeParents(tables);
   const deliver = deliverMessages(tables);
   const forgotten = wakeForgotten(tables);

@@ -49,7 +49,7 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
     messagePollMs: hasMessages ? options.settings.pollIntervalMs : Number.POSITIVE_INFINITY,
     stepsInHand: () => new Set([...options.held()].filter(isOpen).map(({ job }) => job.parentId)),
     onError: options.onError,
-    ...waitingStatements(tables, options.aside),
+    ...waitingStatements(tables, options.aside, hasMessages),
   });
   const statements = stepStatements(tables);
   const parts: StepsParts = {
