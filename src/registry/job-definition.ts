@@ -42,7 +42,10 @@ export interface JobSettings {
   readonly queue?: string | undefined;
   /** 0 (first) to 9 (last). @default 5 */
   readonly priority?: number | undefined;
-  /** How often the job may start, crashes included: 1 to 2,147,483,647. @default 10 */
+  /**
+   * How often the job may start, crashes included: 1 to 2,147,483,647. With steps, each new one
+   * resets the count. @default 10
+   */
   readonly maxAttempts?: number | undefined;
   /**
    * How long a worker may hold the job without renewing its lease, in milliseconds: 500 to

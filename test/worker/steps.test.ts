@@ -147,7 +147,8 @@ describe("a job waits for another one", () => {
     expect(job).toMatchObject({ status: "done", result: "ada" });
   });
 
-  test("or for many, also with one slot", async () => {
+  test("or for many, also with one slot and with `done: 0`", async () => {
+    let results: unknown;
     const job = await run(
       {
         onboard: async ({ step }) => {
@@ -155,11 +156,12 @@ describe("a job waits for another one", () => {
             "page",
             Array.from({ length: 200 }, (_, page) => ({ page })),
           );
-          return pages.map((page) => (page.status === "done" ? page.result : null));
+          results = pages.map((page) => (page.status === "done" ? page.result : null));
         },
       },
       { concurrency: 1, retention: { done: 0 } },
     );
+    expect(results).toEqual(Array.from({ length: 200 }, (_, page) => page));
     expect(job).toBeUndefined();
   });
 

@@ -197,7 +197,7 @@ export class StepRun {
     const id = idOf(kind, name);
     if (this.#names.has(id))
       throw misused(
-        `Two steps of this run are called "${name}". Give one of them another name, or { as }.`,
+        `Two steps of this run are called "${name}". Give one of them another name. For waitFor, job and jobs, pass { as }.`,
       );
     refuseWhenAborted(this.#held);
     this.#names.add(id);
