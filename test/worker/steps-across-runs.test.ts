@@ -52,6 +52,31 @@ test("a message from before the job does not count", async () => {
   expect(await app.result(id)).toBe("this year");
 });
 
+test("a message beats a time-out that no worker has seen yet", async () => {
+  const flow: Flow = async ({ step }) =>
+    (await step.waitFor("approved", "ada", { days: 1 })) ?? "timed out";
+  const id = await untilItWaits(flow);
+  await app.room.rows("update queue_steps set due_at = now() - interval '1 hour'");
+  await app.approve("late");
+  await using _worker = await app.start(flow);
+  expect(await app.result(id)).toBe("late");
+});
+
+test("a step without jobs stays so, though its list is longer in a later run", async () => {
+  let payloads: string[] = [];
+  await using _worker = await app.start(async ({ step }) => {
+    const ends = await step.jobs("child", payloads);
+    await step.waitFor("approved", "ada");
+    return ends;
+  });
+  const id = await app.add();
+  await app.room.spy.next("job.waits");
+  payloads = ["x"];
+  await app.approve();
+  expect(await app.result(id)).toEqual([]);
+  expect(await app.room.rows("select from queue_jobs where name = 'child'")).toEqual([]);
+});
+
 test("the time of a wait does not count for timeoutMs", async () => {
   await using _worker = await app.start(async ({ step }) => {
     await step.waitFor("approved", "ada");

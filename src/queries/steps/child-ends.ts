@@ -37,8 +37,8 @@ const childEnd = `
 
 /** Joins the ends of these children. Gives no row if one of them is missing or has not ended. */
 const gathered = (children: string): string => `
-  select to_jsonb('[' || string_agg(${childEnd}, ',' order by place) || ']') as value,
-    bool_or(status <> 'done') as has_failed, max(at) as at
+  select to_jsonb(concat('[', string_agg(${childEnd}, ',' order by place), ']')) as value,
+    bool_or(status <> 'done') is true as has_failed, max(at) as at
   from (${children}) as child
   having count(status) = ${childCount("wait")}`;
 

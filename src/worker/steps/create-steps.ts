@@ -100,14 +100,12 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     const wait: NewStep = { kind: "jobs", name: as, position: null };
     const write = (executor: Executor): Promise<WrittenStep> => run.steps.write(wait, executor);
     const enqueue = async (): Taken => {
-      // There is nothing to wait for, so nothing is recorded.
-      if (payloads.length === 0) return { ...wait, position: 0, value: [] };
       const { step, hadSome, checkAgain } = await parts.enqueue(
         held,
         { name, payloads, options },
         write,
       );
-      const ended = await run.wait(wait, step, hadSome);
+      const ended = await run.wait(wait, step, hadSome || payloads.length === 0);
       if (ended === undefined) await checkAgain?.();
       return ended;
     };
@@ -129,16 +127,11 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     return ends.map((end) => childResult(name, definition, end));
   };
 
+  const watch =
+    <A extends readonly never[]>(take: (...given: A) => Promise<unknown>) =>
+    (...given: A): Promise<unknown> =>
+      run.unawaited.watch(take(...given));
   const functions = { commit, sleep, waitFor, job, jobs: all };
   const watched = Object.entries(functions).map(([name, take]) => [name, watch(take)]);
   return { step: Object.assign(watch(step), Object.fromEntries(watched)), run };
 }
-
-/** If nobody awaits a step that fails, the attempt tells of it; unhandled, it would end the process. */
-const watch =
-  <A extends readonly never[]>(take: (...given: A) => Promise<unknown>) =>
-  (...given: A): Promise<unknown> => {
-    const taken = take(...given);
-    taken.catch(() => undefined);
-    return taken;
-  };

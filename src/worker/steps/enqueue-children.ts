@@ -144,9 +144,9 @@ function recordOf(
   const ids = inserted.map(({ id }) => id);
   const keyed = jobs.find((job) => job.idempotencyKey !== null);
   // An earlier job may lie anywhere in the table, so only new ones have a range.
-  const isInOrder = inserted.every(
-    ({ id, created }, place) => created && id > (ids[place - 1] ?? 0),
-  );
+  const isInOrder =
+    ids.length > 0 &&
+    inserted.every(({ id, created }, place) => created && id > (ids[place - 1] ?? 0));
   return {
     // The name under which their processed keys are found, also after a rename.
     name: keyed?.name ?? name,

@@ -21,6 +21,7 @@ import {
   refuseInside,
   tooManySteps,
 } from "./step-rules.js";
+import { createUnawaitedSteps } from "./unawaited-steps.js";
 
 export interface StepRunParts extends KnownStepsParts {
   /** Ends the run of a job that waits, or that is given back between two steps; its handler never goes on. */
@@ -47,6 +48,7 @@ const never = <T>(): Promise<T> => new Promise(() => {});
  */
 export class StepRun {
   readonly steps: KnownSteps;
+  readonly unawaited = createUnawaitedSteps();
   readonly #held: HeldJob;
   readonly #parts: StepRunParts;
   readonly #handover = createHandover();
@@ -92,9 +94,7 @@ export class StepRun {
     if (hasSteps) refuseInside(this.#held, "commit was called");
     this.#commits += 1;
     try {
-      if (hasSteps) await this.#work.ended();
-      // Either way a step may be missing, so the job must not be completed.
-      if (this.#isGivenBack) throw this.#held.signal.reason;
+      if (hasSteps) await this.#allRecorded();
       if (hasSteps && this.#handlerEnd === "threw")
         throw misused("commit came after the handler had thrown.");
       return await commit((tx) => inside(this.#held, "commit", () => effect(tx)));
@@ -131,13 +131,19 @@ export class StepRun {
   /**
    * Waits for the steps that are still at work when the handler has ended.
    *
-   * @throws what ended the first of them that failed: a step that nobody awaits is not to be lost without a word.
+   * @throws why a step is missing: the job must not be done without it.
    */
   finish(end: HandlerEnd): Promise<void> {
     if (this.#isLeft && this.#held.commit !== "committed") this.#tellIgnored("return");
     this.#handlerEnd = end;
     this.#waits.stop();
-    return this.#work.ended();
+    return this.#allRecorded();
+  }
+
+  async #allRecorded(): Promise<void> {
+    await this.#work.ended();
+    this.unawaited.check();
+    if (this.#isGivenBack) throw this.#held.signal.reason;
   }
 
   async #endOf(id: string, take: () => Taken): Taken {
