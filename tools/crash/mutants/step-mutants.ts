@@ -1,3 +1,4 @@
+import type * as races from "../interleavings/worker-races.js";
 import type { Mutant } from "./mutant.js";
 
 /** A fault that the orders of one scenario show. */
@@ -38,7 +39,7 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
   },
   {
     // This changes the harness's actors, not the library. It shows that the order is needed and that the checker
-    // sees a wrong one, not that a worker keeps it.
+    // sees a wrong one. That a worker keeps it is shown by `STEP_RACE_MUTANTS`.
     name: "a parent is woken before the end of its child is committed",
     changes: [
       [
@@ -62,6 +63,55 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     ],
     expects: ["I12"],
     scenario: "a wait, and its message, sent in read committed",
+  },
+];
+
+/** A fault that a race of real workers shows. */
+export interface RaceMutant extends Mutant {
+  readonly race: keyof typeof races;
+}
+
+const WAKE_INSIDE = `inside as (
+  update {jobs} set available_at = \${inTimeWithSteps("", "clock_timestamp()")} where id in (
+    select job_id from {steps} as step where ended_at is null and children is not null and not exists (
+      select from {jobs} where parent_id = step.id and finished_at is null and id not in (select id from complete_job)
+    )
+  )
+)`;
+
+/** The two simpler designs that lose wake-ups (ADR 0028), built into the library. */
+export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
+  {
+    name: "a parent is woken inside of the statement that settles its child",
+    changes: [
+      ["worker/run.ts", "steps.waiting.childEnded(job.parentId)", "undefined"],
+      [
+        "queries/settle/settle-jobs.ts",
+        "  if (recordsKeys) parts.push(",
+        `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (recordsKeys) parts.push(`,
+      ],
+    ],
+    expects: ["I12"],
+    race: "lastTwoChildren",
+  },
+  {
+    name: "a wait is registered and looks for its message in one statement",
+    changes: [
+      [
+        "queries/steps/write-step.ts",
+        "step.value::text as value,",
+        `coalesce(step.value::text, (
+          select 'true' from {messages} where name = $message::text and key = $key::text limit 1
+        )) as value,`,
+      ],
+      [
+        "worker/steps/create-steps.ts",
+        "return run.wait(wait, await run.steps.write(wait), true);",
+        "const row = await run.steps.write(wait); return run.wait(wait, row, row.value !== null);",
+      ],
+    ],
+    expects: ["I12"],
+    race: "waitAndMessage",
   },
 ];
 

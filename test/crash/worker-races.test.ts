@@ -1,0 +1,35 @@
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { afterAll, describe, expect, test } from "vitest";
+import { bundle } from "../../tools/crash/fleet/bundle.js";
+import * as races from "../../tools/crash/interleavings/worker-races.js";
+import { mutation, sourceOf } from "../../tools/crash/mutants/mutant.js";
+import { STEP_RACE_MUTANTS } from "../../tools/crash/mutants/step-mutants.js";
+import { createDatabase } from "../support/database.js";
+
+const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-races-"));
+afterAll(() => rmSync(folder, { recursive: true, force: true }));
+
+async function isWoken(race: typeof races.lastTwoChildren, timing: races.Timing) {
+  const database = await createDatabase();
+  try {
+    return await race(database.url, timing);
+  } finally {
+    await database.drop();
+  }
+}
+
+describe.for(STEP_RACE_MUTANTS)("the race $race", (mutant) => {
+  test("wakes the job", async () => {
+    expect(await isWoken({ ...races }[mutant.race], "together")).toBe(true);
+  });
+
+  test(`leaves it asleep if ${mutant.name}, which works otherwise`, async () => {
+    const program = sourceOf("interleavings/worker-races.ts");
+    const path = await bundle(program, join(folder, `${mutant.race}.mjs`), [mutation(mutant)]);
+    const faulty: typeof races = await import(path);
+    expect(await isWoken(faulty[mutant.race], "one after the other")).toBe(true);
+    expect(await isWoken(faulty[mutant.race], "together")).toBe(false);
+  });
+});

@@ -1,0 +1,150 @@
+/**
+ * Races of real workers around a wake-up. A trigger holds their statements before the commit, so the order is no matter
+ * of luck. Each race takes the URL of an empty queue, and answers whether the job was woken.
+ */
+import { setTimeout as pause } from "node:timers/promises";
+import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createWorker, type Worker } from "drizzle-queue/worker";
+import pg from "pg";
+import { z } from "zod";
+import { dueTime } from "../../../src/queries/key-time.js";
+
+/** `together`: both statements are under way before either commits. */
+export type Timing = "together" | "one after the other";
+
+/** With one attempt, a job is not prefetched: a worker with one slot holds one. */
+const job = defineJob({ payload: z.null(), maxAttempts: 1 });
+const queue = createQueue({
+  jobs: defineJobs({ parent: job, child: job, asker: job }),
+  messages: { answer: z.null() },
+});
+type Name = keyof typeof queue.jobs;
+
+const HOLD = `
+  create function hold() returns trigger language plpgsql set lock_timeout = 0
+  as 'begin perform pg_advisory_xact_lock_shared(1); return null; end'`;
+const HELD = `
+  select from pg_locks where locktype = 'advisory' and not granted
+    and database = (select oid from pg_database where datname = current_database())`;
+
+/** Two workers end the last two children of a job. */
+export async function lastTwoChildren(url: string, timing: Timing): Promise<boolean> {
+  await using stage = await openStage(url);
+  const parent = await stage.start("parent");
+  await queue.enqueueNow(stage.db, "parent", null);
+  await stage.until("select from queue_jobs where status = 'queued' and lease_version > 0", 1);
+  await parent.stop();
+  const release = await stage.hold("update of finished_at on queue_jobs", "new.status = 'done'");
+  const ends: (() => void)[] = [];
+  for (const count of [1, 2]) {
+    await startAndSearch(stage, () => new Promise<void>((end) => ends.push(end)));
+    while (ends.length < count) await pause(10);
+  }
+  if (timing !== "together") await release();
+  for (const [before, end] of ends.entries()) {
+    end();
+    await stage.until(
+      timing === "together" ? HELD : "select from queue_jobs where status = 'done'",
+      before + 1,
+    );
+  }
+  await release();
+  return await stage.isWoken("parent");
+}
+
+/** A job begins to wait, and its message is sent and delivered. */
+export async function waitAndMessage(url: string, timing: Timing): Promise<boolean> {
+  await using stage = await openStage(url);
+  const send = async (): Promise<void> => {
+    await stage.db.transaction((tx) => queue.send(tx, "answer", "1", null));
+    await stage.until("select from queue_messages where delivered_at is not null", 1);
+  };
+  const release = await stage.hold("insert on queue_steps", "true");
+  // It has no job to run, and only delivers.
+  await startAndSearch(stage);
+  await queue.enqueueNow(stage.db, "asker", null);
+  if (timing !== "together") await send();
+  await stage.start("asker");
+  await stage.until(HELD, 1);
+  if (timing === "together") await send();
+  await release();
+  await stage.until("select from queue_jobs where status <> 'running'", 1);
+  return await stage.isWoken("asker");
+}
+
+/** Starts a worker for children, and waits for its first search for forgotten jobs, which would hide a fault. */
+async function startAndSearch(stage: Stage, child?: () => Promise<void>): Promise<void> {
+  // Old messages are pruned after that search.
+  await stage.run(
+    "insert into queue_messages (name, key, value, sent_at) values ('answer', 'old', 'null', '2020-01-01')",
+  );
+  await stage.start("child", child);
+  await stage.until("select from queue_messages", 0);
+}
+
+interface Stage extends AsyncDisposable {
+  readonly db: NodePgDatabase;
+  run(text: string): Promise<unknown>;
+  /** Waits until a query gives so many rows. */
+  until(query: string, rows: number): Promise<void>;
+  /** Holds the statements that fire such a trigger. Gives the function that lets them go. */
+  hold(event: string, condition: string): Promise<() => Promise<unknown>>;
+  /** Starts a worker with one slot, for the jobs of one name. */
+  start(name: Name, child?: () => Promise<void>): Promise<Worker>;
+  /** Stops the workers, which first wake whom they have to. Then tells whether the job is done or due. */
+  isWoken(name: Name): Promise<boolean>;
+}
+
+async function openStage(url: string): Promise<Stage> {
+  const pool = new pg.Pool({ connectionString: url });
+  const db = drizzle(pool);
+  const holder = await pool.connect();
+  const workers: Worker[] = [];
+  const stop = (): Promise<unknown> => Promise.all(workers.map((worker) => worker.stop()));
+  return {
+    db,
+    run: (text) => pool.query(text),
+    async until(query, rows) {
+      const deadlineMs = performance.now() + 30_000;
+      while ((await pool.query(query)).rowCount !== rows) {
+        if (performance.now() > deadlineMs) throw new Error(`Never ${rows} rows: ${query}`);
+        await pause(10);
+      }
+    },
+    async hold(event, condition) {
+      await holder.query(`${HOLD};
+        create trigger hold after ${event} for each row when (${condition}) execute function hold();
+        select pg_advisory_lock(1)`);
+      return () => holder.query("select pg_advisory_unlock_all()");
+    },
+    async start(name, child = async () => undefined) {
+      const worker = createWorker({
+        queue,
+        db,
+        concurrency: 1,
+        only: [name],
+        // Several workers in one process are meant, and need no warning.
+        instrumentation: { event: () => undefined },
+        handlers: {
+          parent: async ({ step }) => void (await step.jobs("child", [null, null])),
+          asker: async ({ step }) => void (await step.waitFor("answer", "1")),
+          child,
+        },
+      });
+      workers.push(worker);
+      await worker.start();
+      return worker;
+    },
+    async isWoken(name) {
+      await stop();
+      const woken = `select from queue_jobs where name = $1 and (status = 'done' or ${dueTime()} <= now())`;
+      return (await pool.query(woken, [name])).rowCount === 1;
+    },
+    async [Symbol.asyncDispose]() {
+      holder.release(true);
+      await stop();
+      await pool.end();
+    },
+  };
+}
