@@ -15,9 +15,13 @@ export function readResult(
   if (schema === undefined) return null;
   const read = readStored(schema, stored ?? null);
   if (read.ok) return read.output;
+  const remedy =
+    stored === null || stored === undefined
+      ? "None is stored, such as after a worker of 0.1.0 with `done: 0`. Let the schema take null."
+      : "Let the schema take what earlier versions have stored.";
   throw new QueueError(
     "INVALID_PAYLOAD",
-    `The result of job ${id} ("${name}") does not fit the schema of this process. Let the schema take what earlier versions have stored.`,
+    `The result of job ${id} ("${name}") does not fit the schema of this process. ${remedy}`,
     { issues: read.issues },
   );
 }

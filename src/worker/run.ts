@@ -77,6 +77,7 @@ export function createRun(options: RunOptions): Run {
     aside: () => over("aside"),
     held: () => holdings.all(),
     leave: (held, outcome) => holdings.leave(held, outcome),
+    onInUse: () => scanFully(),
     onError: (error, retryInMs) => report("wake waiting jobs", error, retryInMs),
   });
   const reports = createProgressReports(tables, () => over("short"), report);
@@ -122,10 +123,7 @@ export function createRun(options: RunOptions): Run {
     queues: settings.queues,
     onPaused: holdings.withdraw,
     // Jobs that were given back at the pause lie before the scan positions: they had been claimed.
-    onResumed: () => {
-      plan.scanFully();
-      loops.notice();
-    },
+    onResumed: () => scanFully(),
     emit,
   });
   const plan = createClaimPlans(
@@ -152,6 +150,7 @@ export function createRun(options: RunOptions): Run {
     completed: unreadable.avoid,
     onClaimed(answer, sentAtMs, request) {
       activity?.claimed(answer, sentAtMs);
+      if (answer.hasSteps) steps.waiting.use();
       if (answer.paused !== undefined)
         pauses.learn(answer.paused, sentAtMs, plan.queuesOf(request));
       // First: a handler that blocks the event loop at once is to be noticed too.
@@ -168,6 +167,10 @@ export function createRun(options: RunOptions): Run {
     },
     onError: connections.report,
   });
+  const scanFully = (): void => {
+    plan.scanFully();
+    loops.notice();
+  };
   const keeper = keepLeases({ tables, holdings, renewal, emit, report });
   const maintenance = createMaintenance({
     tables,

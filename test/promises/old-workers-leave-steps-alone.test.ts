@@ -1,6 +1,7 @@
-import { expect, test } from "vitest";
+import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
+import { createGate } from "../worker/room.js";
 import { createFirstTables, upgradeTables } from "./first-database.js";
 import { first, present, type Release } from "./releases.js";
 
@@ -86,41 +87,90 @@ test("a worker of the first release runs no job that has taken a step, and none 
   await database.drop();
 });
 
-test("an earlier job that a worker of the first release ends with `done: 0` answers the step that waits for it", async () => {
+/** A job with an idempotency key is there, and a step is about to wait for it. Old workers delete what is done. */
+async function withEarlierJob(result: z.ZodType) {
   const database = await createFirstTables();
   await upgradeTables(database);
   const { db, pool } = database;
-  const app = appOn(present);
-  const spy = createEventSpy();
-  const runPresentUntil = async (type: "job.waits" | "job.done") => {
-    await using worker = present.worker.createWorker({
-      queue: app,
-      db,
-      instrumentation: spy.listener,
-      only: ["durable"],
-      handlers: {
-        durable: async ({ step }) => void (await step.job("child", 1, { idempotencyKey: "k" })),
+  const keyedOn = ({ queue: { createQueue, defineJob } }: Release) =>
+    createQueue({
+      jobs: {
+        durable: defineJob({ payload: z.null(), result: z.unknown(), maxAttempts: 1 }),
+        child: defineJob({ payload: z.number(), result, idempotencyKey: String }),
       },
     });
-    await worker.start();
-    await spy.next(type);
+  const app = keyedOn(present);
+  const spy = createEventSpy();
+  await app.enqueueNow(db, "child", 1);
+  const { id } = await app.enqueueNow(db, "durable", null);
+  return {
+    addChild: (number: number) => app.enqueueNow(db, "child", number),
+    parent: async () =>
+      (await pool.query("select status, result, last_error from queue_jobs where id = $1", [id]))
+        .rows[0],
+    async startOld(child: (number: number) => Promise<string> | string) {
+      const worker = first.worker.createWorker({
+        queue: keyedOn(first),
+        db,
+        retention: { done: 0 },
+        only: ["child"],
+        handlers: { child: ({ payload }) => child(payload) },
+      });
+      await worker.start();
+      return worker;
+    },
+    async runPresentUntil(type: "job.waits" | "job.done" | "job.failed") {
+      await using worker = present.worker.createWorker({
+        queue: app,
+        db,
+        instrumentation: spy.listener,
+        only: type === "job.waits" ? ["durable"] : ["durable", "child"],
+        handlers: { durable: ({ step }) => step.job("child", 1), child: () => "new" },
+      });
+      await worker.start();
+      await spy.next(type, ({ jobId }) => jobId === id);
+    },
+    [Symbol.asyncDispose]: database.drop,
   };
-  await app.enqueueNow(db, "child", 1, { idempotencyKey: "k" });
-  await app.enqueueNow(db, "durable", "has a child");
-  await runPresentUntil("job.waits");
+}
 
-  const old = first.worker.createWorker({
-    queue: appOn(first),
-    db,
-    retention: { done: 0 },
-    handlers: { durable() {}, child() {}, plain() {} },
-  });
-  await old.start();
-  const left = async () => (await pool.query("select name, status from queue_jobs")).rows;
-  await expect.poll(left, { timeout: 10_000 }).toEqual([{ name: "durable", status: "queued" }]);
+test("a worker of the first release leaves an earlier job alone once a step waits for it", async () => {
+  await using app = await withEarlierJob(z.string());
+  await app.runPresentUntil("job.waits");
+  await app.addChild(2);
+  const ran: number[] = [];
+  const old = await app.startOld((number) => `old ${ran.push(number)}`);
+  await expect.poll(() => ran, { timeout: 10_000 }).toContain(2);
   await old.stop();
+  expect(ran).toEqual([2]);
+  await app.runPresentUntil("job.done");
+  expect(await app.parent()).toMatchObject({ result: "new" });
+});
 
-  await runPresentUntil("job.done");
-  expect(await left()).toEqual([{ name: "durable", status: "done" }]);
-  await database.drop();
+describe("an earlier job that a worker of the first release has begun, and ends with `done: 0`", () => {
+  async function endByOld(app: Awaited<ReturnType<typeof withEarlierJob>>) {
+    const [started, waits] = [createGate(), createGate()];
+    const old = await app.startOld(() => {
+      started.open();
+      return waits.opened.then(() => "old");
+    });
+    await started.opened;
+    await app.runPresentUntil("job.waits");
+    waits.open();
+    await old.stop();
+  }
+
+  test("answers the step, without the result that this worker has dropped", async () => {
+    await using app = await withEarlierJob(z.string().nullable());
+    await endByOld(app);
+    await app.runPresentUntil("job.done");
+    expect(await app.parent()).toMatchObject({ status: "done", result: null });
+  });
+
+  test("makes the step say what to do, if it needs the result", async () => {
+    await using app = await withEarlierJob(z.string());
+    await endByOld(app);
+    await app.runPresentUntil("job.failed");
+    expect((await app.parent()).last_error).toContain("Let the schema take null");
+  });
 });

@@ -161,5 +161,6 @@ export function claimValues(request: ClaimRequest, tables: TableNames): Record<s
     reach_ms: scan?.reachMs ?? null,
     held: integerList(request.held()),
     scan_lock: tables.sweepLock,
+    steps_table: tables.steps,
   };
 }

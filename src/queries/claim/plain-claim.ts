@@ -62,4 +62,4 @@ export const plainParts = (isOfMany: boolean): string => `
     returning ${claimedRow(wordIndexes)}
   ),
   ${isOfMany ? `gathered as (${together("claimed")}),` : ""}
-  clock as (${clock("false")})`;
+  clock as (${clock()})`;

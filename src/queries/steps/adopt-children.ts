@@ -3,6 +3,7 @@ import type { StepChildren } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
 import { integerList } from "../list-literals.js";
+import { inStepTime, STEP_TIME_BEGINS } from "../step-time.js";
 import { template } from "../template.js";
 
 /** The jobs that a step has enqueued, in one queue. */
@@ -30,7 +31,11 @@ const text = `
     ) as job
   ),
   adopted as (
-    update {jobs} set parent_id = $id::bigint where id = any(array(select id from found))
+    update {jobs} set parent_id = $id::bigint,
+      -- Like any child it leaves the sight of workers without steps, which may not keep its result.
+      available_at = case when status = 'queued' and available_at < ${STEP_TIME_BEGINS}
+        then ${inStepTime("greatest(available_at, statement_timestamp())")} else available_at end
+    where id = any(array(select id from found))
   )
   select ${wakeFor(`
     select $queue::text as queue, $name::text as name, $created::bigint as jobs where $created::bigint > 0
@@ -40,7 +45,7 @@ const text = `
  * Notes which jobs a step waits for, and wakes workers for the new ones.
  *
  * The step also becomes the parent of an earlier job that has the idempotency key of one of them, unless another step
- * waits for that: whoever ends a job wakes one parent. The second one finds out within a minute.
+ * waits for that: whoever ends a job wakes one parent. The second one is woken by `wakeWatched`.
  */
 export function adoptChildren(
   tables: TableNames,

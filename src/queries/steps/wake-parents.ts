@@ -65,13 +65,10 @@ export function wakeParents(
   };
 }
 
-/** So many steps are looked at in one statement. */
-const MOST = 10_000;
-
-const searchText = `
-  with looked_at as materialized (
-    select id, job_id, children from {steps} where children is not null and ended_at is null and id > $after::bigint
-    order by id limit ${MOST}
+/** Looks at the open steps that `which` chooses, and wakes their jobs if none of those that they wait for is open. */
+const wakeAmong = (which: string): string => `
+  looked_at as materialized (
+    select id, job_id, children from {steps} where children is not null and ended_at is null and ${which}
   ),
   ${wakeJobs(`
     select job_id from looked_at as step
@@ -79,7 +76,32 @@ const searchText = `
     where (${openChildOf("step")}) is null and (select id from (${openJobsOf("step")}) as open limit 1) is null
       and not exists (select from {jobs} as parent where parent.id = step.job_id
         and ${dueTime("parent.")} <= statement_timestamp())
-  `)}
+  `)}`;
+
+const watchedText = `
+  with ${wakeAmong("id = any($ids::text::bigint[])")}
+  select (select string_agg(id::text, ',') from looked_at) as open, counted.* from (${countWoken}) as counted`;
+
+/**
+ * Wakes the jobs of steps that wait for earlier jobs, as far as all have ended.
+ *
+ * @returns A function that answers the steps that have not ended yet.
+ */
+export function wakeWatched(
+  tables: TableNames,
+): (executor: Executor, stepIds: readonly number[]) => Promise<readonly number[]> {
+  const prepared = template("wake_watched", watchedText, tables);
+  return async (executor, stepIds) => {
+    const [row] = await executor.run(prepared.bind({ ids: integerList(stepIds) }));
+    return readIntegers(row?.["open"]);
+  };
+}
+
+/** So many steps are looked at in one statement. */
+const MOST = 10_000;
+
+const searchText = `
+  with ${wakeAmong(`id > $after::bigint order by id limit ${MOST}`)}
   select (select max(id)::text from (select id from looked_at offset ${MOST - 1}) as last) as last, counted.*
   from (${countWoken}) as counted`;
 

@@ -2,21 +2,25 @@ import type { Delivery } from "../../queries/steps/deliver-messages.js";
 import type { Alarm } from "../../time/alarm.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
 import { createRetryPause } from "../../time/retry-pause.js";
+import { createWatchedSteps, type WatchedStepsOptions } from "./watched-steps.js";
 
 /**
  * Wakes jobs that wait in a step: when the last of their children has ended, and when a message has come. What
  * nobody has woken is found once a minute, whatever was lost.
  *
- * If nobody uses steps, this sends one statement at its start and no other; if the app declares messages, one a minute.
+ * If nobody uses steps, this asks once at its start and sends nothing else: a scan tells when that changes. If the app
+ * declares messages, it asks once a minute, since these have to be pruned.
  */
 export interface WaitingJobs {
   run(): Promise<void>;
   /** Whether there are steps, as far as is known. */
   isInUse(): boolean;
-  /** A handler takes steps: there is something to see to from now on. */
+  /** A handler takes steps, here or on another worker: there is something to see to from now on. */
   use(): void;
   /** A job has ended that this step waits for. */
   childEnded(stepId: number): void;
+  /** This step waits for a job that it has not enqueued itself. */
+  watch(stepId: number): void;
   /** Somebody has sent a message. */
   messageSent(): void;
   /** Whether it is waking jobs whose own jobs have ended here. Those that somebody has locked do not count. */
@@ -29,7 +33,7 @@ export interface WaitingJobs {
   finish(): void;
 }
 
-export interface WaitingJobsOptions {
+export interface WaitingJobsOptions extends WatchedStepsOptions {
   readonly alarm: Alarm;
   /** Whether there are any steps or messages. */
   readonly inUse: () => Promise<boolean>;
@@ -42,6 +46,8 @@ export interface WaitingJobsOptions {
   readonly messagePollMs: number;
   /** What is done once a minute, part by part: each tells where it goes on, or null at its end. */
   readonly rounds: readonly ((after: number) => Promise<number | null>)[];
+  /** Called once, when `isInUse` becomes true. */
+  readonly onInUse: () => void;
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
@@ -52,6 +58,7 @@ const MINUTE_MS = 60_000;
 export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
   const { alarm, messagePollMs } = options;
   const pause = createRetryPause();
+  const watched = createWatchedSteps(options);
   let ended = new Set<number>();
   let nextAskMs = 0;
   let isInUse = false;
@@ -63,6 +70,13 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
   let hasLooked = false;
   /** Somebody has locked a job that is to be woken. */
   let isHeldUp = false;
+
+  const use = (): void => {
+    if (isInUse) return;
+    isInUse = true;
+    options.onInUse();
+    alarm.ring();
+  };
 
   const wakeParents = async (): Promise<void> => {
     if (ended.size === 0) return;
@@ -103,14 +117,13 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
 
   const ask = async (): Promise<void> => {
     if (isInUse || monotonicMs() < nextAskMs) return;
-    // Not "isInUse ||= await …": that would forget a step that was taken meanwhile.
-    if (await options.inUse()) isInUse = true;
-    // Another worker's job may begin to wait for a message, which any worker delivers.
+    if (await options.inUse()) use();
     nextAskMs = messagePollMs < NEVER ? monotonicMs() + jittered(MINUTE_MS) : NEVER;
   };
 
   const look = async (): Promise<void> => {
     await wakeParents();
+    if (isFinishing || monotonicMs() >= watched.dueMs()) await watched.look();
     if (isFinishing) return;
     await ask();
     if (!isInUse) return;
@@ -120,13 +133,15 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
 
   const pauseMs = (): number => {
     if (ended.size > 0 || hasMessages) return 0;
-    return (isInUse ? Math.min(nextPollMs, nextRoundMs) : nextAskMs) - monotonicMs();
+    return (
+      (isInUse ? Math.min(nextPollMs, nextRoundMs, watched.dueMs()) : nextAskMs) - monotonicMs()
+    );
   };
 
   return {
     async run() {
-      while (!isFinishing || ended.size > 0) {
-        const isLast = isFinishing;
+      for (let isLast = false; !isLast || ended.size > 0; ) {
+        isLast = isFinishing;
         try {
           isHeldUp = false;
           await look();
@@ -147,18 +162,18 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
     isInUse: () => isInUse,
     isBusy: () => isWaking || (ended.size > 0 && !isHeldUp),
     hasLooked: () => hasLooked,
-    use() {
-      if (isInUse) return;
-      isInUse = true;
-      alarm.ring();
-    },
+    use,
     childEnded(stepId) {
-      isInUse = true;
+      use();
       ended.add(stepId);
       alarm.ring();
     },
+    watch(stepId) {
+      watched.add(stepId);
+      alarm.ring();
+    },
     messageSent() {
-      isInUse = true;
+      use();
       hasMessages = true;
       alarm.ring();
     },

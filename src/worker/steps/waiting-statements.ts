@@ -2,7 +2,7 @@ import type { Executor } from "../../drizzle/executor.js";
 import { deliverMessages } from "../../queries/steps/deliver-messages.js";
 import { pruneMessages, pruneSteps } from "../../queries/steps/prune-steps.js";
 import { stepsInUse } from "../../queries/steps/steps-in-use.js";
-import { wakeForgotten, wakeParents } from "../../queries/steps/wake-parents.js";
+import { wakeForgotten, wakeParents, wakeWatched } from "../../queries/steps/wake-parents.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { WaitingJobsOptions } from "./waiting-jobs.js";
 
@@ -19,9 +19,10 @@ export function waitingStatements(
   tables: TableNames,
   connection: () => Executor,
   hasMessages: boolean,
-): Pick<WaitingJobsOptions, "inUse" | "wakeParents" | "deliver" | "rounds"> {
+): Pick<WaitingJobsOptions, "inUse" | "wakeParents" | "wakeWatched" | "deliver" | "rounds"> {
   const inUse = stepsInUse(tables, hasMessages);
   const wake = wakeParents(tables);
+  const watched = wakeWatched(tables);
   const deliver = deliverMessages(tables);
   const forgotten = wakeForgotten(tables);
   const steps = pruneSteps(tables);
@@ -30,6 +31,7 @@ export function waitingStatements(
   return {
     inUse: () => inUse(connection()),
     wakeParents: (stepIds) => wake(connection(), stepIds),
+    wakeWatched: (stepIds) => watched(connection(), stepIds),
     deliver: (after) => deliver(connection(), after),
     rounds: [
       (after) => forgotten(connection(), after),

@@ -28,6 +28,8 @@ export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connecti
   readonly aside: () => Executor;
   /** Gives the jobs that the worker holds. */
   readonly held: () => Iterable<HeldJob>;
+  /** Called once, when the worker learns that there are steps. */
+  readonly onInUse: () => void;
   readonly onError: (error: unknown, retryInMs: number) => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
   readonly follow: ((work: QueueWork) => void) | undefined;
@@ -43,15 +45,19 @@ export interface WorkerSteps {
 /** Wires them together for one worker. */
 export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
   const { tables, messages, maxResultBytes } = options;
+  const { pollIntervalMs } = options.settings;
   const hasMessages = Object.keys(messages).length > 0;
   const waiting = createWaitingJobs({
     alarm: options.alarm,
-    messagePollMs: hasMessages ? options.settings.pollIntervalMs : Number.POSITIVE_INFINITY,
+    messagePollMs: hasMessages ? pollIntervalMs : Number.POSITIVE_INFINITY,
     stepsInHand: () => new Set([...options.held()].filter(isOpen).map(({ job }) => job.parentId)),
+    watchPollMs: pollIntervalMs,
+    onInUse: options.onInUse,
     onError: options.onError,
     ...waitingStatements(tables, options.aside, hasMessages),
   });
   const statements = stepStatements(tables);
+  const enqueue = createEnqueueChildren({ ...options, maxPayloadBytes: maxResultBytes });
   const parts: StepsParts = {
     ...options,
     maxValueBytes: maxResultBytes,
@@ -64,7 +70,11 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
         return steps;
       },
     },
-    enqueue: createEnqueueChildren({ ...options, maxPayloadBytes: maxResultBytes }),
+    async enqueue(parent, children, write) {
+      const enqueued = await enqueue(parent, children, write);
+      if (enqueued.hadSome) waiting.watch(enqueued.step.id);
+      return enqueued;
+    },
   };
   return { of: (held) => createSteps(parts, held), waiting };
 }

@@ -68,6 +68,7 @@ const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: end of a run that waits", by: "worker", statement: /(^|_)wait(_|$)/ },
   { name: "steps: a later end of one", by: "worker", statement: /(^|_)wait(_|$)/, nth: 2 },
   { name: "steps: wake parents", by: "worker", statement: /^wake_parents/ },
+  { name: "steps: look at a wait for an earlier job", by: "worker", statement: /^wake_watched/ },
   { name: "steps: deliver messages", by: "worker", statement: /^deliver_messages/ },
   { name: "steps: search for forgotten parents", by: "worker", statement: /^wake_forgotten/ },
   { name: "steps: look for old children", by: "worker", statement: /^find_old_children/ },

@@ -58,11 +58,13 @@ export async function takeSteps(attempt: Attempt): Promise<void> {
 
   // Beside each other: the handler goes on when the last of these waits is over.
   const ends = await Promise.all([
-    resultOrError(step, leaf(no, 0)),
+    resultOrError(step, leaf(no, 0), "leaf"),
     step.jobs("leaf", [leaf(no, 1), leaf(no, 2)], { as: "others" }),
     step.jobs("broken-leaf", [{ ...leaf(no, 3), kind: "broken-leaf" }]),
   ]);
   knows("leaves", ends.flat().map(childEntry));
+  // By its key, this finds the job that has just ended.
+  await resultOrError(step, leaf(no, 0), "again");
   await step.commit("last", write("last"));
 }
 
@@ -77,9 +79,9 @@ const leaf = (no: number, place: number) => ({
 type Leaf = ReturnType<typeof leaf>;
 type LeafEnd = ChildResult<CrashQueue["jobs"]["leaf"]>;
 
-async function resultOrError(step: CrashStep, leaf: Leaf): Promise<LeafEnd[]> {
+async function resultOrError(step: CrashStep, leaf: Leaf, as: string): Promise<LeafEnd[]> {
   try {
-    const result = await step.job("leaf", leaf);
+    const result = await step.job("leaf", leaf, { as, idempotencyKey: String(leaf.no) });
     return [{ status: "done", id: result.jobId, result }];
   } catch (error) {
     if (!(error instanceof JobFailedError)) throw error;
