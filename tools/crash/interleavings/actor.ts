@@ -204,7 +204,7 @@ export const expires =
   (session: Session): Step =>
   () =>
     session.client.query(
-      `begin; set local session_replication_role = replica;
+      `begin; set local crash.unwatched = on;
        update public.queue_jobs set lease_until = statement_timestamp() - interval '1 millisecond'
        where status = 'running';
        commit`,

@@ -54,7 +54,7 @@ export const losesLeases =
   ({ client }: Session): Step =>
   () =>
     client.query(
-      `begin; set local session_replication_role = replica;
+      `begin; set local crash.unwatched = on;
        update public.queue_jobs set lease_until = statement_timestamp() - interval '2 seconds' where status = 'running';
        commit`,
     );

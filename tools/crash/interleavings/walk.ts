@@ -75,11 +75,10 @@ export async function walk(
 
 /** Whether one of the sessions waits for a lock, as PostgreSQL sees it. */
 export async function waitForLock(watcher: pg.Client, pids: readonly number[]): Promise<boolean> {
-  const { rows } = await watcher.query<{ waits: boolean }>(
-    `select exists (
-       select from pg_stat_activity where pid = any($1::int[]) and wait_event_type = 'Lock'
-     ) as waits`,
-    [pids],
-  );
+  const { rows } = await watcher.query<{ waits: boolean }>({
+    name: "waits_for_lock",
+    text: "select bool_or(pg_blocking_pids(pid) <> '{}') as waits from unnest($1::int[]) as pid",
+    values: [pids],
+  });
   return rows[0]?.waits === true;
 }

@@ -62,7 +62,8 @@ const AUDIT = `
     return null;
   end $$;
   create trigger watch after insert or update or delete on public.queue_jobs
-    for each row execute function ledger.watch()`;
+    -- For tests that let time pass. To switch triggers off would discard every plan of the session.
+    for each row when (current_setting('crash.unwatched', true) is distinct from 'on') execute function ledger.watch()`;
 
 /** Keeps who has written a step, and how its job was then. A step that is written again after a lost answer is not new. */
 const STEPS = `
