@@ -46,7 +46,6 @@ const ends: Settlement = {
   isUncounted: false,
   error: '{"attempt":1,"at":null,"code":null,"name":"Error","message":"x","stack":null}',
   errorLine: "Error: x",
-  result: null,
 };
 const SETTLEMENTS: readonly Settlement[] = [
   { way: "complete" },
@@ -148,6 +147,10 @@ const STATEMENTS: readonly (readonly [
         executor,
         ids.map((id, index) => item(id, SETTLEMENTS[index % SETTLEMENTS.length] ?? ends)),
       ),
+  ],
+  [
+    "settle: complete with results",
+    (executor, ids) => settle(executor, itemsOf(ids, { way: "complete", result: "1" })),
   ],
   [
     "settle: leave to others",

@@ -70,7 +70,6 @@ test("two hundred and fifty errors with a stack are settled in good time", async
         isUncounted: false,
         error: JSON.stringify({ attempt: 1, at: null, name: "Error", message: `of ${id}`, stack }),
         errorLine: `Error: of ${id}`,
-        result: null,
       },
     }),
   );

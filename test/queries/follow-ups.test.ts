@@ -25,7 +25,7 @@ beforeEach(async () => {
 });
 afterAll(() => database.drop());
 
-const nothing = { delayMs: null, isUncounted: false, error: null, errorLine: null, result: null };
+const nothing = { delayMs: null, isUncounted: false, error: null, errorLine: null };
 const followUp = (change: Partial<NewJob> = {}): NewJob => ({
   name: "follow",
   queue: "failures",

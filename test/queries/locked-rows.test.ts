@@ -78,7 +78,6 @@ const ended = {
   isUncounted: false,
   error: null,
   errorLine: "Error: x",
-  result: null,
 } as const;
 
 describe("no batched statement waits for a row lock:", () => {

@@ -17,8 +17,8 @@ import { wakeForSettled } from "./wake-for-settled.js";
 
 /** How a job leaves the hands of its worker. */
 export type Settlement =
-  /** Done, and the row stays. */
-  | { readonly way: "complete" }
+  /** Done, and the row stays. The result as JSON, if there is one. */
+  | { readonly way: "complete"; readonly result?: string }
   /** Done, and the row goes. The result as JSON, if the job's key is to keep it. */
   | { readonly way: "remove"; readonly result?: string }
   /** Already done by `commit`; only the row is to go. */
@@ -30,7 +30,7 @@ export type Settlement =
   | {
       readonly way: "end";
       /** A job that somebody has asked to cancel becomes neither `queued` again nor `failed`, but `cancelled`. */
-      readonly status: "done" | "failed" | "cancelled" | "queued";
+      readonly status: "failed" | "cancelled" | "queued";
       /** When it is due again, in milliseconds from now; null leaves it as it was. */
       readonly delayMs: number | null;
       /** Whether the attempt is given back. */
@@ -40,8 +40,6 @@ export type Settlement =
       /** The attempt's error as JSON, with a line of it as `errorLine`. */
       readonly error: string | null;
       readonly errorLine: string | null;
-      /** The result as JSON, for `done`. */
-      readonly result: string | null;
     };
 
 /** An attempt's error as JSON, with a line of it. */
@@ -72,7 +70,7 @@ const FOR_EVER = "interval '100 years'";
 export interface SettleShape {
   readonly ways: readonly SettleWay[];
   readonly recordsKeys: boolean;
-  /** Whether keys keep the results of jobs whose rows go. */
+  /** Whether a job has a result, for its row or its key to keep. */
   readonly keepsResults: boolean;
   readonly hasFollowUps: boolean;
   /** Whether one of these has an order rule. */
@@ -82,6 +80,9 @@ export interface SettleShape {
   /** Whether rows that go move to the journal. Rows that end and stay then keep `locked_by`, for when they move. */
   readonly keepsJournal: boolean;
 }
+
+/** Whether a job is done by this way, and was not before. */
+export const makesDone = (way: SettleWay): boolean => way === "complete" || way === "remove";
 
 const deletes = (way: SettleWay): boolean => way === "remove" || way === "discard";
 
@@ -112,29 +113,35 @@ const locked = (way: SettleWay): string => `ctid = any(array(select ctid from ${
 const keyColumns = "name, idempotency_key, input_hash, result, status";
 
 /**
- * What the items of `leave` and `end` say, by their ids, read once: as a parameter the text would be parsed
+ * What items say beside their way, by their ids, read once: as a parameter the text would be parsed
  * again for each row. An object's keys are searched by halves: 1,000 releases take 13 ms, with a list for each value they took 59.
  */
 const said = `said as materialized (select $ends::text::jsonb as by_id)`;
 
 /** What the item of the row at hand says, as jsonb; null where it says nothing. */
-const own = (what: keyof End): string => `((select by_id from said) -> job.id::text -> '${what}')`;
+const own = (what: keyof End | "result"): string =>
+  `((select by_id from said) -> job.id::text -> '${what}')`;
 const ownText = (what: keyof End): string =>
   `((select by_id from said) -> job.id::text ->> '${what}')`;
 
+const newResult = `coalesce(${own("result")}, result)`;
+
 /** The row of a job that is removed never had its result. */
-const keyColumnsWithResult = `name, idempotency_key, input_hash, coalesce(${own("result")}, result) as result, status`;
+const keyColumnsWithResult = `name, idempotency_key, input_hash, ${newResult} as result, status`;
 
 /** Whoever asks for a job's end has it, whether or not its worker has noticed: it is neither tried again nor failed. */
 const endStatus = `
   case when job.cancel_requested_at is not null and ${ownText("status")} in ('queued', 'failed') then 'cancelled'
     else ${ownText("status")} end`;
 
-const writes = ({ keepsJournal }: SettleShape): Readonly<Record<SettleWay, string>> => ({
+const writes = ({
+  keepsJournal,
+  keepsResults,
+}: SettleShape): Readonly<Record<SettleWay, string>> => ({
   complete: `
     update only {jobs} as job
     set status = 'done', outcome = 'done', finished_at = statement_timestamp(), lease_until = null,
-      locked_by = ${keepsJournal ? "locked_by" : "null"}
+      locked_by = ${keepsJournal ? "locked_by" : "null"}${keepsResults ? `, result = ${newResult}` : ""}
     where ${locked("complete")}`,
   remove: `delete from only {jobs} as job where ${locked("remove")}`,
   discard: `delete from only {jobs} as job where ${locked("discard")}`,
@@ -170,19 +177,13 @@ const writes = ({ keepsJournal }: SettleShape): Readonly<Record<SettleWay, strin
       lease_until = null, locked_by = ${keepsJournal ? `case when ${endStatus} <> 'queued' then locked_by end` : "null"},
       last_error = coalesce(${ownText("errorLine")}, last_error),
       error_history = case when ${own("error")} is null then error_history
-        else ${boundedHistory} || (${own("error")} || ${attemptFacts}) end,
-      result = coalesce(${own("result")}, result)
+        else ${boundedHistory} || (${own("error")} || ${attemptFacts}) end
     where ${locked("end")}`,
 });
 
 /** Records the keys of what was done. */
 function recorded(ways: readonly SettleWay[]): string {
-  const sources = ways
-    .filter((way) => way !== "discard" && way !== "leave" && way !== "wait")
-    .map(
-      (way) =>
-        `select id, ${keyColumns} from ${way}_job where status = 'done' ${way === "remove" ? "or status = 'running'" : ""}`,
-    );
+  const sources = ways.filter(makesDone).map((way) => `select id, ${keyColumns} from ${way}_job`);
   return `recorded as (${recordProcessedKeys(`(${sources.join(" union all ")}) as job`)})`;
 }
 

@@ -1,5 +1,5 @@
 import { hasRule } from "../enqueue/with-order-rules.js";
-import type { SettleItem, SettleShape } from "./settle-jobs.js";
+import { makesDone, type SettleItem, type SettleShape } from "./settle-jobs.js";
 import { WAYS } from "./unsettled.js";
 
 /** Reads the shape of a batch. */
@@ -7,10 +7,8 @@ export function shapeOf(items: readonly SettleItem[]): SettleShape {
   const followUps = items.map(({ followUp }) => followUp).filter((job) => job !== undefined);
   return {
     ways: waysOf(items),
-    recordsKeys: items.some((item) => item.recordsKey),
-    keepsResults: items.some(
-      ({ settlement }) => settlement.way === "remove" && settlement.result !== undefined,
-    ),
+    recordsKeys: items.some((item) => item.recordsKey && makesDone(item.settlement.way)),
+    keepsResults: items.some(({ settlement }) => "result" in settlement),
     hasFollowUps: followUps.length > 0,
     hasOrderRules: followUps.some(hasRule),
     hasLimitKeys: followUps.some(({ limitKey }) => typeof limitKey === "string"),

@@ -38,22 +38,20 @@ export function settleValues(
 /** What an item says beside its way, as JSON. */
 function saidOf(settlement: Settlement): string | undefined {
   if (settlement.way === "end") return endText(settlement);
-  if (settlement.way === "remove" && settlement.result !== undefined)
-    return `{"result":${settlement.result}}`;
+  if ("result" in settlement) return `{"result":${settlement.result}}`;
   if (settlement.way !== "leave") return undefined;
   const { error, errorLine } = settlement;
   return `{"error":${error},"errorLine":${JSON.stringify(errorLine)}}`;
 }
 
-/** What is null is left out, since a result may be null too. */
+/** What is null or false is left out. */
 function endText(end: End): string {
-  const { status, delayMs, isUncounted, hasLostLease, error, errorLine, result } = end;
+  const { status, delayMs, isUncounted, hasLostLease, error, errorLine } = end;
   let text = `{"status":"${status}"`;
   if (delayMs !== null) text += `,"delayMs":${Math.round(delayMs)}`;
   if (isUncounted) text += `,"isUncounted":true`;
   if (hasLostLease === true) text += `,"hasLostLease":true`;
   if (error !== null) text += `,"error":${error}`;
   if (errorLine !== null) text += `,"errorLine":${JSON.stringify(errorLine)}`;
-  if (result !== null) text += `,"result":${result}`;
   return `${text}}`;
 }

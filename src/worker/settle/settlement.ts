@@ -100,14 +100,14 @@ function doneSettlement(
 ): Settlement {
   if (retention === 0)
     return result === null || job.idempotencyKey === null ? REMOVE : { way: "remove", result };
-  return result === null ? COMPLETE : ended("done", { result });
+  return result === null ? COMPLETE : { way: "complete", result };
 }
 
 type End = Extract<Settlement, { way: "end" }>;
 
 /** An end about which only `said` is to be written. */
 function ended(status: End["status"], said: Partial<End>): End {
-  const nothing = { delayMs: null, isUncounted: false, error: null, errorLine: null, result: null };
+  const nothing = { delayMs: null, isUncounted: false, error: null, errorLine: null };
   return { way: "end", status, ...nothing, ...said };
 }
 

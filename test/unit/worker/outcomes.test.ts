@@ -148,7 +148,7 @@ test("an outcome that cannot be stored ends as a failed job with plain text", ()
   outcomes.add(held(1), { ...done, result: '"x"' });
   outcomes.errored(outcomes.take(0) ?? [], violation("22P05"));
   const [reduced] = outcomes.take(0) ?? [];
-  expect(reduced?.item.settlement).toMatchObject({ way: "end", status: "failed", result: null });
+  expect(reduced?.item.settlement).toMatchObject({ way: "end", status: "failed" });
 });
 
 test("outcomes of two attempts at a job leave one after the other: an answer names the job only", () => {

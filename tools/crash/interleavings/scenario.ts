@@ -22,7 +22,6 @@ export const retry: Extract<Settlement, { way: "end" }> = {
   isUncounted: false,
   error: JSON.stringify({ attempt: 1, at: null, name: "Error", message: "again" }),
   errorLine: "Error: again",
-  result: null,
 };
 
 /** What somebody holds who has no job yet. */

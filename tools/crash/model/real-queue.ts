@@ -39,7 +39,6 @@ const ended = (
     isUncounted,
     error: null,
     errorLine: null,
-    result: null,
   }) as const;
 
 const SETTLEMENTS: Readonly<Record<ModelEnd, Settlement>> = {
