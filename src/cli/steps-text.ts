@@ -50,6 +50,7 @@ function detailText({ children, ...step }: StoredStep): string {
 }
 
 function childrenText({ name, count, open, first }: StoredChildren): string {
+  if (count === 0) return `0 "${name}"`;
   const listed = first.map(({ id, status }) => `${id} ${status}`).join(", ");
   const more = count > first.length ? ` and ${count - first.length} more` : "";
   return `${count} "${name}"${open > 0 ? `, ${open} open` : ""}: ${listed}${more}`;

@@ -41,6 +41,7 @@ function valueOf(value: unknown): Markup {
 
 /** Each job with its state; of many the first ones. */
 function childList({ paths }: PageRequest, { name, count, open, first }: StoredChildren): Markup {
+  if (count === 0) return html`<br><small>no jobs ${name}</small>`;
   const links = first.map(({ id, status }) =>
     status === "deleted"
       ? html` #${id} deleted`

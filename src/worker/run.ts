@@ -77,7 +77,7 @@ export function createRun(options: RunOptions): Run {
     aside: () => over("aside"),
     held: () => holdings.all(),
     leave: (held, outcome) => holdings.leave(held, outcome),
-    onInUse: () => scanFully(),
+    onInUse: () => workload.scanFully(),
     onError: (error, retryInMs) => report("wake waiting jobs", error, retryInMs),
   });
   const reports = createProgressReports(tables, () => over("short"), report);
@@ -123,7 +123,7 @@ export function createRun(options: RunOptions): Run {
     queues: settings.queues,
     onPaused: holdings.withdraw,
     // Jobs that were given back at the pause lie before the scan positions: they had been claimed.
-    onResumed: () => scanFully(),
+    onResumed: () => workload.scanFully(),
     emit,
   });
   const plan = createClaimPlans(
@@ -167,10 +167,6 @@ export function createRun(options: RunOptions): Run {
     },
     onError: connections.report,
   });
-  const scanFully = (): void => {
-    plan.scanFully();
-    loops.notice();
-  };
   const keeper = keepLeases({ tables, holdings, renewal, emit, report });
   const maintenance = createMaintenance({
     tables,

@@ -15,6 +15,8 @@ export interface Workload {
   orderChecks(): number;
   /** Looks at once for jobs that nobody tells of. */
   poll(): void;
+  /** Looks at once for jobs that may lie anywhere before the scan positions. */
+  scanFully(): void;
   /** Sees at once to what nobody tells of. Otherwise it takes its time with that. */
   hurry(): void;
   /**
@@ -48,6 +50,10 @@ export function createWorkload(parts: WorkloadParts): Workload {
       plan.poll();
       loops.notice();
       ordering.searchSoon();
+    },
+    scanFully() {
+      plan.scanFully();
+      loops.notice();
     },
     hurry() {
       maintenance.hurry();

@@ -50,6 +50,11 @@ test("a job's page shows its steps with their times, and of many jobs the first 
   expect(text).not.toContain("Due");
 });
 
+test("a step without jobs says so", async () => {
+  const { parent } = await insertFamily(0);
+  expect((await browse(room).get(`/jobs/${parent}`)).text).toContain("letters no jobs mail");
+});
+
 test("values are shown where payloads are, unless they are large", async () => {
   const { parent } = await insertFamily(1);
   const browser = browse(room, { showPayloads: true });

@@ -124,7 +124,7 @@ describe("no other claim finds a job that has a limit key", () => {
     ["a scan", { scan: far }],
     [
       "a scan of jobs with steps",
-      { scan: far, pairs: createScanPositions(["default"], () => true).nextPairs() },
+      { scan: far, pairs: createScanPositions(["default"]).nextPairs(true) },
     ],
     ["a claim by id", { ids: [1, 2], free: 2 }],
   ])("%s", async (_, request) => {

@@ -32,6 +32,7 @@ function quietParts() {
         claims: () => 1,
         orderChecks: () => 0,
         poll: () => undefined,
+        scanFully: () => undefined,
         hurry: () => undefined,
         hasSeenToAll: () => true,
       }),

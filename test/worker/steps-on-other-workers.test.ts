@@ -45,6 +45,34 @@ describe("a worker that started before any step was taken, in an app without mes
   });
 });
 
+test("a child runs though the steps of its parent are long gone", async () => {
+  const parent = await app.start(({ step }) => {
+    void step.job("child", "x", { delayMs: 3_600_000 });
+    return null;
+  });
+  await app.result(await app.add());
+  await parent.stop();
+  await app.room.rows("truncate queue_steps");
+  const [child] = await app.room.rows<{ id: number }>(
+    "update queue_jobs set available_at = available_at - interval '1 hour' where name = 'child' returning id::int",
+  );
+  await using _next = await app.start(() => null);
+  expect(await app.result(child?.id ?? 0)).toBe("x");
+});
+
+test("a worker that knows of steps claims jobs while their table is locked", async () => {
+  await using _worker = await app.start(({ step }) => step("one", () => 1));
+  await app.result(await app.add());
+  await app.room.db.transaction(async (tx) => {
+    await tx.execute("lock table queue_steps");
+    // Only a scan finds a job whose lease has run out.
+    const [lost] = await app.room.rows<{ id: number }>(`
+      insert into queue_jobs (queue, name, payload, status, attempts, lease_version, locked_by, lease_until, available_at)
+      values ('default', 'child', '"x"', 'running', 1, 1, 'gone', now(), now() - interval '5 seconds') returning id::int`);
+    expect(await app.result(lost?.id ?? 0)).toBe("x");
+  });
+});
+
 describe("a step goes on soon after the earlier job that has its idempotency key", () => {
   const options = { idempotencyKey: "shared" };
   const waitsForShared: Flow = ({ step }) => step.job("child", "x", options);

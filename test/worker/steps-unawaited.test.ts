@@ -1,12 +1,20 @@
+import { runHandler } from "drizzle-queue/testing";
 import { describe, expect, test, vi } from "vitest";
-import { type Flow, useFlows } from "./flow.js";
-import { createGate } from "./room.js";
+import { type Flow, queue, useFlows } from "./flow.js";
 
 const app = useFlows();
 const fails = (): never => {
   throw new Error("No.");
 };
 const ends: Record<string, Flow> = { return: () => 1, commit: ({ commit }) => commit(() => 1) };
+const kinds: Record<string, Flow> = {
+  step: ({ step }) => step("twice", () => 1),
+  "step.commit": ({ step }) => step.commit("twice", () => 1),
+  "step.sleep": ({ step }) => step.sleep("twice", new Date(0)),
+  "step.waitFor": ({ step }) => step.waitFor("approved", "ada"),
+  "step.job": ({ step }) => step.job("child", "x"),
+  "step.jobs": ({ step }) => step.jobs("child", ["x"]),
+};
 
 describe.for(Object.entries(ends))("before the handler's %s", ([, end]) => {
   test("the error of a step that nobody awaits fails the attempt", async () => {
@@ -18,13 +26,15 @@ describe.for(Object.entries(ends))("before the handler's %s", ([, end]) => {
     expect(await app.error(await app.add())).toMatchObject({ message: "No." });
   });
 
-  test("a step that nobody awaits and that is refused at once fails the attempt", async () => {
+  test.for(Object.entries(kinds))("%s fails it if it is refused at once", async ([, take]) => {
     await using _worker = await app.start(async (context) => {
-      await context.step("twice", () => 1);
-      void context.step("twice", () => 1);
+      await take(context);
+      void take(context);
       return end(context);
     });
-    expect(await app.error(await app.add())).toMatchObject({ code: "STEP_MISUSED" });
+    const id = await app.add();
+    await app.approve();
+    expect(await app.error(id)).toMatchObject({ code: "STEP_MISUSED" });
   });
 
   test("the error of a step does not count if the handler catches it later", async () => {
@@ -43,23 +53,23 @@ describe.for(Object.entries(ends))("before the handler's %s", ([, end]) => {
   });
 
   test("a step that a stopping worker does not begin any more gives the job back", async () => {
-    const aborted = createGate();
-    const audit = vi.fn<() => number>(() => 1);
     const flow: Flow = async (context) => {
-      context.signal.addEventListener("abort", aborted.open);
-      await aborted.opened;
-      void context.step("audit", audit);
+      await vi.waitUntil(() => context.signal.aborted);
+      void context.step("audit", fails);
       return end(context);
     };
-    const stopping = await app.start(flow);
-    const id = await app.add();
-    await app.room.spy.next("job.started");
-    await stopping.stop({ gracePeriodMs: 0 });
-    expect(await app.room.job(id)).toMatchObject({ status: "queued", attempts: 0 });
-    await using _next = await app.start(flow);
-    expect(await app.result(id)).toBe(1);
-    expect(audit).toHaveBeenCalledOnce();
+    const job = { queue, db: app.room.db, name: "flow", payload: "ada" } as const;
+    const ended = await runHandler({ ...job, handlers: { flow }, abort: "WORKER_STOPPING" });
+    expect(ended).toEqual({ kind: "release" });
   });
+});
+
+test("a job does not wait for an answer if the step that was to ask has failed", async () => {
+  await using _worker = await app.start(({ step }) => {
+    void step("ask", fails);
+    return step.waitFor("approved", "ada");
+  });
+  expect(await app.error(await app.add())).toMatchObject({ message: "No." });
 });
 
 test("a child that nobody awaits fails by itself", async () => {

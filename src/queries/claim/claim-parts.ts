@@ -87,10 +87,12 @@ export const accountParts = (leftOver: string): string => `
   )`;
 
 /**
- * Whether the steps table is in use. Its size is asked for, not its rows: that needs no grant, and is no error before the
- * migration that adds the table.
+ * Whether this role may read the steps table, and that is in use. Its size is asked for, not its rows: that is no error
+ * before the migration that adds the table.
  */
-const hasSteps = "pg_relation_size(to_regclass($steps_table::text)) > 0";
+const hasSteps = `
+  case when has_table_privilege(to_regclass($steps_table::text), 'select')
+    then pg_relation_size(to_regclass($steps_table::text)) > 0 else false end`;
 
 /**
  * What a claim tells beside its jobs, as `claimed-row.ts` reads it.
@@ -101,7 +103,7 @@ export const clock = (hasScanned?: string): string => `
   select concat_ws(',', '"clock"', json_build_object(
     'nowUs', round(date_part('epoch', statement_timestamp()) * 1000000)::bigint,
     'nextDueUs', ${nextDue},
-    'hasScanned', ${hasScanned === undefined ? "false" : `${hasScanned}, 'hasSteps', (${hasSteps}) is true`},
+    'hasScanned', ${hasScanned === undefined ? "false" : `${hasScanned}, 'hasSteps', ${hasSteps}`},
     -- By the server's clock: the network's share is no work of the server.
     'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
     'isFull', (select number from found) >= $wanted::int,

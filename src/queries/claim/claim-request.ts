@@ -85,6 +85,8 @@ export interface ClaimRequest {
   readonly avoidsTried?: boolean;
   /** Those of the names whose jobs have a follow-up when they have failed; undefined where none has. */
   readonly followed?: readonly string[] | undefined;
+  /** Whether a scan is to tell if there are steps. That locks their table, so a worker asks only until it knows. */
+  readonly asksForSteps?: boolean;
   /** The limit of the one queue that it claims from, if that has one. */
   readonly limit?: ClaimLimit;
 }
@@ -140,9 +142,9 @@ export function pairValues(pairs: readonly ClaimPair[]): Record<string, Value> {
 
 /** The values that the parts of a claim name (`claim-kinds.ts`). */
 export function claimValues(request: ClaimRequest, tables: TableNames): Record<string, Value> {
-  const { pairs, scan } = request;
   return {
-    ...pairValues(pairs),
+    ...pairValues(request.pairs),
+    ...scanValues(request, tables),
     names: textList(request.names),
     ...(request.followed !== undefined && { followed: textList(request.followed) }),
     ...(request.batchSizes !== undefined && {
@@ -156,11 +158,17 @@ export function claimValues(request: ClaimRequest, tables: TableNames): Record<s
     seen: request.free + request.prefetch + (request.peeks ? 1 : 0),
     free: request.free,
     has_backlog: request.hasBacklog,
+  };
+}
+
+function scanValues(request: ClaimRequest, tables: TableNames): Record<string, Value> {
+  const { scan } = request;
+  return {
     exclusive: scan?.exclusive ?? false,
     suspected_crashers: scan?.suspectedCrashers ?? 0,
     reach_ms: scan?.reachMs ?? null,
     held: integerList(request.held()),
     scan_lock: tables.sweepLock,
-    steps_table: tables.steps,
+    steps_table: request.asksForSteps ? tables.steps : null,
   };
 }

@@ -46,7 +46,7 @@ export interface ClaimAnswer {
   readonly nextDueUs: number | null;
   /** Whether a scan that was asked for took place. */
   readonly hasScanned: boolean;
-  /** Whether a job has taken a step, on whatever worker. Only scans tell. */
+  /** Whether a job has taken a step, on whatever worker. Only scans tell that ask for it. */
   readonly hasSteps?: boolean;
   /** Whether it looked at as many jobs as were wanted: there may be more. */
   readonly isFull: boolean;

@@ -29,8 +29,12 @@ export const PRIORITIES = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9] as const;
 
 /** The positions of all queues and priorities that a worker serves. */
 export interface ScanPositions {
-  /** The pairs of the next claim: by priority, queues of equal priority one after the other. */
-  nextPairs(): readonly ClaimPair[];
+  /**
+   * The pairs of the next claim: by priority, queues of equal priority one after the other.
+   *
+   * @param looksForSteps Whether those in step time are among them, though nobody is known to use steps.
+   */
+  nextPairs(looksForSteps?: boolean): readonly ClaimPair[];
   /** The same pairs, but for those in step time, always in the same order. */
   pairs(): readonly ClaimPair[];
   /** Raises positions by what a claim of `pairs` found. */
@@ -55,6 +59,8 @@ export function createScanPositions(
   const positions = new Map<string, Place>();
   const plain: readonly Line[] = queues.map((queue) => ({ queue, isInStepTime: false }));
   const all = plain.flatMap((line) => [line, { ...line, isInStepTime: true }]);
+  /** A full scan has found a job in step time. */
+  let hasFound = false;
   let first = 0;
   const pairsOf = (lines: readonly Line[]): readonly ClaimPair[] =>
     PRIORITIES.flatMap((priority) =>
@@ -68,14 +74,15 @@ export function createScanPositions(
     if (position === undefined || isAfter(reached, position)) positions.set(key, reached);
   };
   return {
-    nextPairs() {
-      const lines = usesSteps() ? all : plain;
+    nextPairs(looksForSteps = false) {
+      const lines = looksForSteps || hasFound || usesSteps() ? all : plain;
       first = (first + 1) % lines.length;
       return pairsOf([...lines.slice(first), ...lines.slice(0, first)]);
     },
     pairs: () => pairsOf(plain),
     learn(pairs, answer) {
       const taken = lastOfEachRun(takenInOrder(answer));
+      hasFound ||= taken.some(({ place }) => isInStepTime(place));
       const giving = new Set(taken.map((job) => keyOf(lineOfJob(job), job.priority)));
       const lastGiving = pairs.findLast((pair) => giving.has(keyOf(lineOf(pair), pair.priority)));
       const tips = tipsOf(taken);

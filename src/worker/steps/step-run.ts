@@ -6,7 +6,7 @@ import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import { monotonicMs } from "../../time/clock.js";
 import type { CommitEffect } from "../attempt/commit.js";
-import type { Outcome } from "../attempt/outcome.js";
+import { type Outcome, outcomeOf } from "../attempt/outcome.js";
 import { eventAttempt, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
 import { createHandover } from "./handover.js";
 import { idOf, KnownSteps, type KnownStepsParts, type WriteEnd } from "./known-steps.js";
@@ -90,7 +90,7 @@ export class StepRun {
   async commit(commit: CommitEffect, effect: (tx: never) => unknown): Promise<unknown> {
     if (this.#isLeft && this.#isOver("commit")) return never();
     // A copy of the context makes a run too, for a handler that knows nothing of steps.
-    const hasSteps = this.#names.size > 0;
+    const hasSteps = this.#names.size > 0 || this.unawaited.hasAny();
     if (hasSteps) refuseInside(this.#held, "commit was called");
     this.#commits += 1;
     try {
@@ -142,7 +142,10 @@ export class StepRun {
 
   async #allRecorded(): Promise<void> {
     await this.#work.ended();
-    this.unawaited.check();
+    // A step that is refused at once is no work, and its error takes some turns to come out.
+    if (this.unawaited.hasAny() && this.#handlerEnd !== "threw") await new Promise(setImmediate);
+    const failure = this.unawaited.failure();
+    if (failure !== undefined) throw failure.error;
     if (this.#isGivenBack) throw this.#held.signal.reason;
   }
 
@@ -227,6 +230,8 @@ export class StepRun {
 
   #outcome(): Outcome {
     if (this.#held.commit === "committed") return { kind: "committed" };
+    const failure = this.unawaited.failure();
+    if (failure !== undefined) return outcomeOf(failure.error, this.#held);
     if (this.#isGivenBack || this.steps.mayHaveMissed) return { kind: "release" };
     return { kind: "wait", dueInMs: Math.max(0, this.steps.dueMs - monotonicMs()) };
   }

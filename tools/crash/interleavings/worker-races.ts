@@ -92,7 +92,7 @@ interface Stage extends AsyncDisposable {
   hold(event: string, condition: string): Promise<() => Promise<unknown>>;
   /** Starts a worker with one slot, for the jobs of one name. */
   start(name: Name, child?: () => Promise<void>): Promise<Worker>;
-  /** Stops the workers, which first wake whom they have to. Then tells whether the job is done or due. */
+  /** Whether the job is done or due within two seconds, or once the workers have stopped: these first wake whom they have to. */
   isWoken(name: Name): Promise<boolean>;
 }
 
@@ -137,9 +137,11 @@ async function openStage(url: string): Promise<Stage> {
       return worker;
     },
     async isWoken(name) {
-      await stop();
       const woken = `select from queue_jobs where name = $1 and (status = 'done' or ${dueTime()} <= now())`;
-      return (await pool.query(woken, [name])).rowCount === 1;
+      const isNow = async (): Promise<boolean> => (await pool.query(woken, [name])).rowCount === 1;
+      for (let left = 20; left > 0 && !(await isNow()); left -= 1) await pause(100);
+      await stop();
+      return isNow();
     },
     async [Symbol.asyncDispose]() {
       holder.release(true);
