@@ -1,6 +1,7 @@
 import { setTimeout as pause } from "node:timers/promises";
 import { FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
+import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
 import { drizzleExecutor } from "../../src/drizzle/executor.js";
 import { oldChildren, oldJobs } from "../../src/queries/operate/prune-rows.js";
@@ -197,4 +198,28 @@ describe("a requeue", () => {
       expect(result).toBe("went on");
     });
   });
+});
+
+test("a step is called once though the answer to its record is lost", async () => {
+  const send = pg.Client.prototype.query as (
+    this: pg.Client,
+    ...given: unknown[]
+  ) => Promise<unknown>;
+  let lost = 0;
+  using _query = vi.spyOn(pg.Client.prototype, "query").mockImplementation(function (
+    this: pg.Client,
+    ...given: unknown[]
+  ) {
+    const answer = send.apply(this, given);
+    if ((given[0] as pg.QueryConfig).name !== "drizzle_queue_write_next_step") return answer;
+    lost += 1;
+    return answer.then(() => Promise.reject(new Error("Connection terminated unexpectedly")));
+  } as never);
+  const second = vi.fn<() => number>(() => 2);
+  await using _worker = await app.start(async ({ step }) => [
+    await step("first", () => 1),
+    await step("second", second),
+  ]);
+  expect(await app.result(await app.add())).toEqual([1, 2]);
+  expect([lost, second.mock.calls.length]).toEqual([1, 1]);
 });

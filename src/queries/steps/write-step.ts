@@ -1,4 +1,4 @@
-import type { Executor, Row } from "../../drizzle/executor.js";
+import type { Executor, Row, Value } from "../../drizzle/executor.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { mayHaveSteps } from "../key-time.js";
@@ -60,24 +60,30 @@ export const heldForStep = (isProgress = "true"): string => `
     where id in (select id from held where has_news) and ${isProgress}
   )`;
 
-const insertFrom = (job: string): string => `
+const startedAt = "statement_timestamp() - $took_ms::float8 * interval '1 millisecond'";
+
+const general = `
+  with ${heldForStep()}
   insert into {steps} as step (job_id, kind, name, position, value, started_at, ended_at, due_at, message, key)
-  select id, $kind::text, $name::text, $position::int, $value::text::jsonb, statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+  select id, $kind::text, $name::text, $position::int, $value::text::jsonb, ${startedAt},
     case when $position::int is not null then statement_timestamp() end,
     coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
     $message::text, $key::text
-  from ${job}
+  from held
   -- Written before, by a statement whose answer was lost: nobody else writes under this lease version.
   on conflict (job_id, kind, name) do update set name = excluded.name
   returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due`;
 
-const first = `with ${heldForStep()} ${insertFrom("held")}`;
-
-/** Without the part that gives back attempts, which is a third of the statement's cost. */
-const next = insertFrom(`(${held("id")}) as held`);
+/** The commonest case: a function has ended. It gives back no attempts and expects no conflict, which makes it cheaper. */
+const next = `
+  insert into {steps} (job_id, kind, name, position, value, started_at, ended_at)
+  select id, $kind::text, $name::text, $position::int, $value::text::jsonb, ${startedAt}, statement_timestamp()
+  from (${held("id")}) as held
+  returning id::text as id, value::text as value`;
 
 /**
- * Writes a step. It `isNext` where this attempt has written and committed another one: then the job has all its attempts.
+ * Writes a step. It `isNext` if it is sent for the first time, and this attempt has committed another one: then the
+ * job has all its attempts.
  *
  * @returns A function that answers undefined where the attempt does not hold the job any more: then nothing was written.
  */
@@ -89,29 +95,29 @@ export function writeStep(
   step: NewStep,
   isNext?: boolean,
 ) => Promise<WrittenStep | undefined> {
-  const firstStep = template("write_first_step", first, tables);
+  const anyStep = template("write_step", general, tables);
   const nextStep = template("write_next_step", next, tables);
   return async (executor, { jobId, leaseVersion }, step, isNext = false) => {
-    const [row] = await executor.run(
-      (isNext ? nextStep : firstStep).bind({
-        job_id: jobId,
-        version: leaseVersion,
-        kind: step.kind,
-        name: step.name,
-        position: step.position,
-        value: step.value ?? null,
-        took_ms: step.tookMs ?? 0,
-        due_in_ms: step.dueInMs ?? null,
-        due_at: step.dueAt ?? null,
-        message: step.message ?? null,
-        key: step.key ?? null,
-      }),
-    );
+    const prepared = isNext && step.position !== null ? nextStep : anyStep;
+    const values = { job_id: jobId, version: leaseVersion, ...valuesOf(step) };
+    const [row] = await executor.run(prepared.bind(values));
     return row && readWritten(row);
   };
 }
 
-const readWritten = ({ id, value, due }: Row): WrittenStep => ({
+const valuesOf = (step: NewStep): Record<string, Value> => ({
+  kind: step.kind,
+  name: step.name,
+  position: step.position,
+  value: step.value ?? null,
+  took_ms: step.tookMs ?? 0,
+  due_in_ms: step.dueInMs ?? null,
+  due_at: step.dueAt ?? null,
+  message: step.message ?? null,
+  key: step.key ?? null,
+});
+
+const readWritten = ({ id, value, due = null }: Row): WrittenStep => ({
   id: Number(id),
   value: value as string | null,
   dueInMs: due === null ? null : Number(due),

@@ -128,8 +128,11 @@ export class KnownSteps {
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
     const { connection, statements } = this.#parts;
-    const write = (over: Executor): Promise<WrittenStep | undefined> =>
-      statements.write(over, this.#attempt, step, this.#hasWritten);
+    let sent = 0;
+    const write = (over: Executor): Promise<WrittenStep | undefined> => {
+      sent += 1;
+      return statements.write(over, this.#attempt, step, this.#hasWritten && sent === 1);
+    };
     const written = await (executor === undefined
       ? this.#inTurn(() => resend(this.#held, () => write(connection)))
       : write(executor));

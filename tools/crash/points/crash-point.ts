@@ -53,7 +53,7 @@ const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: look for the table", by: "worker", statement: /^find_steps_table/ },
   { name: "steps: whether there are any", by: "worker", statement: /^steps_in_use/ },
   { name: "steps: load", by: "worker", statement: /^load_steps/ },
-  { name: "steps: first record", by: "worker", statement: /^write_first_step/ },
+  { name: "steps: first record", by: "worker", statement: /^write_step/ },
   { name: "steps: next record", by: "worker", statement: /^write_next_step/ },
   { name: "steps: writes of a step", by: "worker", statement: /^insert into ledger\.step_effects/ },
   { name: "steps: record in a commit", by: "worker", statement: WRITES_STEP },
