@@ -3,15 +3,20 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { afterAll, describe, expect, test } from "vitest";
 import { bundle } from "../../tools/crash/fleet/bundle.js";
-import * as races from "../../tools/crash/interleavings/worker-races.js";
+import {
+  lastTwoChildren,
+  type Timing,
+  waitAndMessage,
+} from "../../tools/crash/interleavings/worker-races.js";
 import { mutation, sourceOf } from "../../tools/crash/mutants/mutant.js";
 import { STEP_RACE_MUTANTS } from "../../tools/crash/mutants/step-mutants.js";
 import { createDatabase } from "../support/database.js";
 
+const races = { lastTwoChildren, waitAndMessage };
 const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-races-"));
 afterAll(() => rmSync(folder, { recursive: true, force: true }));
 
-async function isWoken(race: typeof races.lastTwoChildren, timing: races.Timing) {
+async function isWoken(race: typeof lastTwoChildren, timing: Timing) {
   const database = await createDatabase();
   try {
     return await race(database.url, timing);
@@ -22,7 +27,7 @@ async function isWoken(race: typeof races.lastTwoChildren, timing: races.Timing)
 
 describe.for(STEP_RACE_MUTANTS)("the race $race", (mutant) => {
   test("wakes the job", async () => {
-    expect(await isWoken({ ...races }[mutant.race], "together")).toBe(true);
+    expect(await isWoken(races[mutant.race], "together")).toBe(true);
   });
 
   test(`leaves it asleep if ${mutant.name}, which works otherwise`, async () => {
