@@ -23,19 +23,26 @@ const TEMPLATE_LOCK = 7_310_021;
 
 /** A database with this project's migrations applied: a copy of a template that is made once. */
 export async function createDatabase(): Promise<TestDatabase> {
-  const serverUrl = inject("databaseUrl");
-  const template = await ensureTemplate(serverUrl);
-  return createFrom(serverUrl, template);
+  return createDatabaseOn(serverOfRun());
 }
 
 /** A database without any table. */
 export async function createEmptyDatabase(): Promise<TestDatabase> {
-  return createFrom(inject("databaseUrl"), "template1");
+  return createFrom(serverOfRun(), "template1");
 }
 
 /** The same on a server of the test's own, such as one that it restarts. */
 export async function createDatabaseOn(serverUrl: string): Promise<TestDatabase> {
   return createFrom(serverUrl, await ensureTemplate(serverUrl));
+}
+
+/** Without a URL `pg` would take its default port, where a developer's own server listens. */
+function serverOfRun(): string {
+  const url: string | undefined = inject("databaseUrl");
+  if (url !== undefined) return url;
+  throw new Error(
+    "This run has no server. Take the test's room out of roomsWithoutDatabase in test/support/global-setup.ts.",
+  );
 }
 
 async function createFrom(serverUrl: string, template: string): Promise<TestDatabase> {
