@@ -3,7 +3,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { tableNames } from "../../../src/tables/table-names.js";
 import { checkRun } from "../checker/check-run.js";
-import { countJobs } from "../fleet/count-jobs.js";
 import { createFleet, type Fleet } from "../fleet/fleet.js";
 import { callRoll } from "../fleet/roll-call.js";
 import { connectDirectly } from "../fleet/server-faults.js";
@@ -195,12 +194,19 @@ async function wakeUntilStruck(url: string, trap: PointTrap): Promise<void> {
   await client.end();
 }
 
+/** Asks on one connection: a new one for each question would cost the server more than the run. */
 async function quiet(url: string, fleet: Fleet): Promise<number | null> {
+  const client = await connectDirectly(url, "crash watcher");
+  const isQuiet = async (): Promise<boolean> =>
+    (await client.query("select from queue_jobs where finished_at is null limit 1")).rowCount === 0;
   const untilMs = performance.now() + POINT.quietMs;
-  while (performance.now() < untilMs) {
-    const { open } = await countJobs(url);
-    if (fleet.producersAreDone() && open === 0) return Date.now();
-    await new Promise((resolve) => setTimeout(resolve, 50));
+  try {
+    while (performance.now() < untilMs) {
+      if (fleet.producersAreDone() && (await isQuiet())) return Date.now();
+      await new Promise((resolve) => setTimeout(resolve, 50));
+    }
+    return null;
+  } finally {
+    await client.end();
   }
-  return null;
 }
