@@ -127,11 +127,11 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     return ends.map((end) => childResult(name, definition, end));
   };
 
-  const watch =
+  const track =
     <A extends readonly never[]>(take: (...given: A) => Promise<unknown>) =>
     (...given: A): Promise<unknown> =>
-      run.unawaited.watch(take(...given));
+      run.unawaited.track(take(...given));
   const functions = { commit, sleep, waitFor, job, jobs: all };
-  const watched = Object.entries(functions).map(([name, take]) => [name, watch(take)]);
-  return { step: Object.assign(watch(step), Object.fromEntries(watched)), run };
+  const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
+  return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };
 }

@@ -6,7 +6,7 @@ import { errorKind } from "../../errors.js";
  */
 export interface UnawaitedSteps {
   /** Gives the promise of a step as the handler gets it. */
-  watch(taken: Promise<unknown>): Promise<unknown>;
+  track(taken: Promise<unknown>): Promise<unknown>;
   /** Whether the handler has not looked at one of its steps so far. */
   hasAny(): boolean;
   /** The first error of such a step, if there is one by now. */
@@ -18,7 +18,7 @@ interface Failure {
 }
 
 /** `await` calls `then` only if a promise is of another class than `Promise`. */
-class Watched extends Promise<unknown> {
+class StepPromise extends Promise<unknown> {
   static override readonly [Symbol.species] = Promise;
   onAwait: (() => void) | undefined;
 
@@ -36,16 +36,16 @@ class Watched extends Promise<unknown> {
 export function createUnawaitedSteps(): UnawaitedSteps {
   const unawaited = new Set<{ failure?: Failure }>();
   return {
-    watch(taken) {
+    track(taken) {
       const step: { failure?: Failure } = {};
-      const watched = new Watched((resolve) => resolve(taken));
-      watched.catch((error: unknown) => {
+      const promise = new StepPromise((resolve) => resolve(taken));
+      promise.catch((error: unknown) => {
         // The failure of a child stands in its own row, so it is not lost.
         if (errorKind(error) !== "JobFailedError") step.failure = { error };
       });
       unawaited.add(step);
-      watched.onAwait = () => unawaited.delete(step);
-      return watched;
+      promise.onAwait = () => unawaited.delete(step);
+      return promise;
     },
     hasAny: () => unawaited.size > 0,
     failure: () => [...unawaited].find(({ failure }) => failure !== undefined)?.failure,
