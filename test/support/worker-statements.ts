@@ -1,0 +1,243 @@
+import type { Executor } from "../../src/drizzle/executor.js";
+import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
+import type { ClaimRequest } from "../../src/queries/claim/claim-request.js";
+import { findUnansweredJobs } from "../../src/queries/claim/find-unanswered-jobs.js";
+import { renewLeases } from "../../src/queries/claim/renew-leases.js";
+import type { NewJob } from "../../src/queries/enqueue/enqueue-parts.js";
+import { findNextDue } from "../../src/queries/operate/find-next-due.js";
+import { oldJobs, oldProcessedKeys } from "../../src/queries/operate/prune-rows.js";
+import { unblockHeads } from "../../src/queries/ordering/unblock-heads.js";
+import { guardJob } from "../../src/queries/settle/guard-job.js";
+import { settleJobs } from "../../src/queries/settle/settle.js";
+import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
+import { tableNames } from "../../src/tables/table-names.js";
+
+const tables = tableNames();
+const limit = { queue: "default", running: 500, starts: 500, perMs: 1_000 };
+const DAY_MS = 86_400_000;
+/** Of done jobs, and of processed keys: half of the largest batch, since each row is found twice. */
+const OLD_IDS = Array.from({ length: 500 }, (_, index) => index + 1);
+const ends: Settlement = {
+  way: "end",
+  status: "queued",
+  delayMs: 1_000,
+  isUncounted: false,
+  error: '{"attempt":1,"at":null,"code":null,"name":"Error","message":"x","stack":null}',
+  errorLine: "Error: x",
+};
+const SETTLEMENTS: readonly Settlement[] = [
+  { way: "complete" },
+  { way: "remove" },
+  { way: "discard" },
+  ends,
+];
+
+/** Every statement that a worker repeats while it works, run once; whatever it changes is rolled back. */
+export const STATEMENTS: readonly (readonly [
+  string,
+  (executor: Executor, ids: readonly number[]) => Promise<unknown>,
+])[] = [
+  ["claim", (executor) => claim(executor, request())],
+  ["claim under backlog", (executor) => claim(executor, { ...request(), hasBacklog: true })],
+  [
+    "claim after a scan position",
+    (executor) => claim(executor, request({ positionAgoMs: 60_000 })),
+  ],
+  ["claim by ids", (executor) => claim(executor, requestById())],
+  ["near scan", (executor) => claim(executor, request({ positionAgoMs: 1_000, reachMs: 10_000 }))],
+  ["scan from the beginning", (executor) => claim(executor, request({ reachMs: null }))],
+  ...[undefined, null].map(
+    (reachMs) =>
+      [
+        reachMs === null ? "scan within a limit" : "claim within a limit",
+        (executor: Executor) =>
+          claim(executor, { ...request(reachMs === null ? { reachMs } : {}), prefetch: 0, limit }),
+      ] as const,
+  ),
+  [
+    "claim in turns",
+    (executor) =>
+      claim(executor, {
+        ...request({ reachMs: null }),
+        pairs: request().pairs.filter(({ queue }) => queue === "default"),
+        prefetch: 0,
+        limit: { ...limit, perKey: 3 },
+      }),
+  ],
+  [
+    "claim for batches",
+    (executor) => claim(executor, { ...request(), batchSizes: new Map([["note", 5]]) }),
+  ],
+  ["claim what was not tried", (executor) => claim(executor, { ...request(), avoidsTried: true })],
+  [
+    "scan for lost jobs that have a follow-up",
+    (executor) => claim(executor, { ...request({ reachMs: null }), followed: ["note"] }),
+  ],
+  ...SETTLEMENTS.map(
+    (settlement) =>
+      [
+        `settle: ${settlement.way}`,
+        (executor: Executor, ids: readonly number[]) => settle(executor, itemsOf(ids, settlement)),
+      ] as const,
+  ),
+  [
+    "settle: every way at once",
+    (executor, ids) =>
+      settle(
+        executor,
+        ids.map((id, index) => item(id, SETTLEMENTS[index % SETTLEMENTS.length] ?? ends)),
+      ),
+  ],
+  [
+    "settle: complete with results",
+    (executor, ids) => settle(executor, itemsOf(ids, { way: "complete", result: "1" })),
+  ],
+  [
+    "settle: leave to others",
+    (executor, ids) =>
+      settle(executor, itemsOf(ids, { way: "leave", error: '{"at":null}', errorLine: "Error: x" })),
+  ],
+  [
+    "settle: fail with follow-ups",
+    (executor, ids) =>
+      settle(
+        executor,
+        itemsOf(ids, { ...ends, status: "failed", delayMs: null }).map((failed) => ({
+          ...failed,
+          followUp: followUpOf(failed.id),
+        })),
+      ),
+  ],
+  [
+    "renew",
+    (executor, ids) =>
+      renewLeases(tables)(
+        executor,
+        ids.map((id) => ({ id, leaseVersion: 1, leaseMs: 30_000 })),
+      ),
+  ],
+  ...[true, false].map(
+    (hasKey) =>
+      [
+        hasKey ? "guard with a key" : "guard",
+        (executor: Executor, ids: readonly number[]) =>
+          guardJob(tables).run(executor, {
+            id: ids[0] ?? 0,
+            leaseVersion: 1,
+            hasKey,
+            result: null,
+          }),
+      ] as const,
+  ),
+  ...(
+    [
+      ["jobs", oldJobs(tables, "done", 60_000)],
+      ["processed keys", oldProcessedKeys(tables)],
+    ] as const
+  ).flatMap(([what, rows]) => [
+    [`find old ${what}`, (executor: Executor) => rows.find(executor, null, 1_000)] as const,
+    [
+      `find more old ${what}`,
+      (executor: Executor) =>
+        rows.find(executor, { id: 1, atUs: (Date.now() - DAY_MS) * 1_000 }, 1_000),
+    ] as const,
+    [`prune ${what}`, (executor: Executor) => rows.remove(executor, OLD_IDS)] as const,
+  ]),
+  [
+    "unblock heads",
+    (executor) =>
+      unblockHeads(tables).ofKeys(
+        executor,
+        Array.from({ length: 200 }, (_, n) => ({ queue: "default", key: `key ${n}` })),
+        { pairs: request({ positionAgoMs: 60_000 }).pairs, names: ["note"], inFront: 100 },
+      ),
+  ],
+  [
+    "find what is due next",
+    (executor) =>
+      findNextDue(tables, false, { hasSchedules: false })(executor, {
+        queues: ["default"],
+        names: ["note"],
+        limits: [],
+        schedules: [],
+      }),
+  ],
+  [
+    "search heads",
+    (executor) =>
+      unblockHeads(tables).search(
+        executor,
+        { after: null, limit: 200 },
+        { pairs: request().pairs, names: ["note"], inFront: 10 },
+      ),
+  ],
+  [
+    "find unanswered jobs",
+    (executor, ids) =>
+      findUnansweredJobs(tables)(executor, {
+        workerId: "w",
+        pairs: request().pairs,
+        asked: 100,
+        held: ids,
+      }),
+  ],
+];
+
+const claim = claimJobs(tables);
+const settle = settleJobs(tables);
+
+const item = (id: number, settlement: Settlement) => ({
+  id,
+  leaseVersion: 1,
+  settlement,
+  recordsKey: settlement.way === "complete" || settlement.way === "remove",
+});
+const followUpOf = (id: number): NewJob => ({
+  name: "note",
+  queue: "other",
+  priority: 5,
+  maxAttempts: 1,
+  runAt: null,
+  delayMs: 0,
+  idempotencyKey: `failed ${id}`,
+  orderingKey: `key ${id}`,
+  holdsKey: null,
+  sequenceNumber: null,
+  limitKey: null,
+  maxDelayMs: null,
+  payload: "{}",
+  input: null,
+  traceContext: null,
+});
+const itemsOf = (ids: readonly number[], settlement: Settlement) =>
+  ids.map((id) => item(id, settlement));
+
+function request(options: { positionAgoMs?: number; reachMs?: number | null } = {}): ClaimRequest {
+  const { positionAgoMs, reachMs } = options;
+  const position =
+    positionAgoMs === undefined ? null : { atUs: (Date.now() - positionAgoMs) * 1_000, id: 0 };
+  const priorities = Array.from({ length: 10 }, (_, priority) => priority);
+  return {
+    workerId: "w",
+    pairs: priorities.flatMap((priority) =>
+      ["default", "other"].map((queue) => ({ queue, priority, position })),
+    ),
+    names: ["note", "report"],
+    free: 20,
+    prefetch: 80,
+    leaseMs: 30_000,
+    leaseMsByName: { report: 60_000 },
+    scan: reachMs === undefined ? undefined : { reachMs, exclusive: true, suspectedCrashers: 1 },
+    peeks: true,
+    hasBacklog: false,
+    held: () => [],
+    ids: [],
+  };
+}
+
+const requestById = (): ClaimRequest => ({
+  ...request({ positionAgoMs: 60_000 }),
+  prefetch: 0,
+  peeks: false,
+  ids: [1, 2, 3],
+});
