@@ -1,4 +1,4 @@
-import { DrizzleQueryError } from "drizzle-orm";
+import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
 import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
 import { sqlState } from "./sql-errors.js";
 
@@ -89,3 +89,6 @@ export function repeatRefusal(
     }
   });
 }
+
+/** The classes of Drizzle's errors, by name. */
+export const DRIZZLE_ERROR_CLASSES = { DrizzleError, DrizzleQueryError, TransactionRollbackError };

@@ -112,7 +112,7 @@ const propertyOf = (thrown: unknown, property: string): unknown =>
   tried(() => (Object(thrown) as Readonly<Record<string, unknown>>)[property]);
 
 /** Reads something that may throw, such as a getter. Then the answer is undefined. */
-function tried<T>(read: () => T): T | undefined {
+export function tried<T>(read: () => T): T | undefined {
   try {
     return read();
   } catch {
