@@ -24,5 +24,13 @@ export type {
 export { createWorker, type StopReport, type Worker } from "./create-worker.js";
 export type { Days, Retention } from "./maintenance/retention.js";
 export type { Kept } from "./steps/kept.js";
-export type { ChildOptions, ChildResult, Step, StepName } from "./steps/step.js";
+export type {
+  ChildOptions,
+  ChildResult,
+  Step,
+  StepName,
+  StepOptions,
+  StepTry,
+} from "./steps/step.js";
+export type { StepValue } from "./steps/step-value-types.js";
 export type { WorkerOptions, WorkerSettings } from "./worker-options.js";

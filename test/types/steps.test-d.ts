@@ -1,4 +1,4 @@
-import type { Step } from "drizzle-queue/worker";
+import type { Step, StepTry, StepValue } from "drizzle-queue/worker";
 import { expectTypeOf, test } from "vitest";
 
 declare const step: Step<Record<never, never>, Record<never, never>, unknown>;
@@ -16,11 +16,120 @@ test("the value of a step has the type of what its function gives, also beside o
   >();
 });
 
-test("a value that JSON would change does not compile", () => {
-  // @ts-expect-error A Date would come back as text.
-  void step("now", async () => new Date());
-  // @ts-expect-error So would one within an object.
-  void step("now", () => ({ at: new Date() }));
+/** A step whose function returns a `T`. */
+declare const gives: <T>() => () => Promise<T>;
+
+test("a value is typed as its JSON form", () => {
+  expectTypeOf(step("", gives<Date>())).resolves.toEqualTypeOf<string>();
+  expectTypeOf(step("", gives<bigint | URL | null>())).resolves.toEqualTypeOf<string | null>();
+  expectTypeOf(step("", gives<void[]>())).resolves.toEqualTypeOf<null[]>();
+  expectTypeOf(step("", gives<(1 | undefined)[]>())).resolves.toEqualTypeOf<(1 | null)[]>();
+  expectTypeOf(step("", gives<readonly Date[]>())).resolves.toEqualTypeOf<readonly string[]>();
+  expectTypeOf(step("", gives<readonly [Date, void, 1]>())).resolves.toEqualTypeOf<
+    readonly [string, null, 1]
+  >();
+  expectTypeOf(step("", gives<{ readonly at?: Date; more: unknown }>())).resolves.toEqualTypeOf<{
+    readonly at?: string;
+    more: unknown;
+  }>();
+  expectTypeOf(step("", gives<Record<string, Date>>())).resolves.toEqualTypeOf<
+    Record<string, string>
+  >();
+  expectTypeOf(step("", gives<{ id: 1; toJSON(): { at: Date } }>())).resolves.toEqualTypeOf<{
+    at: string;
+  }>();
+});
+
+test("bytes are typed as what comes back", () => {
+  type OfBuffer = { type: "Buffer"; data: number[] };
+  expectTypeOf(step("", gives<Buffer>())).resolves.toEqualTypeOf<OfBuffer>();
+  expectTypeOf(step("", gives<Uint8Array>())).resolves.toEqualTypeOf<string | OfBuffer>();
+  expectTypeOf(step("", gives<ArrayBuffer>())).resolves.toEqualTypeOf<string>();
+  expectTypeOf(step("", gives<Float32Array>())).resolves.toEqualTypeOf<number[]>();
+});
+
+test("an error keeps the fields that are no objects", async () => {
+  interface HttpError extends Error {
+    status: number;
+    response: Response;
+    retry(): void;
+  }
+  const error = await step("", gives<HttpError>());
+  expectTypeOf<keyof typeof error>().toEqualTypeOf<"name" | "message" | "stack" | "status">();
+  expectTypeOf(step("", gives<Error>())).resolves.toEqualTypeOf<Error>();
+});
+
+test("a recursive type is converted at each level", async () => {
+  interface Tree {
+    at: Date;
+    children: Tree[];
+  }
+  type Nested = Date | Nested[];
+  const tree = await step("", gives<Tree>());
+  expectTypeOf(tree.children[0]?.children[0]?.at).toEqualTypeOf<string | undefined>();
+  expectTypeOf(step("", gives<Nested>())).resolves.toExtend<string | unknown[]>();
+});
+
+test("a type that JSON does not change stays what it is", async () => {
+  type Id = string & { readonly __brand: "id" };
+  type Json = string | number | boolean | null | Json[] | { [key: string]: Json | undefined };
+  type Chain = readonly [number, Chain | null];
+  type Note = { name: string; message: string; stack?: string; tags: string[] };
+  class Money {
+    private readonly cents = 1;
+    readonly twice = this.cents * 2;
+  }
+  expectTypeOf(step("", gives<Id>())).resolves.toEqualTypeOf<Id>();
+  expectTypeOf(step("", gives<{ id: Id; at: Date }>())).resolves.toEqualTypeOf<{
+    id: Id;
+    at: string;
+  }>();
+  expectTypeOf(step("", gives<"a" | 1 | undefined>())).resolves.toEqualTypeOf<
+    "a" | 1 | undefined
+  >();
+  expectTypeOf(step("", () => JSON.parse(""))).resolves.toBeAny();
+  expectTypeOf(step("", gives<unknown>())).resolves.toBeUnknown();
+  expectTypeOf(step("", gives<unknown[]>())).resolves.toEqualTypeOf<unknown[]>();
+  expectTypeOf(step("", gives<object>())).resolves.toEqualTypeOf<object>();
+  expectTypeOf(step("", gives<never>())).resolves.toBeNever();
+  expectTypeOf(step("", gives<readonly [1, "a"?]>())).resolves.toEqualTypeOf<readonly [1, "a"?]>();
+  expectTypeOf(step("", gives<Note>())).resolves.toEqualTypeOf<Note>();
+  const json: Json = await step("", gives<Json>());
+  const chain: Chain = await step("", gives<Chain>());
+  const money: Money = await step("", gives<Money>());
+  const literal: { kind: "a"; pair: [1, 2] } = await step("", () => ({ kind: "a", pair: [1, 2] }));
+  void [json, chain, money, literal];
+});
+
+test("a generic helper around a step compiles", () => {
+  const plain = <T>(name: string, run: () => Promise<T>): Promise<StepValue<T>> => step(name, run);
+  const awaiting = async <T>(run: () => T | Promise<T>): Promise<StepValue<T>> => {
+    const value = await step("", async () => run(), { maxAttempts: 2 });
+    return value;
+  };
+  const wrapping = <T extends { id: number }>(run: () => Promise<T[]>) =>
+    step("", async () => ({ rows: await run() }));
+  const writing = <T>(run: (tx: unknown) => Promise<T>) => step.commit("", run);
+  type Row = { id: number; at: Date };
+  type Stored = { id: number; at: string };
+  expectTypeOf(plain("", gives<Row>())).resolves.toEqualTypeOf<Stored>();
+  expectTypeOf(awaiting(gives<Row>())).resolves.toEqualTypeOf<Stored>();
+  expectTypeOf(wrapping(gives<Row[]>())).resolves.toEqualTypeOf<{ rows: Stored[] }>();
+  expectTypeOf(writing(gives<Row>())).resolves.toEqualTypeOf<Stored>();
+});
+
+test("with options, the function of a step is told of its try", () => {
+  const tried = step("", (_key, thisTry) => expectTypeOf(thisTry).toEqualTypeOf<StepTry>(), {
+    retryIf: (error, { attempt }) => error instanceof Error && attempt < 2,
+    backoff: { seconds: 1 },
+  });
+  expectTypeOf(tried).resolves.toEqualTypeOf<true>();
+  expectTypeOf(step.commit("", (_tx, { attempt }) => attempt, {})).resolves.toEqualTypeOf<number>();
+});
+
+test("a race gives what one of its steps gives", () => {
+  const first = step.race([step("", gives<Date>()), step("", gives<1>())]);
+  expectTypeOf(first).resolves.toEqualTypeOf<string | 1>();
 });
 
 test("`step.commit` keeps the type of what only looks like a driver's answer", () => {

@@ -1,10 +1,16 @@
 import type { PayloadOf } from "../../enqueue/enqueue.js";
 import type { EnqueueOptions } from "../../enqueue/enqueue-options.js";
 import type { Duration } from "../../options/duration.js";
-import type { JsonCheck } from "../../registry/define-job.js";
-import type { JobKey, JobMap, ResultOutput } from "../../registry/job-definition.js";
+import type {
+  Backoff,
+  JobKey,
+  JobMap,
+  ResultOutput,
+  RetryDecision,
+} from "../../registry/job-definition.js";
 import type { MessageMap, MessageOutput } from "../../registry/messages.js";
-import type { DriverAnswer, Kept } from "./kept.js";
+import type { Kept } from "./kept.js";
+import type { MustBeStorable, StepValue } from "./step-value-types.js";
 
 /** Another name for a step, where two of one name would be taken in one run: 1 to 1,024 bytes. */
 export interface StepName {
@@ -24,14 +30,25 @@ export type ChildResult<D> =
       readonly error: string | null;
     };
 
-/** What the compiler says of a step's value that JSON cannot hold. */
-type ValueReason =
-  "drizzle-queue: a step's value is stored as JSON; return a string or a number, such as date.toISOString()";
+/** Gives a step tries of its own. Its `catch` then sees only the final failure, a `StepFailedError`. */
+export interface StepOptions {
+  /** How often the step is tried. @default as in the job's definition */
+  readonly maxAttempts?: number | undefined;
+  /** The pause before the next try. It is a wait, so it holds no slot. @default as in the job's definition */
+  readonly backoff?: Backoff | Duration | undefined;
+  /** Decides whether to try again after an error. `false` makes the failure final. @default as in the job's definition */
+  readonly retryIf?: RetryDecision | undefined;
+  /** How long one try may take: milliseconds, or a time such as `{ minutes: 5 }`. @default no limit of its own */
+  readonly timeoutMs?: number | Duration | undefined;
+}
 
-/** Refuses what JSON would change: then a value is the same in the first run as after a crash. */
-type MustBeKept<T> = [T] extends [JsonCheck<T, ValueReason, DriverAnswer> | void]
-  ? unknown
-  : JsonCheck<T, ValueReason, DriverAnswer>;
+/** What the function of a step with {@link StepOptions} is told of its try. */
+export interface StepTry {
+  /** The number of this try, counted from 1. */
+  readonly attempt: number;
+  /** Aborts when the step's `timeoutMs` is up, and whenever the handler's `signal` does. */
+  readonly signal: AbortSignal;
+}
 
 /**
  * The steps of a durable function.
@@ -46,7 +63,24 @@ type MustBeKept<T> = [T] extends [JsonCheck<T, ValueReason, DriverAnswer> | void
  */
 export interface Step<M extends JobMap, S extends MessageMap, Tx> {
   /**
-   * Runs a function until it has succeeded once. Its value is stored; the next runs of the handler get that.
+   * Runs a function until it has succeeded once, with tries of its own. All tries have the same `key`.
+   *
+   * @throws {StepFailedError} when its last try has errored: the same in every run.
+   * @example
+   * await step("page", async (_key, { signal }) => (await fetch("https://example.com", { signal })).text(), {
+   *   maxAttempts: 3,
+   *   timeoutMs: { seconds: 10 },
+   * });
+   */
+  <R>(
+    name: string,
+    run: (key: string, thisTry: StepTry) => R & MustBeStorable<Awaited<R>>,
+    options: StepOptions,
+  ): Promise<StepValue<R>>;
+
+  /**
+   * Runs a function until it has succeeded once. Its value is stored, and every run of the handler gets it as JSON: a
+   * `Date` is a string ({@link StepValue}). It may be as large as the queue's `maxStepBytes`.
    *
    * After a crash it may run again although it had done its work, so hand `key` on to whoever takes an idempotency
    * key: it is the same at each try, a UUID.
@@ -56,12 +90,25 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
    * @example
    * const customer = await step("customer", (key) => stripe.customers.create({ email }, { idempotencyKey: key }));
    */
-  <R>(name: string, run: (key: string) => R & MustBeKept<Awaited<R>>): Promise<Awaited<R>>;
+  <R>(name: string, run: (key: string) => R & MustBeStorable<Awaited<R>>): Promise<StepValue<R>>;
+
+  /**
+   * Runs writes of the app and stores that they are done, with tries of its own. Each try is one transaction.
+   *
+   * @throws {StepFailedError} when its last try has errored: the same in every run.
+   * @example
+   * await step.commit("account", (tx) => tx.insert(accounts).values({ userId }), { maxAttempts: 3 });
+   */
+  commit<R>(
+    name: string,
+    run: (tx: Tx, thisTry: StepTry) => R & MustBeStorable<Kept<Awaited<R>>>,
+    options: StepOptions,
+  ): Promise<StepValue<Kept<Awaited<R>>>>;
 
   /**
    * Runs writes of the app and stores that they are done, in one transaction: they are committed once, or not at all.
    *
-   * Stores and gives back what the function returns, as `step` does: rows with a `Date` or a `bigint` do not compile.
+   * Stores and gives back what the function returns, as `step` does: a `Date` or a `bigint` in a row is a string.
    * What the driver answers to `execute`, or to a write without `returning`, comes back as undefined.
    *
    * @example
@@ -69,8 +116,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
    */
   commit<R>(
     name: string,
-    run: (tx: Tx) => R & MustBeKept<Kept<Awaited<R>>>,
-  ): Promise<Kept<Awaited<R>>>;
+    run: (tx: Tx) => R & MustBeStorable<Kept<Awaited<R>>>,
+  ): Promise<StepValue<Kept<Awaited<R>>>>;
 
   /**
    * Waits for a time, or until a `Date`. The job holds no slot and no attempt meanwhile, and survives restarts and deploys.
@@ -126,4 +173,12 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
     payloads: readonly PayloadOf<M, N>[],
     options?: ChildOptions,
   ): Promise<readonly ChildResult<M[N]>[]>;
+
+  /**
+   * Gives what the first of these steps gives, and ends the waits that have lost. Steps and jobs that have lost run on.
+   *
+   * @example
+   * const approval = await step.race([step.waitFor("approved", userId), step.sleep("patience", { days: 7 })]);
+   */
+  race<const P extends readonly Promise<unknown>[]>(steps: P): Promise<Awaited<P[number]>>;
 }
