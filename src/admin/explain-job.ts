@@ -107,7 +107,7 @@ function awaited({ waits: { parent } }: JobCircumstances): readonly JobReason[] 
 }
 
 function ended(
-  { job, now }: JobCircumstances,
+  { job, errorStep, now }: JobCircumstances,
   finishedAt: Date,
   invitesRequeue: boolean,
 ): JobReason {
@@ -122,9 +122,10 @@ function ended(
     job.attempts >= job.maxAttempts
       ? `attempt ${job.attempts} of ${job.maxAttempts} was the last`
       : `attempt ${job.attempts} of ${job.maxAttempts} ended it for good`;
+  const where = errorStep === null ? "" : ` in step "${errorStep}"`;
   return {
     reason: "failed",
-    text: `It failed at ${at}: ${why}.${invitesRequeue ? " A requeue runs it again, with all attempts." : ""}`,
+    text: `It failed${where} at ${at}: ${why}.${invitesRequeue ? " A requeue runs it again, with all attempts." : ""}`,
   };
 }
 
@@ -189,11 +190,14 @@ function paused({ job, pausedAt, now }: JobCircumstances): JobReason | undefined
   return { reason: "paused", text };
 }
 
-function scheduled({ job, now }: JobCircumstances): JobReason | undefined {
+function scheduled({ job, errorStep, now }: JobCircumstances): JobReason | undefined {
   if (job.availableAt <= now) return undefined;
   const what =
     job.attempts === 0 ? "its time" : `attempt ${job.attempts + 1} of ${job.maxAttempts}`;
-  return { reason: "scheduled", text: `It waits for ${what}: ${timeText(job.availableAt, now)}.` };
+  const why =
+    job.attempts > 0 && errorStep !== null ? `, after an error in step "${errorStep}"` : "";
+  const text = `It waits for ${what}${why}: ${timeText(job.availableAt, now)}.`;
+  return { reason: "scheduled", text };
 }
 
 function unserved({ job, isServed }: JobCircumstances): JobReason | undefined {

@@ -99,10 +99,10 @@ const isSame = (a: Date | null, b: Date | null): boolean =>
 /** An error may have been written by hand, with any text for a time. */
 const dateOf = (text = ""): Date | null => (Number.isNaN(Date.parse(text)) ? null : new Date(text));
 
-const errorMoment = ({ attempt, at, code, name, message }: StoredError): Moment => ({
+const errorMoment = ({ attempt, at, code, name, message, step }: StoredError): Moment => ({
   at: dateOf(at),
   mark: "bad",
-  what: html`<b>Attempt ${attempt} errored</b> <a class="error" href="#errors">${code ?? name}: ${message}</a>`,
+  what: html`<b>Attempt ${attempt} errored</b>${step !== undefined && html` in step <code>${step}</code>`} <a class="error" href="#errors">${code ?? name}: ${message}</a>`,
 });
 
 function stepMoment(request: PageRequest, step: StoredStep): Moment {

@@ -132,8 +132,8 @@ function facts(
 function errorList({ now }: PageRequest, errors: readonly StoredError[]): Markup {
   const [latest, ...earlier] = errors.toReversed();
   const heading = (error: StoredError): Markup => {
-    const { attempt, at, name, message } = error;
-    return html`<b>Attempt ${attempt}</b> ${Number.isNaN(Date.parse(at)) ? at : fullMoment(new Date(at), now)}<br><code>${name}: ${message}</code>
+    const { attempt, at, name, message, step } = error;
+    return html`<b>Attempt ${attempt}</b>${step !== undefined && html` in step <code>${step}</code>`} ${Number.isNaN(Date.parse(at)) ? at : fullMoment(new Date(at), now)}<br><code>${name}: ${message}</code>
 ${causesOf<StoredCause>(error).map((cause) => html`<br>caused by <code>${cause.name}: ${cause.message}</code>`)}`;
   };
   const stack = (error: StoredError): Markup | "" => {

@@ -8,6 +8,8 @@ export interface EventError {
   readonly code?: string;
   /** The stack of an attempt's error without its message, which may say more than `message`. */
   readonly stack?: string;
+  /** The step that threw it, in the event that ends an attempt. */
+  readonly step?: string;
   /** The error that caused this one. */
   readonly cause?: EventError;
   /** The errors that an `AggregateError` stands for. */

@@ -84,5 +84,8 @@ function recordEnd(span: Span, end: AttemptEndEvent | undefined, atMs: number) {
     return { ...attributes, "error.type": "LEASE_LOST" };
   }
   if (end === undefined || !("error" in end) || end.error === undefined) return attributes;
+  // Not for metrics: in a loop the name holds an id, and each would be a series.
+  if (end.error.step !== undefined)
+    span.setAttribute("messaging.drizzle_queue.step", end.error.step);
   return { ...attributes, "error.type": recordFailure(span, end.error, atMs) };
 }

@@ -22,6 +22,8 @@ export type FailedJob<P = unknown> = {
     readonly message: string;
     /** The error's own code or SQLSTATE, such as `ATTEMPT_TIMED_OUT`, or null. */
     readonly code: string | null;
+    /** The step that threw it, if one did. */
+    readonly step?: string;
   };
 };
 

@@ -13,6 +13,13 @@ interface Told {
   readonly progress?: Progress;
 }
 
+/** What is told of an attempt that has errored. */
+interface Errored {
+  readonly error: unknown;
+  /** The step that threw the error. Left out if none did. */
+  readonly step?: string;
+}
+
 /** How the attempt would end on a worker. `D` is the job's definition. */
 export type HandlerEnd<D = JobDefinition> = Told & Ending<D>;
 
@@ -30,17 +37,16 @@ type Ending<D> =
       readonly errorAfterCommit?: EventError;
     }
   /** It errored and is tried again after `delayMs`, by the job's backoff. */
-  | { readonly kind: "retry"; readonly error: unknown; readonly delayMs: number }
+  | (Errored & { readonly kind: "retry"; readonly delayMs: number })
   /** It failed for good: `FailJob`, the last attempt, or `retryIf` said no. */
-  | {
+  | (Errored & {
       readonly kind: "fail";
-      readonly error: unknown;
       /**
        * The job that is enqueued because this one failed, if the definition names one in
        * `whenFailed`. Its payload is as it is stored.
        */
       readonly followUp?: { readonly name: string; readonly payload: unknown };
-    }
+    })
   | { readonly kind: "snooze"; readonly delayMs: number }
   /** It is given back, its attempt with it: the worker stops. */
   | { readonly kind: "release" }
@@ -64,12 +70,13 @@ export interface HandlerWait extends Told {
 export function handlerEnd(
   name: string,
   definition: JobDefinition,
-  { outcome, committedResult, errorAfterCommit, followUp, progress }: AttemptEnd,
+  { outcome, step, committedResult, errorAfterCommit, followUp, progress }: AttemptEnd,
 ): HandlerEnd | HandlerWait {
   const told: Told = progress === undefined ? {} : { progress };
-  if (outcome.kind === "fail") return { ...outcome, ...toldOf(followUp), ...told };
+  const where = step === undefined ? {} : { step };
+  if (outcome.kind === "fail") return { ...outcome, ...where, ...toldOf(followUp), ...told };
   if (outcome.kind === "retry")
-    return { kind: "retry", error: outcome.error, delayMs: outcome.delayMs, ...told };
+    return { kind: "retry", error: outcome.error, ...where, delayMs: outcome.delayMs, ...told };
   if (outcome.kind !== "done" && outcome.kind !== "committed") return { ...outcome, ...told };
   const isCommitted = outcome.kind === "committed";
   return {

@@ -13,6 +13,7 @@ import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
 import { runEither } from "../worker/attempt/job-runner.js";
 import type { Outcome } from "../worker/attempt/outcome.js";
 import { checkProgress } from "../worker/attempt/progress-reports.js";
+import { stepsOfError } from "../worker/attempt/step-errors.js";
 import type { HeldJob } from "../worker/hold/held-job.js";
 import { createHoldings, type Holdings } from "../worker/hold/holdings.js";
 import type { Settling } from "../worker/settle/settling.js";
@@ -64,6 +65,8 @@ export interface Attempt {
 /** How the attempt ended, for one of its jobs. */
 export interface AttemptEnd {
   readonly outcome: Outcome;
+  /** The step that threw the error of the outcome. */
+  readonly step?: string | undefined;
   /** The result that `commit` would have stored, as JSON text. */
   readonly committedResult: string | null;
   readonly errorAfterCommit: EventError | undefined;
@@ -222,7 +225,7 @@ const stillRuns = ([held]: readonly HeldJob[], code: AbortCode): Error =>
 function endOf(
   events: readonly QueueEvent[],
   settling: Settling | undefined,
-): Pick<AttemptEnd, "outcome" | "followUp"> {
+): Pick<AttemptEnd, "outcome" | "step" | "followUp"> {
   const hasTold = (type: QueueEvent["type"]): boolean =>
     events.some((event) => event.type === type);
   // A successful commit is reported at once, since nothing is left to settle. It counts more than a
@@ -230,5 +233,7 @@ function endOf(
   if (hasTold("job.done")) return { outcome: { kind: "committed" }, followUp: undefined };
   if (hasTold("lease.lost")) return { outcome: { kind: "lost" }, followUp: undefined };
   if (settling === undefined) throw new TypeError("An attempt ended without an outcome.");
-  return { outcome: settling.outcome, followUp: settling.item.followUp };
+  const { held, outcome, item } = settling;
+  const step = "error" in outcome ? stepsOfError(held, outcome.error).step : undefined;
+  return { outcome, step, followUp: item.followUp };
 }

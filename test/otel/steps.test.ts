@@ -112,6 +112,11 @@ test("each step that runs is a span below its attempt, also one that errors", as
     "retry",
     "done",
   ]);
+  expect(attempts.map(({ attributes }) => own(attributes)["step"])).toEqual([
+    undefined,
+    "account",
+    undefined,
+  ]);
 });
 
 test("steps are timed by job and type of error, whatever their names are", async () => {

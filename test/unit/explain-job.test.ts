@@ -37,6 +37,7 @@ const reasonsOf = (job: Partial<StoredJob>, around: Partial<JobCircumstances> = 
     pausedAt: null,
     head: null,
     holderId: null,
+    errorStep: null,
     limit: null,
     key: null,
     unreadable: null,

@@ -115,10 +115,11 @@ function errorsText(output: Output, errors: readonly StoredError[], now: Date): 
 }
 
 /** When an attempt ended, and if that is known, after how long and on which worker. */
-function attemptText({ attempt, at, startedAt, worker }: StoredError, now: Date): string {
+function attemptText({ attempt, at, startedAt, worker, step }: StoredError, now: Date): string {
   const tookMs = Date.parse(at) - Date.parse(startedAt ?? "");
   return [
     `attempt ${attempt}`,
+    ...(step === undefined ? [] : [`in step "${printable(step)}"`]),
     timeText(new Date(at), now),
     ...(tookMs >= 0 ? [`after ${preciseText(tookMs)}`] : []),
     ...(worker === undefined ? [] : [`on ${printable(worker)}`]),

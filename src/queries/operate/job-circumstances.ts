@@ -25,6 +25,8 @@ import { withoutJit } from "./without-jit.js";
 /** A job, and everything that decides whether it runs, as of one moment. */
 export interface JobCircumstances {
   readonly job: StoredJob;
+  /** The step that threw its last error. Null if none did. */
+  readonly errorStep: string | null;
   /** That moment on the database's clock. */
   readonly now: Date;
   /** When its queue was paused. Null if it is not paused. */
@@ -74,7 +76,7 @@ const dueBefore = (at: string, from = "'-infinity'"): string => `
 
 const text = `
   select to_json(found)::text as job from ${WITHOUT_PROGRESS} cross join lateral (
-    select ${storedJobColumns},
+    select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step,
       date_part('epoch', statement_timestamp()) * 1000 as now,
       (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
       exists (
@@ -120,6 +122,7 @@ const text = `
 
 /** The answer as JSON, beside the columns of the job. */
 interface CircumstancesJson {
+  readonly error_step: string | null;
   readonly now: number;
   readonly paused_at: number | string | null;
   readonly is_served: boolean;
@@ -149,6 +152,7 @@ export function jobCircumstances(
     const json: CircumstancesJson = JSON.parse(String(row["job"]));
     return {
       job: readStoredJob(row),
+      errorStep: json.error_step,
       now: instant(json.now),
       pausedAt: instantOrNull(json.paused_at),
       isServed: json.is_served,

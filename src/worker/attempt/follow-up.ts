@@ -1,9 +1,10 @@
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
-import type { ReadError } from "../../instrumentation/read-error.js";
 import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import { definitionOf } from "../../registry/define-jobs.js";
 import type { FailedJob } from "../../registry/failed-job.js";
 import type { HeldJob } from "../hold/held-job.js";
+import { stepsOfError } from "./step-errors.js";
+import { storedError } from "./stored-error.js";
 
 /** The payload of the failed job was already checked when it was enqueued. */
 const ANY_SIZE = Number.MAX_SAFE_INTEGER;
@@ -18,18 +19,19 @@ export type FollowUpAdmission = Omit<Admission, "maxPayloadBytes">;
 export function followUpOf(
   admission: FollowUpAdmission,
   held: HeldJob,
-  error: ReadError,
+  thrown: unknown,
 ): NewJob | undefined {
   const { job, definition } = held;
   const name = definition.whenFailed;
   if (name === undefined) return undefined;
-  const { code, name: errorName, message } = error;
+  const { code, name: errorName, message } = storedError(thrown);
+  const { step } = stepsOfError(held, thrown);
   const failed: FailedJob = {
     id: job.id,
     name: definition.presentName ?? job.name,
     attempts: job.attempts,
     payload: job.payload,
-    error: { name: errorName, message, code },
+    error: { name: errorName, message, code, ...(step !== undefined && { step }) },
   };
   const traceContext = job.traceContext && JSON.stringify(job.traceContext);
   return { ...prepared(admission, name, failed), traceContext };
@@ -37,12 +39,15 @@ export function followUpOf(
 
 /**
  * If its schema or one of its key functions throws, the job is enqueued all the same: with the
- * payload as it is, and without keys.
+ * payload as it is, and without keys. A strict schema that does not know `error.step` gets the
+ * payload without that.
  */
 function prepared(admission: FollowUpAdmission, name: string, failed: FailedJob): NewJob {
   try {
     return prepareJob({ ...admission, maxPayloadBytes: ANY_SIZE }, name, failed);
   } catch {
+    const { step, ...error } = failed.error;
+    if (step !== undefined) return prepared(admission, name, { ...failed, error });
     const { queue, priority, maxAttempts, debounce } = definitionOf(admission.jobs, name);
     return {
       name,

@@ -1,5 +1,6 @@
 import { causesOf } from "../../errors.js";
 import { clean, type ReadError, readError } from "../../instrumentation/read-error.js";
+import { IN_STEP } from "../../queries/operate/error-kind.js";
 
 /** The error of an attempt, as it is stored. */
 export const storedError: (thrown: unknown) => ReadError = readError;
@@ -7,8 +8,15 @@ export const storedError: (thrown: unknown) => ReadError = readError;
 /** The longest line of an error. */
 const MAX_LINE_LENGTH = 500;
 
-/** The error and its causes in one line, for lists. */
-export function errorLine(error: ReadError): string {
+/** So much of that line may be the name of a step. */
+const MAX_STEP_LENGTH = 100;
+
+/**
+ * The error and its causes in one line, for lists.
+ *
+ * @param step The step that threw it. It comes last, since programs search for the start of the line.
+ */
+export function errorLine(error: ReadError, step?: string): string {
   // The message of a `FailJob` says why there is no further attempt, so its causes are left out.
   const isVerdict = error.name === "FailJob" && error.message !== "";
   const said = [error, ...(isVerdict ? [] : causesOf(error))].map(lineOf);
@@ -16,7 +24,11 @@ export function errorLine(error: ReadError): string {
   const news = said.filter(
     (line, at) => !said.slice(0, at).some((earlier) => earlier.includes(line)),
   );
-  return clean(news.join(", caused by "), MAX_LINE_LENGTH);
+  const line = clean(news.join(", caused by "), MAX_LINE_LENGTH);
+  // The queue's own errors name their step.
+  if (step === undefined || line.includes(`Step "${step}"`)) return line;
+  const where = `${IN_STEP}${clean(firstLine(step), MAX_STEP_LENGTH)}")`;
+  return clean(line, MAX_LINE_LENGTH - where.length) + where;
 }
 
 function lineOf({ code, name, message }: ReadError): string {

@@ -5,7 +5,6 @@ import { monotonicMs } from "../../time/clock.js";
 import { batchSizesOf } from "../attempt/check-handlers.js";
 import { followUpOf } from "../attempt/follow-up.js";
 import type { Outcome } from "../attempt/outcome.js";
-import { storedError } from "../attempt/stored-error.js";
 import { type ClaimRoom, NO_ROOM } from "../claim/claim-room.js";
 import { createOutcomes, type Outcomes } from "../settle/outcomes.js";
 import type { Batch } from "./batch.js";
@@ -121,7 +120,7 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   const heldJobs = createHeldJobs(jobs, (held) => lose(held, "deadline"));
   const outcomes = createOutcomes({
     ...options,
-    followUpOf: (held, error) => inContext(() => followUpOf(options, held, storedError(error))),
+    followUpOf: (held, error) => inContext(() => followUpOf(options, held, error)),
     hasJobs: () => slots.hasJobs(),
     onSettled: drop,
     onLost: (held) => lose(held, "settle"),

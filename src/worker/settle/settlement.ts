@@ -1,4 +1,4 @@
-import { attemptEventError } from "../../instrumentation/event-error.js";
+import { attemptEventError, type EventError } from "../../instrumentation/event-error.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { SettleItem, Settlement } from "../../queries/settle/settle-jobs.js";
@@ -121,16 +121,11 @@ function written(
   held: HeldJob,
   thrown: unknown,
 ): { readonly error: string; readonly errorLine: string } {
-  const stored = storedError(thrown);
+  const stored = { ...storedError(thrown), ...stepsOfError(held, thrown) };
   // "at" is filled in by the server's clock; the key is there so that it comes second.
   return {
-    error: JSON.stringify({
-      attempt: held.job.attempts,
-      at: null,
-      ...stored,
-      ...stepsOfError(held, thrown),
-    }),
-    errorLine: errorLine(stored),
+    error: JSON.stringify({ attempt: held.job.attempts, at: null, ...stored }),
+    errorLine: errorLine(stored, stored.step),
   };
 }
 
@@ -145,11 +140,11 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
       return {
         type: "attempt.errored",
         ...attempt,
-        error: attemptEventError(outcome.error),
+        error: eventErrorOf(held, outcome.error),
         retryInMs: Math.round(outcome.delayMs),
       };
     case "fail":
-      return { type: "job.failed", ...attempt, error: attemptEventError(outcome.error) };
+      return { type: "job.failed", ...attempt, error: eventErrorOf(held, outcome.error) };
     case "snooze":
       return { type: "job.snoozed", ...attempt, delayMs: outcome.delayMs };
     case "wait":
@@ -158,7 +153,7 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
     case "lost":
       return { type: "job.released", ...attempt };
     case "cancel":
-      return { type: "job.cancelled", ...attempt, ...lastError(outcome.error) };
+      return { type: "job.cancelled", ...attempt, ...lastError(held, outcome.error) };
   }
 }
 
@@ -170,8 +165,13 @@ const roundedOrNull = (ms: number): number | null => (Number.isFinite(ms) ? Math
 const durationOf = ({ startedAtMs }: HeldJob): number =>
   startedAtMs === 0 ? 0 : Math.round(monotonicMs() - startedAtMs);
 
-const lastError = (error: unknown) =>
-  error === undefined ? {} : { error: attemptEventError(error) };
+const lastError = (held: HeldJob, error: unknown) =>
+  error === undefined ? {} : { error: eventErrorOf(held, error) };
+
+function eventErrorOf(held: HeldJob, thrown: unknown): EventError {
+  const { step } = stepsOfError(held, thrown);
+  return { ...attemptEventError(thrown), ...(step !== undefined && { step }) };
+}
 
 /** Whether a job is given back that is due at once: it was claimed, so that its position lies above it. */
 export const isGivenBack = (settlement: Settlement): boolean =>
