@@ -59,6 +59,7 @@ export type QueueJobsColumns = {
   traceContext: Json;
   cancelRequestedAt: Instant;
   replacedAt: Instant;
+  followedUpAt: Instant;
   finishedAt: Instant;
   outcome: Text<JobOutcome>;
   lastError: Text;
@@ -132,6 +133,12 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_sequence_idx`)
       .on(job.queue, job.orderingKey, job.sequenceNumber, job.id)
       .where(sql`sequence_number is not null and finished_at is null and blockers = 1`),
+    // Finds the cancelled jobs of a name that have had no follow-up for their latest cancel.
+    index(`${tableName}_cancelled_idx`)
+      .on(job.name, job.finishedAt)
+      .where(
+        sql`outcome = 'cancelled' and (followed_up_at is null or followed_up_at < cancel_requested_at)`,
+      ),
     ...jobsChecks(tableName),
   ]) as unknown as QueueJobsTable<Name>;
 }
@@ -201,6 +208,8 @@ function jobsColumns() {
     sequenceNumber: bigint("sequence_number", { mode: "number" }),
     // When its parent began anew, and so gave up this job for another one. It is never requeued.
     replacedAt: instant("replaced_at"),
+    // When a worker last enqueued its `whenCancelled` job. A requeue leaves it as it is.
+    followedUpAt: instant("followed_up_at"),
   };
 }
 

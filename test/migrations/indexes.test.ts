@@ -37,6 +37,13 @@ describe("the indexes of the jobs table", () => {
   test("are these, over these columns", async () => {
     expect(await indexedColumns(database.pool, "queue_jobs")).toEqual(
       Object.entries({
+        queue_jobs_cancelled_idx: [
+          "cancel_requested_at",
+          "finished_at",
+          "followed_up_at",
+          "name",
+          "outcome",
+        ],
         queue_jobs_failed_idx: ["finished_at", "id", "name", "outcome", "queue"],
         queue_jobs_holder_idx: ["blockers", "holds_key", "id", "ordering_key", "outcome", "queue"],
         queue_jobs_line_idx: [

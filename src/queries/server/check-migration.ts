@@ -7,6 +7,7 @@ import { template } from "../template.js";
 /** The columns that the latest migration adds. */
 const ADDED: readonly (readonly [table: keyof TableNames, column: string])[] = [
   ["jobs", "replaced_at"],
+  ["jobs", "followed_up_at"],
   ["steps", "job_created_at"],
   ["journal", "reused_id"],
   ["limits", "pending_starts"],
