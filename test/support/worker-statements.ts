@@ -93,6 +93,11 @@ export const STATEMENTS: readonly (readonly [
     (executor, ids) => settle(executor, itemsOf(ids, { way: "complete", result: "1" })),
   ],
   [
+    "settle: restart",
+    (executor, ids) =>
+      settle(executor, itemsOf(ids, { way: "restart", payload: "{}", received: ["a"] })),
+  ],
+  [
     "settle: leave to others",
     (executor, ids) =>
       settle(executor, itemsOf(ids, { way: "leave", error: '{"at":null}', errorLine: "Error: x" })),

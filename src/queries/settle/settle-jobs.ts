@@ -4,6 +4,7 @@ import type { Shape } from "../enqueue/insert.js";
 import { type Attempt, fenceOfList } from "../fence.js";
 import { journaledColumns, writeJournal } from "../journal/write-journal.js";
 import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
+import { restartParts } from "../steps/taken-messages.js";
 import { attemptFacts, boundedHistory } from "./bounded-history.js";
 import { followUpParts } from "./follow-ups.js";
 import { recordProcessedKeys } from "./record-processed-keys.js";
@@ -28,6 +29,8 @@ export type Settlement =
   | { readonly way: "discard" }
   /** Queued again until what it waits for has come, or its time is over, in so many milliseconds. */
   | { readonly way: "wait"; readonly dueInMs: number }
+  /** Queued again with this payload and without its steps, to begin from the top. */
+  | ({ readonly way: "restart" } & Restart)
   /** Queued again for workers that can read its payload; failed where none could for a day. */
   | ({ readonly way: "leave" } & WrittenError)
   | {
@@ -44,6 +47,14 @@ export type Settlement =
       readonly error: string | null;
       readonly errorLine: string | null;
     };
+
+/** What a function that restarts hands to its next round. */
+export interface Restart {
+  /** The new payload, as JSON. */
+  readonly payload: string;
+  /** The names of the waits whose messages the function has got. The messages of other waits are heard again. */
+  readonly received: readonly string[];
+}
 
 /** An attempt's error as JSON, with a line of it. */
 interface WrittenError {
@@ -118,7 +129,7 @@ const keyColumns = "name, idempotency_key, input_hash, result, status";
 const said = `said as materialized (select $ends::text::jsonb as by_id)`;
 
 /** What the item of the row at hand says, as jsonb; null where it says nothing. */
-const own = (what: keyof End | "result"): string =>
+const own = (what: keyof End | keyof Restart | "result"): string =>
   `((select by_id from said) -> job.id::text -> '${what}')`;
 const ownText = (what: keyof End): string =>
   `((select by_id from said) -> job.id::text ->> '${what}')`;
@@ -138,6 +149,12 @@ const endStatus = `
   case when job.cancel_requested_at is not null and ${ownText("status")} in ('queued', 'failed') then 'cancelled'
     else ${ownText("status")} end`;
 
+/** A job whose run ends without an error is queued again, unless somebody has asked for its end. */
+const queuedOrCancelled = `
+  status = case when cancel_requested_at is null then 'queued' else 'cancelled' end,
+  outcome = case when cancel_requested_at is not null then 'cancelled' end,
+  finished_at = case when cancel_requested_at is not null then statement_timestamp() end`;
+
 const writes = ({
   keepsJournal,
   keepsResults,
@@ -153,9 +170,7 @@ const writes = ({
   // Whoever has ended what it waits for has made it due since it started: then it stays due.
   wait: `
     update only {jobs} as job
-    set status = case when cancel_requested_at is null then 'queued' else 'cancelled' end,
-      outcome = case when cancel_requested_at is not null then 'cancelled' end,
-      finished_at = case when cancel_requested_at is not null then statement_timestamp() end,
+    set ${queuedOrCancelled},
       available_at = case
         when ${dueTime()} > started_at then ${inTimeWithSteps("", "statement_timestamp()")}
         else ${inTimeWithSteps(
@@ -167,6 +182,13 @@ const writes = ({
       end,
       attempts = greatest(attempts - 1, 0), lease_until = null, locked_by = null${withProgress(keepsProgress)}
     where ${locked("wait")}`,
+  // It goes behind the due jobs. Its keys and the hash of its input stay those of the enqueue.
+  restart: `
+    update only {jobs} as job
+    set ${queuedOrCancelled}, payload = ${own("payload")}, payload_version = default,
+      available_at = ${inTimeWithSteps("", "statement_timestamp()")},
+      attempts = 0, expired_leases = 0, lease_until = null, locked_by = null${withProgress(keepsProgress)}
+    where ${locked("restart")}`,
   leave: `
     update only {jobs} as job
     set ${leftToOthers(boundedHistory, own("error"), ownText("errorLine"))}
@@ -202,6 +224,7 @@ function returned(
 ): string {
   if (way === "leave") return "id, status, queue, name, error_history";
   if (way === "wait") return "id, status";
+  if (way === "restart") return `id, status, created_at, ${own("received")} as received`;
   const columns = way === "remove" && keepsResults ? keyColumnsWithResult : keyColumns;
   if (keepsJournal && deletes(way)) return `id, ${columns}, ${journaledColumns}`;
   return `id${recordsKeys || way === "end" ? `, ${columns}` : ""}`;
@@ -215,14 +238,15 @@ export function settleParts(shape: SettleShape): string {
     `${way}_job as (${writes(shape)[way]} returning ${returned(way, shape)})`,
     ...(shape.keepsJournal && deletes(way) ? [journaled(way)] : []),
   ]);
-  if (ways.includes("end") || ways.includes("leave") || keepsResults) parts.unshift(said);
+  if (ways.some(saysMore) || keepsResults) parts.unshift(said);
+  if (ways.includes("restart")) parts.push(restartParts);
   if (recordsKeys) parts.push(recorded(ways));
   const answers = ways.map(unsettled);
   if (ways.includes("end"))
     answers.push(`
       select id, 'cancelled' from end_job as job
       where status = 'cancelled' and ${ownText("status")} <> 'cancelled'`);
-  for (const way of ways.filter((way) => way === "leave" || way === "wait"))
+  for (const way of ways.filter((way) => way === "leave" || way === "wait" || way === "restart"))
     answers.push(`select id, status from ${way}_job where status <> 'queued'`);
   const failing = ways.filter(mayFail).map((way) => `${way}_job`);
   if (followUps) parts.push(followUpParts(failing, followUps));
@@ -234,6 +258,8 @@ export function settleParts(shape: SettleShape): string {
   )`);
   return parts.join(",");
 }
+
+const saysMore = (way: SettleWay): boolean => way === "restart" || mayFail(way);
 
 const mayFail = (way: SettleWay): boolean => way === "leave" || way === "end";
 

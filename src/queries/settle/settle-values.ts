@@ -39,6 +39,8 @@ function progressValue(items: readonly SettleItem[]): string {
 function saidOf(settlement: Settlement): string | undefined {
   if (settlement.way === "end") return endText(settlement);
   if ("result" in settlement) return `{"result":${settlement.result}}`;
+  if (settlement.way === "restart")
+    return `{"payload":${settlement.payload},"received":${JSON.stringify(settlement.received)}}`;
   if (settlement.way !== "leave") return undefined;
   const { error, errorLine } = settlement;
   return `{"error":${error},"errorLine":${JSON.stringify(errorLine)}}`;

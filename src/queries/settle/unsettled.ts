@@ -2,7 +2,7 @@ import { fenceOfList } from "../fence.js";
 import type { Said } from "../said.js";
 
 /** The ways in which jobs are settled; `settle-jobs.ts` says what each does. */
-export const WAYS = ["complete", "remove", "discard", "wait", "leave", "end"] as const;
+export const WAYS = ["complete", "remove", "discard", "wait", "restart", "leave", "end"] as const;
 export type SettleWay = (typeof WAYS)[number];
 
 /**
@@ -27,6 +27,7 @@ const alreadyEnded: Readonly<Record<SettleWay, string>> = {
   remove: "'settled'",
   discard: "'busy'",
   wait: "case job.status when 'cancelled' then 'was_cancelled' else 'settled' end",
+  restart: "case job.status when 'cancelled' then 'was_cancelled' else 'settled' end",
   leave:
     "case job.status when 'cancelled' then 'was_cancelled' when 'failed' then 'failed' else 'settled' end",
   end: "case when job.status = 'cancelled' then 'was_cancelled' else 'settled' end",

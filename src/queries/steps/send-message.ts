@@ -10,7 +10,9 @@ export const sendMessageTemplate = (tables: TableNames): Template =>
   template(
     "send_message",
     `insert into {messages} (name, key, value, sent_at)
-      values ($name::text, $key::text, $value::text::jsonb, statement_timestamp())
+      select $name::text, $key::text, $value::text::jsonb, statement_timestamp()
+      -- The transaction gets its number before the message gets its id. The mark in taken-messages.ts relies on that.
+      where pg_current_xact_id() is not null
       returning id::text as id, (
         select count(pg_notify('{channel}', '${MESSAGE_SENT}')) from (select from {workers} where waiting and ${IS_ALIVE} limit 1) as worker
       ) as told`,

@@ -30,6 +30,7 @@ export const stillOurs = (batch: SettleBatch): Settling[] =>
 
 /** How much text it sends, in characters. */
 export function textLength({ item: { settlement } }: Settling): number {
+  if (settlement.way === "restart") return settlement.payload.length;
   const error = "error" in settlement ? settlement.error : null;
   const result = "result" in settlement ? settlement.result : null;
   return (error?.length ?? 0) + (result?.length ?? 0);

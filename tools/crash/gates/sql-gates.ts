@@ -83,7 +83,7 @@ const FENCE = [
 const LIVE = /lease_until > statement_timestamp\(\)/;
 
 /** The parts that settle: how an attempt ended counts until another one has begun. */
-const OUTCOME = /^(complete|remove|discard|wait|leave|end)_job$/;
+const OUTCOME = /^(complete|remove|discard|wait|restart|leave|end)_job$/;
 
 /** What a claim locks instead: rows that nobody holds, or whose lease has run out. */
 const CLAIM = [/skip locked/, /lease_until is null/];
