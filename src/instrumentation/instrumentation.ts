@@ -141,6 +141,10 @@ export type QueueEvent =
       readonly step: string;
       readonly advice: string;
     })
+  | (EventAttempt & {
+      /** The function has called `step.restart`. The job is queued again, with the new payload and without steps. */
+      readonly type: "job.restarted";
+    })
   | (EventAttempt & { readonly type: "job.snoozed"; readonly delayMs: number })
   | (EventAttempt & { readonly type: "job.released" })
   | (EventAttempt & {
@@ -237,6 +241,7 @@ export type AttemptEndEvent = Extract<
       | "job.failed"
       | "job.snoozed"
       | "job.waits"
+      | "job.restarted"
       | "job.released"
       | "job.cancelled"
       | "lease.lost";

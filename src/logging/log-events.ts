@@ -30,6 +30,7 @@ export const LEVELS: Readonly<Record<QueueEvent["type"], Level>> = {
   "job.done": "info",
   "job.snoozed": "info",
   "job.waits": "info",
+  "job.restarted": "info",
   "step.done": "debug",
   "step.ignored": "warn",
   "job.released": "info",

@@ -27,6 +27,7 @@ const OUTCOMES: Readonly<Record<AttemptEndEvent["type"], string>> = {
   "attempt.errored": "retry",
   "job.failed": "failed",
   "job.waits": "waits",
+  "job.restarted": "restarted",
   "job.snoozed": "snoozed",
   "job.released": "released",
   "job.cancelled": "cancelled",

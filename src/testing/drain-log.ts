@@ -112,6 +112,7 @@ export function createDrainLog(
       end({ as: "waiting", job: { ...jobOf(event), dueInMs: event.dueInMs } }),
     "job.cancelled": (event) => end({ as: "cancelled", job: jobOf(event) }),
     "job.released": ({ jobId }) => letGo(jobId),
+    "job.restarted": ({ jobId }) => letGo(jobId),
     // This event comes before the worker claims the job again, if it does.
     "lease.lost": (event) => end({ as: "lost", job: jobOf(event) }),
     "handler.errored_after_commit": (event) => void errors.push(erroredOf(event)),

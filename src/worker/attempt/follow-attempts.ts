@@ -28,6 +28,7 @@ const ENDS: ReadonlySet<string> = new Set<AttemptEndEvent["type"]>([
   "job.failed",
   "job.snoozed",
   "job.waits",
+  "job.restarted",
   "job.released",
   "job.cancelled",
   "lease.lost",
