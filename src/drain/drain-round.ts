@@ -5,7 +5,7 @@ import { monotonicMs } from "../time/clock.js";
 import { withDeadline } from "../time/deadline.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { Workload } from "../worker/workload.js";
-import type { CutOff, Tally } from "./tally.js";
+import type { StopTally, Tally } from "./tally.js";
 import { untilDrained } from "./until-drained.js";
 
 /** What a drain works with. */
@@ -32,8 +32,7 @@ export interface RoundRequest {
 }
 
 /** What became of it. */
-export interface RoundEnd {
-  readonly cutOff: readonly CutOff[];
+export interface RoundEnd extends StopTally {
   /** How long it took until the worker ran, in milliseconds. */
   readonly startMs: number;
   /** Whether it has given up something that is due. */
@@ -66,7 +65,7 @@ export async function runRound(
   const beganMs = monotonicMs();
   let startMs = 0;
   let isInVain = false;
-  let cutOff: readonly CutOff[] = [];
+  let stopped: StopTally = { cutOff: [], hasHandedOver: false };
   try {
     // Resolves when the jobs of all that is due are enqueued.
     await scheduler?.start();
@@ -74,7 +73,7 @@ export async function runRound(
     if (!isOver()) await worker.worker.start();
     startMs = monotonicMs() - beganMs;
     const workload = worker.workload();
-    if (workload === undefined) return { cutOff, startMs, isInVain };
+    if (workload === undefined) return { ...stopped, startMs, isInVain };
     if (prunes) workload.hurry();
     const isHopeless = createPatience(workload, tally);
     const look = async (): Promise<NextDue> => {
@@ -98,9 +97,9 @@ export async function runRound(
   } finally {
     tally.beginStop();
     await Promise.all([scheduler?.stop(), worker.worker.stop({ gracePeriodMs: parts.graceMs })]);
-    cutOff = tally.endStop();
+    stopped = tally.endStop();
   }
-  return { cutOff, startMs, isInVain };
+  return { ...stopped, startMs, isInVain };
 }
 
 const isSoon = (atMs: number | null, { nowMs }: NextDue): boolean =>

@@ -21,6 +21,8 @@ export interface DrainRun {
    * committed before the call.
    */
   join(): Promise<RunEnd>;
+  /** When the handlers that still run are aborted, on the local clock. Each call moves that. */
+  abortsAtMs(): number;
 }
 
 export interface DrainRunOptions extends DrainParts {
@@ -85,13 +87,17 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
     isScheduleDue(found, 0) ||
     (!isAfterRound && (hasNewSchedules(found) || needsPruning()));
 
+  /** After a hand-over, a further round would claim that job again, and have no time for it either. */
+  const isTooLate = ({ handedOverFor }: RunState, heard: number): boolean =>
+    isOver() || handedOverFor === heard;
+
   /** Looks what is due, and runs a round for it. @returns The end, if nothing is left to do. */
   const step = async (state: RunState, heard: number): Promise<RunEnd | undefined> => {
     const { advice } = state;
     const found = await look(state);
     state.found = found;
     const isInVain = state.inVainFor === heard;
-    if (isOver() || isInVain || !needsRound(found, state)) {
+    if (isTooLate(state, heard) || isInVain || !needsRound(found, state)) {
       const fullLookInMs = Math.ceil(Math.max(0, nextFullLookMs - monotonicMs()));
       return { nextDueAt: comeAgainAt(found, isInVain, fullLookInMs), advice };
     }
@@ -103,6 +109,7 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
     hasRunSchedules ||= runsSchedules;
     if (prunes && !isOver()) prunedAtMs = monotonicMs();
     if (end.isInVain) state.inVainFor = heard;
+    if (end.hasHandedOver) state.handedOverFor = heard;
     advice.push(...reportTooLong(end.cutOff, maxDurationMs - STOP_MS - end.startMs, emit));
     return undefined;
   };
@@ -113,6 +120,7 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
       found: undefined,
       isAfterRound: false,
       inVainFor: undefined,
+      handedOverFor: undefined,
     };
     for (;;) {
       const heard = calls;
@@ -135,9 +143,12 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
     async join() {
       calls += 1;
       untilMs = monotonicMs() + maxDurationMs;
+      // There is time for their steps again.
+      options.worker.workload()?.releaseHandedOver();
       running ??= run();
       return withinTime(maxDurationMs - ANSWER_MS, running);
     },
+    abortsAtMs: () => untilMs - STOP_MS,
   };
 }
 
@@ -149,6 +160,8 @@ interface RunState {
   isAfterRound: boolean;
   /** How many calls had come when a round gave up what was due. */
   inVainFor: number | undefined;
+  /** How many calls had come when a round began that handed over a job. */
+  handedOverFor: number | undefined;
 }
 
 /** What is due and cannot start must not make the caller come at once, again and again. */

@@ -21,6 +21,13 @@ export interface CutOff {
   readonly isAbandoned: boolean;
 }
 
+/** What the stop of a drain's worker has left undone. */
+export interface StopTally {
+  readonly cutOff: readonly CutOff[];
+  /** Whether a job was given back between two steps. That is not cut off. */
+  readonly hasHandedOver: boolean;
+}
+
 /** Follows a drain's worker by its events. */
 export interface Tally extends Instrumentation {
   counts(): Counts;
@@ -29,7 +36,7 @@ export interface Tally extends Instrumentation {
   /** The worker is about to be stopped: what is given back from now on is cut off. */
   beginStop(): void;
   /** Counts the attempts that were cut off since, and answers them. */
-  endStop(): readonly CutOff[];
+  endStop(): StopTally;
 }
 
 interface Running {
@@ -42,6 +49,7 @@ interface Running {
 export function createTally(onQuiet: () => void): Tally {
   const running = new Map<number, Running>();
   let givenBack: CutOff[] = [];
+  let hasHandedOver = false;
   let occurrences = 0;
   const counts = { done: 0, failed: 0, retrying: 0, cutOff: 0 };
 
@@ -82,7 +90,8 @@ export function createTally(onQuiet: () => void): Tally {
       },
       "job.released"(event) {
         const run = running.get(event.jobId);
-        if (run !== undefined) givenBack.push(cutOff(run, false));
+        if (event.handOver !== undefined) hasHandedOver = true;
+        else if (run !== undefined) givenBack.push(cutOff(run, false));
         end(event);
       },
       "job.snoozed": end,
@@ -93,6 +102,7 @@ export function createTally(onQuiet: () => void): Tally {
     counts: () => ({ ...counts }),
     occurrences: () => occurrences,
     beginStop() {
+      hasHandedOver = false;
       givenBack = [];
     },
     endStop() {
@@ -100,7 +110,7 @@ export function createTally(onQuiet: () => void): Tally {
       counts.cutOff += all.length;
       givenBack = [];
       running.clear();
-      return all;
+      return { cutOff: all, hasHandedOver };
     },
   };
 }

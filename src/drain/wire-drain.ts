@@ -42,19 +42,22 @@ export function wireDrain<
   const listeners = listenersOf(options);
   const instrumentation = [tally, ...listeners];
   const driver = driverOf("createDrain()", db);
-  const worker = createDrainWorker({
-    queue,
-    db,
-    handlers: options.handlers,
-    only: options.only,
-    queues: options.queues,
-    concurrency: options.concurrency,
-    retention: options.retention,
-    pollIntervalMs: POLL_INTERVAL_MS,
-    // Any connection string works then, and a short drain opens one connection.
-    throughPooler: driver.hasOwnConnections ? true : undefined,
-    instrumentation,
-  });
+  const worker = createDrainWorker(
+    {
+      queue,
+      db,
+      handlers: options.handlers,
+      only: options.only,
+      queues: options.queues,
+      concurrency: options.concurrency,
+      retention: options.retention,
+      pollIntervalMs: POLL_INTERVAL_MS,
+      // Any connection string works then, and a short drain opens one connection.
+      throughPooler: driver.hasOwnConnections ? true : undefined,
+      instrumentation,
+    },
+    () => run.abortsAtMs(),
+  );
   const scheduleNames = Object.keys(schedules ?? {});
   const find = findNextDue(queue.tables, {
     ...nextDueOptions(queue, servedBy(options)),
@@ -62,7 +65,7 @@ export function wireDrain<
     userSchedulesOf: userSchedules ? Object.keys(jobsByAllNames(queue.jobs)) : undefined,
   });
   const executor = liveExecutor(db, driver);
-  const run = createDrainRun({
+  const run: DrainRun = createDrainRun({
     look: (look) => find(executor, look),
     worker,
     scheduler:

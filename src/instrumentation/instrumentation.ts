@@ -146,7 +146,14 @@ export type QueueEvent =
       readonly type: "job.restarted";
     })
   | (EventAttempt & { readonly type: "job.snoozed"; readonly delayMs: number })
-  | (EventAttempt & { readonly type: "job.released" })
+  | (EventAttempt & {
+      readonly type: "job.released";
+      /**
+       * Set if the job was given back between two steps, since the next one might not have ended in time: before
+       * `timeoutMs`, or before the deadline of a stop or a drain.
+       */
+      readonly handOver?: "timeout" | "deadline";
+    })
   | (EventAttempt & {
       /** A drain had to give the job back, again, though the job had all of its time. */
       readonly type: "job.cut_off";

@@ -105,14 +105,18 @@ export interface DrainWorker {
   readonly workload: () => Workload | undefined;
 }
 
-/** The same for a drain, which may run beside a worker with the same jobs. */
+/**
+ * The same for a drain, which may run beside a worker with the same jobs.
+ *
+ * @param endsAtMs Tells when the drain is going to abort the handlers.
+ */
 export function createDrainWorker<
   M extends JobMap,
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
->(options: WorkerOptions<M, DB, N, S>): DrainWorker {
-  return workerOf(options, "drain");
+>(options: WorkerOptions<M, DB, N, S>, endsAtMs: () => number): DrainWorker {
+  return workerOf(options, "drain", endsAtMs);
 }
 
 function workerOf<
@@ -120,7 +124,11 @@ function workerOf<
   DB extends PgDatabase,
   N extends keyof M & string,
   S extends MessageMap,
->(options: WorkerOptions<M, DB, N, S>, purpose: "app" | "test" | "drain"): DrainWorker {
+>(
+  options: WorkerOptions<M, DB, N, S>,
+  purpose: "app" | "test" | "drain",
+  drainEndsAtMs: () => number = () => Number.POSITIVE_INFINITY,
+): DrainWorker {
   refuseUnknownOptions("createWorker()", options, OPTIONS, MISPLACED);
   checkRequired(options);
   const { queue, db } = options;
@@ -177,6 +185,7 @@ function workerOf<
       db,
       driver,
       isAlone: purpose === "test",
+      drainEndsAtMs,
       emit,
       follow,
       inContext: (call) => inContext(call),

@@ -25,6 +25,8 @@ export interface RunOptions {
   readonly driver: Driver;
   /** Whether there are no workers of another version, as in a test. */
   readonly isAlone: boolean;
+  /** When its drain aborts the handlers, on the local clock. A further call moves that. `Infinity` without a drain. */
+  readonly drainEndsAtMs: () => number;
   readonly emit: ((event: QueueEvent) => void) | undefined;
   readonly follow: ((work: QueueWork) => void) | undefined;
   /** Enters the worker's async context. Needed wherever a handler, a request or a socket calls into the worker. */

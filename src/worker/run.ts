@@ -58,6 +58,8 @@ export function createRun(options: RunOptions): Run {
   });
   const { main, listen, renewal, access, over } = connections;
   let isStopping = false;
+  let graceEndsAtMs = Number.POSITIVE_INFINITY;
+  let wholeMs = Number.POSITIVE_INFINITY;
   const report: typeof connections.report = (statement, error, retryInMs) => {
     if (!isStopping) connections.report(statement, error, retryInMs);
   };
@@ -97,6 +99,7 @@ export function createRun(options: RunOptions): Run {
     aside: () => over("aside"),
     held: () => holdings.all(),
     leave: (held, outcome) => holdings.leave(held, outcome),
+    deadline: () => ({ atMs: Math.min(graceEndsAtMs, options.drainEndsAtMs()), wholeMs }),
     onInUse: scanFully,
   });
   const reports = createProgressReports(tables, () => over("short"), report);
@@ -251,6 +254,7 @@ export function createRun(options: RunOptions): Run {
       const forgotten = workerRow(tables).forgetDead(main);
       forgotten.catch((error) => report("forget dead workers", error));
       wakeUp?.start();
+      wholeMs = options.drainEndsAtMs() - monotonicMs();
       loopsEnded = loops.run();
       duties.start();
       rest.start();
@@ -258,6 +262,7 @@ export function createRun(options: RunOptions): Run {
     },
     async stop(gracePeriodMs) {
       isStopping = true;
+      graceEndsAtMs = monotonicMs() + gracePeriodMs;
       access.stop();
       rest.stop();
       const stopReport = await stopRun({

@@ -8,7 +8,7 @@ import type { JobLoops } from "./job-loops.js";
 import type { RunOptions } from "./run-options.js";
 
 /** Answers whether a worker has anything left to do. A drain, a rest and `drainJobs` all ask here. */
-export interface Workload {
+export interface Workload extends Pick<Holdings, "releaseHandedOver"> {
   /** Whether it has work in this process: a job, an outcome to write, or a duty. */
   hasWork(): boolean;
   /**
@@ -24,7 +24,7 @@ export interface Workload {
 }
 
 export interface WorkloadParts {
-  readonly holdings: Pick<Holdings, "hasWork">;
+  readonly holdings: Pick<Holdings, "hasWork" | "releaseHandedOver">;
   readonly loops: Pick<JobLoops, "claimed" | "claimsHeld" | "hasUnansweredClaims">;
   readonly duties: Pick<Duties, "hasWork" | "hurry">;
   /** Has the worker claim at once. */
@@ -49,6 +49,7 @@ export function createWorkload({ holdings, loops, duties, poll }: WorkloadParts)
     },
     hurry: () => duties.hurry(),
     claimed: loops.claimed,
+    releaseHandedOver: holdings.releaseHandedOver,
   };
 }
 

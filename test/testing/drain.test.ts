@@ -52,7 +52,7 @@ function drainWith(steps: readonly ((tell: Tell) => Partial<NextDue>)[]) {
   };
   const tables = tableNames();
   const workload = createWorkload({
-    holdings: { hasWork: () => log.held().length > 0 },
+    holdings: { hasWork: () => log.held().length > 0, releaseHandedOver: () => undefined },
     loops: {
       claimed: () => ({ claims: 0, jobs }),
       claimsHeld: () => claimsHeld,

@@ -33,6 +33,7 @@ function quietParts() {
         hasWork: () => false,
         whatIsLeft: (look: () => Promise<NextDue>) => look(),
         hurry: () => undefined,
+        releaseHandedOver: () => undefined,
         claimed: () => ({ claims: 1, jobs: 0 }),
       }),
     },

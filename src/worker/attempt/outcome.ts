@@ -6,6 +6,9 @@ import { retryDelayMs } from "../../registry/backoff.js";
 import type { RetryContext, RetryDecision } from "../../registry/job-definition.js";
 import type { HeldJob } from "../hold/held-job.js";
 
+/** Why a job is given back between two steps: the next one might not end before `timeoutMs`, or before its worker does. */
+export type HandOver = "timeout" | "deadline";
+
 /** The ways in which an attempt can end. */
 export type Outcome =
   | {
@@ -34,7 +37,7 @@ export type Outcome =
    * Given back. With an error if this worker cannot read the payload, which a worker with another
    * version may.
    */
-  | { readonly kind: "release"; readonly error?: unknown }
+  | { readonly kind: "release"; readonly error?: unknown; readonly handOver?: HandOver }
   /** With an error if the attempt ended before it got the request to cancel. */
   | { readonly kind: "cancel"; readonly error?: unknown }
   /**

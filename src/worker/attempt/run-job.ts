@@ -4,6 +4,7 @@ import { monotonicMs } from "../../time/clock.js";
 import type { Batch } from "../hold/batch.js";
 import type { HeldJob } from "../hold/held-job.js";
 import type { RunSteps } from "../steps/create-steps.js";
+import { takeSignal } from "../steps/watched-signal.js";
 import {
   type AttemptOptions,
   endOfReturn,
@@ -87,7 +88,7 @@ class Context {
   static readonly #signal: PropertyDescriptor & ThisType<Context> = {
     enumerable: true,
     get() {
-      return this.#held.signal;
+      return takeSignal(this.#held);
     },
   };
   static readonly #step: PropertyDescriptor & ThisType<Context> = {

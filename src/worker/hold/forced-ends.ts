@@ -25,12 +25,16 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
   const waiting = new Set<HeldJob>();
 
   /**
-   * Whether a job that is told to end is settled only once its handler has returned, or is given
-   * up: a commit under way decides by itself, and neither the next job of an ordering key is to start
-   * beside a handler that goes on, nor one more of a queue than its limit allows.
+   * Whether a job that is told to end is settled only once its handler has returned, or is given up:
+   *
+   * - A commit under way decides by itself.
+   * - A step at work could not be recorded after that, and its call would be repeated.
+   * - The next job of an ordering key must not start beside a handler that goes on.
+   * - Neither must one more job of a queue than its limit allows.
    */
-  const waitsForHandler = ({ phase, commit, job }: HeldJob): boolean =>
-    phase === "running" && (commit !== "none" || job.orderingKey !== null || isBounded(job.queue));
+  const waitsForHandler = ({ phase, commit, stepsAtWork, job }: HeldJob): boolean =>
+    phase === "running" &&
+    (commit !== "none" || stepsAtWork > 0 || job.orderingKey !== null || isBounded(job.queue));
 
   /** If its commit comes through after all, the server lets one of the two win. */
   const endNow = (held: HeldJob): void => end(held, outcomeOf(held.abortReason, held));

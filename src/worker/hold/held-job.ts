@@ -16,6 +16,15 @@ const TRANSITIONS = {
   drop: { from: ["waiting", "running", "ending"], to: "over" },
 } as const satisfies Record<string, { readonly from: readonly Phase[]; readonly to: Phase }>;
 
+/** The `signal` that a handler gets. It knows which steps have used it. */
+export interface WatchedSignal {
+  readonly signal: AbortSignal;
+  abort(reason: unknown): void;
+  /** @param step By default the step whose function calls this, if any. */
+  noteUse(step?: string): void;
+  isUsedBy(step: string): boolean;
+}
+
 /**
  * A job while this worker holds it: from the claim until the server says that it is settled, or another's.
  */
@@ -40,6 +49,10 @@ export class HeldJob {
   isTogether = false;
   /** Whether `job.done` was told. The handler may go on for long after that, if it has used `commit`. */
   isDone = false;
+  /** How many functions of its steps run, or are being recorded. */
+  stepsAtWork = 0;
+  /** Undefined until its handler asks for `signal`. */
+  watchedSignal: WatchedSignal | undefined;
   #job: ClaimedJob;
   #phase: Phase = "waiting";
   #hasLostLease = false;
@@ -71,7 +84,7 @@ export class HeldJob {
     return this.#abortReason;
   }
 
-  /** Tells the handler to end; made when first asked for, since most handlers never do. */
+  /** Aborts when the attempt is told to end; made when first asked for, since most attempts never need it. */
   get signal(): AbortSignal {
     if (this.#controller === undefined) {
       this.#controller = new AbortController();
@@ -113,6 +126,7 @@ export class HeldJob {
     if (this.#abortReason !== undefined) return;
     this.#abortReason = attemptError(this, code, message);
     this.#controller?.abort(this.#abortReason);
+    this.watchedSignal?.abort(this.#abortReason);
   }
 
   /** Its lease has run out, or may have. @returns False where that was known. */

@@ -40,7 +40,7 @@ export interface Holdings
   ): readonly HeldJob[];
   /** Neither a job is held nor does a handler run. */
   isEmpty(): boolean;
-  /** Whether an outcome is to be written, or will be. A handler does not count once it has lost its job or its lease. */
+  /** Whether an outcome is to be written, or will be. A handler does not count once it has lost its job or its lease, nor does a job that is kept after its hand-over. */
   hasWork(): boolean;
   /** The places that nothing has reserved; none once `close` was called, or while too many outcomes wait. */
   room(): ClaimRoom;
@@ -58,6 +58,8 @@ export interface Holdings
   withdraw(queues: ReadonlySet<string>): void;
   /** Takes no more jobs and gives back those that have not started, now or when they come in. */
   close(): void;
+  /** Gives back the jobs that were handed over for a drain's deadline. `close` does that too. */
+  releaseHandedOver(): void;
   /** How many jobs were given back since, without having started. */
   released(): number;
   /** Tells every handler that the worker stops. */
@@ -93,6 +95,8 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   // By id, since a claim that is under way at `close` may bring a job that has just been given back.
   const released = new Set<number>();
   const runningAtClose = new Set<number>();
+  /** Jobs for whose next step a drain has no time. It keeps them while it claims, or it would take them again. */
+  const handedOver = new Map<HeldJob, Outcome>();
 
   const unblock = ({ queue, orderingKey: key }: ClaimedJob): void => {
     if (key !== null) options.onOrderedEnd({ queue, key });
@@ -129,7 +133,16 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   const end = (held: HeldJob, outcome: Outcome): void => {
     if (!held.end(outcome.kind === "committed")) return;
     if (outcome.kind === "lost") tellLost(held, "commit");
-    outcomes.add(held, outcome);
+    if (outcome.kind === "release" && outcome.handOver === "deadline" && !isClosed)
+      handedOver.set(held, outcome);
+    else outcomes.add(held, outcome);
+    onChange();
+  };
+
+  const releaseHandedOver = (): void => {
+    if (handedOver.size === 0) return;
+    for (const [held, outcome] of handedOver) outcomes.add(held, outcome);
+    handedOver.clear();
     onChange();
   };
 
@@ -211,7 +224,8 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     },
     isEmpty: () => heldJobs.isEmpty() && slots.running().length === 0,
     hasWork() {
-      for (const held of heldJobs.all()) if (!held.hasLostLease) return true;
+      for (const held of heldJobs.all())
+        if (!held.hasLostLease && !handedOver.has(held)) return true;
       return outcomes.size() > 0;
     },
     room() {
@@ -251,7 +265,9 @@ export function createHoldings(options: HoldingsOptions): Holdings {
       isClosed = true;
       for (const { job } of slots.running()) runningAtClose.add(job.id);
       slots.withdraw(() => true).forEach(giveBack);
+      releaseHandedOver();
     },
+    releaseHandedOver,
     released: () => released.size,
     abortAll() {
       for (const held of slots.running()) held.abort("WORKER_STOPPING", "the worker is stopping.");

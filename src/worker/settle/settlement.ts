@@ -3,7 +3,7 @@ import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { SettleItem, Settlement } from "../../queries/settle/settle-jobs.js";
 import { monotonicMs } from "../../time/clock.js";
-import type { Outcome } from "../attempt/outcome.js";
+import type { HandOver, Outcome } from "../attempt/outcome.js";
 import { stepsOfError } from "../attempt/step-errors.js";
 import { errorLine, storedError } from "../attempt/stored-error.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
@@ -151,7 +151,7 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
       return { type: "job.waits", ...attempt, dueInMs: roundedOrNull(outcome.dueInMs) };
     case "release":
     case "lost":
-      return { type: "job.released", ...attempt };
+      return { type: "job.released", ...attempt, ...handOverOf(outcome) };
     case "cancel":
       return { type: "job.cancelled", ...attempt, ...lastError(held, outcome.error) };
   }
@@ -159,6 +159,11 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
 
 const doneBy = (outcome: Extract<Outcome, { kind: "done" | "committed" }>) =>
   outcome.kind === "done" ? outcome.by : "handler";
+
+const handOverOf = (outcome: Outcome): { readonly handOver?: HandOver } =>
+  outcome.kind === "release" && outcome.handOver !== undefined
+    ? { handOver: outcome.handOver }
+    : {};
 
 const roundedOrNull = (ms: number): number | null => (Number.isFinite(ms) ? Math.round(ms) : null);
 

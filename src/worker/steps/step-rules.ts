@@ -24,11 +24,16 @@ const within = new AsyncLocalStorage<{ readonly held: HeldJob; readonly name: st
 export const inside = <T>(held: HeldJob, name: string, call: () => T): T =>
   within.run({ held, name }, call);
 
+/** The name of the function of this attempt from which this is called, if any. */
+export function stepAtHand(held: HeldJob): string | undefined {
+  const caller = within.getStore();
+  return caller?.held === held ? caller.name : undefined;
+}
+
 /** @throws {QueueError} `STEP_MISUSED` when it is called inside of such a function. */
 export function refuseInside(held: HeldJob, what: string): void {
-  const caller = within.getStore();
-  if (caller?.held === held)
-    throw misused(`${what} inside of "${caller.name}". Take one after the other.`);
+  const name = stepAtHand(held);
+  if (name !== undefined) throw misused(`${what} inside of "${name}". Take one after the other.`);
 }
 
 /** @throws {QueueError} `INVALID_OPTION` when it is no text of 1 to 1,024 bytes. */

@@ -12,6 +12,7 @@ import type { CheckedSettings } from "../worker-options.js";
 import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
 import { createEnqueueChildren } from "./enqueue-children.js";
 import { stepStatements } from "./step-statements.js";
+import type { Deadline } from "./time-for-steps.js";
 import { createWaitingJobs, type WaitingJobs } from "./waiting-jobs.js";
 import { waitingStatements } from "./waiting-statements.js";
 
@@ -28,6 +29,7 @@ export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connecti
   readonly aside: () => Executor;
   /** Gives the jobs that the worker holds. */
   readonly held: () => Iterable<HeldJob>;
+  readonly deadline: () => Deadline;
   /** Called once, when the worker learns that there are steps. */
   readonly onInUse: () => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
