@@ -14,6 +14,7 @@ import { batchStatement } from "./queries/enqueue/insert-jobs.js";
 import { withdrawJobsTemplate } from "./queries/enqueue/withdraw-jobs.js";
 import { sendMessageTemplate } from "./queries/steps/send-message.js";
 import { defineJobs } from "./registry/define-jobs.js";
+import { checkErrorClasses, type ErrorClasses } from "./registry/error-classes.js";
 import type { WithFollowUps } from "./registry/failed-job.js";
 import type { JobMap } from "./registry/job-definition.js";
 import { checkMessages, type MessageMap, type NoMessages } from "./registry/messages.js";
@@ -45,6 +46,19 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
   /** What the app sends to jobs that wait for it in a step: a schema for each message. @default none */
   readonly messages?: S | undefined;
   /**
+   * The classes by which your durable functions tell the errors of steps apart: `{ CardDeclined }`.
+   *
+   * If a function has caught the error of a step, later runs get a copy of it. `instanceof` holds for
+   * that copy if the class is listed here, or is one of JavaScript, Drizzle or this library. A subclass
+   * that is not listed comes back as its nearest known ancestor. The key is stored with the error, so
+   * keep it when you rename the class.
+   *
+   * The constructor is not called. A copy has `name`, `message`, `cause`, and those fields and getters
+   * whose values are numbers, booleans, texts or lists of these: up to 500 characters each, and 1,500
+   * together. It has no objects, and no `#private` fields. @default none
+   */
+  readonly errorClasses?: ErrorClasses | undefined;
+  /**
    * One listener or several, such as `logEvents(console)`. They receive the events of enqueues, and
    * those of workers and schedulers that have no instrumentation of their own. @default none for
    * enqueues; warnings and errors of workers and schedulers go to the console
@@ -63,6 +77,7 @@ export interface Queue<M extends JobMap = JobMap, S extends MessageMap = NoMessa
   readonly maxPayloadBytes: number;
   readonly limits: QueueLimits;
   readonly messages: S;
+  readonly errorClasses: ErrorClasses;
   readonly instrumentation: Listeners | undefined;
 }
 
@@ -85,6 +100,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     "maxPayloadBytes",
     "limits",
     "messages",
+    "errorClasses",
     "instrumentation",
   ]);
   const { maxPayloadBytes = 65_536, instrumentation } = options;
@@ -93,6 +109,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const jobs = defineJobs<M>(options.jobs);
   const limits = checkLimits(options.limits, jobs);
   const messages = checkMessages(options.messages) as S;
+  const errorClasses = checkErrorClasses(options.errorClasses);
   const tables = tableNames(options.tables);
   const follow = follower(instrumentation);
   const statements = {
@@ -125,6 +142,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const parts = { jobs, tables, maxPayloadBytes, limits, messages, instrumentation };
   return Object.freeze({
     ...parts,
+    errorClasses,
     ...functions,
     send,
     ...answers,

@@ -1,9 +1,9 @@
 import { DRIZZLE_ERROR_CLASSES } from "../../drizzle/statement-error.js";
 import { AttemptError, FailJob, JobFailedError, QueueError, SnoozeJob } from "../../errors.js";
 import { clean, type ReadError, readError, tried } from "../../instrumentation/read-error.js";
+import type { ErrorClasses } from "../../registry/error-classes.js";
 
-/** Classes of errors, each by the name under which it is stored. */
-export type ErrorClasses = Readonly<Record<string, abstract new (...given: never[]) => unknown>>;
+export type { ErrorClasses };
 
 /**
  * What is stored of a step's error: JSON of limited size, without values of a row.
@@ -69,8 +69,8 @@ const MAX_CHAIN_LENGTH = 1_000;
 const SAFE_IN_DATABASE_ERROR =
   /^(code|errno|routine|severity(_local)?|(schema|table|column|constraint|data_?type)(_name)?)$/i;
 
-/** The fields that `Object.keys` does not list for an error. */
-const HIDDEN_IN_ERRORS = new Set<string | symbol>(["name", "message", "stack", "cause", "errors"]);
+/** The fields that a copy holds apart from the others. */
+const APART = new Set<string | symbol>(["name", "message", "stack", "cause"]);
 
 /** The prototypes that stand in for a lost class, each with the name of that class. */
 const standIns = new WeakMap<object, string>();
@@ -115,7 +115,8 @@ function copyOf(thrown: unknown, copying: Copying): ErrorCopy {
   const causes = causesOf(thrown, copying);
   copying.path.pop();
   const classOfIt = classOf(thrown, copying.classes);
-  const { fields, brands, lost } = fieldsOf(thrown, shown);
+  const kept = copying.classes[classOfIt.class]?.prototype as object;
+  const { fields, brands, lost } = fieldsOf(thrown, shown, kept);
   const lostFields = [...causes.lost, ...lost];
   return {
     ...shown,
@@ -166,7 +167,10 @@ function membersOf(error: unknown): readonly unknown[] | undefined {
   });
 }
 
-function classOf(error: object, classes: ErrorClasses): Pick<ErrorCopy, "class" | "lostClass"> {
+function classOf(
+  error: object,
+  classes: ErrorClasses,
+): { readonly class: string; readonly lostClass?: string } {
   const [own, ...further] = ancestorsOf(error);
   if (own === undefined) return { class: "Object" };
   const known = nameIn(classes, own);
@@ -198,26 +202,31 @@ function ancestorsOf(error: object): readonly object[] {
 
 type Entry = readonly [string, unknown];
 
-/** Sorts the fields of an error into those that are kept and those that are lost. */
+/**
+ * Sorts the fields of an error into those that are kept and those that are lost.
+ *
+ * @param kept The prototype that its copy will have.
+ */
 function fieldsOf(
   error: object,
   shown: ErrorCopy,
+  kept: object,
 ): Readonly<{ fields: readonly Entry[]; brands: readonly Entry[]; lost: readonly string[] }> {
   const [fields, brands, lost]: [Entry[], Entry[], string[]] = [namingOf(error, shown), [], []];
   const mayHoldData = dataFieldsOf(error);
   let room = MAX_FIELDS_LENGTH;
-  for (const [name, key] of keysOf(error)) {
-    const kept = mayHoldData(name) ? undefined : keptOf(fieldOf(error, key), name === "issues");
-    const length = kept === undefined ? Number.POSITIVE_INFINITY : JSON.stringify(kept).length;
+  for (const [name, key] of keysOf(error, kept)) {
+    const value = mayHoldData(name) ? undefined : keptOf(fieldOf(error, key), name === "issues");
+    const length = value === undefined ? Number.POSITIVE_INFINITY : JSON.stringify(value).length;
     if (length <= Math.min(room, MAX_FIELD_LENGTH)) {
       room -= length + name.length;
-      (typeof key === "string" ? fields : brands).push([name, kept]);
+      (typeof key === "string" ? fields : brands).push([name, value]);
     } else if (typeof key === "string") lost.push(key);
   }
   return { fields, brands, lost };
 }
 
-/** The name and the message that a copy has, where these are not what lists show. */
+/** The name and the message as fields: if the error has them as such, or if they are not what lists show. */
 function namingOf(error: object, shown: ErrorCopy): Entry[] {
   // The message of Drizzle's error holds the values that were bound.
   if (isQueryError(error))
@@ -225,8 +234,9 @@ function namingOf(error: object, shown: ErrorCopy): Entry[] {
       ["name", "Error"],
       ["message", `Failed query: ${shown.message}`],
     ];
-  if (ancestorsOf(error).length > 1) return [];
-  const has = (key: string): boolean => typeof fieldOf(error, key) === "string";
+  const has = (key: string): boolean =>
+    Object.prototype.propertyIsEnumerable.call(error, key) &&
+    typeof fieldOf(error, key) === "string";
   return (["name", "message"] as const).filter(has).map((key) => [key, shown[key]]);
 }
 
@@ -236,14 +246,14 @@ function dataFieldsOf(error: object): (name: string) => boolean {
   return (name) => (name === "query" || name === "params") && isQueryError(error);
 }
 
-/** The names and keys of an error's own fields, and of the getters and constants of its classes. */
-function keysOf(error: object): readonly (readonly [string, string | symbol])[] {
+/** The names and keys of an error's own fields, and of what its classes add. Methods that the copy will have are left out. */
+function keysOf(error: object, kept: object): readonly (readonly [string, string | symbol])[] {
   const inherited = ancestorsOf(error)
     .filter((each) => nameIn(BUILT_IN_CLASSES, each) === undefined)
     .flatMap((each) => Reflect.ownKeys(each))
-    .filter((key) => typeof fieldOf(error, key) !== "function");
+    .filter((key) => typeof fieldOf(error, key) !== "function" || !(key in kept));
   const isApart = (key: string | symbol): boolean =>
-    key === "errors" ? membersOf(error) !== undefined : HIDDEN_IN_ERRORS.has(key);
+    key === "errors" ? membersOf(error) !== undefined : APART.has(key);
   return [...new Set(["code", ...Reflect.ownKeys(error), ...inherited])]
     .filter((key) => !isApart(key) && (fieldOf(error, key) !== undefined || isLost(error, key)))
     .flatMap((key) => {
@@ -299,9 +309,9 @@ export function errorOf(copy: ErrorCopy, classes: ErrorClasses, onMiss?: () => v
   if (copy.primitive !== undefined) return copy.primitive[0];
   const miss = (): void => void (isReading || onMiss?.());
   const error = errorWithFields(copy, prototypeOf(copy, { ...KNOWN_CLASSES, ...classes }, miss));
-  if (copy.cause) define(error, "cause", errorOf(copy.cause, classes, onMiss));
+  if (copy.cause) define(error, "cause", errorOf(copy.cause, classes, onMiss), false);
   const members = copy.errors?.map((each) => errorOf(each, classes, onMiss));
-  if (members) define(error, "errors", members);
+  if (members) define(error, "errors", members, false);
   for (const key of copy.lostFields ?? []) {
     const get = (): unknown => {
       miss();
@@ -325,15 +335,13 @@ function errorWithFields(copy: ErrorCopy, prototype: object): object {
 
 function namedError({ name, message, stack }: ErrorCopy, prototype: object): object {
   const error = Object.setPrototypeOf(new Error(message), prototype) as object;
-  define(error, "name", name);
-  define(error, "stack", stack ?? `${name}: ${message}`);
+  define(error, "name", name, false);
+  define(error, "stack", stack ?? `${name}: ${message}`, false);
   return error;
 }
 
 /** Sets a field without calling a setter of the class. */
-function define(error: object, key: string | symbol, value: unknown): void {
-  const isPlain = Reflect.getPrototypeOf(error) === Object.prototype;
-  const enumerable = isPlain || !HIDDEN_IN_ERRORS.has(key);
+function define(error: object, key: string | symbol, value: unknown, enumerable = true): void {
   Object.defineProperty(error, key, { value, enumerable, writable: true, configurable: true });
 }
 

@@ -1,13 +1,25 @@
 import { runInNewContext } from "node:vm";
 import { APICallError } from "ai";
 import { DrizzleQueryError } from "drizzle-orm";
-import { createQueue, FailJob, isQueueError, JobFailedError, QueueError, SnoozeJob } from "drizzle-queue";
+import {
+  createQueue,
+  FailJob,
+  isQueueError,
+  JobFailedError,
+  QueueError,
+  SnoozeJob,
+} from "drizzle-queue";
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
 import { errorKind } from "../../../../src/errors.js";
 import { readError } from "../../../../src/instrumentation/read-error.js";
 import type { ErrorClasses } from "../../../../src/registry/error-classes.js";
-import { chainOf, copyError, errorOf, unlistedClassOf } from "../../../../src/worker/steps/error-copy.js";
+import {
+  chainOf,
+  copyError,
+  errorOf,
+  unlistedClassOf,
+} from "../../../../src/worker/steps/error-copy.js";
 
 class PaymentError extends Error {
   readonly status = 402;
@@ -143,7 +155,9 @@ describe("the copy of an error", () => {
 
   test("is small, and a text that jsonb takes, whatever was thrown", () => {
     const long = "\0😀".repeat(50_000);
-    const fields = Object.fromEntries(Array.from({ length: 500 }, (_, at) => [`f${at}`, long.slice(0, 200)]));
+    const fields = Object.fromEntries(
+      Array.from({ length: 500 }, (_, at) => [`f${at}`, long.slice(0, 200)]),
+    );
     const big = (): Error => Object.assign(new Error(long), fields, { [long]: 1, name: long });
     const ring = new AggregateError(Array.from({ length: 50 }, big), long);
     ring.cause = ring;
@@ -155,7 +169,9 @@ describe("the copy of an error", () => {
       expect(stored).not.toMatch(/\\u0000|\\ud[89a-f]/);
       expect(chainOf(thrown).has(thrown)).toBe(true);
     }
-    expect(replay(new Error("usual", { cause: new CardDeclined("no") })).stored.length).toBeLessThan(2_000);
+    expect(
+      replay(new Error("usual", { cause: new CardDeclined("no") })).stored.length,
+    ).toBeLessThan(2_000);
   });
 });
 
