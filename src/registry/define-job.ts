@@ -119,7 +119,8 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
   readonly debounce?: Debounce | undefined;
   /**
    * A zod schema for what the handler returns. As JSON, the result may be as large as the queue's
-   * `maxPayloadBytes`.
+   * `maxPayloadBytes`. It is converted like the value of a step before the schema checks it, so a
+   * NUL in a text becomes U+FFFD.
    * @default the handler returns nothing
    */
   readonly result?: R | undefined;

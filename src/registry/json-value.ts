@@ -23,14 +23,24 @@ export class JsonFault extends Error implements Issue {
   }
 }
 
-type Path = readonly (string | number)[];
+/** Where a part is within a value. */
+export type Path = readonly (string | number)[];
 
-/**
- * How many bytes a value may still have. Each part counts as one byte at least, so this is a lower
- * estimate.
- */
-interface Budget {
-  readonly limit: number;
+/** Gives what is stored for a part of a value. It is called for each part, a parent before its parts. */
+export type Convert = (given: unknown, path: Path) => unknown;
+
+/** How a value that is no payload is stored. */
+export interface JsonRules {
+  /** @default only `toJSON` is called */
+  readonly convert?: Convert;
+  /** The option that sets the limit. @default "maxPayloadBytes" */
+  readonly option?: string;
+}
+
+/** One value while it is copied. */
+interface Copying extends Required<JsonRules> {
+  readonly maxBytes: number;
+  /** How many bytes it may still have. Each part counts as one byte at least, so this is an upper estimate. */
   left: number;
 }
 
@@ -47,26 +57,33 @@ export interface Json {
  *
  * @throws {JsonFault} at the first part that cannot be stored, or when the whole is too large.
  */
-export function toJson(given: unknown, maxBytes: number): Json {
-  const value = copy(given, [], { limit: maxBytes, left: maxBytes });
+export function toJson(
+  given: unknown,
+  maxBytes: number,
+  { convert = callToJson, option = "maxPayloadBytes" }: JsonRules = {},
+): Json {
+  const copying: Copying = { convert, option, maxBytes, left: maxBytes };
+  const value = copy(given, [], copying);
   const text = JSON.stringify(value ?? null);
-  if (utf8Length(text, maxBytes) > maxBytes) throw tooLarge(maxBytes);
+  if (utf8Length(text, maxBytes) > maxBytes) throw tooLarge(copying);
   return { value, text };
 }
 
-const tooLarge = (maxBytes: number): JsonFault =>
+const tooLarge = ({ maxBytes, option }: Copying): JsonFault =>
   new JsonFault(
     [],
-    `is larger than ${maxBytes} bytes as JSON (maxPayloadBytes); store it elsewhere and a reference here`,
+    `is larger than ${maxBytes} bytes as JSON (${option}); store it elsewhere and a reference here`,
   );
 
-function copy(given: unknown, path: (string | number)[], budget: Budget): JsonValue | undefined {
-  const value = hasToJson(given) ? given.toJSON(String(path.at(-1) ?? "")) : given;
-  budget.left -= typeof value === "string" ? value.length + 1 : 1;
+function copy(given: unknown, path: (string | number)[], copying: Copying): JsonValue | undefined {
+  // The JSON of bytes takes many times their memory. An item has eight bytes at most.
+  if (ArrayBuffer.isView(given) && given.byteLength / 8 > copying.left) throw tooLarge(copying);
+  const value = copying.convert(given, path);
+  copying.left -= typeof value === "string" ? value.length + 1 : 1;
   // If a value refers to the same part many times, it can be exponentially larger in JSON than in
   // memory.
-  if (budget.left < 0) throw tooLarge(budget.limit);
-  if (isObject(value)) return copyObject(value, path, budget);
+  if (copying.left < 0) throw tooLarge(copying);
+  if (isObject(value)) return copyObject(value, path, copying);
   checkLeaf(value, path);
   return value;
 }
@@ -83,7 +100,7 @@ function checkLeaf(value: unknown, path: Path): asserts value is JsonLeaf {
 const unstorable = (path: Path, what: string): JsonFault =>
   new JsonFault([...path], `${what}, which cannot be stored`);
 
-function copyObject(value: object, path: (string | number)[], budget: Budget): JsonValue {
+function copyObject(value: object, path: (string | number)[], copying: Copying): JsonValue {
   if (path.length >= MAX_DEPTH) {
     throw new JsonFault(
       path.slice(0, 10),
@@ -94,7 +111,7 @@ function copyObject(value: object, path: (string | number)[], budget: Budget): J
     const items: JsonValue[] = [];
     for (let index = 0; index < value.length; index += 1) {
       path.push(index);
-      const item = copy(value[index], path, budget);
+      const item = copy(value[index], path, copying);
       // JSON would turn it into null.
       if (item === undefined) throw unstorable(path, "is undefined");
       items.push(item);
@@ -107,7 +124,7 @@ function copyObject(value: object, path: (string | number)[], budget: Budget): J
   for (const key of Object.keys(value)) {
     path.push(key);
     checkString(key, path);
-    const property = copy((value as Record<string, unknown>)[key], path, budget);
+    const property = copy((value as Record<string, unknown>)[key], path, copying);
     if (property !== undefined) set(properties, key, property);
     path.pop();
   }
@@ -136,6 +153,9 @@ function checkString(text: string, path: Path): void {
   const fault = textFault(text);
   if (fault !== undefined) throw unstorable(path, fault);
 }
+
+const callToJson: Convert = (given, path) =>
+  hasToJson(given) ? given.toJSON(String(path.at(-1) ?? "")) : given;
 
 function hasToJson(value: unknown): value is { toJSON(key: string): unknown } {
   return (

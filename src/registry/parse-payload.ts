@@ -3,7 +3,8 @@ import { type Issue, QueueError } from "../errors.js";
 import { isObject, type Properties } from "../options/option-checks.js";
 import { withTimesInUtc } from "./database-times.js";
 import type { JobDefinition } from "./job-definition.js";
-import { type Json, JsonFault, toJson } from "./json-value.js";
+import { jsonForm } from "./json-form.js";
+import { type Json, JsonFault, type JsonRules, toJson } from "./json-value.js";
 import { earlierShapeOf, type StoredPayload } from "./stored-payload.js";
 
 /** A payload that was accepted. */
@@ -32,12 +33,13 @@ export function parsePayload(
   payload: unknown,
   maxBytes: number,
 ): ParsedPayload {
-  return toStored(`Payload of job "${name}"`, definition.payload, payload, maxBytes);
+  const what = `Payload of job "${name}"`;
+  return toStored(what, definition.payload, jsonOf(what, payload, maxBytes), maxBytes);
 }
 
 /**
  * Checks the result of a handler, and gives the JSON text that is stored, or null if the job has no
- * result schema.
+ * result schema. The schema gets the result converted like the value of a step.
  *
  * @throws {QueueError} `INVALID_PAYLOAD` when the result does not fit its schema, or JSON.
  */
@@ -48,28 +50,33 @@ export function parseResult(
   maxBytes: number,
 ): string | null {
   if (definition.result === undefined) return null;
-  return toStored(`Result of job "${name}"`, definition.result, result, maxBytes).stored;
+  const what = `Result of job "${name}"`;
+  const json = jsonOf(what, result, maxBytes, { convert: jsonForm() });
+  return toStored(what, definition.result, json, maxBytes).stored;
 }
 
 /**
- * Gives the JSON text of a value that has no schema.
+ * Gives the JSON text of a step's value, which has no schema.
  *
- * @throws {QueueError} `INVALID_PAYLOAD` when JSON would change it, or it is too large.
+ * @throws {QueueError} `INVALID_PAYLOAD` when it has no JSON form, or is too large.
  */
 export const storedText = (what: string, value: unknown, maxBytes: number): string =>
-  jsonOf(what, value, maxBytes).text;
+  jsonOf(what, value, maxBytes, { convert: jsonForm(), option: "maxStepBytes" }).text;
 
 /**
  * Checks the value of a message, and gives the JSON text that is stored.
  *
  * @throws {QueueError} as {@link parsePayload} does.
  */
-export const parseMessage = (
+export function parseMessage(
   name: string,
   schema: $ZodType,
   value: unknown,
   maxBytes: number,
-): string => toStored(`Value of message "${name}"`, schema, value, maxBytes).stored;
+): string {
+  const what = `Value of message "${name}"`;
+  return toStored(what, schema, jsonOf(what, value, maxBytes), maxBytes).stored;
+}
 
 /**
  * Reads a stored payload for its handler. Never throws. The issues hold only paths and kinds, no
@@ -107,8 +114,8 @@ export function readPresent(schema: $ZodType, stored: unknown): StoredPayload {
   };
 }
 
-function toStored(what: string, schema: $ZodType, given: unknown, maxBytes: number): ParsedPayload {
-  const { value, text } = jsonOf(what, given, maxBytes);
+function toStored(what: string, schema: $ZodType, json: Json, maxBytes: number): ParsedPayload {
+  const { value, text } = json;
   const checked = check(schema, value);
   if (!checked.success) throw refusal(what, checked.issues, checked.cause);
   const output = checked.data;
@@ -165,9 +172,9 @@ function canonical(schema: $ZodType, output: unknown, input: string, maxBytes: n
   }
 }
 
-function jsonOf(what: string, given: unknown, maxBytes: number): Json {
+function jsonOf(what: string, given: unknown, maxBytes: number, rules?: JsonRules): Json {
   try {
-    return toJson(given, maxBytes);
+    return toJson(given, maxBytes, rules);
   } catch (error) {
     // Any other error comes from a getter or a `toJSON` of the payload.
     throw error instanceof JsonFault

@@ -10,11 +10,9 @@ circular.self = circular;
 /** Results that JSON or jsonb cannot hold. */
 const unstorable: Record<string, () => unknown> = {
   circular: () => circular,
-  bigint: () => ({ n: 1n }),
   map: () => new Map([["a", 1]]),
   function: () => () => 1,
   symbol: () => Symbol("s"),
-  NaN: () => ({ n: Number.NaN }),
   "toJSON that throws": () => ({
     toJSON() {
       throw new Error("no JSON of me");
@@ -25,9 +23,13 @@ const unstorable: Record<string, () => unknown> = {
       throw new Error("no value");
     },
   }),
-  NUL: () => ({ text: "a\0b" }),
-  "lone surrogate": () => ({ text: "\uD800" }),
   "100 MB": () => ({ text: "x".repeat(100_000_000) }),
+};
+
+/** Results that can be stored. */
+const storable: Record<string, unknown> = {
+  fine: { pages: 3 },
+  scraped: { text: "a\0b\uD800", id: 1n, share: Number.NaN, sent: [undefined] },
 };
 
 const queue = createQueue({
@@ -58,8 +60,7 @@ const returningWorker = () =>
     handlers: {
       // The types allow nothing to be returned here; plain JavaScript does not ask them.
       free: ({ payload }) => unstorable[payload.what]?.() as undefined,
-      checked: ({ payload }) =>
-        payload.what === "fine" ? { pages: 3 } : unstorable[payload.what]?.(),
+      checked: ({ payload }) => storable[payload.what] ?? unstorable[payload.what]?.(),
     },
   });
 
@@ -96,6 +97,17 @@ test("a result that fits is stored with the completion", async () => {
   const { id } = await queue.enqueueNow(room.db, "checked", { what: "fine" });
   await room.spy.next("job.done");
   expect(await room.job(id)).toMatchObject({ status: "done", result: { pages: 3 } });
+});
+
+test("a result is converted like the value of a step, and its handler is not called again", async () => {
+  await using worker = returningWorker();
+  await worker.start();
+  const { id } = await queue.enqueueNow(room.db, "checked", { what: "scraped" });
+  await room.spy.next("job.done");
+  expect(await room.job(id)).toMatchObject({
+    attempts: 1,
+    result: { text: "a\uFFFDb\uFFFD", id: "1", share: null, sent: [null] },
+  });
 });
 
 test("an outcome that the database refuses fails its job alone, and says so", async () => {
