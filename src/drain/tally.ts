@@ -96,6 +96,7 @@ export function createTally(onQuiet: () => void): Tally {
       },
       "job.snoozed": end,
       "job.waits": end,
+      "job.restarted": end,
       "job.cancelled": end,
       "lease.lost": end,
     }),

@@ -54,11 +54,13 @@ type Ending<D> =
   /** Another attempt holds the job: nothing is written. */
   | { readonly kind: "lost" };
 
-/** The handler waits in a step: for a time, a message or other jobs. */
+/** The handler waits in a step: for a time, a message or other jobs. After `step.restart` it waits for its next run. */
 export interface HandlerWait extends Told {
   readonly kind: "wait";
   /** When the first time is over that it waits for, in milliseconds. `Infinity` without one. */
   readonly dueInMs: number;
+  /** Only after `step.restart`: the payload that the next run with the same `steps` gets, as it is stored. */
+  readonly restart?: { readonly payload: unknown };
 }
 
 /**
@@ -75,6 +77,8 @@ export function handlerEnd(
   const told: Told = progress === undefined ? {} : { progress };
   const where = step === undefined ? {} : { step };
   if (outcome.kind === "fail") return { ...outcome, ...where, ...toldOf(followUp), ...told };
+  if (outcome.kind === "restart")
+    return { kind: "wait", dueInMs: 0, restart: { payload: JSON.parse(outcome.payload) }, ...told };
   if (outcome.kind === "retry")
     return { kind: "retry", error: outcome.error, ...where, delayMs: outcome.delayMs, ...told };
   if (outcome.kind !== "done" && outcome.kind !== "committed") return { ...outcome, ...told };

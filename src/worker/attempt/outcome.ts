@@ -2,6 +2,7 @@ import { isSequenceBehind } from "../../drizzle/sql-errors.js";
 import { type AttemptError, errorKind, isQueueError, type SnoozeJob } from "../../errors.js";
 import { refusePromise } from "../../options/option-checks.js";
 import { isSuspectedCrasher } from "../../queries/claim/claimed-row.js";
+import type { Restart } from "../../queries/settle/settle-jobs.js";
 import { retryDelayMs } from "../../registry/backoff.js";
 import type { RetryContext, RetryDecision } from "../../registry/job-definition.js";
 import type { HeldJob } from "../hold/held-job.js";
@@ -33,6 +34,8 @@ export type Outcome =
    * first time is over.
    */
   | { readonly kind: "wait"; readonly dueInMs: number }
+  /** The handler has called `step.restart`. */
+  | ({ readonly kind: "restart" } & Restart)
   /**
    * Given back. With an error if this worker cannot read the payload, which a worker with another
    * version may.

@@ -66,6 +66,8 @@ function settlementOf(
       return ended("queued", { delayMs: outcome.delayMs, isUncounted: true });
     case "wait":
       return { way: "wait", dueInMs: outcome.dueInMs };
+    case "restart":
+      return { way: "restart", payload: outcome.payload, received: outcome.received };
     case "release":
       return releaseSettlement(held, outcome.error);
     case "lost":
@@ -149,6 +151,8 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
       return { type: "job.snoozed", ...attempt, delayMs: outcome.delayMs };
     case "wait":
       return { type: "job.waits", ...attempt, dueInMs: roundedOrNull(outcome.dueInMs) };
+    case "restart":
+      return { type: "job.restarted", ...attempt };
     case "release":
     case "lost":
       return { type: "job.released", ...attempt, ...handOverOf(outcome) };
@@ -187,6 +191,7 @@ export const dueAgainInMs = (settlements: readonly Settlement[]): number =>
   Math.min(
     ...settlements.map((settlement) => {
       if (settlement.way === "wait") return settlement.dueInMs;
+      if (settlement.way === "restart") return 0;
       if (settlement.way !== "end" || settlement.status !== "queued") return NEVER;
       return settlement.delayMs ?? NEVER;
     }),
