@@ -154,6 +154,44 @@ export class SnoozeJob extends Error {
   }
 }
 
+/** The error with which a job has failed, as others get it: a copy without its class and its stack. */
+// Not an interface, which would not fit a type for any JSON.
+export type JobError = {
+  readonly name: string;
+  readonly message: string;
+  /** The error's own code, or the SQLSTATE of a database error. */
+  readonly code?: string;
+  /** The step of that job that threw it. */
+  readonly step?: string;
+  /** The error that caused this one. Five causes are kept. */
+  readonly cause?: JobError;
+};
+
+/** The code of an error, or of the first cause that has one. */
+export const codeOf = (error: JobError | undefined): string | undefined =>
+  error && (error.code ?? codeOf(error.cause));
+
+/** Marks the copy of another job's error, for {@link isOfAnotherJob}. */
+export const ofAnotherJob = <E extends JobError>(copy: E): E =>
+  Object.defineProperty(copy, BRAND, { value: "JobError" });
+
+/** Tells whether an error has happened in another job. Then its code says nothing about this job or its connection. */
+export const isOfAnotherJob = (error: unknown): boolean =>
+  errorKind(error) === "JobFailedError" || errorKind(error) === "JobError";
+
+/** What a stored error is called in lists: its code, or else its name. The code of a `JobFailedError` is another job's. */
+export const errorTitle = (error: {
+  readonly name: string;
+  readonly code?: string | null | undefined;
+}): string => (error.name === "JobFailedError" ? error.name : (error.code ?? error.name));
+
+/** Loggers follow a `cause` only if it is an `Error`. A stack would point at this library, so it gets none. */
+function asError({ message, cause, ...fields }: JobError): JobError {
+  const error = new Error(message, cause && { cause: asError(cause) });
+  error.stack = `${fields.name}: ${message}`;
+  return ofAnotherJob(Object.assign(error, fields) as JobError);
+}
+
 /**
  * Tells a handler that a job which `step.job` has enqueued did not succeed.
  *
@@ -165,15 +203,25 @@ export class JobFailedError extends Error {
   readonly jobName: string;
   /** `deleted`: its row is gone, and nothing says that it was done. */
   readonly reason: "failed" | "cancelled" | "deleted";
+  /** The code of the job's error, or of the first cause that has one. Undefined unless `reason` is `failed`. */
+  declare readonly code?: string;
+  /** The job's error. Undefined unless `reason` is `failed`. */
+  declare readonly cause?: JobError;
   declare readonly [BRAND]: "JobFailedError";
 
   constructor(
     of: { readonly jobId: number; readonly jobName: string },
     reason: JobFailedError["reason"],
     lastError?: string | null,
+    cause?: JobError,
   ) {
     const how = reason === "failed" ? "has failed" : `was ${reason}`;
-    super(`Job ${of.jobId} ("${of.jobName}") ${how}${lastError ? `: ${lastError}` : ""}`);
+    super(
+      `Job ${of.jobId} ("${of.jobName}") ${how}${lastError ? `: ${lastError}` : ""}`,
+      cause && { cause: asError(cause) },
+    );
+    const code = codeOf(cause);
+    if (code !== undefined) this.code = code;
     this.jobId = of.jobId;
     this.jobName = of.jobName;
     this.reason = reason;
@@ -184,8 +232,13 @@ export class JobFailedError extends Error {
 /** The longest delay that is accepted, in milliseconds: ten years. */
 export const MAX_DELAY_MS = 315_576_000_000;
 
-/** Reads the code of an error. For an error of the server that is its SQLSTATE, which Bun's driver calls `errno`. */
+/**
+ * Reads the code of an error. For an error of the server that is its SQLSTATE, which Bun's driver calls `errno`.
+ *
+ * The error of another job has none: if a child has met a read-only server, its parent has not.
+ */
 export function errorCode(error: unknown): unknown {
+  if (isOfAnotherJob(error)) return undefined;
   const { code, errno } = Object(error) as { readonly code?: unknown; readonly errno?: unknown };
   return code === "ERR_POSTGRES_SERVER_ERROR" ? errno : code;
 }
@@ -212,7 +265,14 @@ export function causesOf<E extends Caused<E>>({ cause, errors = [] }: E): readon
 /** Tells which error class of this library `value` belongs to, also across two installed copies. */
 export function errorKind(
   value: unknown,
-): "QueueError" | "AttemptError" | "FailJob" | "SnoozeJob" | "JobFailedError" | undefined {
+):
+  | "QueueError"
+  | "AttemptError"
+  | "FailJob"
+  | "SnoozeJob"
+  | "JobFailedError"
+  | "JobError"
+  | undefined {
   if (typeof value !== "object" || value === null) return undefined;
   try {
     return (value as { readonly [BRAND]?: ReturnType<typeof errorKind> })[BRAND];

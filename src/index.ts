@@ -29,6 +29,7 @@ export {
   type Issue,
   isAttemptError,
   isQueueError,
+  type JobError,
   JobFailedError,
   QueueError,
   type QueueErrorCode,

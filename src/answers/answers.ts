@@ -1,5 +1,6 @@
 import type { InContext } from "../context/capture-context.js";
 import type { PgExecutor } from "../drizzle/executor.js";
+import type { JobError } from "../errors.js";
 import type { QueueEvent } from "../instrumentation/instrumentation.js";
 import type { QueueWork } from "../instrumentation/listener.js";
 import type { JobMap, ResultOutput } from "../registry/job-definition.js";
@@ -32,6 +33,10 @@ export type JobEnd<D> =
       readonly id: number;
       /** Its latest error in one line. It may name internals, so do not show it to everybody. */
       readonly error: string | null;
+      /** The code of the error with which it has failed, or of the first cause that has one. */
+      readonly code?: string;
+      /** The error with which it has failed, as plain JSON. Missing if this role may not read `error_history`. */
+      readonly cause?: JobError;
     };
 
 /** The options of `watch`. Everybody who may open the stream sees what they add. */
@@ -52,7 +57,10 @@ export interface WatchedJob {
   readonly status: JobState | "deleted";
   /** Whether this was the last message. */
   readonly hasEnded: boolean;
-  /** What its handler has reported. Null if it has reported nothing. */
+  /**
+   * What its handler has reported. While the job waits for children and has reported no numbers, `done` and `of` count
+   * these. Null if there is neither.
+   */
   readonly progress: Progress | null;
   /** Only with `showResult`. As it is stored. Left out if only the journal knows the job. */
   readonly result?: unknown;

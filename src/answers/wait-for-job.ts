@@ -10,6 +10,7 @@ import {
   refuseUnknownOptions,
 } from "../options/option-checks.js";
 import type { SeenJob } from "../queries/answers/look-at-jobs.js";
+import { failureOf } from "../queries/ends/job-error.js";
 import { refuseHidden } from "../queries/server/hidden-rows.js";
 import { definitionOf } from "../registry/define-jobs.js";
 import { firstNameOf, presentNameOf } from "../registry/earlier-names.js";
@@ -97,9 +98,10 @@ function checkWait(options: WaitOptions): void {
 function endOf(
   { id, name }: JobReference,
   definition: JobDefinition,
-  { status, result, error }: SeenJob,
+  { status, result, error, thrown }: SeenJob,
 ): JobEnd<JobDefinition> {
-  if (status === "failed" || status === "cancelled") return { status, id, error };
+  if (status === "failed" || status === "cancelled")
+    return { status, id, error, ...failureOf(thrown) };
   if (result === undefined && definition.result !== undefined) throw resultGone(id, name);
   return { status: "done", id, result: readResult({ id, name }, definition, result) };
 }

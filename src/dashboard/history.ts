@@ -1,6 +1,7 @@
 import type { StoredError, StoredJobDetails, StoredStep, StoredSteps } from "../admin/index.js";
 import { distanceText, lengthText, utcText } from "../admin/time-texts.js";
 import { waitsForNoTime } from "../admin/wait-texts.js";
+import { errorTitle } from "../errors.js";
 import { html, type Markup, type Part } from "./html.js";
 import type { PageRequest } from "./page-request.js";
 import { quantity } from "./queue-table.js";
@@ -89,7 +90,7 @@ function attemptsOf(job: StoredJobDetails, steps: readonly StoredStep[]): readon
 function endsWithError({ errors, startedAt, finishedAt }: StoredJobDetails): boolean {
   const last = errors.at(-1);
   // The claim that ends a lost job writes its own time and worker into the row, and runs nothing.
-  if (last?.code === "LEASE_EXPIRED" && isSame(startedAt, finishedAt)) return true;
+  if (last && errorTitle(last) === "LEASE_EXPIRED" && isSame(startedAt, finishedAt)) return true;
   return isSame(startedAt, dateOf(last?.startedAt));
 }
 
@@ -102,7 +103,7 @@ const dateOf = (text = ""): Date | null => (Number.isNaN(Date.parse(text)) ? nul
 const errorMoment = ({ attempt, at, code, name, message, step }: StoredError): Moment => ({
   at: dateOf(at),
   mark: "bad",
-  what: html`<b>Attempt ${attempt} errored</b>${step !== undefined && html` in step <code>${step}</code>`} <a class="error" href="#errors">${code ?? name}: ${message}</a>`,
+  what: html`<b>Attempt ${attempt} errored</b>${step !== undefined && html` in step <code>${step}</code>`} <a class="error" href="#errors">${errorTitle({ code, name })}: ${message}</a>`,
 });
 
 function stepMoment(request: PageRequest, step: StoredStep): Moment {

@@ -9,5 +9,5 @@ export const jobLink = (
   { id, name, status, lastError, progress }: StoredJob,
 ): Markup =>
   html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>
-${status === "running" && html`<small>${progressBar(progress)}</small>`}
+${(status === "running" || (status === "queued" && progress !== null)) && html`<small>${progressBar(progress)}</small>`}
 ${lastError !== null && html`<span class="error">${lastError}</span>`}`;

@@ -11,7 +11,7 @@ import { messageKeyOf } from "./enqueue-options.js";
 export interface SendMessage<S extends MessageMap> {
   /**
    * Sends a message as part of the caller's transaction: the jobs that wait for this name and key with `step.waitFor`
-   * hear it once that is committed. A job that waits later hears it too, if it was enqueued before.
+   * hear it once that is committed. A job that waits later hears it too, if it was enqueued before, or in the same transaction.
    *
    * It waits for nobody's lock, and works in every isolation level.
    *

@@ -1,4 +1,4 @@
-import { errorCode, withoutValue } from "../errors.js";
+import { errorCode, isOfAnotherJob, withoutValue } from "../errors.js";
 
 /**
  * An error as it may be stored and logged: texts of limited length that PostgreSQL can store,
@@ -11,6 +11,8 @@ export interface ReadError {
   readonly message: string;
   /** The message and the stack, as V8 writes them. */
   readonly stack: string | null;
+  /** The step that threw it, if it is the error of a child and a cause of the parent's. */
+  readonly step?: string | undefined;
   readonly cause?: ReadError;
   /** The errors that an `AggregateError` stands for. */
   readonly errors?: readonly ReadError[];
@@ -20,6 +22,7 @@ export interface ReadError {
 const THROWN = { message: 2_000, stack: 4_000 };
 const CAUSE = { message: 500, stack: 1_000 };
 const MAX_NAME_LENGTH = 100;
+const MAX_STEP_LENGTH = 1_024;
 
 /** How many causes are read. */
 const MOST_CAUSES = 5;
@@ -39,9 +42,11 @@ export function readError(thrown: unknown): ReadError {
 }
 
 function partsOf(error: unknown, message: string, stackLength: number): ReadError {
-  const given = tried(() => errorCode(error));
+  // The code of a child's error is stored with its parent's, so that it reaches each further parent.
+  const isCopy = isOfAnotherJob(error);
+  const given = isCopy ? propertyOf(error, "code") : tried(() => errorCode(error));
   const code = (typeof given === "string" && clean(given, MAX_NAME_LENGTH)) || null;
-  const safeMessage = withoutValue(message, code);
+  const safeMessage = isCopy ? message : withoutValue(message, code);
   return {
     code,
     name: textOf(error, "name", MAX_NAME_LENGTH) || "Error",
@@ -67,7 +72,10 @@ function readCause(given: unknown, reading: Reading): readonly ReadError[] {
   if (message === null || reading.seen.has(error) || reading.left === 0) return [];
   reading.seen.add(error);
   reading.left -= 1;
-  return [{ ...partsOf(error, message, CAUSE.stack), ...causesOf(error, reading) }];
+  const step = isOfAnotherJob(error) && textOf(error, "step", MAX_STEP_LENGTH);
+  return [
+    { ...partsOf(error, message, CAUSE.stack), ...(step && { step }), ...causesOf(error, reading) },
+  ];
 }
 
 const aggregatedBy = (error: unknown): readonly unknown[] =>

@@ -1,5 +1,5 @@
 import { type Span, SpanStatusCode, type TimeInput } from "@opentelemetry/api";
-import { causesOf } from "../errors.js";
+import { causesOf, errorTitle } from "../errors.js";
 import type { EventError } from "../instrumentation/event-error.js";
 
 /** Adds an error to a span. Its causes are a part of the stack, as other languages do it. */
@@ -20,7 +20,7 @@ const stackOf = ({ name, message, stack }: EventError): string =>
 export function recordFailure(span: Span, error: EventError, at?: TimeInput): string {
   recordError(span, error, at);
   span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });
-  const type = error.code ?? error.name;
+  const type = errorTitle(error);
   span.setAttribute("error.type", type);
   return type;
 }

@@ -1,7 +1,9 @@
 import { messageKeyOf } from "../enqueue/enqueue-options.js";
 import { QueueError } from "../errors.js";
+import type { ReadError } from "../instrumentation/read-error.js";
 import { type Duration, durationMs } from "../options/duration.js";
 import { invalidOption } from "../options/option-checks.js";
+import type { ErrorChain } from "../queries/ends/job-error.js";
 import { definitionOf } from "../registry/define-jobs.js";
 import type { JobKey, JobMap, PayloadInput, ResultInput } from "../registry/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../registry/messages.js";
@@ -73,8 +75,12 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
    * @param result What its handler returns. A job without a result schema has none.
    */
   endJob<N extends keyof M & string>(name: N, ...result: ResultOf<M[N]>): void;
-  /** Has it fail for good. */
-  failJob<N extends keyof M & string>(name: N, message: string): void;
+  /**
+   * Has it fail for good.
+   *
+   * @param error What its handler throws, or the message of that. The step gets its `code` and its causes.
+   */
+  failJob<N extends keyof M & string>(name: N, error: string | Error): void;
 }
 
 /** What {@link createTestSteps} needs of a queue. */
@@ -83,6 +89,12 @@ interface StepsQueue<M extends JobMap, S extends MessageMap> {
   readonly messages: S;
   readonly maxPayloadBytes: number;
 }
+
+/** What `errorChain` reads from the row of a failed job. */
+const chainOf = ({ name, message, code, step, cause }: ReadError): ErrorChain => [
+  { name, message, ...(code !== null && { code }), ...(step !== undefined && { step }) },
+  ...(cause === undefined ? [] : chainOf(cause)),
+];
 
 const stores = new WeakMap<object, StepStore>();
 
@@ -176,10 +188,11 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
       const stored = text === null ? {} : { result: JSON.parse(inJsonbOrder(text)) as unknown };
       store.endChild(id, { status: "done", ...stored });
     },
-    failJob(name, message) {
+    failJob(name, thrown) {
       definitionOf(jobs, name);
-      const error = errorLine(storedError(new Error(message)));
-      store.endChild(openJob("steps.failJob()", name), { status: "failed", error });
+      const stored = storedError(typeof thrown === "string" ? new Error(thrown) : thrown);
+      const end = { status: "failed", error: errorLine(stored), thrown: chainOf(stored) } as const;
+      store.endChild(openJob("steps.failJob()", name), end);
     },
   };
   stores.set(steps, store);

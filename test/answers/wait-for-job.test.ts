@@ -43,7 +43,12 @@ describe("a wait ends with the job:", () => {
       },
     });
     const end = await queue.waitForJob(room.db, job);
-    expect(end).toEqual({ status: "failed", id: job.id, error: "Error: No answer 3." });
+    expect(end).toEqual({
+      status: "failed",
+      id: job.id,
+      error: "Error: No answer 3.",
+      cause: { name: "Error", message: "No answer 3." },
+    });
   });
 
   test("cancelled", async () => {

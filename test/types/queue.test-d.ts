@@ -13,6 +13,7 @@ import {
   failedJob,
   isAttemptError,
   isQueueError,
+  type JobError,
   type JobSettings,
   type PayloadInput,
   type PayloadOf,
@@ -81,6 +82,8 @@ test("a wait gives the result as the schema's output", () => {
         readonly status: "failed" | "cancelled";
         readonly id: number;
         readonly error: string | null;
+        readonly code?: string;
+        readonly cause?: JobError;
       }
     | undefined
   >();

@@ -3,8 +3,10 @@ import type { JobState } from "../../tables/job-states.js";
 import type { Progress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { deletedJob } from "../ends/deleted-job.js";
+import { type ErrorChain, errorChain } from "../ends/job-error.js";
 import { microsecondsOf } from "../fence.js";
 import { integerList } from "../list-literals.js";
+import { countChildren, MAY_WAIT_FOR_CHILDREN } from "../progress/count-children.js";
 import { presentProgress, readProgress } from "../progress/present-progress.js";
 import { type Template, template } from "../template.js";
 
@@ -34,6 +36,8 @@ export interface SeenJob {
   readonly result: unknown;
   /** The latest error in one line. */
   readonly error: string | null;
+  /** The error with which it has failed. Null if it has not, or if this role may not read that. */
+  readonly thrown: ErrorChain | null;
 }
 
 /** What a look has found. */
@@ -83,6 +87,7 @@ const isLaterJob = `case when (select $known::text::jsonb) -> id::text ->> 1 is 
 interface Reads {
   readonly journal: boolean;
   readonly createdAt: boolean;
+  readonly errors: boolean;
 }
 
 const text = (reads: Reads): string => `
@@ -105,12 +110,15 @@ const text = (reads: Reads): string => `
       select id, status, name, idempotency_key as key, ${presentProgress} as progress,
         case when status = 'done' then result end as result, true as has_result, last_error as error,
         ${reads.createdAt ? microsecondsOf("created_at") : "null::bigint"} as created_us,
-        (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at
+        (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
+        ${reads.errors ? errorChain() : "null::json"} as thrown,
+        (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+        ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children
       from {jobs} where id = told.id limit 1
     ) as job
     union all
     select gone.id, deleted.status, deleted.name, null, null, deleted.result, deleted.has_result, null,
-      ${microsecondsOf("deleted.created_at")}, false
+      ${microsecondsOf("deleted.created_at")}, false, null, false, false
     from gone left join lateral (${deletedJob(GONE, reads.journal)}) as deleted on true
   )
   select to_json(found)::text as job, null as writers, null as may_read_journal from found
@@ -128,29 +136,47 @@ interface FoundJson extends Omit<SeenJob, "status" | "progress" | "createdUs"> {
   readonly has_result: boolean;
   readonly created_us: number | null;
   readonly may_read_created_at: boolean;
+  readonly may_read_errors: boolean;
+  readonly may_wait_for_children: boolean;
 }
 
 /**
  * Looks at any number of jobs by their ids. Locks nothing.
  *
  * Jobs that are missing are looked for again with the journal, if this role may read it. The time of an enqueue is
- * read once an answer has said that this role may.
+ * read once an answer has said that this role may. Errors are read once a job has failed, if this role may.
  */
 export function lookAtJobs(
   tables: TableNames,
 ): (executor: Executor, jobs: readonly AskedJob[]) => Promise<Look> {
   const templates = new Map<string, Template>();
+  const count = countChildren(tables, true);
   let createdAt = false;
-  const look = async (executor: Executor, jobs: readonly AskedJob[], journal: boolean) => {
-    const name = `look_at_jobs${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}`;
-    const statement = templates.get(name) ?? template(name, text({ journal, createdAt }), tables);
+  let errors = false;
+  const look = async (
+    executor: Executor,
+    jobs: readonly AskedJob[],
+    journal: boolean,
+  ): Promise<Answer> => {
+    const reads = { journal, createdAt, errors };
+    const name = `look_at_jobs${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`;
+    const statement = templates.get(name) ?? template(name, text(reads), tables);
     templates.set(name, statement);
     const answer = readLook(await executor.run(statement.bind(valuesOf(jobs, tables))));
     createdAt ||= answer.mayReadCreatedAt;
-    return answer;
+    errors ||= answer.hasReadableError;
+    return answer.hasReadableError && !reads.errors ? look(executor, jobs, journal) : answer;
+  };
+  const lookAndCount = async (executor: Executor, jobs: readonly AskedJob[]): Promise<Answer> => {
+    const answer = await look(executor, jobs, false);
+    const counted = await count(executor, answer.parents);
+    const found = new Map(answer.found);
+    for (const { id, ...job } of answer.parents)
+      found.set(id, { ...job, progress: counted.get(id) ?? job.progress });
+    return { ...answer, found };
   };
   return async (executor, jobs) => {
-    const first = await look(executor, jobs, false);
+    const first = await lookAndCount(executor, jobs);
     if (!first.mayReadJournal) return first;
     const missing = jobs.filter(({ id }) => first.found.get(id) === "missing");
     const second = await look(executor, missing, true);
@@ -184,6 +210,10 @@ interface Answer extends Look {
   readonly mayReadJournal: boolean;
   /** True only if a row was told of. */
   readonly mayReadCreatedAt: boolean;
+  /** Whether a job has failed, and this role may read its error. */
+  readonly hasReadableError: boolean;
+  /** The jobs that may wait for children. */
+  readonly parents: readonly (SeenJob & { readonly id: number })[];
 }
 
 function readLook(rows: readonly Row[]): Answer {
@@ -196,13 +226,17 @@ function readLook(rows: readonly Row[]): Answer {
     writers: JSON.parse(String(writers)),
     mayReadJournal: mayRead === true,
     mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
+    hasReadableError: jobs.some((job) => job.status === "failed" && job.may_read_errors),
+    parents: jobs
+      .filter((job) => job.may_wait_for_children)
+      .map((job) => ({ ...(seenJob(job) as SeenJob), id: job.id })),
   };
 }
 
 function seenJob(job: FoundJson): SeenJob | "missing" {
-  const { status, name, key, progress, error } = job;
+  const { status, name, key, progress, error, thrown } = job;
   if (status === null) return "missing";
   const result = job.has_result ? job.result : undefined;
   const createdUs = job.created_us ?? (job.may_read_created_at ? undefined : null);
-  return { status, name, key, createdUs, progress: readProgress(progress), result, error };
+  return { status, name, key, createdUs, progress: readProgress(progress), result, error, thrown };
 }

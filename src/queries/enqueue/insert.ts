@@ -103,6 +103,18 @@ export function availableAt(shape: Shape, dueAt: string, limitKey: string): stri
   return `case when ${limitKey} is null then ${withoutKey} else ${inKeyTime(dueAt)} end`;
 }
 
+/** A setting that lasts until its transaction ends: when that sent its first message. Empty or null otherwise. */
+const FIRST_SENT = "drizzle_queue.first_sent_at";
+
+/**
+ * SQL for the `created_at` of a new job. A job hears the messages that were sent since then. So if its transaction has
+ * sent one before, that time counts: both are committed at once, and their order must not matter.
+ */
+const CREATED_AT = `coalesce(nullif(current_setting('${FIRST_SENT}', true), '')::timestamptz, statement_timestamp())`;
+
+/** SQL that notes the time of a message for {@link CREATED_AT}. JSON writes a time in one way, whatever `DateStyle` is. */
+export const NOTE_FIRST_SENT = `set_config('${FIRST_SENT}', to_json(${CREATED_AT}) #>> '{}', true)`;
+
 /** SQL that inserts jobs of a shape. The table is called `job` in `returning`. */
 export function insertSql(shape: Shape, source: Source, returning: string): string {
   const { dueAt, hash, blockers, more, from } = source;
@@ -113,7 +125,7 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
   const row: Readonly<Record<string, string>> = {
     ...given,
     available_at: availableAt(shape, dueAt, given["limit_key"] ?? "null"),
-    created_at: "statement_timestamp()",
+    created_at: CREATED_AT,
     ...(isOrdered && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
     }),

@@ -7,7 +7,12 @@ import { BLOCKED } from "../ordering/ordering.js";
 import { WITHOUT_PROGRESS } from "../progress/present-progress.js";
 import { type Template, template } from "../template.js";
 import { ownTransaction } from "./change-jobs.js";
-import { readStoredJob, type StoredJob, storedJobColumns } from "./stored-job.js";
+import {
+  readStoredJob,
+  type StoredJob,
+  storedJobColumns,
+  withChildrenCounted,
+} from "./stored-job.js";
 
 /** A state of jobs, or "holding" for the failed ones that hold their ordering key. */
 export type KeyState = JobState | "holding";
@@ -84,6 +89,7 @@ export function findByKey(tables: TableNames): KeyFinder {
   });
   const ids = prepare("ids", idsText);
   const jobs = prepare("jobs", jobsText);
+  const counted = withChildrenCounted(tables);
   return {
     async ids(executor, request, isInTransaction) {
       const values = { ...valuesOf(request), in_transaction: isInTransaction };
@@ -95,7 +101,7 @@ export function findByKey(tables: TableNames): KeyFinder {
     },
     async jobs(executor, request, page) {
       const rows = await executor.run(jobs[request.kind].bind({ ...valuesOf(request), ...page }));
-      return rows.map(readStoredJob);
+      return (await counted(executor, rows)).map(readStoredJob);
     },
   };
 }

@@ -7,6 +7,7 @@ import {
   type StoredJobDetails,
   storedJobColumns,
   storedJobDetails,
+  withChildrenCounted,
 } from "./stored-job.js";
 
 const text = `
@@ -19,8 +20,9 @@ export function getJob(
   tables: TableNames,
 ): (executor: Executor, id: number) => Promise<StoredJobDetails | undefined> {
   const prepared = template("get_job", text, tables);
+  const counted = withChildrenCounted(tables);
   return async (executor, id) => {
-    const [row] = await executor.run(prepared.bind({ id }));
+    const [row] = await counted(executor, await executor.run(prepared.bind({ id })));
     return row === undefined ? undefined : readStoredJobDetails(row);
   };
 }

@@ -13,7 +13,7 @@ import {
   readPage,
 } from "./job-place.js";
 import { listFailedJobs } from "./list-failed-jobs.js";
-import { storedJobColumns } from "./stored-job.js";
+import { storedJobColumns, withChildrenCounted } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
 
 /**
@@ -103,7 +103,9 @@ const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string
 export function listJobs(
   tables: TableNames,
 ): (executor: Executor, request: JobsRequest) => Promise<JobsFound> {
+  const counted = withChildrenCounted(tables);
   const prepare = (name: string, order: Order): Texts => ({
+    counted,
     first: template(`list_${name}_jobs`, textOf(order, true), tables),
     further: template(`list_further_${name}_jobs`, textOf(order, false), tables),
   });
@@ -135,19 +137,20 @@ export function listJobs(
   };
 }
 
-/** The statements for the first page, and for further pages. */
+/** The statements for the first page, for further pages, and for the children of their jobs. */
 interface Texts {
   readonly first: Template;
   readonly further: Template;
+  readonly counted: ReturnType<typeof withChildrenCounted>;
 }
 
 async function walk(
   executor: Executor,
-  { first, further }: Texts,
+  { first, further, counted }: Texts,
   { after: place, ...request }: JobsRequest,
 ): Promise<JobsFound> {
   const rows = await executor.run(
     place === null ? first.bind(request) : further.bind({ ...request, ...placeValues(place) }),
   );
-  return readPage(rows, request.limit);
+  return readPage(await counted(executor, rows), request.limit);
 }

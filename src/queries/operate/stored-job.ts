@@ -1,8 +1,10 @@
-import type { Row } from "../../drizzle/executor.js";
+import type { Executor, Row } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { Progress } from "../../tables/progress.js";
 import type { StoredCause, StoredError } from "../../tables/stored-error.js";
+import type { TableNames } from "../../tables/table-names.js";
 import { dueTime, mayHaveSteps } from "../key-time.js";
+import { countChildren, MAY_WAIT_FOR_CHILDREN } from "../progress/count-children.js";
 import { presentProgress, readProgress } from "../progress/present-progress.js";
 
 /** A job as it is stored, without its payload, result and errors, which may be large. */
@@ -42,7 +44,10 @@ export interface StoredJob {
   readonly cancelRequestedAt: Date | null;
   /** The latest error in one line. */
   readonly lastError: string | null;
-  /** What its handler has reported of its latest attempt. Null if it has reported nothing. */
+  /**
+   * What its handler has reported of its latest attempt. While the job waits for children and has reported no numbers,
+   * `done` and `of` count these. Null if there is neither.
+   */
   readonly progress: Progress | null;
 }
 
@@ -69,7 +74,7 @@ const TIMES = ["created_at", "started_at", "finished_at", "lease_until", "cancel
 
 /** The columns of a {@link StoredJob}, for a select list in a lateral query behind `WITHOUT_PROGRESS`. */
 export const storedJobColumns = `
-  ${presentProgress} as progress, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, blockers, locked_by, last_error,
+  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, blockers, locked_by, last_error,
   date_part('epoch', ${dueTime()}) * 1000 as available_at,
   ${TIMES.map((column) => `date_part('epoch', ${column}) * 1000 as ${column}`).join(", ")}`;
 
@@ -111,6 +116,7 @@ interface JobJson {
   readonly lease_until: number | string | null;
   readonly cancel_requested_at: number | string | null;
   readonly progress: unknown;
+  readonly may_wait_for_children: boolean;
 }
 
 interface DetailsJson extends JobJson {
@@ -131,6 +137,23 @@ export function readStoredJobDetails(row: Row): StoredJobDetails {
   const { payload, result, errors, has_steps: hasSteps, limit_key: limitKey } = json;
   const details = { payload, result, limitKey, errors: (errors ?? []).map(errorOf), hasSteps };
   return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };
+}
+
+/** Puts the count of their children into the progress of jobs. Takes and gives rows for {@link readStoredJob}. */
+export function withChildrenCounted(
+  tables: TableNames,
+): (executor: Executor, rows: readonly Row[]) => Promise<readonly Row[]> {
+  const count = countChildren(tables);
+  return async (executor, rows) => {
+    const jobs = rows.map(({ job }): JobJson | null => JSON.parse(String(job)));
+    const parents = jobs.flatMap((job) => (job?.may_wait_for_children ? [jobOf(job)] : []));
+    const counted = await count(executor, parents);
+    return rows.map((row, place) => {
+      const job = jobs[place];
+      const progress = job && counted.get(job.id);
+      return progress ? { ...row, job: JSON.stringify({ ...job, progress }) } : row;
+    });
+  };
 }
 
 /** Reads a stored error. It may have been written by hand, in any form. */

@@ -1,4 +1,5 @@
 import { deletedJob } from "../ends/deleted-job.js";
+import { type ErrorChain, errorChain } from "../ends/job-error.js";
 import { childCount, childIds, childKeys, isListedChild } from "./child-ids.js";
 
 /**
@@ -15,6 +16,8 @@ export interface ChildEnd {
   readonly result?: unknown;
   /** Its last error in one line. */
   readonly error?: string | null;
+  /** The error with which it has failed. Missing if a worker of 0.2.0 has ended the step. */
+  readonly thrown?: ErrorChain;
   /** Its result is left out, since those of the step exceed {@link MAX_RESULTS_BYTES}. */
   readonly isTooLarge?: true;
   /** Only the journal knows that it was done, and that keeps no results. */
@@ -30,10 +33,14 @@ export const childEnds = (value: string): string => `(${value} #>> '{}')::jsonb`
 /** The value of a step as JSON text, whatever its kind is. */
 export const valueText = `case when kind = 'jobs' then value #>> '{}' else value::text end`;
 
+/** The error of the child at hand. In a step of more than 100 jobs its messages are short, so that all fit one value. */
+const thrown = errorChain(`(select case when ${childCount("wait")} > 100 then 200 else 2000 end)`);
+
 /** One {@link ChildEnd} as JSON text. */
 const childEnd = `
   case
-    when status <> 'done' then concat('{"id":', id, ',"status":"', status, '","error":', coalesce(to_json(error), 'null'), '}')
+    when status <> 'done' then concat('{"id":', id, ',"status":"', status, '","error":', coalesce(to_json(error), 'null'),
+      ',"thrown":' || thrown::text, '}')
     when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
     when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
     else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}')
@@ -52,7 +59,7 @@ const gathered = (children: string): string => `
  */
 const inRange = `
   select id as place, id, finished_at as at, last_error as error, outcome as status, result, false as is_result_gone,
-    false as is_too_large
+    false as is_too_large, ${thrown} as thrown
   from {jobs}
   where id between (select (wait.children #>> '{range,0}')::bigint) and (select (wait.children #>> '{range,1}')::bigint)
     and parent_id = wait.id and coalesce(pg_column_size(result), 0) <= 512 and pg_column_compression(result) is null`;
@@ -67,7 +74,7 @@ const GONE = {
 
 /** The children one by one. After a requeue, the step's earlier value also knows those that were done. */
 const oneByOne = (readsJournal: boolean): string => `
-  select listed.place, listed.id, job.finished_at as at, job.last_error as error,
+  select listed.place, listed.id, job.finished_at as at, job.last_error as error, job.thrown,
     case
       when job.id is not null then job.outcome
       when listed.earlier ->> 'status' = 'done' then 'done'
@@ -81,7 +88,7 @@ const oneByOne = (readsJournal: boolean): string => `
     unnest(${childIds("wait")}), ${childKeys("wait")}, jsonb_array_elements(${childEnds("wait.value")})
   ) with ordinality as listed(id, key, earlier, place)
   left join lateral (
-    select id, finished_at, outcome, result, last_error from {jobs} where ${isListedChild("wait")} limit 1
+    select id, finished_at, outcome, result, last_error, ${thrown} as thrown from {jobs} where ${isListedChild("wait")} limit 1
   ) as job on true
   left join lateral (${deletedJob(GONE, readsJournal)}) as deleted on true`;
 

@@ -1,5 +1,6 @@
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
+import { NOTE_FIRST_SENT } from "../enqueue/insert.js";
 import { type Template, template } from "../template.js";
 
 /** The payload of a notification that is for every worker: a message was sent. */
@@ -15,6 +16,6 @@ export const sendMessageTemplate = (tables: TableNames): Template =>
       where pg_current_xact_id() is not null
       returning id::text as id, (
         select count(pg_notify('{channel}', '${MESSAGE_SENT}')) from (select from {workers} where waiting and ${IS_ALIVE} limit 1) as worker
-      ) as told`,
+      ) as told, ${NOTE_FIRST_SENT} as noted`,
     tables,
   );

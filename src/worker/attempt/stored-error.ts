@@ -1,4 +1,4 @@
-import { causesOf } from "../../errors.js";
+import { causesOf, errorTitle } from "../../errors.js";
 import { clean, type ReadError, readError } from "../../instrumentation/read-error.js";
 import { IN_STEP } from "../../queries/operate/error-kind.js";
 
@@ -19,7 +19,10 @@ const MAX_STEP_LENGTH = 100;
 export function errorLine(error: ReadError, step?: string): string {
   // The message of a `FailJob` says why there is no further attempt, so its causes are left out.
   const isVerdict = error.name === "FailJob" && error.message !== "";
-  const said = [error, ...(isVerdict ? [] : causesOf(error))].map(lineOf);
+  const all = [error, ...(isVerdict ? [] : causesOf(error))];
+  // The message of a `JobFailedError` ends with the line of its child's error.
+  const ofChildren = all.filter(({ name }) => name === "JobFailedError").flatMap(causesOf);
+  const said = all.filter((each) => !ofChildren.includes(each)).map(lineOf);
   // Many errors repeat the message of their cause.
   const news = said.filter(
     (line, at) => !said.slice(0, at).some((earlier) => earlier.includes(line)),
@@ -32,7 +35,7 @@ export function errorLine(error: ReadError, step?: string): string {
 }
 
 function lineOf({ code, name, message }: ReadError): string {
-  const title = firstLine(code ?? name);
+  const title = firstLine(errorTitle({ code, name }));
   return message === "" ? title : `${title}: ${firstLine(message)}`;
 }
 

@@ -1,4 +1,5 @@
 import { JobFailedError } from "../../errors.js";
+import { failureOf } from "../../queries/ends/job-error.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "../../queries/steps/child-ends.js";
 import type { JobDefinition } from "../../registry/job-definition.js";
 import { readResult } from "../../registry/read-result.js";
@@ -13,9 +14,9 @@ import { misused } from "./step-rules.js";
 export function childResult(
   name: string,
   definition: JobDefinition,
-  { id, status, error = null, result, isTooLarge, isResultGone }: ChildEnd,
+  { id, status, error = null, thrown, result, isTooLarge, isResultGone }: ChildEnd,
 ): ChildResult<JobDefinition> {
-  if (status !== "done") return { status, id, error };
+  if (status !== "done") return { status, id, error, ...failureOf(thrown) };
   if (isResultGone && definition.result !== undefined)
     return { status: "deleted", id, error: "It was done, but no table has kept its result." };
   if (isTooLarge)
@@ -37,5 +38,5 @@ export function resultOfOne(
 ): unknown {
   const child = childResult(jobName, definition, end as ChildEnd);
   if (child.status === "done") return child.result;
-  throw new JobFailedError({ jobId: child.id, jobName }, child.status, child.error);
+  throw new JobFailedError({ jobId: child.id, jobName }, child.status, child.error, child.cause);
 }

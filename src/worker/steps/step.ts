@@ -1,5 +1,6 @@
 import type { PayloadOf } from "../../enqueue/enqueue.js";
 import type { EnqueueOptions } from "../../enqueue/enqueue-options.js";
+import type { JobError } from "../../errors.js";
 import type { Duration } from "../../options/duration.js";
 import type {
   Backoff,
@@ -28,6 +29,10 @@ export type ChildResult<D> =
       readonly id: number;
       /** Its last error in one line; null without one. */
       readonly error: string | null;
+      /** The code of the error with which it has failed, or of the first cause that has one. */
+      readonly code?: string;
+      /** The error with which it has failed, as plain JSON. */
+      readonly cause?: JobError;
     };
 
 /** Gives a step tries of its own. Its `catch` then sees only the final failure, a `StepFailedError`. */

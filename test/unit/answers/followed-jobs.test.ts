@@ -11,6 +11,7 @@ const queued: SeenJob = {
   progress: null,
   result: null,
   error: null,
+  thrown: null,
 };
 const done: SeenJob = { ...queued, status: "done" };
 

@@ -1,0 +1,87 @@
+import type { Executor } from "../../drizzle/executor.js";
+import type { Progress } from "../../tables/progress.js";
+import type { TableNames } from "../../tables/table-names.js";
+import { mayHaveSteps } from "../key-time.js";
+import { integerList } from "../list-literals.js";
+import { withoutJit } from "../operate/without-jit.js";
+import { childCount } from "../steps/child-ids.js";
+import { openChildrenOf, openJobsOf } from "../steps/open-children.js";
+import { template } from "../template.js";
+
+/**
+ * SQL for whether the job at hand may wait for children: its time allows for steps, and one of its runs has ended. The
+ * children of other jobs are not counted, so jobs without steps cost no statement.
+ */
+export const MAY_WAIT_FOR_CHILDREN = `(${mayHaveSteps()}
+  and case status when 'queued' then lease_version > 0 when 'running' then lease_version > 1 else false end)`;
+
+const mayRead = (table: string, columns: readonly string[]): string =>
+  columns
+    .map((column) => `has_column_privilege(to_regclass(${table}::text), '${column}', 'select')`)
+    .join(" and ");
+
+/** A statement that names a column is refused to a role without a grant on it, and that ends the app's transaction. */
+const mayCountText = `
+  select ${mayRead("$steps", ["id", "job_id", "children", "started_at", "ended_at"])}
+    and ${mayRead("$jobs", ["created_at", "finished_at", "parent_id", "input_hash"])} as may_count`;
+
+const countText = `
+  select parent.id::text as id, counted.total::text as total, counted.open::text as open
+  from unnest($ids::text::bigint[]) as parent(id)
+  cross join lateral (
+    select sum(${childCount("step")}) as total, sum(case
+      when ended_at is not null then 0
+      -- The step has inserted all its jobs, so their index has them. Otherwise some may have another parent.
+      when children -> 'range' is not null then (select count(*) from (${openChildrenOf("step")}) as open)
+      else (select count(*) from (${openJobsOf("step")}) as open)
+    end) as open
+    from {steps} as step
+    where job_id = parent.id and children is not null
+      -- An older step is left over from an earlier job of this id.
+      and started_at >= (select created_at from {jobs} where id = parent.id limit 1)
+    having bool_or(ended_at is null)
+  ) as counted`;
+
+/** A job whose progress is to be shown. */
+interface Reported {
+  readonly id: number;
+  readonly progress: Progress | null;
+}
+
+/** The progress of jobs that wait for children, by their ids. */
+export type CountChildren = (
+  executor: Executor,
+  jobs: readonly Reported[],
+) => Promise<ReadonlyMap<number, Progress>>;
+
+/**
+ * Counts the children of jobs that wait for some: `of` all that their steps have enqueued, `done` have ended. If each
+ * child counted itself as it ends, all would wait for one row. Locks nothing.
+ *
+ * A handler's note is kept. A job is left out if its handler has reported numbers, and all are if this role may not count.
+ *
+ * @param hasOneRole Whether all calls come with the same role. Then its grants are read only until they suffice.
+ */
+export function countChildren(tables: TableNames, hasOneRole = false): CountChildren {
+  const grants = template("may_count_children", mayCountText, tables);
+  const count = template("count_children", withoutJit(countText, "id", "total", "open"), tables);
+  let isGranted = false;
+  const mayCount = async (executor: Executor): Promise<boolean> => {
+    if (hasOneRole && isGranted) return true;
+    const [row] = await executor.run(grants.bind({ steps: tables.steps, jobs: tables.jobs }));
+    isGranted = row?.["may_count"] === true;
+    return isGranted;
+  };
+  return async (executor, jobs) => {
+    const silent = jobs.filter(({ progress }) => (progress?.done ?? progress?.of) === undefined);
+    if (silent.length === 0 || !(await mayCount(executor))) return new Map();
+    const notes = new Map(silent.map(({ id, progress }) => [id, progress]));
+    const rows = await executor.run(count.bind({ ids: integerList([...notes.keys()]) }));
+    return new Map(
+      rows.map(({ id, total, open }) => [
+        Number(id),
+        { done: Number(total) - Number(open), of: Number(total), ...notes.get(Number(id)) },
+      ]),
+    );
+  };
+}
