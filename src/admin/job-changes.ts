@@ -15,12 +15,18 @@ export interface RequeueOptions {
    */
   readonly anew?: boolean | undefined;
   /**
+   * The name of a step, as `listSteps` gives it. This step and all that began after its end run again, with
+   * other keys. Earlier steps stay, and so do those that ran beside it. Not with `anew`. @default the job
+   * resumes where it has failed
+   */
+  readonly from?: string | undefined;
+  /**
    * Whether the job also runs if the answer would be `handled` or `gave_up`. That may be a second
    * effect. @default true for `requeue`, false for `requeueMany`
    */
   readonly evenIfHandled?: boolean | undefined;
   /**
-   * With `anew`: whether the job also runs if the answer would be `keys_taken`. Its new steps get
+   * With `anew` or `from`: whether the job also runs if the answer would be `keys_taken`. Its new steps get
    * the old results of the children that are done under an idempotency key. @default false
    */
   readonly reuseResults?: boolean | undefined;
@@ -77,9 +83,9 @@ export interface JobChanges<N extends string> {
    * Runs a failed or cancelled job again: it is due at once, and has all its attempts.
    *
    * Its errors and its idempotency key stay. So do its steps that have succeeded. Waits that timed
-   * out begin again, and jobs of its steps that failed are requeued too, unless it has handled
+   * out begin again, steps get new tries, and jobs of its steps that failed are requeued too, unless it has handled
    * that and gone on. With `{ anew: true }` it forgets all its steps, and its children that have
-   * not succeeded are cancelled and replaced.
+   * not succeeded are cancelled and replaced. With `{ from: "charge" }` it does so from that step on.
    *
    * It takes its old place among the jobs of its ordering key, behind one that has started.
    *

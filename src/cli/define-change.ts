@@ -26,18 +26,22 @@ export interface ChangeRequest {
   readonly ids: readonly number[];
   /** Whether the operator has named each job, by its id or its idempotency key. */
   readonly areNamed: boolean;
-  /** The command's own options that were given. */
-  readonly flags: ReadonlySet<string>;
+  /** The command's own options that were given, with their values. */
+  readonly flags: ReadonlyMap<string, string | undefined>;
 }
 
 /** An option that a command takes beside the filter. */
 interface Flag {
   readonly name: string;
   readonly about: string;
+  /** The name of its value in the help, if it takes one. */
+  readonly value?: string;
   /** Whether it is refused beside a filter. */
   readonly takesIds?: boolean;
-  /** The option without which it is refused. */
-  readonly needs?: string;
+  /** It is refused without one of these options. */
+  readonly needs?: readonly string[];
+  /** The option beside which it is refused. */
+  readonly excludes?: string;
 }
 
 /** A command that changes jobs, by their ids or by a filter. */
@@ -89,7 +93,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const key = keyOf(options, state);
       const isFiltered = [state, name, queue, error].some((part) => part !== undefined);
       const given = command.flags?.filter((flag) => Object.hasOwn(options, flag.name)) ?? [];
-      const flags = new Set(given.map((flag) => flag.name));
+      const flags = new Map(given.map((flag) => [flag.name, textOf(options, flag)]));
       const isOne = options.key !== undefined;
       const areNamed = isOne || !isFiltered;
       checkJobs(command, { hasIds: ids.length > 0, isFiltered });
@@ -143,16 +147,28 @@ function checkJobs(
 
 /** @throws {UsageError} unless the given options go with each other, and with a filter if there is one. */
 function checkFlags(given: readonly Flag[], areNamed: boolean): void {
-  for (const { name, takesIds = false, needs } of given) {
+  const has = (other: string | undefined): boolean => given.some(({ name }) => name === other);
+  for (const { name, takesIds = false, needs, excludes } of given) {
     if (takesIds && !areNamed)
       throw new UsageError(`--${name} takes ids, and no filter: name each job.`);
-    if (needs !== undefined && !given.some((flag) => flag.name === needs))
-      throw new UsageError(`--${name} needs --${needs}.`);
+    if (needs !== undefined && !needs.some(has))
+      throw new UsageError(`--${name} needs --${needs.join(" or --")}.`);
+    if (has(excludes)) throw new UsageError(`Give either --${name} or --${excludes}.`);
   }
 }
 
 const flagOptions = (flags: readonly Flag[] = []): CommandOptions =>
-  Object.fromEntries(flags.map(({ name, about }) => [name, { type: "boolean", about }]));
+  Object.fromEntries(
+    flags.map(({ name, about, value }) => [
+      name,
+      value === undefined ? { type: "boolean", about } : { type: "string", value, about },
+    ]),
+  );
+
+function textOf(options: Readonly<Record<string, unknown>>, { name }: Flag): string | undefined {
+  const given = options[name];
+  return typeof given === "string" ? given : undefined;
+}
 
 /** A longer list is summed up. Only the jobs that need a word are then listed. */
 const MOST_LISTED = 20;

@@ -31,6 +31,7 @@ export const queue = createQueue({
     holding: defineJob({ payload, result, orderingKey: () => "ada", holdKeyWhenFailed: true }),
     numbered: defineJob({ payload, result, orderingKey: () => "ada", sequenceNumber: Number }),
   }),
+  messages: { answer: z.string() },
 });
 export const admin = createAdmin({ queue });
 

@@ -32,6 +32,24 @@ test("the emergency command says what it has skipped and why, also among many jo
   expect(await shop.statusOf(charge)).toBe("queued");
 });
 
+test("--from names the steps that run again, or those that there are", async () => {
+  const shop = openShop(room, "flight");
+  const trip = await shop.run(shop.saga());
+  const refusalOf = async (...args: (string | number)[]) => (await requeue(...args)).errors;
+  expect(await refusalOf(trip, "--from", "hotel", "--anew")).toContain("either --from or --anew");
+  expect(await refusalOf("--name", "flow", "--from", "hotel")).toContain("--from takes ids");
+  expect(await requeue(trip, "--from", "hostel")).toMatchObject({
+    code: 1,
+    output: expect.stringContaining('Its steps are "hotel", "flight", "cancel hotel".'),
+  });
+  expect(await shop.statusOf(trip)).toBe("failed");
+
+  const { code, output } = await requeue(trip, "--from", "flight");
+  expect(code).toBe(0);
+  expect(output).toContain('These steps run again, with new keys: "flight", "cancel hotel".');
+  expect(output).toContain("These may have undone or replaced earlier work.");
+});
+
 test("--anew names the children that would not run again, and a replaced child is refused", async () => {
   const shop = openShop(room, "flight");
   const trip = await shop.run(shop.saga("keyed"));

@@ -1,5 +1,5 @@
 import type { FamilyJob, FamilyWait } from "../../queries/steps/read-families.js";
-import type { Handled, Objection } from "./requeue-rule.js";
+import { type Handled, type Objection, stepNames } from "./requeue-rule.js";
 
 /** Says in a sentence or two why the requeue of `job` may do harm. */
 export function objectionText(job: FamilyJob, objection: Objection): string {
@@ -22,13 +22,33 @@ function handledText(job: FamilyJob, { child, parent, parentDid }: Handled): str
   return `${who} ${parentDid === "done" ? "is done" : "went on"} ${without}.`;
 }
 
-/** So many jobs are named. */
+/** Lists the steps to which a job could go back. */
+export function noSuchStepText(job: FamilyJob): string {
+  const names = stepNames(job);
+  return names.length === 0 ? "It has no steps." : `Its steps are ${stepsText(names)}.`;
+}
+
+/** Lists the steps that run again when a job goes back to the step `from`. A step that only threw is among them. */
+export function rewindText({ waits, error }: FamilyJob, from: string): string {
+  const stays = new Set(waits.flatMap(({ kind, name }) => (kind === "step" ? [name] : [])));
+  const threw = error?.step === undefined || stays.has(error.step) ? [] : [error.step];
+  const forgotten = waits.filter(({ isRewound }) => isRewound).map(({ name }) => name);
+  return `These steps run again, with new keys: ${stepsText([...new Set([from, ...forgotten, ...threw])])}.`;
+}
+
+/** So many jobs or steps are named. */
 const MOST_NAMED = 10;
+
+function listText(texts: readonly string[]): string {
+  const more = texts.length > MOST_NAMED ? ` and ${texts.length - MOST_NAMED} more` : "";
+  return texts.slice(0, MOST_NAMED).join(", ") + more;
+}
+
+const stepsText = (names: readonly string[]): string => listText(names.map((name) => `"${name}"`));
 
 function doneText(waits: readonly FamilyWait[]): string {
   const jobs = waits.flatMap(
     ({ children }) => children?.doneWithKey.map((id) => `job ${id} ("${children.name}")`) ?? [],
   );
-  const more = jobs.length > MOST_NAMED ? ` and ${jobs.length - MOST_NAMED} more` : "";
-  return jobs.slice(0, MOST_NAMED).join(", ") + more;
+  return listText(jobs);
 }

@@ -20,6 +20,7 @@ import {
 /** How jobs are requeued. See `RequeueOptions`. */
 export interface RequeueMode {
   readonly anew: boolean;
+  readonly from: string | undefined;
   readonly evenIfHandled: boolean;
   readonly reuseResults: boolean;
 }
@@ -46,7 +47,7 @@ export type Objection =
 
 /** What the rule says of a job. */
 export type Decision =
-  | { readonly answer: "open" | "done" | "replaced" | "busy" }
+  | { readonly answer: "open" | "done" | "replaced" | "no_such_step" | "busy" }
   | { readonly answer: "refused"; readonly objection: Objection }
   | {
       readonly answer: "requeued";
@@ -61,7 +62,7 @@ type Members = ReadonlyMap<number, JobAction>;
 /**
  * Decides whether a job runs again, and what else has to change with it.
  *
- * @param restarted The jobs that begin anew by an earlier decision of the same call.
+ * @param restarted The jobs that begin anew, or go back to a step, by an earlier decision of the same call.
  */
 export function decideRequeue(
   families: Families,
@@ -71,7 +72,9 @@ export function decideRequeue(
 ): Decision {
   if (root.isReplaced) return { answer: "replaced" };
   if (!isOver(root)) return { answer: isOpen(root) ? "open" : "done" };
-  const members = membersOf(families, root, mode.anew, restarted);
+  if (mode.from !== undefined && !stepNames(root).includes(mode.from))
+    return { answer: "no_such_step" };
+  const members = membersOf(families, root, mode, restarted);
   const objections = objectionsTo(families, members);
   const objection = objections.find((each) =>
     each.answer === "keys_taken" ? each.mayBeUndone && !mode.reuseResults : !mode.evenIfHandled,
@@ -80,6 +83,11 @@ export function decideRequeue(
   const plan = planOf(families, root, members, mode);
   return plan === undefined ? { answer: "busy" } : { answer: "requeued", plan, objections };
 }
+
+/** The steps to which a job can go back: those that have a row, and those that its last error names. */
+export const stepNames = ({ waits, error }: FamilyJob): readonly string[] => [
+  ...new Set([...waits.map(({ name }) => name), error?.afterStep ?? [], error?.step ?? []].flat()),
+];
 
 const jobsOf = (families: Families, ids: Iterable<number>): readonly FamilyJob[] =>
   [...ids].flatMap((id) => families.get(id) ?? []);
@@ -98,34 +106,81 @@ const waitOf = (parent: FamilyJob, { stepId }: Parent): FamilyWait | undefined =
 
 const isOpen = ({ status }: FamilyJob): boolean => status === "queued" || status === "running";
 
+/** Whether the job runs again with its steps, or with some of them. */
+const goesOn = (action: JobAction | undefined): boolean =>
+  action === "resume" || action === "rewind";
+
 const runsAgain = (action: JobAction | undefined): boolean =>
-  action === "resume" || action === "restart";
+  goesOn(action) || action === "restart";
 
-/** Whether the job's steps no longer count, since new ones take their place. */
-const losesSteps = (action: JobAction | undefined): boolean =>
-  action === "restart" || action === "replace" || action === "repeat";
+/** Whether a step of the job no longer counts, since a new one takes its place. */
+const loses = (action: JobAction | undefined, wait: FamilyWait | undefined): boolean =>
+  action === "rewind"
+    ? wait?.isRewound === true
+    : action === "restart" || action === "replace" || action === "repeat";
 
-const isVerdict = ({ error }: FamilyJob): boolean =>
-  error?.name === "FailJob" || error?.name === "JobFailedError";
+const lostWaits = (job: FamilyJob, members: Members): readonly FamilyWait[] =>
+  job.waits.filter((wait) => loses(members.get(job.id), wait));
 
-/** Whether the job's function gave up by itself, outside of a step. With the same records it would do that again. */
-const gaveUp = (job: FamilyJob): boolean => isVerdict(job) && job.error?.step === undefined;
+/** Whether the step that waits for a child no longer counts. */
+function isLost(families: Families, link: Parent, members: Members): boolean {
+  const parent = parentOf(families, link);
+  return parent !== undefined && loses(members.get(parent.id), waitOf(parent, link));
+}
+
+const VERDICTS: readonly unknown[] = ["FailJob", "JobFailedError", "StepFailedError"];
+
+const isVerdict = ({ error }: FamilyJob): boolean => VERDICTS.includes(error?.name);
+
+/**
+ * Whether the job's function gave up over a failure, outside of a step. With the same records it would do that again.
+ *
+ * If the error names no step, the last failure is taken for the reason. A step's final failure is named by the error that
+ * it is or has caused.
+ */
+const gaveUpOver = (job: FamilyJob, wait: FamilyWait): boolean =>
+  isVerdict(job) &&
+  (job.error?.step === undefined
+    ? wait.isLastFailure
+    : wait.kind === "error" && wait.name === job.error.step);
+
+/**
+ * Whether the function went on from a failure to a step that only threw, and so has no row. That is assumed if the requeue
+ * goes back to such a step. It is also assumed of a step's final failure, if the job ended with another step's error.
+ */
+function endedInFallback(
+  { error, waits }: FamilyJob,
+  wait: FamilyWait,
+  action?: JobAction,
+): boolean {
+  if (action === "rewind" && !waits.some(({ isRewound }) => isRewound)) return true;
+  if (wait.kind !== "error" || error?.step === undefined) return false;
+  return error.step !== wait.name && error.name !== "StepFailedError";
+}
 
 /**
  * Whether a wait is open, or its failure may be why the job ended.
  *
  * If the function began a step after a failure, it has handled that: a second try could run both branches, such as a
- * charge and its fallback. The exception is the last failure before the function gave up.
+ * charge and its fallback. The exception is the failure over which the function gave up, unless the operator has named
+ * the step to go back to.
  */
-const isUnhandled = (job: FamilyJob, wait: FamilyWait): boolean =>
-  wait.isOpen || (wait.hasFailed && (!wait.wentOn || (wait.isLastFailure && gaveUp(job))));
+function isUnhandled(job: FamilyJob, wait: FamilyWait, action: JobAction | undefined): boolean {
+  if (!goesOn(action) || loses(action, wait)) return false;
+  if (wait.isOpen) return true;
+  if (!wait.hasFailed) return false;
+  if (!wait.wentOn) return !endedInFallback(job, wait, action);
+  return action === "resume" && gaveUpOver(job, wait);
+}
 
-const unhandledWaits = (job: FamilyJob): readonly FamilyWait[] =>
-  job.waits.filter((wait) => isUnhandled(job, wait));
+const unhandledWaits = (job: FamilyJob, members: Members): readonly FamilyWait[] =>
+  job.waits.filter((wait) => isUnhandled(job, wait, members.get(job.id)));
 
 /** The failed steps and waits after which a function took further steps, and then gave up. */
 const gaveUpAfter = (job: FamilyJob): readonly string[] => [
-  ...unhandledWaits(job).flatMap(({ name, wentOn }) => (wentOn ? [name] : [])),
+  ...job.waits
+    .filter((wait) => wait.hasFailed && wait.wentOn && gaveUpOver(job, wait))
+    .map(({ name }) => name),
   ...(isVerdict(job) && job.error?.afterStep !== undefined ? [job.error.afterStep] : []),
 ];
 
@@ -133,12 +188,13 @@ const gaveUpAfter = (job: FamilyJob): readonly string[] => [
 function membersOf(
   families: Families,
   root: FamilyJob,
-  anew: boolean,
+  { anew, from }: RequeueMode,
   restarted: ReadonlySet<number>,
 ): Members {
-  const members = new Map<number, JobAction>([[root.id, anew ? "restart" : "resume"]]);
+  const ofRoot = anew ? "restart" : from === undefined ? "resume" : "rewind";
+  const members = new Map<number, JobAction>([[root.id, ofRoot]]);
 
-  /** What becomes of a child whose parent loses its steps. */
+  /** What becomes of a child whose parent loses the step that waits for it. */
   const afterRestart = (child: FamilyJob): JobAction => {
     if (child.status === "done") return "repeat";
     if (!child.hasIdempotencyKey) return "replace";
@@ -146,27 +202,24 @@ function membersOf(
     if (isOpen(child)) return "keep";
     const isShared = child.parents.some((link) => {
       const parent = parentOf(families, link);
-      return parent !== undefined && !parent.isReplaced && !losesSteps(members.get(parent.id));
+      return parent !== undefined && !parent.isReplaced && !isLost(families, link, members);
     });
     return isShared ? "resume" : "replace";
   };
 
-  const actionOf = (child: FamilyJob, ofParent: JobAction): JobAction => {
-    if (restarted.has(child.id)) return "keep";
-    return ofParent === "resume" ? "resume" : afterRestart(child);
+  const add = (child: FamilyJob, action: JobAction): void => {
+    if (!members.has(child.id) && !child.isReplaced)
+      members.set(child.id, restarted.has(child.id) ? "keep" : action);
   };
 
   // The loop also visits the members that it adds.
-  for (const [id, action] of members) {
+  for (const id of members.keys()) {
     const job = families.get(id);
-    if (job === undefined || action === "keep") continue;
-    const children =
-      action === "resume"
-        ? childrenOf(families, unhandledWaits(job)).filter(isOver)
-        : childrenOf(families, job.waits);
-    for (const child of children)
-      if (!members.has(child.id) && !child.isReplaced)
-        members.set(child.id, actionOf(child, action));
+    if (job === undefined) continue;
+    for (const child of childrenOf(families, unhandledWaits(job, members)).filter(isOver))
+      add(child, "resume");
+    for (const child of childrenOf(families, lostWaits(job, members)))
+      add(child, afterRestart(child));
   }
   return members;
 }
@@ -176,11 +229,15 @@ function objectionsTo(families: Families, members: Members): readonly Objection[
   const where = (fits: (action: JobAction | undefined) => boolean): readonly FamilyJob[] =>
     jobs.filter(({ id }) => fits(members.get(id)));
   const handled = where(runsAgain).flatMap((job) => whyHandled(families, job, members) ?? []);
-  const gaveUpAfterSteps = where((action) => action === "resume").flatMap((job) =>
-    gaveUpAfter(job).map((step): Objection => ({ answer: "gave_up", job, step })),
-  );
-  const beginAnew = where(losesSteps);
-  const waits = beginAnew.flatMap((job) => job.waits.filter(hasDoneKeys));
+  const losesAll = (job: FamilyJob): boolean =>
+    members.get(job.id) === "rewind" && job.waits.every(({ isRewound }) => isRewound);
+  const gaveUpAfterSteps = where(goesOn)
+    .filter((job) => !losesAll(job))
+    .flatMap((job) =>
+      gaveUpAfter(job).map((step): Objection => ({ answer: "gave_up", job, step })),
+    );
+  const beginAnew = where((action) => action !== "resume" && action !== "keep");
+  const waits = beginAnew.flatMap((job) => lostWaits(job, members).filter(hasDoneKeys));
   const keysTaken: readonly Objection[] =
     waits.length > 0 ? [{ answer: "keys_taken", waits, mayBeUndone: beginAnew.some(mayUndo) }] : [];
   return [...handled.slice(0, 1), ...gaveUpAfterSteps.slice(0, 1), ...keysTaken];
@@ -216,7 +273,8 @@ function whyHandled(
   const reasons = child.parents.map((link): Handled | undefined => {
     const parent = parentOf(families, link);
     if (parent === undefined) return { answer: "handled", child, parent, parentDid: "deleted" };
-    if (members.get(parent.id) === "resume" && !waitsAgain(parent, link))
+    const action = members.get(parent.id);
+    if (goesOn(action) && !waitsAgain(parent, link, action))
       return { answer: "handled", child, parent, parentDid: "went_on" };
     if (members.has(parent.id) || below.includes(parent.id)) return undefined;
     const parentDid = whatParentDid(parent, link);
@@ -227,10 +285,10 @@ function whyHandled(
   return decisive ?? (reasons.includes(undefined) ? undefined : reasons[0]);
 }
 
-/** Whether a parent that resumes will wait for its child. */
-function waitsAgain(parent: FamilyJob, link: Parent): boolean {
+/** Whether a parent that goes on will wait for its child, in the same step or in a new one. */
+function waitsAgain(parent: FamilyJob, link: Parent, action: JobAction | undefined): boolean {
   const wait = waitOf(parent, link);
-  return wait !== undefined && isUnhandled(parent, wait);
+  return wait !== undefined && (loses(action, wait) || isUnhandled(parent, wait, action));
 }
 
 /** Undefined if the parent still waits for its child, or has failed with the child's failure. */
@@ -263,10 +321,10 @@ function planOf(
   const stopped = others.filter(
     ({ parent, wait }) => isOver(parent) && !wait.isOpen && !wait.wentOn,
   );
-  const resumed = jobsOf(families, members.keys()).filter(({ id }) => members.get(id) === "resume");
+  const resumed = jobsOf(families, members.keys()).filter(({ id }) => goesOn(members.get(id)));
   const waits = new Map<number, WaitAction>([
     ...stopped.map(({ wait }) => [wait.id, "reopen"] as const),
-    ...resumed.flatMap(unhandledWaits).flatMap(whenResumed),
+    ...resumed.flatMap((job) => whenResumed(job, members)),
   ]);
   // Only jobs with an ordering key can be debounced.
   const dataFrom = (mode.evenIfHandled ? [] : endedAncestors(families, root))
@@ -300,11 +358,22 @@ const otherParents = (families: Families, members: Members): readonly OtherParen
       }),
     );
 
-/** A job that resumes forgets what has failed, or it would fail at the same place again. */
-function whenResumed(wait: FamilyWait): readonly (readonly [id: number, WaitAction])[] {
-  const { id, hasFailed, isOverdue, children } = wait;
-  if (children?.areGone === true) return [[id, "forget"]];
-  return hasFailed || isOverdue || children !== null ? [[id, "begin"]] : [];
+/**
+ * A job that goes on forgets what has failed, or it would fail at the same place again. It also forgets the pauses of
+ * steps, since these count the tries.
+ */
+function whenResumed(
+  job: FamilyJob,
+  members: Members,
+): readonly (readonly [id: number, WaitAction])[] {
+  const action = members.get(job.id);
+  return job.waits.flatMap((wait): readonly (readonly [number, WaitAction])[] => {
+    const { id, kind, hasFailed, isOverdue, children } = wait;
+    if (kind === "retry" || loses(action, wait)) return [[id, "forget"]];
+    if (!isUnhandled(job, wait, action)) return [];
+    if (kind === "error" || children?.areGone === true) return [[id, "forget"]];
+    return hasFailed || isOverdue || children !== null ? [[id, "begin"]] : [];
+  });
 }
 
 function endedAncestors(families: Families, job: FamilyJob): readonly FamilyJob[] {
@@ -324,7 +393,7 @@ function parentStepOf(
   members: Members,
   waits: ReadonlyMap<number, WaitAction>,
 ): number | null {
-  const left = parents.filter(({ jobId }) => jobId === null || !losesSteps(members.get(jobId)));
+  const left = parents.filter((link) => !isLost(families, link, members));
   const waiting = left.filter((link) => {
     const parent = parentOf(families, link);
     return waits.has(link.stepId) || (parent !== undefined && waitOf(parent, link)?.isOpen);

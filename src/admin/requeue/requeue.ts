@@ -1,4 +1,9 @@
-import { checkBoolean, invalidOption, refuseUnknownOptions } from "../../options/option-checks.js";
+import {
+  checkBoolean,
+  checkText,
+  invalidOption,
+  refuseUnknownOptions,
+} from "../../options/option-checks.js";
 import type { JobChange, Remark } from "../../queries/operate/change-jobs.js";
 import {
   type JobAction,
@@ -9,23 +14,38 @@ import {
 import { type Families, type FamilyJob, readFamilies } from "../../queries/steps/read-families.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { RequeueOptions } from "../job-changes.js";
-import { objectionText } from "./objection-text.js";
+import { noSuchStepText, objectionText, rewindText } from "./objection-text.js";
 import { type Decision, decideRequeue, type RequeueMode } from "./requeue-rule.js";
 
 /**
  * Reads the options of a requeue. A list of ids mostly comes from a filter, so `requeueMany` skips what is handled.
  *
- * @throws {QueueError} `INVALID_OPTION` when an option is unknown or no boolean.
+ * @throws {QueueError} `INVALID_OPTION` when an option is unknown or wrong, or does not go with another one.
  */
 export function modeOf(who: "requeue" | "requeueMany", options: RequeueOptions = {}): RequeueMode {
-  refuseUnknownOptions(`${who}()`, options, ["anew", "evenIfHandled", "reuseResults"]);
-  const { anew = false, evenIfHandled = who === "requeue", reuseResults = false } = options;
-  const mode = { anew, evenIfHandled, reuseResults };
-  for (const [name, value] of Object.entries(mode)) checkBoolean(`${who}(): ${name}`, value);
-  if (reuseResults && !anew)
-    throw invalidOption(`${who}(): reuseResults`, "given only with anew: true", reuseResults);
+  refuseUnknownOptions(`${who}()`, options, ["anew", "from", "evenIfHandled", "reuseResults"]);
+  const { anew = false, evenIfHandled = who === "requeue", reuseResults = false, from } = options;
+  const switches = { anew, evenIfHandled, reuseResults };
+  for (const [name, value] of Object.entries(switches)) checkBoolean(`${who}(): ${name}`, value);
+  const mode = { ...switches, from };
+  checkTogether(who, mode);
   return mode;
 }
+
+function checkTogether(who: string, mode: RequeueMode): void {
+  const { anew, from, reuseResults } = mode;
+  if (from !== undefined) checkText(`${who}(): from`, from, MAX_STEP_NAME_BYTES);
+  if (from !== undefined && anew)
+    throw invalidOption(
+      `${who}(): from`,
+      "left out with anew: true, which runs all steps again",
+      from,
+    );
+  if (reuseResults && !forgetsSteps(mode))
+    throw invalidOption(`${who}(): reuseResults`, "given only with anew: true, or with from", true);
+}
+
+const MAX_STEP_NAME_BYTES = 1_024;
 
 /**
  * Prepares the requeue of jobs: it reads their families, asks {@link decideRequeue} for each job, and writes the plans
@@ -44,7 +64,7 @@ export function createRequeue(
     const remarks = new Map<number, Remark<RequeueAnswer>>();
     let { ids, transaction } = request;
     while (ids.length > 0) {
-      const found = await read(executor, { ...request, ids, anew: mode.anew });
+      const found = await read(executor, { ...request, ids, anew: mode.anew, from: mode.from });
       transaction ??= found.transaction;
       const { plans, verdicts } = decideFirst(found.families, ids, mode);
       const written = await write(executor, plans, transaction);
@@ -97,12 +117,12 @@ function decideFirst(
     const job = families.get(id);
     if (job === undefined || isPlanned(id)) continue;
     const decision = decideRequeue(families, job, mode, restarted);
-    verdicts.set(id, verdictOf(job, decision));
+    verdicts.set(id, verdictOf(job, decision, mode));
     if (decision.answer !== "requeued") continue;
     plans.push(decision.plan);
     // A job without a family does not count: the jobs of an ordering key are written together, however many they are.
     planned += decision.plan.jobs.length - 1;
-    if (mode.anew) restarted.add(id);
+    if (forgetsSteps(mode)) restarted.add(id);
     for (const member of decision.plan.jobs) {
       const answer = ANSWERS[member.action];
       if (answer !== undefined && !isPlanned(member.id))
@@ -112,17 +132,23 @@ function decideFirst(
   return { plans, verdicts };
 }
 
+const forgetsSteps = ({ anew, from }: RequeueMode): boolean => anew || from !== undefined;
+
 const ANSWERS: Readonly<Partial<Record<JobAction, RequeueAnswer>>> = {
   resume: "requeued",
   replace: "replaced",
 };
 
-function verdictOf(job: FamilyJob, decision: Decision): Verdict {
+function verdictOf(job: FamilyJob, decision: Decision, { from }: RequeueMode): Verdict {
+  if (decision.answer === "no_such_step") return { ...decision, note: noSuchStepText(job) };
   if (decision.answer === "refused")
     return { answer: decision.objection.answer, note: objectionText(job, decision.objection) };
   if (decision.answer !== "requeued") return decision;
   const { objections } = decision;
-  const note = objections.map((objection) => objectionText(job, objection)).join(" ");
-  const remark = objections[0] && { despite: objections[0].answer, note };
-  return { answer: "requeued", planId: job.id, ...remark };
+  const note = [
+    ...(from === undefined ? [] : [rewindText(job, from)]),
+    ...objections.map((objection) => objectionText(job, objection)),
+  ].join(" ");
+  const despite = objections[0] && { despite: objections[0].answer };
+  return { answer: "requeued", planId: job.id, ...despite, ...(note !== "" && { note }) };
 }

@@ -5,20 +5,28 @@ export const requeue = defineChange({
   about: `Makes failed or cancelled jobs queued again: due at once, and with all their attempts.
 Of their steps, what has succeeded stays. Jobs of their steps that failed are queued again too.
 A filter skips the jobs whose run could be a second effect, and says why. By their ids they run.
---anew repeats all that their steps have done, so it takes ids and no filter.`,
-  examples: ["requeue 4711", "requeue --status failed --name report"],
+--anew and --from repeat what their steps have done, so they take ids and no filter.`,
+  examples: ["requeue 4711", "requeue --status failed --name report", "requeue 4711 --from charge"],
   flags: [
     { name: "anew", about: "run all steps again, with other keys", takesIds: true },
     {
+      name: "from",
+      value: "step",
+      about: "run this step and all later ones again, with other keys",
+      takesIds: true,
+      excludes: "anew",
+    },
+    {
       name: "reuse-results",
-      about: "with --anew: although children that are done under a key do not run again",
-      needs: "anew",
+      about: "with --anew or --from: although children that are done under a key do not run again",
+      needs: ["anew", "from"],
     },
   ],
   states: ["failed", "cancelled"],
   change: ({ admin, db, ids, areNamed, flags }) =>
     admin.requeueMany(db, ids, {
       anew: flags.has("anew"),
+      from: flags.get("from"),
       evenIfHandled: areNamed,
       reuseResults: flags.has("reuse-results"),
     }),
@@ -44,6 +52,11 @@ A filter skips the jobs whose run could be a second effect, and says why. By the
       text: "nothing was changed: it may have undone children that would not run again",
       advice:
         "the new steps would get the old results of these children. If the job has undone their work, enqueue another job whose children have other keys. If their results still hold, add --reuse-results.",
+      isWrong: true,
+    },
+    no_such_step: {
+      text: "nothing was changed: it has no step of this name",
+      advice: '"drizzle-queue job <id>" lists all steps of a job.',
       isWrong: true,
     },
     outdated: {

@@ -5,6 +5,7 @@ import { mayReadJournal } from "../journal/check-journal.js";
 import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
 import { BLOCKED, firstOf, keepsOutNewHeads } from "../ordering/ordering.js";
+import { messagesSince, withTaken } from "../steps/taken-messages.js";
 import { type Template, template } from "../template.js";
 import { CANCEL } from "./cancel-jobs.js";
 import { lockedItems } from "./change-jobs.js";
@@ -23,6 +24,7 @@ import { outdatedParts } from "./outdated-jobs.js";
  * - `replaced`: its parent began anew, and enqueues another job in its place.
  * - `keys_taken`: it cannot begin anew, since it may have undone children that are done under an
  *   idempotency key. These would not run again.
+ * - `no_such_step`: the job has no step of the name in `from`.
  * - `outdated`: the job is debounced, and there is or was a later job of its ordering key. Its data
  *   may be old.
  * - `unknown`: the job is debounced, and no table tells whether there was a later job of its key,
@@ -39,6 +41,7 @@ export type RequeueAnswer =
   | "gave_up"
   | "replaced"
   | "keys_taken"
+  | "no_such_step"
   | "outdated"
   | "unknown"
   | "busy"
@@ -49,20 +52,29 @@ export type RequeueAnswer =
  *
  * - `resume`: queues it again, with its steps.
  * - `restart`: queues it again, without its steps. The new ones get other keys, and hear no earlier message.
+ * - `rewind`: queues it again, with the steps that the plan does not forget. The new ones get other keys.
  * - `replace`: cancels it for good, and takes its idempotency key. A new step would find it by that, and fail again.
  * - `keep`: takes it from its parent, whose new step finds it by its idempotency key.
  * - `repeat`: nothing. It is done, and a new step enqueues it again.
  * - `wake`: makes it due.
  * - `check`: nothing, but the plan holds only if the job has not changed.
  */
-export type JobAction = "resume" | "restart" | "replace" | "keep" | "repeat" | "wake" | "check";
+export type JobAction =
+  | "resume"
+  | "restart"
+  | "rewind"
+  | "replace"
+  | "keep"
+  | "repeat"
+  | "wake"
+  | "check";
 
 /**
  * What a requeue does to a wait:
  *
  * - `begin`: it begins again, with the same length of time.
  * - `reopen`: it waits again for a child that is requeued without its parent, so pruning keeps the child.
- * - `forget`: it is deleted, so the step enqueues its children again.
+ * - `forget`: it is deleted, so the step runs again.
  */
 export type WaitAction = "begin" | "reopen" | "forget";
 
@@ -84,6 +96,9 @@ export interface RequeuePlan {
   /** Jobs above it. If one of them is debounced and outdated, the job is outdated too. */
   readonly dataFrom: readonly number[];
 }
+
+/** The actions that queue a job again. */
+const RUN_AGAIN = "'resume', 'restart', 'rewind'";
 
 /** The jobs of the plans, and those of them that are locked and `unchanged`. */
 const planned = `
@@ -109,7 +124,7 @@ const planned = `
 const places = `
   ordered as materialized (
     select * from unchanged
-    where ordering_key is not null and (id in (select id from planned where action in ('resume', 'restart'))) is true
+    where ordering_key is not null and (id in (select id from planned where action in (${RUN_AGAIN}))) is true
   ),
   overtaking as materialized (
     select ordered.id, head.id as head_id, head.is_due, (
@@ -142,7 +157,7 @@ const chosen = `
     select id, action, parent_id from planned where (root in (select root from possible)) is true
   ),
   parent_of as materialized (
-    select jsonb_object_agg(id, parent_id) as by_id from chosen where action in ('resume', 'restart', 'keep')
+    select jsonb_object_agg(id, parent_id) as by_id from chosen where action in (${RUN_AGAIN}, 'keep')
   )`;
 
 const idsOf = (actions: string): string => `select id from chosen where action in (${actions})`;
@@ -158,7 +173,7 @@ const jobChanges = `
       -- Another job of its key may be open, so a worker unblocks this job when its turn has come.
       blockers = case when ordering_key is null then 0 else ${BLOCKED} end, parent_id = ${newParent},
       attempts = 0, expired_leases = 0, cancel_requested_at = null, started_at = null, locked_by = null
-    where id = any(array(${idsOf("'resume', 'restart'")}))
+    where id = any(array(${idsOf(RUN_AGAIN)}))
     returning queue, name
   ),
   replaced as (
@@ -167,7 +182,7 @@ const jobChanges = `
     returning queue, name, ordering_key
   ),
   overtaken as materialized (
-    select head_id as id from overtaking where is_locked and (id in (${idsOf("'resume', 'restart'")})) is true
+    select head_id as id from overtaking where is_locked and (id in (${idsOf(RUN_AGAIN)})) is true
   ),
   -- One update for all that stay open, since a statement changes a row only once.
   moved as (
@@ -187,12 +202,14 @@ const stepChanges = `
     where (root in (select root from possible)) is true
   ),
   restarted as materialized (
-    select distinct id from chosen where action = 'restart'
+    select distinct id, action = 'rewind' as is_rewound from chosen where action in ('restart', 'rewind')
   ),
   forgotten as materialized (
     select id from wait where action = 'forget'
     union
-    select step.id from restarted cross join lateral (select id from {steps} where job_id = restarted.id offset 0) as step
+    select step.id from restarted cross join lateral (
+      select id from {steps} where job_id = restarted.id and (kind = 'start' or not is_rewound) offset 0
+    ) as step
   ),
   deleted as (
     delete from {steps} where id = any(array(select id from forgotten))
@@ -212,10 +229,12 @@ const stepChanges = `
     ))
   ),
   started as (
-    insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at)
+    insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
     -- The name differs from that of an earlier start, whose row may not be deleted yet.
-    select id, (select created_at from {jobs} where id = restarted.id limit 1),
-      'start', statement_timestamp()::text, statement_timestamp(), statement_timestamp()
+    select id, (select created_at from {jobs} where id = restarted.id limit 1), 'start', statement_timestamp()::text,
+      -- A job that goes back to a step hears the messages that it would have heard, except those that it has taken.
+      case when is_rewound then ${messagesSince("restarted.id")} else statement_timestamp() end, statement_timestamp(),
+      case when is_rewound then ${withTaken("restarted.id", "select id from forgotten")} end
     from restarted
   )`;
 

@@ -1,5 +1,6 @@
 import type { Executor, Row } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
+import type { StepKind } from "../../tables/step-kinds.js";
 import type { StoredError } from "../../tables/stored-error.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { mayReadJournal } from "../journal/check-journal.js";
@@ -32,7 +33,10 @@ export interface FamilyJob {
   readonly parentStepId: number | null;
   /** The steps that wait for it, or did. A job with an idempotency key may have several. */
   readonly parents: readonly Parent[];
-  /** Its waits that are open or have failed. To begin anew, also all others that have children. */
+  /**
+   * Its waits that are open or have failed, and the final failures and pauses of steps that have not succeeded. To begin
+   * anew, also all other waits that have children. To go back to a step, all its steps.
+   */
   readonly waits: readonly FamilyWait[];
 }
 
@@ -43,21 +47,25 @@ export interface Parent {
   readonly jobId: number | null;
 }
 
-/** A wait of a job: a sleep, or a wait for a message or for children. */
+/** A row of a job's steps. Mostly it is a wait: a sleep, or a wait for a message or for children. */
 export interface FamilyWait {
   readonly id: number;
+  readonly kind: StepKind | "error" | "retry";
+  /** The name of its step. */
   readonly name: string;
   readonly isOpen: boolean;
-  /** Whether it has timed out, or not all its children have succeeded. */
+  /** Whether it has timed out, not all its children have succeeded, or it is the final failure of a step. */
   readonly hasFailed: boolean;
   /** Whether it waits for a message, and its time is over. */
   readonly isOverdue: boolean;
   /** Whether no wait of its job has failed after it. */
   readonly isLastFailure: boolean;
-  /** Whether its job began another step after its end. */
+  /** Whether its job began another step after its end, or it has lost a race. */
   readonly wentOn: boolean;
   /** Whether one of these steps has succeeded. */
   readonly wentOnWell: boolean;
+  /** Whether it is the step to which the requeue goes back, or came after that. */
+  readonly isRewound: boolean;
   /** Null for other kinds of waits, and for the waits of parents. */
   readonly children: WaitChildren | null;
 }
@@ -107,22 +115,58 @@ const children = (readsJournal: boolean): string => `
     select id, status from {jobs} where ${isListedChild("step")} and not ${IS_REPLACED} limit 1
   ) as child on true`;
 
+/**
+ * The `own` rows of `job`.
+ *
+ * - The name of an error begins with its number.
+ * - A `start` row counts from when it was written: a requeue that goes back to a step forgets what came after a failure,
+ *   and that failure stays handled.
+ */
+const own = `
+  own as (
+    select id, kind, message, children, value, due_at, ended_at, has_failed,
+      case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end as name,
+      case when kind = 'start' then ended_at else started_at end as started_at,
+      kind in ('sleep', 'message', 'jobs') and ended_at is not null and position is null as has_lost
+    from {steps} as step where job_id = job.id and ${isOwnStep("step")}
+  )`;
+
+/**
+ * Marks the rows of the step `$from`, and all that began after its first end. What ran beside it cannot depend on it.
+ * Sleeps and time-outs that have lost a race since then begin again too, or they would win it at once.
+ */
+const marked = `
+  marked as (
+    select own.*, (
+      name = $from::text or started_at > named.ended_at or has_lost and children is null and own.ended_at >= named.ended_at
+    ) is true as is_rewound
+    from own, (select min(ended_at) as ended_at from own where name = $from::text and kind <> 'retry') as named
+  )`;
+
 /** The waits of `job`. One that has failed and is open again, since its child was requeued, stays the last failure. */
 const waits = (readsJournal: boolean): string => `
+  with ${own}, ${marked}
   select coalesce(json_agg(json_build_object(
-    'id', id, 'name', name, 'isOpen', ended_at is null, 'hasFailed', has_failed,
+    'id', id, 'kind', kind, 'name', name, 'isOpen', ended_at is null, 'hasFailed', has_failed and not has_lost,
     'isOverdue', (message is not null and due_at <= statement_timestamp()) is true,
     'isLastFailure', has_failed and coalesce(ended_at, 'infinity') = last_failure,
-    'wentOn', (ended_at < last_start) is true, 'wentOnWell', (ended_at < last_good_start) is true,
+    'wentOn', (has_lost or ended_at < last_start) is true, 'wentOnWell', (ended_at < last_good_start) is true,
+    'isRewound', is_rewound,
     'children', case when children is not null and $with_children::boolean then (${children(readsJournal)}) end
   ) order by id), '[]')
   from (
     select *, max(started_at) over () as last_start,
-      max(started_at) filter (where ended_at is not null and not has_failed) over () as last_good_start,
-      max(coalesce(ended_at, 'infinity')) filter (where has_failed) over () as last_failure
-    from {steps} as own where job_id = job.id and ${isOwnStep("own")}
+      max(started_at) filter (
+        where ended_at is not null and not has_failed and not has_lost and kind not in ('error', 'retry')
+      ) over () as last_good_start,
+      max(coalesce(ended_at, 'infinity')) filter (where has_failed) over () as last_failure,
+      bool_or(kind = 'step' and not is_rewound) over (partition by name) as has_succeeded
+    from marked
   ) as step
-  where ended_at is null or has_failed or ($anew::boolean and $with_children::boolean and children is not null)`;
+  where case kind when 'start' then false when 'retry' then not has_succeeded else
+    ended_at is null or has_failed or $from::text is not null
+      or ($anew::boolean and $with_children::boolean and children is not null)
+  end`;
 
 const stepsWithKeys = (fits: string): string =>
   `select id, children from {steps} where children is not null and ${fits} and children -> 'keys' is not null`;
@@ -177,6 +221,8 @@ export interface FamiliesRequest {
   readonly ids: readonly number[];
   /** Whether they are to begin anew. */
   readonly anew: boolean;
+  /** The step to which they are to go back. */
+  readonly from?: string | undefined;
   /** Whether to ask for the number of the caller's transaction. */
   readonly isInTransaction: boolean;
 }
@@ -209,19 +255,23 @@ export function readFamilies(
     template(name, withoutJit(text(readsJournal), "jobs", "parents", "transaction"), tables);
   const withoutJournal = prepare("read_families", false);
   const withJournal = prepare("read_families_by_journal", true);
-  return async (executor, { ids, anew, isInTransaction }) => {
+  return async (executor, { ids, anew, from, isInTransaction }) => {
     const families = new Map<number, FamilyJob>();
+    // The children of forgotten steps are read as for a job that begins anew.
+    const forgetsSteps = anew || from !== undefined;
     let transaction: string | null = null;
 
     const read = async (
       wanted: readonly number[],
       withChildren: boolean,
+      step: string | null,
     ): Promise<readonly FamilyJob[]> => {
       const unread = [...new Set(wanted)].filter((id) => !families.has(id));
       if (unread.length === 0) return [];
       const values = {
         ids: integerList(unread),
-        anew,
+        anew: forgetsSteps,
+        from: step,
         with_children: withChildren,
         in_transaction: isInTransaction,
       };
@@ -235,10 +285,10 @@ export function readFamilies(
       return jobs;
     };
 
-    for (let jobs = await read(ids, true); jobs.length > 0; )
-      jobs = await read(jobs.flatMap(childrenOf), true);
+    for (let jobs = await read(ids, true, from ?? null); jobs.length > 0; )
+      jobs = await read(jobs.flatMap(childrenOf), true, null);
     for (let jobs: readonly FamilyJob[] = [...families.values()]; jobs.length > 0; )
-      jobs = await read(jobs.flatMap(parentsOf), false);
+      jobs = await read(jobs.flatMap(parentsOf), false, null);
     return { families, transaction };
   };
 }

@@ -31,6 +31,23 @@ export const messagesSince = (jobId: string): string => `greatest(
   (select started_at from {steps} where job_id = ${jobId} and kind = 'start')
 )`;
 
+/**
+ * SQL for the `value` of a job's next `start` row, if a requeue deletes some of its steps: the present value, and the
+ * messages that these have taken.
+ */
+export const withTaken = (jobId: string, stepIds: string): string => `(
+  select present.value || jsonb_build_object('taken', coalesce(present.value -> 'taken', '{}') || (
+    select coalesce(jsonb_object_agg(name, coalesce(present.value -> 'taken' -> name, '{}') || jsonb_build_object(
+      'ids', array(select unnest(ids) union select ${takenIds("present.value -> 'taken' -> name")} order by 1)
+    )), '{}')
+    from (
+      select ${entryName("step")} as name, array_agg(message_id) as ids from {steps} as step
+      where job_id = ${jobId} and message_id is not null and id in (${stepIds}) group by 1
+    ) as deleted
+  ))
+  from (select coalesce((select value from {steps} where job_id = ${jobId} and kind = 'start'), '{}') as value) as present
+)`;
+
 /** The `start` rows so far. Without a mark that has passed, no id is final. */
 const earlier = `
   restart_earlier as materialized (
