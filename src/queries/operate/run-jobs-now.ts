@@ -2,7 +2,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
 import { dueTime, inTimeOf } from "../key-time.js";
 import { isUnreadable } from "../settle/unreadable-payloads.js";
-import { sleepsEnded } from "../steps/end-sleeps.js";
+import { IS_SLEEP, sleepsEnded } from "../steps/end-sleeps.js";
 import { isChanged, type JobChange, lockedItems, ownTransaction } from "./change-jobs.js";
 import { changeWithSteps, hasSteps, type StepsShape } from "./change-with-steps.js";
 
@@ -30,7 +30,7 @@ const waiting = `
     from (
       select job_id, min(due_at) as due_at from {steps}
       where job_id = any(array(select job_id from item)) and ended_at is null
-      group by job_id having not bool_or(kind = 'sleep')
+      group by job_id having not bool_or(${IS_SLEEP})
     ) as wait
     cross join lateral (select id, ${dueTime()} as due_at from {jobs} where id = wait.job_id limit 1) as job
     where job.due_at > statement_timestamp()
@@ -66,6 +66,6 @@ const text = ({ mayChange, answer, hasSteps: isOfSteps }: StepsShape): string =>
     ${ownTransaction}
   from item`;
 
-/** Makes waiting jobs due now, ends their sleeps, and wakes idle workers. Waits for no lock. */
+/** Makes waiting jobs due now, ends their sleeps and pauses, and wakes idle workers. Waits for no lock. */
 export const runJobsNow = (tables: TableNames): JobChange<RunNowAnswer> =>
   changeWithSteps("run_jobs_now", text, tables);
