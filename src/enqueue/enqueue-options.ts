@@ -77,15 +77,26 @@ export function checkOptions(definition: JobDefinition, options: EnqueueOptions)
 }
 
 /**
+ * In the handlers of `drainJobs`, `Date` tells by this property how far it is ahead of the database.
+ * By `Symbol.for`, since an app may have bundled the entries of this package apart.
+ */
+export const AHEAD_OF_DATABASE_MS: unique symbol = Symbol.for("drizzle-queue.aheadOfDatabaseMs");
+
+/**
  * Sends a Date as text. Not every driver takes a Date, and none may read it in the session's time
  * zone.
  */
+export function databaseTime(time: Date): string {
+  const aheadMs = (Date as { readonly [AHEAD_OF_DATABASE_MS]?: number })[AHEAD_OF_DATABASE_MS];
+  return (aheadMs ? new Date(Math.max(0, time.getTime() - aheadMs)) : time).toISOString();
+}
+
 function startOf({ runAt, delayMs }: EnqueueOptions): string | null {
   if (runAt === undefined) return null;
   if (delayMs !== undefined)
     throw new QueueError("INVALID_OPTION", "runAt and delayMs exclude each other.");
   const year = runAt instanceof Date ? runAt.getUTCFullYear() : 0;
-  if (year >= 1 && year <= 9999) return runAt.toISOString();
+  if (year >= 1 && year <= 9999) return databaseTime(runAt);
   throw invalidOption("runAt", "a valid Date in the years 1 to 9999", runAt);
 }
 

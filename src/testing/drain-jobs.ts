@@ -18,7 +18,9 @@ import { servedBy, type WorkerOptions } from "../worker/worker-options.js";
 import { nextDueOptions } from "../worker/workload.js";
 import { createTestDrain, type TestDrain } from "./drain.js";
 import { createDrainLog, type DrainReport } from "./drain-log.js";
+import { createDrainTime } from "./drain-time.js";
 import { refuseFakeTimers } from "./fake-timers.js";
+import { withMovableDate } from "./test-clock.js";
 
 /** The options of {@link drainJobs}. */
 export interface DrainOptions<
@@ -33,11 +35,11 @@ export interface DrainOptions<
    */
   readonly concurrency?: number | undefined;
   /**
-   * Whether to run jobs that wait for their time when the call begins, and to retry errored jobs at
-   * once. A job that is snoozed or enqueued for later during the call still waits.
+   * Whether time passes whenever nothing is due. It jumps to the next delay, retry, sleep or time-out,
+   * and so does `Date` within handlers. Jobs in `waiting` then need a message.
    *
-   * Time also passes for steps: their sleeps and time-outs end in their order, as soon as there is
-   * nothing else to do. Jobs that are left then wait for a message, and `waiting` names them.
+   * A job that is snoozed or enqueued for later during the call runs only if it is due before the end
+   * of some sleep or time-out. Otherwise it waits for the next call.
    * @default false
    */
   readonly runsScheduled?: boolean | undefined;
@@ -103,14 +105,18 @@ export async function drainJobs<
   const alarm = createAlarm();
   const log = createDrainLog(alarm.ring, (name) => presentNameOf(options.queue.jobs, name));
   const queue = { ...options.queue, limits: withoutLimits(options.queue?.limits) };
-  const { worker, workload } = createWorkerAlone({
-    ...served,
-    queue,
-    concurrency,
-    pollIntervalMs: POLL_INTERVAL_MS,
-    retention: KEEP_ALL,
-    instrumentation: [log, ...[options.queue?.instrumentation ?? []].flat()],
-  });
+  const time = createDrainTime(options.db, runsScheduled);
+  const { worker, workload } = createWorkerAlone(
+    {
+      ...served,
+      queue,
+      concurrency,
+      pollIntervalMs: POLL_INTERVAL_MS,
+      retention: KEEP_ALL,
+      instrumentation: [log, time, ...[options.queue?.instrumentation ?? []].flat()],
+    },
+    time.showTo,
+  );
   const { tables } = options.queue;
   const drain = createTestDrain({
     worker,
@@ -120,15 +126,17 @@ export async function drainJobs<
     // There is no worker of another version, to which an unreadable job could be left.
     served: { ...nextDueOptions(queue, servedBy(options)), staysAwayMs: 0 },
     log,
+    time,
     alarm,
-    runsScheduled,
   });
-  try {
-    await within(timeoutMs, drain);
-  } finally {
-    drain.end();
-    await worker.stop({ gracePeriodMs: 0 });
-  }
+  await withMovableDate(async () => {
+    try {
+      await within(timeoutMs, drain);
+    } finally {
+      drain.end();
+      await worker.stop({ gracePeriodMs: 0 });
+    }
+  });
   // Made after the stop, when the worker has sent all its events.
   return log.report() as DrainReport<N>;
 }

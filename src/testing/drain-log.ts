@@ -2,7 +2,6 @@ import type { EventError } from "../instrumentation/event-error.js";
 import { eventsByType } from "../instrumentation/events-by-type.js";
 import type { EventAttempt, QueueEvent } from "../instrumentation/instrumentation.js";
 import type { JobLeft } from "../queries/operate/find-jobs-left.js";
-import type { Retry } from "../queries/operate/make-due.js";
 
 /** A job, with the attempt that ended it. */
 export interface DrainedJob<N extends string = string> {
@@ -51,8 +50,6 @@ export interface DrainLog {
   event(event: QueueEvent): void;
   /** The jobs that the worker holds, according to its events. */
   held(): readonly JobLeft[];
-  /** The jobs that wait for another attempt. Each is returned only once. */
-  takeRetrying(): readonly Retry[];
   /** The last error between the worker and the database. */
   lastFault(): EventError | undefined;
   report(): DrainReport;
@@ -74,7 +71,6 @@ export function createDrainLog(
 ): DrainLog {
   const held = new Map<number, string>();
   const ends = new Map<number, End>();
-  const retrying = new Map<number, Retry>();
   const errors: ErroredJob[] = [];
   let lastFault: EventError | undefined;
 
@@ -87,7 +83,6 @@ export function createDrainLog(
     // If a job ends again, it moves to the end.
     ends.delete(id);
     ends.set(id, ended);
-    retrying.delete(id);
     if (ended.as === "retrying" || ended.as === "failed") {
       const { name, queue, attempt, error } = ended.job;
       errors.push({ id, name, queue, attempt, error });
@@ -102,10 +97,8 @@ export function createDrainLog(
     "job.claimed": ({ jobId, jobName }) => void held.set(jobId, jobName),
     "job.done": (event) => end({ as: "done", job: jobOf(event) }),
     "job.failed": (event) => end({ as: "failed", job: erroredOf(event) }),
-    "attempt.errored"(event) {
-      end({ as: "retrying", job: { ...erroredOf(event), retryInMs: event.retryInMs } });
-      retrying.set(event.jobId, { id: event.jobId, leaseVersion: event.leaseVersion });
-    },
+    "attempt.errored": (event) =>
+      end({ as: "retrying", job: { ...erroredOf(event), retryInMs: event.retryInMs } }),
     "job.snoozed": (event) =>
       end({ as: "snoozed", job: { ...jobOf(event), delayMs: event.delayMs } }),
     "job.waits": (event) =>
@@ -127,11 +120,6 @@ export function createDrainLog(
   return {
     event: (told) => event("jobName" in told ? { ...told, jobName: nameOf(told.jobName) } : told),
     held: () => [...held].map(([id, name]) => ({ id, name, state: "running" })),
-    takeRetrying() {
-      const retries = [...retrying.values()];
-      retrying.clear();
-      return retries;
-    },
     lastFault: () => lastFault,
     report: () => ({
       done: all("done"),

@@ -3,8 +3,6 @@ import type { Executor } from "../drizzle/executor.js";
 import type { QueueError } from "../errors.js";
 import { findJobsLeft, type JobLeft, type JobsLeft } from "../queries/operate/find-jobs-left.js";
 import { findNextDue, type NextDueOptions } from "../queries/operate/find-next-due.js";
-import { makeDue } from "../queries/operate/make-due.js";
-import { passTime } from "../queries/steps/pass-time.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { Alarm } from "../time/alarm.js";
 import { pause } from "../time/clock.js";
@@ -12,6 +10,7 @@ import type { DrainWorker } from "../worker/create-worker.js";
 import type { WorkerQueue } from "../worker/worker-options.js";
 import { hasDueWork } from "../worker/workload.js";
 import type { DrainLog } from "./drain-log.js";
+import type { DrainTime } from "./drain-time.js";
 import { timedOut } from "./timed-out.js";
 
 /** What one call of `drainJobs` needs. */
@@ -21,16 +20,16 @@ export interface TestDrainParts extends DrainWorker {
   readonly tables: WorkerQueue<JobMap>["tables"];
   readonly served: NextDueOptions;
   readonly log: DrainLog;
+  readonly time: Pick<DrainTime, "begin" | "jump">;
   /** Rings when the worker holds no more job. */
   readonly alarm: Alarm;
-  readonly runsScheduled: boolean;
 }
 
 /** One call of `drainJobs`. */
 export interface TestDrain {
   /**
-   * Starts the worker, and resolves when no due job is left. With `runsScheduled`, it makes waiting
-   * jobs due first.
+   * Starts the worker, and resolves when no due job is left. Whenever nothing is due,
+   * its time may jump.
    */
   run(): Promise<void>;
   /** Ends the drain early. */
@@ -51,11 +50,9 @@ const NAMES_MS = 200;
 
 /** Creates a call that has not begun. */
 export function createTestDrain(parts: TestDrainParts): TestDrain {
-  const { worker, executor, tables, served, log, alarm, runsScheduled } = parts;
+  const { worker, executor, tables, served, log, time, alarm } = parts;
   const find = findJobsLeft(tables);
   const findDue = findNextDue(tables, served);
-  const scheduledNow = makeDue(tables);
-  const nextWaitOver = passTime(tables);
   let isOver = false;
 
   const jobsLeft = () => find(executor, { ...served, workerId: worker.id, limit: NAMED });
@@ -77,17 +74,12 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
   return {
     async run() {
       // Done before the worker starts: a job that is snoozed later must not be made due.
-      if (runsScheduled) await scheduledNow(executor, { ...served, retries: null });
+      await time.begin(parts);
       // The pool may have given its connection only after the call had ended.
       if (isOver) return;
       await worker.start();
       await settle();
-      while (runsScheduled && !isOver) {
-        const retries = log.takeRetrying();
-        if (retries.length > 0) await scheduledNow(executor, { ...served, retries });
-        else if ((await nextWaitOver(executor, served)) === 0) return;
-        await settle();
-      }
+      while (!isOver && (await time.jump(parts))) await settle();
     },
     end() {
       isOver = true;

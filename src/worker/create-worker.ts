@@ -10,7 +10,7 @@ import { driverOf } from "../postgres/drivers/driver-of.js";
 import { allNamesOf, byAllNames, jobsByAllNames } from "../registry/earlier-names.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap, NoMessages } from "../registry/messages.js";
-import { checkHandlers } from "./attempt/check-handlers.js";
+import { type CheckedHandlers, checkHandlers } from "./attempt/check-handlers.js";
 import { createRun, type Run } from "./run.js";
 import { enterWorker, leaveWorker } from "./running-workers.js";
 import type { StopReport } from "./stop-worker.js";
@@ -88,15 +88,19 @@ export function createWorker<
 
 /**
  * The same for a test: there are no workers of another version, to which something could be left.
+ *
+ * @param wrap Gives the handlers to call, for the checked ones.
  */
 export function createWorkerAlone<
   M extends JobMap,
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
->(options: WorkerOptions<M, DB, N, S>): DrainWorker {
-  return workerOf(options, "test");
+>(options: WorkerOptions<M, DB, N, S>, wrap?: WrapHandlers): DrainWorker {
+  return workerOf(options, "test", undefined, wrap);
 }
+
+type WrapHandlers = (handlers: CheckedHandlers) => CheckedHandlers;
 
 /** A worker that a drain or a test starts, asks what it has left to do, and stops. */
 export interface DrainWorker {
@@ -128,6 +132,7 @@ function workerOf<
   options: WorkerOptions<M, DB, N, S>,
   purpose: "app" | "test" | "drain",
   drainEndsAtMs: () => number = () => Number.POSITIVE_INFINITY,
+  wrap: WrapHandlers = (handlers) => handlers,
 ): DrainWorker {
   refuseUnknownOptions("createWorker()", options, OPTIONS, MISPLACED);
   checkRequired(options);
@@ -135,7 +140,10 @@ function workerOf<
   const served = servedNames(queue.jobs, options.only);
   const names = served.flatMap((name) => allNamesOf(queue.jobs, name));
   const settings = checkSettings(options, queue.jobs, served);
-  const handlers = byAllNames(queue.jobs, checkHandlers(queue.jobs, served, options.handlers));
+  const handlers = byAllNames(
+    queue.jobs,
+    wrap(checkHandlers(queue.jobs, served, options.handlers)),
+  );
   const driver = driverOf("createWorker()", db);
   if (settings.throughPooler && !driver.hasOwnConnections)
     throw invalidOption(

@@ -1,7 +1,8 @@
+import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/pglite";
 import { createQueue, defineJob, defineJobs, fixed, type PgDatabase } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { createDatabase } from "../support/database.js";
 import { openPglite } from "../support/pglite.js";
@@ -74,4 +75,46 @@ test("on PGlite jobs are drained", { timeout: 60_000 }, async () => {
   const { client, close } = await openPglite();
   expect(await drainTwice(drizzle(client))).toEqual(EXPECTED);
   await close();
+});
+
+test("PGlite keeps its clock and its leases while the date of handlers moves, also a fake one", {
+  timeout: 60_000,
+}, async () => {
+  const { client, close } = await openPglite();
+  const db = drizzle(client);
+  const days = (ms: number): number => Math.round(ms / 86_400_000) + 0;
+  const drain = async (runsScheduled: boolean) => {
+    const beganMs = Date.now();
+    let seen: readonly number[] = [];
+    await db.execute(sql`truncate queue_jobs, queue_steps, queue_processed_keys restart identity`);
+    await queue.enqueueNow(db, "first", { n: 0 });
+    await drainJobs({
+      queue,
+      db,
+      runsScheduled,
+      timeoutMs: 20_000,
+      handlers: {
+        async first({ step }) {
+          if (runsScheduled) await step.sleep("trial", { days: 14 });
+          const serverMs = await step.commit("ask", async (tx) => {
+            const { rows } = await tx.execute(sql`select extract(epoch from now()) as at`);
+            return Number(rows[0]?.["at"]) * 1_000;
+          });
+          await step.job("second", { n: 0 });
+          seen = [days(Date.now() - beganMs), days(serverMs - beganMs)];
+        },
+        second: ({ payload }) => payload,
+      },
+    });
+    return seen;
+  };
+  try {
+    expect(await drain(true)).toEqual([14, 0]);
+    vi.useFakeTimers({ toFake: ["Date"], now: new Date("2031-01-01") });
+    expect(await drain(true)).toEqual([14, 0]);
+    expect(await drain(false)).toEqual([0, 0]);
+  } finally {
+    vi.useRealTimers();
+    await close();
+  }
 });

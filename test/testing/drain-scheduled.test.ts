@@ -104,14 +104,10 @@ test("a job that was claimed since it errored is not made due as a retry", async
   const { retrying } = await drain(room.db, { runsScheduled: false });
   expect(retrying).toMatchObject([{ id }]);
   const retry = (leaseVersion: number) =>
-    makeDue(queue.tables)(drizzleExecutor(room.db), {
-      queues: ["default"],
-      names: ["error"],
-      retries: [
-        { id: id + 1, leaseVersion },
-        { id, leaseVersion },
-      ],
-    });
+    makeDue(queue.tables)(drizzleExecutor(room.db), [
+      { id: id + 1, leaseVersion },
+      { id, leaseVersion },
+    ]);
   const { leaseVersion = 0 } = (await room.job(id)) ?? {};
   expect(await retry(leaseVersion - 1)).toBe(0);
   expect(await retry(leaseVersion)).toBe(1);

@@ -62,7 +62,8 @@ function drainWith(steps: readonly ((tell: Tell) => Partial<NextDue>)[]) {
     poll: () => undefined,
   });
   const parts = { worker, workload: () => workload, executor, tables, served, log, alarm };
-  const drain = createTestDrain({ ...parts, runsScheduled: false });
+  const time = { begin: () => Promise.resolve(), jump: () => Promise.resolve(false) };
+  const drain = createTestDrain({ ...parts, time });
   return { drain, log, asked: () => asked };
 }
 

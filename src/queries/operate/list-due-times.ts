@@ -1,0 +1,59 @@
+import type { Executor } from "../../drizzle/executor.js";
+import type { TableNames } from "../../tables/table-names.js";
+import { PAUSED } from "../claim/claim-request.js";
+import { dueTime } from "../key-time.js";
+import { textList } from "../list-literals.js";
+import { isOwnStep } from "../steps/left-over.js";
+import { stepsInUse } from "../steps/steps-in-use.js";
+import { template } from "../template.js";
+import type { ServedJobs } from "./find-next-due.js";
+import type { JobVersion } from "./make-due.js";
+
+/** When a job that does not run is due. Times are milliseconds. */
+export interface DueTime extends JobVersion {
+  /** Since 1970, as its handler is told. */
+  readonly createdMs: number;
+  /** Since 1970. */
+  readonly dueAtMs: number;
+  readonly dueInMs: number;
+  /** How long until the first of its waits is due; null: none has a time. */
+  readonly waitInMs: number | null;
+  readonly isChild: boolean;
+}
+
+const inMs = (time: string): string => `(date_part('epoch', ${time}) * 1000)`;
+
+const firstWait = `(
+  select min(due_at) from {steps} as step where job_id = job.id and ended_at is null and ${isOwnStep("step")}
+)`;
+
+const text = (waitAt: string): string => `
+  select json_build_object(
+    'id', id, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
+    'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000) else 0 end,
+    'dueAtMs', ${inMs(dueTime())},
+    'dueInMs', ${inMs(dueTime())} - ${inMs("statement_timestamp()")},
+    'waitInMs', ${inMs(waitAt)} - ${inMs("statement_timestamp()")}
+  )::text as found
+  from {jobs} as job
+  -- 'infinity' means that the job was put off for good.
+  where finished_at is null and status = 'queued' and isfinite(available_at)
+    and queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[]))
+    -- No worker runs the job before the pause ends, and then its own time would be lost.
+    and queue not in (${PAUSED})
+  order by id`;
+
+/** Lists the queued jobs that a worker serves, with their times. For tests: it reads them all. */
+export function listDueTimes(
+  tables: TableNames,
+): (executor: Executor, served: ServedJobs) => Promise<readonly DueTime[]> {
+  const hasSteps = stepsInUse(tables);
+  const withSteps = template("list_due_times_with_steps", text(firstWait), tables);
+  const withoutSteps = template("list_due_times", text("null::timestamptz"), tables);
+  return async (executor, { queues, names }) => {
+    const prepared = (await hasSteps(executor)) ? withSteps : withoutSteps;
+    const values = { queues: textList(queues), names: textList(names) };
+    const rows = await executor.run(prepared.bind(values));
+    return rows.map(({ found }) => JSON.parse(String(found)));
+  };
+}
