@@ -39,6 +39,12 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
    */
   readonly maxPayloadBytes?: number | undefined;
   /**
+   * How large the value of a step may be as JSON, in bytes: 1 to 33,554,432. Each run reads all
+   * values of its job, so together they may have 64 MiB, or 1,000 times `maxPayloadBytes` if that
+   * is more. @default 1_048_576, or `maxPayloadBytes` if that is more
+   */
+  readonly maxStepBytes?: number | undefined;
+  /**
    * Limits for whole queues, across all workers: how many jobs run at once, how many start in a
    * time, and how many wait. Only for queues that a job definition names. @default no limits
    */
@@ -75,6 +81,7 @@ export interface Queue<M extends JobMap = JobMap, S extends MessageMap = NoMessa
   readonly jobs: M;
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
+  readonly maxStepBytes: number;
   readonly limits: QueueLimits;
   readonly messages: S;
   readonly errorClasses: ErrorClasses;
@@ -98,6 +105,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     "jobs",
     "tables",
     "maxPayloadBytes",
+    "maxStepBytes",
     "limits",
     "messages",
     "errorClasses",
@@ -105,6 +113,8 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   ]);
   const { maxPayloadBytes = 65_536, instrumentation } = options;
   checkInteger("createQueue(): maxPayloadBytes", maxPayloadBytes, 1, MAX_PAYLOAD_BYTES);
+  const { maxStepBytes = Math.max(1_048_576, maxPayloadBytes) } = options;
+  checkInteger("createQueue(): maxStepBytes", maxStepBytes, 1, MAX_PAYLOAD_BYTES);
   checkListeners("createQueue()", instrumentation);
   const jobs = defineJobs<M>(options.jobs);
   const limits = checkLimits(options.limits, jobs);
@@ -142,6 +152,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const parts = { jobs, tables, maxPayloadBytes, limits, messages, instrumentation };
   return Object.freeze({
     ...parts,
+    maxStepBytes,
     errorClasses,
     ...functions,
     send,

@@ -59,6 +59,7 @@ export interface Attempt {
   readonly handlers: CheckedHandlers;
   readonly db: PgDatabase | undefined;
   readonly maxResultBytes: number;
+  readonly maxStepBytes: number;
   readonly abort: AbortCode | PromiseLike<AbortCode> | undefined;
 }
 
@@ -97,7 +98,7 @@ export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[
   const stepsParts: StepsParts = {
     jobs: attempt.jobs,
     messages: attempt.messages,
-    maxValueBytes: maxResultBytes,
+    maxValueBytes: attempt.maxStepBytes,
     connection: NOWHERE,
     statements: store.statements,
     transact: store.recording(transaction.transact),

@@ -71,6 +71,7 @@ export async function runBatch(
     handlers,
     db,
     maxResultBytes: queue.maxPayloadBytes,
+    maxStepBytes: queue.maxStepBytes,
     abort,
   });
   // Without steps, no job can wait in one.

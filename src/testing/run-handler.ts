@@ -126,6 +126,7 @@ export async function runHandler(
     handlers: checkHandlers(queue.jobs, [name], options.handlers),
     db,
     maxResultBytes: queue.maxPayloadBytes,
+    maxStepBytes: queue.maxStepBytes,
     abort,
   });
   // One end for each job.

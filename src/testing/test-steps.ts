@@ -88,6 +88,7 @@ interface StepsQueue<M extends JobMap, S extends MessageMap> {
   readonly jobs: M;
   readonly messages: S;
   readonly maxPayloadBytes: number;
+  readonly maxStepBytes: number;
 }
 
 /** What `errorChain` reads from the row of a failed job. */
@@ -174,7 +175,7 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
           "INVALID_OPTION",
           `steps.record(): step "${name}" is recorded already.`,
         );
-      store.record(name, stepValueText(name, value, maxPayloadBytes));
+      store.record(name, stepValueText(name, value, queue.maxStepBytes));
     },
     send(message, givenKey, value) {
       const schema = messageSchema(messages, message);

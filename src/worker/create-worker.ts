@@ -189,6 +189,7 @@ function workerOf<
       limits: queue.limits,
       messages: queue.messages,
       maxResultBytes: queue.maxPayloadBytes,
+      maxStepBytes: queue.maxStepBytes,
       handlers,
       db,
       driver,

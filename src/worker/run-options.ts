@@ -20,6 +20,7 @@ export interface RunOptions {
   readonly limits: QueueLimits;
   readonly messages: MessageMap;
   readonly maxResultBytes: number;
+  readonly maxStepBytes: number;
   readonly handlers: CheckedHandlers;
   readonly db: PgDatabase;
   readonly driver: Driver;

@@ -65,6 +65,7 @@ export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages
   readonly jobs: M;
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
+  readonly maxStepBytes: number;
   readonly limits: QueueLimits;
   readonly messages: S;
   readonly instrumentation: Listeners | undefined;

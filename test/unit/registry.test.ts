@@ -204,9 +204,18 @@ describe("createQueue", () => {
     expect(await enqueueMany(tx, items)).toEqual([created]);
   });
 
+  test("a step's value may have 1 MiB, or as much as a payload, unless the app says otherwise", () => {
+    const options = [{}, { maxPayloadBytes: 2_000_000 }, { maxStepBytes: 10 }];
+    expect(options.map((given) => createQueue({ jobs, ...given }).maxStepBytes)).toEqual([
+      1_048_576, 2_000_000, 10,
+    ]);
+  });
+
   test.each([
     ["maxPayloadBytes", { maxPayloadBytes: 0 }],
     ["maxPayloadBytes", { maxPayloadBytes: 40_000_000 }],
+    ["maxStepBytes", { maxStepBytes: 0 }],
+    ["maxStepBytes", { maxStepBytes: 40_000_000 }],
     ["instrumentation", { instrumentation: {} }],
     ["instrumentation", { instrumentation: null }],
     ["schema", { tables: { schema: "" } }],

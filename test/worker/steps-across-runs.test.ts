@@ -34,7 +34,7 @@ test("the keys of a value have the same order in each run", async () => {
 });
 
 test("a step whose value cannot be stored is not called again", async () => {
-  const call = vi.fn<() => string>(() => "x".repeat(70_000));
+  const call = vi.fn<() => string>(() => "x".repeat(1_100_000));
   await using _worker = await app.start(({ step }) => step("a", call));
   expect(await app.error(await app.add("ada", "retried"))).toMatchObject({ code: "STEP_MISUSED" });
   expect(call).toHaveBeenCalledOnce();

@@ -54,13 +54,13 @@ interface Refusal {
 }
 
 const one = (): number => 1;
-const huge = (): string => "x".repeat(65_536);
+const huge = (): string => "x".repeat(1_048_575);
 const saying = (code: string, text: string): object => ({
   code,
   message: expect.stringContaining(text),
 });
 const tooMany = { name: "FailJob", message: expect.stringContaining("1000 steps") };
-const tooLarge = saying("STEP_MISUSED", 'step "a" is invalid: is larger than 65536 bytes');
+const tooLarge = saying("STEP_MISUSED", 'step "a" is invalid: is larger than 1048576 bytes');
 
 const REFUSALS: readonly Refusal[] = [
   {

@@ -39,12 +39,18 @@ export function refuseInside(held: HeldJob, what: string): void {
 /** @throws {QueueError} `INVALID_OPTION` when it is no text of 1 to 1,024 bytes. */
 export const checkStepName = (name: string): void => checkText("The name of a step", name, 1_024);
 
-/** The JSON text of a step's value; null for undefined. */
+/**
+ * The JSON text of a step's value; null for undefined.
+ *
+ * @throws {QueueError} `STEP_MISUSED` when it has no JSON form, or is too large.
+ */
 export function stepValueText(name: string, value: unknown, maxBytes: number): string | null {
   try {
     return value === undefined ? null : storedText(`Value of step "${name}"`, value, maxBytes);
   } catch (error) {
+    if (!isQueueError(error)) throw error;
     // A retry would repeat the step's effect, and could not record it either.
-    throw isQueueError(error) ? misused(error.message) : error;
+    const message = `${error.message} Return only the data that you need.`;
+    throw new QueueError("STEP_MISUSED", message, "cause" in error ? { cause: error.cause } : {});
   }
 }

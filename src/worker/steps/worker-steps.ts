@@ -22,6 +22,7 @@ export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connecti
   readonly limits: QueueLimits;
   readonly messages: MessageMap;
   readonly maxResultBytes: number;
+  readonly maxStepBytes: number;
   readonly settings: CheckedSettings;
   readonly duties: Duties;
   readonly transact: GuardedTransaction;
@@ -60,7 +61,7 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
   const enqueue = createEnqueueChildren({ ...options, maxPayloadBytes: maxResultBytes });
   const parts: StepsParts = {
     ...options,
-    maxValueBytes: maxResultBytes,
+    maxValueBytes: options.maxStepBytes,
     statements: {
       ...statements,
       // Only a step that is taken counts: a copy of a handler's context asks for `step` too.
