@@ -8,8 +8,10 @@ import {
 import { readOpenPayloads } from "../queries/operate/read-open-payloads.js";
 import { mayReadUserSchedules } from "../queries/schedules/list-user-schedules.js";
 import { readSchedulePayloads } from "../queries/schedules/read-schedule-payloads.js";
+import { listMessageWaits, type MessageWaits } from "../queries/steps/list-message-waits.js";
 import { presentNameOf } from "../registry/earlier-names.js";
 import type { JobMap } from "../registry/job-definition.js";
+import type { MessageMap } from "../registry/messages.js";
 import type { QueueLimits } from "../registry/queue-limits.js";
 import type { TableNames } from "../tables/table-names.js";
 import { executorOf } from "./arguments.js";
@@ -24,6 +26,7 @@ export interface CheckJobsOptions {
     readonly tables: TableNames;
     readonly maxPayloadBytes: number;
     readonly limits?: QueueLimits | undefined;
+    readonly messages?: MessageMap | undefined;
   };
   /** The database, or a replica of it. */
   readonly db: PgExecutor;
@@ -40,7 +43,10 @@ export interface CheckJobsOptions {
 
 /** What {@link checkJobs} has found. */
 export interface JobsCheck {
-  /** Whether each job and each user schedule has a handler, a payload that fits, and a queue that is served. */
+  /**
+   * Whether each job and each user schedule has a handler, a payload that fits, and a queue that is served, and each
+   * message of `waits` is declared.
+   */
   readonly ok: boolean;
   /** One entry for each name in the table, sorted by it. */
   readonly names: readonly CheckedName[];
@@ -51,6 +57,17 @@ export interface JobsCheck {
   readonly userSchedules: readonly CheckedName[] | null;
   /** Queues of jobs or user schedules that no definition names. Workers need `queues` to serve them. */
   readonly otherQueues: readonly string[];
+  /**
+   * The jobs that wait for a message without a time; left out if there are none. If the new code no longer has such a
+   * wait, nothing wakes them: pass their `ids` to `runNowMany` after the deploy.
+   */
+  readonly waits?: readonly CheckedWaits[];
+}
+
+/** Jobs that wait for a message without a time. */
+export interface CheckedWaits extends MessageWaits {
+  /** False if the queue does not declare the message, so that nobody could send it. */
+  readonly isDeclared: boolean;
 }
 
 /** A page has at most so many jobs, and so many bytes if each payload is as large as it may be. */
@@ -90,8 +107,21 @@ export async function checkJobs(options: CheckJobsOptions): Promise<JobsCheck> {
   const canRun = names
     .concat(userSchedules ?? [])
     .every(({ unfit, hasHandler }) => unfit === 0 && hasHandler);
-  const ok = canRun && unservedOf(otherQueues, options).length === 0;
-  return { ok, names, userSchedules, otherQueues };
+  const waits = await checkWaits(executor, options);
+  const canGoOn = waits.every(({ isDeclared }) => isDeclared);
+  const ok = canRun && canGoOn && unservedOf(otherQueues, options).length === 0;
+  return { ok, names, userSchedules, otherQueues, ...(waits.length > 0 && { waits }) };
+}
+
+async function checkWaits(
+  executor: Executor,
+  { queue: { tables, messages }, queues }: CheckJobsOptions,
+): Promise<readonly CheckedWaits[]> {
+  const listed = await listMessageWaits(executor, tables, queues);
+  return listed.map((waits) => ({
+    ...waits,
+    isDeclared: messages === undefined || Object.hasOwn(messages, waits.message),
+  }));
 }
 
 /** Those of `otherQueues` that the options do not name as served. */

@@ -33,7 +33,12 @@ export type {
 } from "./activity.js";
 export type { Admin } from "./admin.js";
 export type { JobAnswer } from "./change-jobs.js";
-export { type CheckJobsOptions, checkJobs, type JobsCheck } from "./check-jobs.js";
+export {
+  type CheckedWaits,
+  type CheckJobsOptions,
+  checkJobs,
+  type JobsCheck,
+} from "./check-jobs.js";
 export { createAdmin } from "./create-admin.js";
 export type { JobReason, JobReasonCode } from "./explain-job.js";
 export type { FailuresFilter } from "./failures.js";

@@ -124,7 +124,8 @@ export interface JobChanges<N extends string> {
 
   /**
    * Makes a job due now that waits for `runAt`, for a delay, for its next attempt, or in a sleep,
-   * which ends. It brings no message, and no result of another job.
+   * which ends. It brings no message, and no result of another job: a function that waits for these
+   * runs once more, and goes on only if that wait is gone from its code.
    *
    * @throws {QueueError} `INVALID_OPTION` when `job` is no id and no key. Errors of the database pass
    * through.

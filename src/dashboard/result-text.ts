@@ -41,7 +41,7 @@ const ANSWERS: ReadonlyMap<string, string> = new Map([
   ["not_holding", "left as it was: it holds no ordering key"],
   ["due", "due now"],
   ["blocked", "due now, behind an earlier job of its ordering key"],
-  ["waits", "left as it was: it waits for a message or for other jobs"],
+  ["waits", "waiting for a message or for other jobs: it goes on only if its code no longer does"],
   ["running", "running already"],
   ["busy", "locked by another transaction just now: try again"],
   ["missing", "not there any more"],

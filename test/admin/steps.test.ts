@@ -1,5 +1,13 @@
+import { createQueue } from "drizzle-queue";
+import { checkJobs } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { admin, type Handlers, openStepsFixture, type StepsFixture } from "./steps-fixture.js";
+import {
+  admin,
+  type Handlers,
+  openStepsFixture,
+  queue,
+  type StepsFixture,
+} from "./steps-fixture.js";
 
 const app = {} as StepsFixture;
 beforeAll(async () => void Object.assign(app, await openStepsFixture()));
@@ -70,7 +78,37 @@ describe("a job that waits for a message", () => {
     ]);
     const before = await app.room.job(id);
     expect(await admin.runNow(app.room.db, id)).toBe("waits");
-    expect(await app.room.job(id)).toEqual(before);
+    await expect.poll(() => app.room.spy.all("job.waits")).toHaveLength(2);
+    expect(await app.room.job(id)).toMatchObject({ status: "queued", attempts: before?.attempts });
+    expect(await admin.explainJob(app.room.db, id)).toMatchObject([{ reason: "waits" }]);
+  });
+
+  test("is found by check if the message is gone from the code, and goes on by runNow", async () => {
+    const { db } = app.room;
+    const [id, withTime] = [await app.enqueue(), await app.enqueue()];
+    {
+      await using _worker = await app.start({
+        onboard: ({ step, job }) =>
+          step.waitFor("approved", "ada", job.id === id ? {} : { days: 7 }),
+      });
+      await Promise.all([app.waiting(id), app.waiting(withTime)]);
+    }
+    const found = { name: "onboard", message: "approved", ids: [id] };
+    expect(await checkJobs({ queue, db })).toMatchObject({
+      ok: true,
+      waits: [{ ...found, isDeclared: true }],
+    });
+    const deployed = createQueue({ jobs: queue.jobs });
+    expect(await checkJobs({ queue: deployed, db })).toMatchObject({
+      ok: false,
+      waits: [{ ...found, isDeclared: false }],
+    });
+    expect(await checkJobs({ queue: deployed, db, queues: ["other"] })).toMatchObject({ ok: true });
+
+    await using _worker = await app.start({ onboard: () => "went on" });
+    await admin.runNow(db, id);
+    await app.ended(id);
+    expect((await checkJobs({ queue: deployed, db })).ok).toBe(true);
   });
 
   test("is told with its time-out", async () => {

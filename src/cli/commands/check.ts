@@ -1,5 +1,10 @@
 import process from "node:process";
-import { checkJobs, type JobsCheck, unservedOf } from "../../admin/check-jobs.js";
+import {
+  type CheckedWaits,
+  checkJobs,
+  type JobsCheck,
+  unservedOf,
+} from "../../admin/check-jobs.js";
 import type { CheckedName } from "../../admin/name-check.js";
 import { defineCommand } from "../command.js";
 import { readEnvFile } from "../env-file.js";
@@ -11,8 +16,9 @@ import { UsageError } from "../usage-error.js";
 export const check = defineCommand({
   takes: "<file> …",
   about: `Reads all jobs that wait or run with your new code, before you deploy it. Says how many would not
-fit their schema and where, how many have no handler, and which queues no worker would serve. If
-there are any, the exit code is 1. User schedules are read in the same way.
+fit their schema and where, how many have no handler or wait for a message that is not declared,
+and which queues no worker would serve. If there are any, the exit code is 1. User schedules are
+read in the same way.
 
 It imports the files, with the variables of --env. One exports your queue. If none exports
 "handlers", each job that is defined is taken to have one. It only reads, and shows no values.`,
@@ -59,6 +65,7 @@ function checkText(output: Output, found: JobsCheck, unserved: readonly string[]
   return [
     ...namesText(output, "job", found.names),
     ...namesText(output, "schedule", found.userSchedules ?? []),
+    ...waitsText(output, found.waits ?? []),
     remarks.join("\n"),
   ].join("\n\n");
 }
@@ -111,8 +118,25 @@ function problemsText(
   ];
 }
 
+function waitsText(output: Output, waits: readonly CheckedWaits[]): readonly string[] {
+  if (waits.length === 0) return [];
+  return [
+    table(
+      output,
+      [
+        { head: "name", value: ({ name }) => name, mayShrink: true },
+        { head: "waits for", value: ({ message }) => message, mayShrink: true },
+        { head: "declared", value: ({ isDeclared }) => (isDeclared ? "yes" : "no") },
+        { head: "jobs", value: ({ ids }) => ids.length },
+        { head: "such as", value: ({ ids }) => `job ${ids[0]}` },
+      ],
+      waits,
+    ),
+  ];
+}
+
 const remarksOn = (
-  { ok, names, userSchedules }: JobsCheck,
+  { ok, names, userSchedules, waits = [] }: JobsCheck,
   unserved: readonly string[],
 ): readonly string[] =>
   [
@@ -121,6 +145,10 @@ const remarksOn = (
       "Jobs that do not fit would fail after a day. Lift them with changedShape(), or cancel them.",
     names.some(({ hasHandler }) => !hasHandler) &&
       "Jobs without a handler would wait for ever. Keep it, set earlierNames, or cancel them.",
+    waits.some(({ isDeclared }) => !isDeclared) &&
+      "Jobs would wait for ever for a message that is not declared. Keep it in createQueue({ messages }) until they have gone on, or cancel them.",
+    waits.length > 0 &&
+      "If the new code no longer has one of these waits, let its jobs go on after the deploy: drizzle-queue run-now <id> …. With --json, check lists all their ids.",
     userSchedules === null
       ? "User schedules were not read: their table is missing, or this role may not read it."
       : userSchedules.some(({ unfit, hasHandler }) => unfit > 0 || !hasHandler) &&

@@ -3,7 +3,8 @@ import { defineChange } from "../define-change.js";
 export const runNow = defineChange({
   name: "run-now",
   about: `Makes jobs due that wait for their time: for a delay, for their next attempt, or in a sleep,
-which ends then.`,
+which ends then. A job that waits for a message or for other jobs runs once more, and goes on if
+that wait is gone from its code.`,
   examples: ["run-now 4711", "run-now --name report"],
   states: ["queued"],
   change: ({ admin, db, ids }) => admin.runNowMany(db, ids),
@@ -11,7 +12,7 @@ which ends then.`,
     due: { text: "it starts when a worker has room" },
     blocked: { text: "it is due, and waits for an earlier job of its ordering key" },
     waits: {
-      text: "nothing was changed: it waits for a message or for other jobs; see drizzle-queue job",
+      text: "it waits for a message or for other jobs, and goes on only if its code no longer does",
       isWrong: true,
     },
     running: { text: "nothing to do: it is running" },

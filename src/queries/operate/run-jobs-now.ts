@@ -11,8 +11,8 @@ import { changeWithSteps, hasSteps, type StepsShape } from "./change-with-steps.
  *
  * - `due`: the job starts as soon as a worker has a free slot.
  * - `blocked`: the job is due, and waits for an earlier job of its ordering key.
- * - `waits`: a step waits for a message or for other jobs, which this cannot bring. Nothing was
- *   changed.
+ * - `waits`: a step waits for a message or for other jobs, which this cannot bring. The function
+ *   runs once more, so it goes on if that wait is gone from its code.
  * - `running`: the job is running already.
  * - `ended`: the job has ended.
  * - `busy`: another transaction has the job's row locked.
@@ -40,10 +40,7 @@ const waiting = `
 const text = ({ mayChange, answer, hasSteps: isOfSteps }: StepsShape): string => `
   with ${lockedItems("finished_at is null and status = 'queued'", hasSteps)},
   ${isOfSteps ? `${waiting},` : ""}
-  chosen as materialized (
-    select job_id as id from item where job_id is not null and ${mayChange}
-    ${isOfSteps ? "except select id from waiting" : ""}
-  ),
+  chosen as materialized (select job_id as id from item where job_id is not null and ${mayChange}),
   ${isOfSteps ? `woken_up as (${sleepsEnded("select id from chosen")}),` : ""}
   changed as (
     update {jobs} as job
