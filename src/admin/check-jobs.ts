@@ -104,14 +104,16 @@ export async function checkJobs(options: CheckJobsOptions): Promise<JobsCheck> {
   const userSchedules = await checkUserSchedules(executor, options, limit, queues);
   for (const { queue } of Object.values(jobs)) queues.delete(queue);
   const otherQueues = [...queues].toSorted();
-  const canRun = names
-    .concat(userSchedules ?? [])
-    .every(({ unfit, hasHandler }) => unfit === 0 && hasHandler);
   const waits = await checkWaits(executor, options);
-  const canGoOn = waits.every(({ isDeclared }) => isDeclared);
-  const ok = canRun && canGoOn && unservedOf(otherQueues, options).length === 0;
+  const ok =
+    canRun(names.concat(userSchedules ?? []), waits) &&
+    unservedOf(otherQueues, options).length === 0;
   return { ok, names, userSchedules, otherQueues, ...(waits.length > 0 && { waits }) };
 }
+
+const canRun = (names: readonly CheckedName[], waits: readonly CheckedWaits[]): boolean =>
+  names.every(({ unfit, hasHandler }) => unfit === 0 && hasHandler) &&
+  waits.every(({ isDeclared }) => isDeclared);
 
 async function checkWaits(
   executor: Executor,

@@ -61,11 +61,14 @@ function loadVariables(file: string): void {
 }
 
 function checkText(output: Output, found: JobsCheck, unserved: readonly string[]): string {
-  const remarks = remarksOn(found, unserved).map((remark) => wrapped(output, printable(remark)));
+  const { waits = [] } = found;
+  const remarks = [...remarksOn(found, unserved), ...remarksOnWaits(waits)].map((remark) =>
+    wrapped(output, printable(remark)),
+  );
   return [
     ...namesText(output, "job", found.names),
     ...namesText(output, "schedule", found.userSchedules ?? []),
-    ...waitsText(output, found.waits ?? []),
+    ...waitsText(output, waits),
     remarks.join("\n"),
   ].join("\n\n");
 }
@@ -135,8 +138,16 @@ function waitsText(output: Output, waits: readonly CheckedWaits[]): readonly str
   ];
 }
 
+const remarksOnWaits = (waits: readonly CheckedWaits[]): readonly string[] =>
+  [
+    waits.some(({ isDeclared }) => !isDeclared) &&
+      "Jobs would wait for ever for a message that is not declared. Keep it in createQueue({ messages }) until they have gone on, or cancel them.",
+    waits.length > 0 &&
+      "If the new code no longer has one of these waits, let its jobs go on after the deploy: drizzle-queue run-now <id> …. With --json, check lists all their ids.",
+  ].filter((remark) => remark !== false);
+
 const remarksOn = (
-  { ok, names, userSchedules, waits = [] }: JobsCheck,
+  { ok, names, userSchedules }: JobsCheck,
   unserved: readonly string[],
 ): readonly string[] =>
   [
@@ -145,10 +156,6 @@ const remarksOn = (
       "Jobs that do not fit would fail after a day. Lift them with changedShape(), or cancel them.",
     names.some(({ hasHandler }) => !hasHandler) &&
       "Jobs without a handler would wait for ever. Keep it, set earlierNames, or cancel them.",
-    waits.some(({ isDeclared }) => !isDeclared) &&
-      "Jobs would wait for ever for a message that is not declared. Keep it in createQueue({ messages }) until they have gone on, or cancel them.",
-    waits.length > 0 &&
-      "If the new code no longer has one of these waits, let its jobs go on after the deploy: drizzle-queue run-now <id> …. With --json, check lists all their ids.",
     userSchedules === null
       ? "User schedules were not read: their table is missing, or this role may not read it."
       : userSchedules.some(({ unfit, hasHandler }) => unfit > 0 || !hasHandler) &&
