@@ -29,6 +29,7 @@ export type AttemptErrorCode =
   | "LEASE_LOST"
   | "WORKER_STOPPING"
   | "JOB_CANCELLED"
+  | "RUN_ENDED"
   | "STORED_PAYLOAD_INVALID"
   | "RESULT_INVALID"
   | "ALREADY_PROCESSED"
@@ -123,6 +124,29 @@ export class FailJob extends Error {
   constructor(message?: string, options?: { readonly cause?: unknown }) {
     super(message, options);
     this[BRAND] = "FailJob";
+  }
+}
+
+/**
+ * Tells a handler that a step with options has failed for good. Its `cause` is a copy of the last try's error.
+ *
+ * If the handler does not catch it, the job fails at once. A requeue gives the step new tries.
+ */
+export class StepFailedError extends FailJob {
+  override readonly name: string = "StepFailedError";
+  readonly step: string;
+  /** How often the step was tried. */
+  readonly attempts: number;
+
+  constructor(step: string, attempts: number, cause: unknown) {
+    const { message = cause } = Object(cause) as { readonly message?: unknown };
+    const tries = attempts === 1 ? "" : ` ${attempts} times`;
+    super(
+      `Step "${step}" has failed${tries}${typeof message === "string" ? `: ${message}` : "."}`,
+      { cause },
+    );
+    this.step = step;
+    this.attempts = attempts;
   }
 }
 

@@ -34,6 +34,7 @@ export {
   QueueError,
   type QueueErrorCode,
   SnoozeJob,
+  StepFailedError,
 } from "./errors.js";
 export type { EventError } from "./instrumentation/event-error.js";
 export type {

@@ -136,6 +136,27 @@ export type QueueEvent =
       readonly durationMs: number;
     })
   | (EventAttempt & {
+      /** The function of a step has thrown, whether or not the handler catches that. */
+      readonly type: "step.errored";
+      readonly step: string;
+      readonly error: EventError;
+      /** When a step with options is tried again. Null: the handler gets the error. */
+      readonly retryInMs: number | null;
+    })
+  | (EventAttempt & {
+      /** A step will run again, although the handler had caught its error and gone on. */
+      readonly type: "step.repeated";
+      readonly step: string;
+      readonly advice: string;
+    })
+  | (EventAttempt & {
+      /** A step's error is stored, and its copy will not have its class. Told once for each class. */
+      readonly type: "step.error_class_unlisted";
+      readonly step: string;
+      readonly errorClass: string;
+      readonly advice: string;
+    })
+  | (EventAttempt & {
       /** A handler went on after its run had ended, as beside a wait. `step` names the step, or is "commit" or "return". It has no effect. */
       readonly type: "step.ignored";
       readonly step: string;

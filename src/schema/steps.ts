@@ -40,6 +40,7 @@ export type QueueStepsColumns = {
   children: Json<StepChildren>;
   value: Json;
   jobCreatedAt: Instant;
+  racesLost: Int;
 };
 
 /** The steps table. */
@@ -66,9 +67,9 @@ export function defineStepsTable<Name extends string>(
     endedAt: instant("ended_at"),
     // The message that ended it, so that no other wait of the job takes that one too.
     messageId: bigint("message_id", { mode: "number" }),
-    // The order in which the steps of a job have ended: they come back in it.
+    // The order in which the steps of a job have ended: they come back in it. Null in a wait that has lost a race.
     position: integer("position"),
-    // A wait that timed out, or children that did not all succeed: a requeue forgets it.
+    // A wait that timed out, children that did not all succeed, or a step's last try: a requeue forgets it.
     hasFailed: boolean("has_failed").notNull().default(false),
     kind: text("kind").$type<StepKind>().notNull(),
     name: text("name").notNull(),
@@ -80,6 +81,8 @@ export function defineStepsTable<Name extends string>(
     value: json("value"),
     // The job's `created_at`, which tells it from a later job of the same id. Null in rows of 0.2.0.
     jobCreatedAt: instant("job_created_at"),
+    // How often the wait has lost a `step.race`. Null: never.
+    racesLost: integer("races_lost"),
   };
   return table(tableName, columns, (step) => [
     uniqueIndex(`${tableName}_name_unique`).on(step.jobId, step.kind, step.name),

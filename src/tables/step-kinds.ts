@@ -1,8 +1,13 @@
 /**
- * What a row of the steps table stands for: `step` a function that has run · `sleep`, `message` and `jobs` a wait ·
- * `start` the moment since when a job's steps count, after a requeue that began anew.
+ * What a row of the steps table stands for:
+ *
+ * - `step`: a function that has run.
+ * - `sleep`, `message` and `jobs`: a wait.
+ * - `retry`: the wait between two tries of a step with options.
+ * - `error`: an error of a step that the function has gone past.
+ * - `start`: the moment since when a job's steps count, after a requeue that began anew.
  */
-export type StepKind = "step" | "sleep" | "message" | "jobs" | "start";
+export type StepKind = "step" | "sleep" | "message" | "jobs" | "retry" | "error" | "start";
 
 /** The jobs that a step has enqueued and waits for. */
 export interface StepChildren {

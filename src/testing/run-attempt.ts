@@ -13,11 +13,11 @@ import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
 import { runEither } from "../worker/attempt/job-runner.js";
 import type { Outcome } from "../worker/attempt/outcome.js";
 import { checkProgress } from "../worker/attempt/progress-reports.js";
-import { stepsOfError } from "../worker/attempt/step-errors.js";
 import type { HeldJob } from "../worker/hold/held-job.js";
 import { createHoldings, type Holdings } from "../worker/hold/holdings.js";
 import type { Settling } from "../worker/settle/settling.js";
 import { createSteps, type StepsParts } from "../worker/steps/create-steps.js";
+import { stepsOfError } from "../worker/steps/step-errors.js";
 import { ABORT_MS } from "../worker/stop-worker.js";
 import { commitInTest } from "./commit-in-test.js";
 import { fakeTimers } from "./fake-timers.js";
@@ -99,6 +99,8 @@ export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[
     jobs: attempt.jobs,
     messages: attempt.messages,
     maxValueBytes: attempt.maxStepBytes,
+    errorClasses: {},
+    unlistedClasses: new Set(),
     connection: NOWHERE,
     statements: store.statements,
     transact: store.recording(transaction.transact),

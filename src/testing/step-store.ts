@@ -5,13 +5,14 @@ import type { Admission } from "../enqueue/prepare-job.js";
 import { QueueError } from "../errors.js";
 import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { Attempt } from "../queries/fence.js";
+import type { StepName } from "../queries/steps/change-steps.js";
 import type { ChildEnd } from "../queries/steps/child-ends.js";
 import type { NewStep, WrittenStep } from "../queries/steps/write-step.js";
 import type { GuardedTransaction } from "../worker/attempt/guarded-transaction.js";
 import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-children.js";
 import type { StepStatements } from "../worker/steps/known-steps.js";
 import { inJsonbOrder } from "./jsonb-text.js";
-import { ended, type StoredStep, withinLimit } from "./stored-step.js";
+import { ended, isOpen, type StoredStep, withinLimit } from "./stored-step.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {
@@ -80,6 +81,8 @@ export function createStepStore(admission: Admission): StepStore {
     id: step.id,
     value: step.value,
     dueInMs: dueInMs(step),
+    isCancelled: false,
+    hasNews: steps.some((wait) => isOpen(wait) && (heard(wait) ?? answered(wait)) !== undefined),
   });
 
   const dueAtMs = (step: NewStep): number | null => {
@@ -104,13 +107,15 @@ export function createStepStore(admission: Admission): StepStore {
     };
   };
 
-  const timedOut = ({ dueAtMs }: StoredStep): End | undefined =>
-    dueAtMs !== null && dueAtMs <= nowMs() ? { value: null, atMs: dueAtMs } : undefined;
+  const timedOut = ({ kind, value, dueAtMs }: StoredStep): End | undefined =>
+    dueAtMs !== null && dueAtMs <= nowMs()
+      ? { value: kind === "retry" ? value : null, atMs: dueAtMs }
+      : undefined;
 
   /** The waits that are over, in the order of their ends; each message is taken by one of them. */
   const endOpen = (): readonly StoredStep[] => {
     const over: { readonly id: number; readonly atMs: number }[] = [];
-    for (const step of steps.filter(({ position }) => position === null)) {
+    for (const step of steps.filter(isOpen)) {
       const end = heard(step) ?? answered(step) ?? timedOut(step);
       if (end === undefined) continue;
       const { atMs, ...to } = end;
@@ -128,6 +133,8 @@ export function createStepStore(admission: Admission): StepStore {
       kind: step.kind,
       name: step.name,
       position: step.position,
+      isLost: false,
+      racesLost: 0,
       value: step.value == null ? null : inJsonbOrder(step.value),
       dueAtMs: dueAtMs(step),
       message: step.message ?? null,
@@ -140,17 +147,21 @@ export function createStepStore(admission: Admission): StepStore {
     return written(added);
   };
 
+  const isNamed = (wanted: StepName) => (step: StoredStep) =>
+    step.kind === wanted.kind && step.name === wanted.name;
+
   const statements: StepStatements = {
     load: () =>
       Promise.resolve({
         ended: ended(steps),
-        open: steps
-          .filter(({ position }) => position === null)
+        waits: steps
+          .filter(({ kind }) => kind !== "step" && kind !== "error")
           .map((step) => ({
-            id: step.id,
             kind: step.kind,
             name: step.name,
             dueInMs: dueInMs(step),
+            state: step.isLost ? "lost" : isOpen(step) ? "open" : "over",
+            racesLost: step.racesLost,
           })),
         startId: 0,
       }),
@@ -158,9 +169,32 @@ export function createStepStore(admission: Admission): StepStore {
     findDeadlocked: () => Promise.resolve([]),
     async write(executor, attempt, step) {
       if (!isHeld(attempt)) return undefined;
-      const before = steps.find(({ kind, name }) => kind === step.kind && name === step.name);
-      if (before !== undefined) return written(before);
-      return add(executor, step);
+      const before = steps.find(isNamed(step));
+      if (before === undefined) return add(executor, step);
+      if (step.kind !== "retry") return written(before);
+      const next = { position: null, value: step.value ?? null, dueAtMs: dueAtMs(step) };
+      change(before.id, next);
+      return written({ ...before, ...next });
+    },
+    async change(executor, attempt, { errors, forgotten, raced }) {
+      if (!isHeld(attempt)) return false;
+      const stored = errors.map(
+        ({ name, position, value }): NewStep => ({
+          kind: "error",
+          name,
+          position,
+          value: JSON.stringify(value),
+        }),
+      );
+      for (const gone of [...forgotten, ...stored])
+        steps = steps.filter((step) => !isNamed(gone)(step));
+      for (const error of stored) add(executor, error);
+      for (const { isLost, racesLost, ...wait } of raced) {
+        const step = steps.find(isNamed(wait));
+        if (step !== undefined)
+          change(step.id, { isLost, racesLost, position: null, messageId: null });
+      }
+      return true;
     },
     async endWaits(_, attempt, position) {
       if (!isHeld(attempt)) return undefined;

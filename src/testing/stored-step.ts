@@ -8,8 +8,10 @@ export interface StoredStep {
   readonly id: number;
   readonly kind: NewStep["kind"];
   readonly name: string;
-  /** Null: the job waits for it. */
+  /** Null: the job waits for it, or it has lost a race. */
   readonly position: number | null;
+  readonly isLost: boolean;
+  readonly racesLost: number;
   /** JSON text; null for undefined. */
   readonly value: string | null;
   readonly dueAtMs: number | null;
@@ -22,6 +24,8 @@ export interface StoredStep {
   /** Where it was written to: a transaction that is rolled back takes it away again. */
   readonly executor: Executor;
 }
+
+export const isOpen = ({ position, isLost }: StoredStep): boolean => position === null && !isLost;
 
 /** The steps that have ended, in the order of their ends. */
 export const ended = (steps: readonly StoredStep[]) =>

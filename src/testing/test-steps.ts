@@ -12,7 +12,7 @@ import { errorLine, storedError } from "../worker/attempt/stored-error.js";
 import { checkStepName, stepValueText } from "../worker/steps/step-rules.js";
 import { inJsonbOrder } from "./jsonb-text.js";
 import { createStepStore, type StepStore } from "./step-store.js";
-import { ended } from "./stored-step.js";
+import { ended, isOpen } from "./stored-step.js";
 
 /** A step that has ended. */
 export interface TakenStep {
@@ -138,18 +138,20 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
 
   const steps: TestSteps<M, S> = {
     get taken() {
-      return ended(store.steps()).map(({ kind, name, value }) => ({
-        kind: kind as TakenStep["kind"],
-        name,
-        ...(value !== undefined && { value }),
-      }));
+      return ended(store.steps().filter(({ kind }) => kind !== "error" && kind !== "retry")).map(
+        ({ kind, name, value }) => ({
+          kind: kind as TakenStep["kind"],
+          name,
+          ...(value !== undefined && { value }),
+        }),
+      );
     },
     get waits() {
       return store
         .steps()
-        .filter(({ position }) => position === null)
+        .filter(isOpen)
         .map(({ kind, name, dueAtMs }) => ({
-          kind: kind as OpenStep["kind"],
+          kind: (kind === "retry" ? "sleep" : kind) as OpenStep["kind"],
           name,
           dueInMs: dueAtMs && Math.max(0, dueAtMs - store.nowMs()),
         }));

@@ -112,17 +112,21 @@ test("the value of a step is kept until it can be written", async () => {
   expect(run.undo).not.toHaveBeenCalled();
 });
 
-const caught = vi.fn<(error: unknown) => void>();
+const fallback = vi.fn<() => void>();
+const fallBack = (step: Parameters<Pay>[0]["step"]) => () => step("fallback", fallback);
 const transactions: Record<string, readonly [Table, Pay]> = {
   commit: ["queue_processed_keys", ({ commit }) => commit(() => {})],
-  "step.commit": ["queue_steps", ({ step }) => step.commit("a", () => {}).catch(caught)],
-  "step.sleep": ["queue_steps", ({ step }) => step.sleep("a", { seconds: 0.01 }).catch(caught)],
-  "step.job": ["queue_jobs", ({ step }) => step.job("child", "a").then(() => {}, caught)],
+  "step.commit": ["queue_steps", ({ step }) => step.commit("a", () => {}).catch(fallBack(step))],
+  "step.sleep": [
+    "queue_steps",
+    ({ step }) => step.sleep("a", { seconds: 0.01 }).catch(fallBack(step)),
+  ],
+  "step.job": ["queue_jobs", ({ step }) => step.job("child", "a").then(() => {}, fallBack(step))],
   enqueue: ["queue_jobs", async () => void (await queue.enqueueNow(room.db, "child", "a"))],
 };
 
 test.for(Object.entries(transactions))(
-  "a refused %s costs no attempt, and no step throws",
+  "a refused %s costs no attempt, and nothing gets through from its catch",
   async ([, [table, pay]]) => {
     await using run = await start(table, pay);
     const { error, retryInMs } = await room.spy.next("attempt.errored");
@@ -131,7 +135,7 @@ test.for(Object.entries(transactions))(
     await mend(table);
     await createAdmin({ queue }).runNow(room.db, run.id);
     await room.spy.next("job.done", ({ jobId }) => jobId === run.id);
-    expect(caught).not.toHaveBeenCalled();
+    expect(fallback).not.toHaveBeenCalled();
     expect(run.undo).not.toHaveBeenCalled();
   },
 );

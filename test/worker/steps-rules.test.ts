@@ -149,7 +149,7 @@ test.each(REFUSALS)("$what is refused, and writes nothing", async (refusal) => {
   );
   await using _worker = await start(onboard);
   expect(await room.spy.next("job.failed")).toMatchObject({ jobId: id, error });
-  expect(await room.rows("select id from queue_steps")).toHaveLength(after);
+  expect(await room.rows("select id from queue_steps where kind <> 'error'")).toHaveLength(after);
   expect(await room.rows("select id from queue_jobs")).toHaveLength(1);
 });
 

@@ -110,7 +110,7 @@ test("a job is given back if a look at its waits has errored", async () => {
       if nextval('public.refusals') = 1 then raise 'No.'; end if;
       return null;
     end $$;
-    create trigger refuse_once after update of ended_at on queue_steps execute function refuse_once()`);
+    create trigger refuse_once after update of message_id on queue_steps execute function refuse_once()`);
   const hasErrored = async () =>
     (await app.room.rows("select from refusals where is_called")).length > 0;
   await using _worker = await app.start(({ step }) =>
@@ -171,7 +171,7 @@ test("waits that begin at once share one look, and each gets a position of its o
     insert into queue_messages (name, key, value) select 'approved', n, '"yes"' from generate_series(0, 99) as n;
     create sequence looks;
     create function count_look() returns trigger language plpgsql as $$ begin perform nextval('public.looks'); return null; end $$;
-    create trigger looks after update of ended_at on queue_steps execute function count_look()`);
+    create trigger looks after update of message_id on queue_steps execute function count_look()`);
   await using _worker = await app.start(async ({ step }) => {
     await Promise.all(Array.from({ length: 100 }, (_, n) => step.waitFor("approved", `${n}`)));
     return step("last", () => 1);

@@ -132,7 +132,7 @@ export const oldChildren = (
       mayGo: `parent_id is not null and not ${isHolder("old.id")}
         and (
           select id from {steps} as step
-          where step.id = parent_id and (step.ended_at is null or (step.has_failed and step.ended_at < finished_at)) limit 1
+          where step.id = parent_id and (step.position is null or (step.has_failed and step.ended_at < finished_at)) limit 1
         ) is null`,
       keepsJournal,
     },

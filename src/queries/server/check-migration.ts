@@ -9,6 +9,7 @@ const ADDED: readonly (readonly [table: keyof TableNames, column: string])[] = [
   ["jobs", "replaced_at"],
   ["jobs", "followed_up_at"],
   ["steps", "job_created_at"],
+  ["steps", "races_lost"],
   ["journal", "reused_id"],
   ["limits", "pending_starts"],
 ];

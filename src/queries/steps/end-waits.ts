@@ -6,21 +6,10 @@ import { gatherChildEnds, valueText } from "./child-ends.js";
 import { childCount } from "./child-ids.js";
 import { type EndedStep, readEndedSteps } from "./load-steps.js";
 import { openChildOf } from "./open-children.js";
+import { UNHEARD_MESSAGES } from "./unheard-messages.js";
 import { heldForStep } from "./write-step.js";
 
-/** Since when messages count. */
-const since = `
-  since as materialized (
-    select greatest(
-      (select created_at from {jobs} where id = $id::bigint),
-      (select started_at from {steps} where job_id = $id::bigint and kind = 'start')
-    ) as at
-  )`;
-
-/**
- * The first message of its name and key that was sent since then and that no other wait of the job has taken.
- * If two wait for the same, the earlier wait takes the earlier message.
- */
+/** The first message that each wait may take. If two wait for the same, the earlier wait takes the earlier message. */
 const heard = `
   heard as materialized (
     select wait.id, message.id as message_id, message.value, message.sent_at as at
@@ -28,13 +17,11 @@ const heard = `
       select id, message, key, row_number() over (partition by message, key order by id) as nth
       from open where message is not null
     ) as wait
-    cross join lateral (
-      select id, value, sent_at from {messages} as message
-      where message.name = wait.message and message.key = wait.key and message.sent_at >= (select at from since)
-        and message.id not in (select message_id from {steps} where job_id = $id::bigint and message_id is not null)
-      order by message.id offset wait.nth - 1 limit 1
-    ) as message
+    cross join lateral (${UNHEARD_MESSAGES} order by message.id offset wait.nth - 1 limit 1) as message
   )`;
+
+/** A look takes so many positions, one for each wait that a job may have. */
+export const POSITIONS_OF_LOOK = 1_000;
 
 /** A step with more children is *large*. A statement gathers one large step, so that it ends in time however many there are. */
 const FEW_CHILDREN = 100;
@@ -58,18 +45,19 @@ const text = (readsJournal: boolean): string => `
   with open as materialized (
     select * from {steps} where job_id = $id::bigint and ended_at is null and kind <> 'start'
   ),
-  ${since}, ${heard}, ${answered(readsJournal)},
+  ${heard}, ${answered(readsJournal)},
   over as materialized (
     select id, message_id, value, false as has_failed, at from heard
     union all select id, null, value, has_failed, at from answered
     -- A message weighs more than a time-out that nobody has seen. So do the large steps before the last one.
-    union all select id, null, null, kind <> 'sleep', due_at from open
+    union all select id, null, case when kind = 'retry' then value end, kind = 'message', due_at from open
       where due_at <= statement_timestamp() and id not in (select id from heard) and not (select has_more from large)
   ),
   -- What this statement has ended when it was sent before, and its answer was lost: nobody else had these positions then.
   earlier as materialized (
     select kind, name, position, value from {steps}
-    where job_id = $id::bigint and ended_at is not null and position >= $position::int and kind <> 'step'
+    where job_id = $id::bigint and ended_at is not null and kind not in ('step', 'error')
+      and position >= $position::int and position < $until::int
   ),
   ${heldForStep("exists (select from over)")},
   ended as (
@@ -114,6 +102,7 @@ export function endWaits(
       const values = {
         ...fenceValues(attempt),
         position: position + ended.length,
+        until: position + POSITIONS_OF_LOOK,
         after,
       };
       const rows = await executor.run(prepared.bind(values));

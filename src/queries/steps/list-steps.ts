@@ -34,7 +34,7 @@ export interface StoredChildren {
 /** A step as it is stored: one that has ended, or a wait that the job is in. */
 export interface StoredStep {
   /** `step` a function that has run · `sleep` · `message` a wait for a message · `jobs` a wait for other jobs. */
-  readonly kind: Exclude<StepKind, "start">;
+  readonly kind: Exclude<StepKind, "start" | "retry" | "error">;
   readonly name: string;
   /** When the wait began, or the call of the function that succeeded. */
   readonly startedAt: Date;
@@ -110,7 +110,7 @@ const text = `
         end, '[]')
       ) end
     ) order by position, id), '[]') from {steps} as step
-      where job_id = $job_id::bigint and ${isOwnStep("step")} and kind <> 'start' and (ended_at is null or not $only_open::boolean)),
+      where job_id = $job_id::bigint and ${isOwnStep("step")} and kind not in ('start', 'retry', 'error') and (ended_at is null or not $only_open::boolean)),
     'parent', (
       select json_build_object('id', parent.id, 'name', parent.name, 'status', parent.status, 'isWaiting', step.ended_at is null)
       from {jobs} as job join {steps} as step on step.id = job.parent_id join {jobs} as parent on parent.id = step.job_id

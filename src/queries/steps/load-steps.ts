@@ -16,19 +16,22 @@ export interface EndedStep {
   readonly value?: unknown;
 }
 
-/** A wait that is not over. */
-export interface OpenWait {
-  readonly id: number;
+/** A wait, whether or not it is over. */
+export interface StoredWait {
   readonly kind: StepKind;
   readonly name: string;
   /** How long until it is due, in milliseconds; null: it has no time. */
   readonly dueInMs: number | null;
+  /** `lost`: it has lost a race, and has no value. */
+  readonly state: "open" | "over" | "lost";
+  readonly racesLost: number;
 }
 
 /** All that is written of a job's steps. */
 export interface JobSteps {
+  /** In the order of their ends. */
   readonly ended: readonly EndedStep[];
-  readonly open: readonly OpenWait[];
+  readonly waits: readonly StoredWait[];
   /** The row of the latest start anew; 0: there was none. */
   readonly startId: number;
 }
@@ -45,18 +48,21 @@ export const readEndedSteps = (rows: readonly Row[]): readonly EndedStep[] =>
     }))
     .sort((a, b) => a.position - b.position);
 
-const readOpenWait = ({ id, kind, name, due }: Row): OpenWait => ({
-  id: Number(id),
+const WAITS: readonly unknown[] = ["sleep", "message", "jobs", "retry"] satisfies StepKind[];
+
+const readWait = ({ kind, name, due, open, position, races_lost }: Row): StoredWait => ({
   kind: kind as StepKind,
   name: String(name),
   dueInMs: due === null ? null : Number(due),
+  state: open === true ? "open" : position === null ? "lost" : "over",
+  racesLost: Number(races_lost ?? 0),
 });
 
 const text = `
   -- They would take the names of this job's steps.
   with left_over as (delete from {steps} as step where job_id = $id::bigint and ${isLeftOver("step")})
-  select step.id::text as id, kind, name, position, ended_at is null as open,
-    case when ended_at is not null then ${valueText} end as value,
+  select step.id::text as id, kind, name, position, races_lost, ended_at is null as open,
+    case when position is not null then ${valueText} end as value,
     date_part('epoch', due_at - statement_timestamp()) * 1000 as due
   from (select from {jobs} where id = $id::bigint and ${FENCE} limit 1) as job
   left join {steps} as step on job_id = $id::bigint and ${isOwnStep("step")}`;
@@ -78,7 +84,7 @@ export function loadSteps(
     const starts = rows.filter(({ kind }) => kind === "start");
     return {
       ended: readEndedSteps(rows),
-      open: rows.filter(({ open }) => open === true).map(readOpenWait),
+      waits: rows.filter(({ kind }) => WAITS.includes(kind)).map(readWait),
       startId: Math.max(0, ...starts.map(({ id }) => Number(id))),
     };
   };

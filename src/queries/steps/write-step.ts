@@ -5,6 +5,8 @@ import { type Attempt, FENCE, fenceValues } from "../fence.js";
 import { mayHaveSteps } from "../key-time.js";
 import { inStepTime } from "../step-time.js";
 import { template } from "../template.js";
+import { openChildOf } from "./open-children.js";
+import { UNHEARD_MESSAGES } from "./unheard-messages.js";
 
 /** What is written of a step: that it has ended, or that the job waits for it. */
 export interface NewStep {
@@ -30,10 +32,22 @@ export interface WrittenStep {
   readonly value: string | null;
   /** How long until it is due, in milliseconds; null: it has no time. */
   readonly dueInMs: number | null;
+  /** Whether somebody has asked to cancel the job. */
+  readonly isCancelled: boolean;
+  /** Whether a message or the end of children has come for an open wait. Only told with `isBesideWaits`. */
+  readonly hasNews: boolean;
+}
+
+/** What a run knows when it writes a step. */
+export interface WriteHints {
+  /** It is sent for the first time, and this attempt has committed another step: then the job has all its attempts. */
+  readonly isNext?: boolean;
+  /** The job has open waits. */
+  readonly isBesideWaits?: boolean;
 }
 
 const held = (columns: string): string => `
-    select ${columns} from {jobs}
+    select ${columns}, cancel_requested_at is not null as is_cancelled from {jobs}
     where id = $id::bigint and ${FENCE} and status = 'running'
       and lease_until > statement_timestamp()
     for no key update`;
@@ -57,7 +71,19 @@ export const heldForStep = (isProgress = "true"): string => `
 
 const startedAt = "statement_timestamp() - $took_ms::float8 * interval '1 millisecond'";
 
-const general = `
+/** Whether a look at the job's waits would find more than times that are over. These the run knows by itself. */
+const hasNews = `exists (
+    select from {steps} as wait where job_id = $id::bigint and ended_at is null and case
+      when message is not null then (select id from (${UNHEARD_MESSAGES}) as message limit 1) is not null
+      when children is not null then (${openChildOf("wait")}) is null
+    end
+  )`;
+
+/** Each pause of a step takes the row of the last one. */
+const ofPause = (column: string): string =>
+  `${column} = case when step.kind = 'retry' then excluded.${column} else step.${column} end`;
+
+const general = (isBesideWaits: boolean): string => `
   with ${heldForStep()}
   insert into {steps} as step (job_id, job_created_at, kind, name, position, value, started_at, ended_at, due_at, message, key)
   select id, created_at, $kind::text, $name::text, $position::int, $value::text::jsonb, ${startedAt},
@@ -65,20 +91,21 @@ const general = `
     coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
     $message::text, $key::text
   from held
-  -- Written before, by a statement whose answer was lost: nobody else writes under this claim.
-  on conflict (job_id, kind, name) do update set name = excluded.name
-  returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due`;
+  -- Any row but a pause was written by this statement, whose answer was lost: nobody else writes under this claim.
+  on conflict (job_id, kind, name) do update set ${["value", "position", "started_at", "ended_at", "due_at"].map(ofPause).join(", ")}
+  returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+    (select is_cancelled from held) as cancelled${isBesideWaits ? `, ${hasNews} as news` : ""}`;
 
 /** The commonest case: a function has ended. It gives back no attempts and expects no conflict, which makes it cheaper. */
 const next = `
+  with held as materialized (${held("id, created_at")})
   insert into {steps} (job_id, job_created_at, kind, name, position, value, started_at, ended_at)
   select id, created_at, $kind::text, $name::text, $position::int, $value::text::jsonb, ${startedAt}, statement_timestamp()
-  from (${held("id, created_at")}) as held
-  returning id::text as id, value::text as value`;
+  from held
+  returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled`;
 
 /**
- * Writes a step. It `isNext` if it is sent for the first time, and this attempt has committed another one: then the
- * job has all its attempts.
+ * Writes a step.
  *
  * @returns A function that answers undefined where the attempt does not hold the job any more: then nothing was written.
  */
@@ -88,12 +115,14 @@ export function writeStep(
   executor: Executor,
   attempt: Attempt,
   step: NewStep,
-  isNext?: boolean,
+  hints?: WriteHints,
 ) => Promise<WrittenStep | undefined> {
-  const anyStep = template("write_step", general, tables);
+  const anyStep = template("write_step", general(false), tables);
+  const besideWaits = template("write_step_beside_waits", general(true), tables);
   const nextStep = template("write_next_step", next, tables);
-  return async (executor, attempt, step, isNext = false) => {
-    const prepared = isNext && step.position !== null ? nextStep : anyStep;
+  return async (executor, attempt, step, { isNext, isBesideWaits } = {}) => {
+    const alone = isNext && step.position !== null ? nextStep : anyStep;
+    const prepared = isBesideWaits ? besideWaits : alone;
     const values = { ...fenceValues(attempt), ...valuesOf(step) };
     const [row] = await executor.run(prepared.bind(values));
     return row && readWritten(row);
@@ -112,8 +141,10 @@ const valuesOf = (step: NewStep): Record<string, Value> => ({
   key: step.key ?? null,
 });
 
-const readWritten = ({ id, value, due = null }: Row): WrittenStep => ({
+const readWritten = ({ id, value, due = null, cancelled, news }: Row): WrittenStep => ({
   id: Number(id),
   value: value as string | null,
   dueInMs: due === null ? null : Number(due),
+  isCancelled: cancelled === true,
+  hasNews: news === true,
 });

@@ -3,7 +3,7 @@ import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import { definitionOf } from "../../registry/define-jobs.js";
 import type { FailedJob } from "../../registry/failed-job.js";
 import type { HeldJob } from "../hold/held-job.js";
-import { stepsOfError } from "./step-errors.js";
+import { stepsOfError } from "../steps/step-errors.js";
 import { storedError } from "./stored-error.js";
 
 /** The payload of the failed job was already checked when it was enqueued. */

@@ -46,6 +46,8 @@ export interface GuardedWork<T> {
     result: T,
     closeWith: GuardSender["closeWith"],
   ) => Promise<void>;
+  /** How long a statement, or a pause between two, may last if that is less than the rest of the lease. */
+  readonly limitMs?: number | undefined;
   /** COMMIT got no answer: the server is being asked. */
   readonly onUnanswered?: (() => void) | undefined;
 }
@@ -76,10 +78,11 @@ export function createGuardedTransaction({
   return async <T>(held: Leased, work: GuardedWork<T>): Promise<TransactionFate<T>> => {
     const known: KnownTransaction<T> = {};
     const { leaseMs } = held.definition;
-    const leaseLeftMs = (): number => leaseEndMs(held) - monotonicMs();
+    const limitMs = (): number =>
+      Math.min(leaseEndMs(held) - monotonicMs(), work.limitMs ?? Number.POSITIVE_INFINITY);
     let unwatch = (): void => {};
     try {
-      await transact(db, leaseLeftMs, async (tx, link) => {
+      await transact(db, limitMs, async (tx, link) => {
         const { isLost, giveUp } = link;
         // The app's pool may have kept it waiting for long.
         refuseWhenAborted(held);

@@ -104,9 +104,7 @@ function outcomeOfReason(reason: AttemptError, held: HeldJob): Outcome {
       return { kind: "done", result: null, by: "already_processed" };
     case "STORED_PAYLOAD_INVALID":
       return { kind: "release", error: reason };
-    case "ATTEMPT_TIMED_OUT":
-    case "RESULT_INVALID":
-    case "COMMITTED_TWICE":
+    default:
       return retryOrFail(reason, held);
   }
 }

@@ -49,7 +49,8 @@ export function createRunJob(options: RunJobOptions): RunJob {
       return endOfReturn(options, held, returned);
     } catch (error) {
       await Promise.allSettled([...used.commits, used.steps?.run.finish("threw")]);
-      return endOfThrown(options, held, error);
+      const judge = (thrown: unknown): Promise<Outcome> => endOfThrown(options, held, thrown);
+      return used.steps?.run.endOfThrown(error, judge) ?? judge(error);
     }
   };
 }

@@ -4,9 +4,9 @@ import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { SettleItem, Settlement } from "../../queries/settle/settle-jobs.js";
 import { monotonicMs } from "../../time/clock.js";
 import type { HandOver, Outcome } from "../attempt/outcome.js";
-import { stepsOfError } from "../attempt/step-errors.js";
 import { errorLine, storedError } from "../attempt/stored-error.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
+import { stepsOfError } from "../steps/step-errors.js";
 
 /** What becomes of the row of a job when it is done: it stays for now, or goes at once. */
 export type DoneRetention = "keep" | 0;

@@ -1,6 +1,6 @@
 import type { Executor } from "../../drizzle/executor.js";
 import { messageKeyOf } from "../../enqueue/enqueue-options.js";
-import { QueueError } from "../../errors.js";
+import { isQueueError, QueueError } from "../../errors.js";
 import { type Duration, durationMs } from "../../options/duration.js";
 import type { ChildEnd } from "../../queries/steps/child-ends.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
@@ -11,14 +11,17 @@ import { type MessageMap, messageSchema } from "../../registry/messages.js";
 import { readStored } from "../../registry/parse-payload.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import type { HeldJob } from "../hold/held-job.js";
+import { callStep, type StepCall, type Try } from "./call-step.js";
 import { childResult, resultOfOne } from "./child-result.js";
 import { dueOf } from "./due-of.js";
 import type { EnqueueChildren } from "./enqueue-children.js";
 import { keptOf } from "./kept.js";
-import type { ChildOptions, Step, StepName } from "./step.js";
+import { idOf } from "./known-steps.js";
+import type { ChildOptions, Step, StepName, StepOptions, StepTry } from "./step.js";
 import { stepKey } from "./step-key.js";
+import { type Interest, raceSteps } from "./step-promises.js";
 import { inside, stepValueText } from "./step-rules.js";
-import { StepRun, type StepRunParts, type Taken } from "./step-run.js";
+import { StepRun, type StepRunParts } from "./step-run.js";
 
 export interface StepsParts extends StepRunParts {
   readonly jobs: JobMap;
@@ -36,54 +39,83 @@ export interface RunSteps {
   readonly run: StepRun;
 }
 
+/** The function of a step. */
+type Call<First> = (first: First, given?: StepTry) => unknown;
+
 /** Creates the steps of one run. */
 export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
   const { jobs, messages, maxValueBytes } = parts;
   const run = new StepRun(held, parts);
 
-  const step = (name: string, call: (key: string) => unknown): Promise<unknown> =>
-    run.take("step", name, () =>
-      run.end(name, async (write) => {
-        const { id: jobId, createdMs } = held.job;
-        const key = stepKey({ jobId, createdMs, startId: run.steps.startId, name });
-        await write(stepValueText(name, await inside(held, name, () => call(key)), maxValueBytes));
-      }),
-    );
+  /** Only a step with options gets a second argument: a function of 0.2.0 may have an optional one of its own. */
+  const callIn = <First>(name: string, call: Call<First>, first: First, inTry?: Try): unknown =>
+    inside(held, name, () => (inTry === undefined ? call(first) : call(first, inTry.given)));
 
-  const commit = (name: string, effect: (tx: unknown) => unknown): Promise<unknown> =>
-    run.take("step", name, () =>
-      run.end(name, async (write) => {
-        const end = await parts.transact(held, {
-          effect: (tx) => inside(held, name, () => effect(tx)),
-          async guard(executor, value) {
-            await write(stepValueText(name, keptOf(value), maxValueBytes), executor);
-          },
-        });
-        if (end.fate !== "committed") throw end.error;
-      }),
-    );
+  const step = (
+    interest: Interest,
+    name: string,
+    call: Call<string>,
+    options?: StepOptions,
+  ): Promise<unknown> => {
+    const once: StepCall["once"] = async (write, inTry) => {
+      const { id: jobId, createdMs } = held.job;
+      const key = stepKey({ jobId, createdMs, startId: run.steps.startId, name });
+      const called = (): unknown => callIn(name, call, key, inTry);
+      const value = await (inTry?.inTime(called, false) ?? called());
+      await run.vital(write(stepValueText(name, value, maxValueBytes)));
+    };
+    return callStep(run, parts, held, { name, options, interest, once });
+  };
 
-  const sleep = (name: string, time: Duration | Date): Promise<unknown> =>
-    run.take("sleep", name, async () => {
-      const wait: NewStep = { kind: "sleep", name, position: null, ...dueOf(time) };
-      return run.wait(wait, await run.steps.write(wait), time instanceof Date);
-    });
+  const commit = (
+    interest: Interest,
+    name: string,
+    effect: Call<unknown>,
+    options?: StepOptions,
+  ): Promise<unknown> => {
+    const once: StepCall["once"] = async (write, inTry) => {
+      const end = await parts.transact(held, {
+        limitMs: inTry?.timeoutMs,
+        effect(tx) {
+          const called = (): unknown => callIn(name, effect, tx, inTry);
+          return inTry?.inTime(called, true) ?? called();
+        },
+        async guard(executor, value) {
+          await write(stepValueText(name, keptOf(value), maxValueBytes), executor);
+        },
+      });
+      if (end.fate === "unknown") run.breakOff(end.error);
+      if (end.fate !== "committed") throw end.error;
+    };
+    return callStep(run, parts, held, { name, options, interest, once });
+  };
+
+  const open = async (wait: NewStep, mayBeOver: boolean): Promise<void> =>
+    run.open(wait, await run.vital(run.steps.write(wait)), mayBeOver);
+
+  const sleep = async (interest: Interest, name: string, time: Duration | Date): Promise<void> => {
+    const kind = "sleep";
+    const begin = async (): Promise<void> =>
+      open({ kind, name, position: null, ...dueOf(time) }, time instanceof Date);
+    await run.wait({ kind, name }, interest, begin);
+  };
 
   const waitFor = async (
+    interest: Interest,
     message: string,
     givenKey: JobKey,
     options: Duration & StepName = {},
   ): Promise<unknown> => {
+    const kind = "message";
     const schema = messageSchema(messages, message);
     const key = messageKeyOf(`step.waitFor("${message}"): key`, givenKey);
     const dueInMs = durationMs(`step.waitFor("${message}")`, options, ["as"]) ?? null;
     const name = options.as ?? `${message} ${key}`;
-    const begin = async (): Taken => {
-      const wait: NewStep = { kind: "message", name, position: null, message, key, dueInMs };
-      return run.wait(wait, await run.steps.write(wait), true);
-    };
-    const value = await run.take("message", name, begin, options.as ?? `${message} <key>`);
-    if (value === undefined) return undefined;
+    const shown = options.as ?? `${message} <key>`;
+    const begin = (): Promise<void> =>
+      open({ kind, name, position: null, message, key, dueInMs }, true);
+    const { value } = await run.wait({ kind, name, shown }, interest, begin);
+    if (value === undefined) return void run.errors.noteFailure();
     const read = readStored(schema, value);
     if (read.ok) return read.output;
     throw new QueueError(
@@ -94,45 +126,57 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
   };
 
   const children = async (
+    interest: Interest,
     name: string,
     payloads: readonly unknown[],
     { as = firstNameOf(jobs[name], name), ...options }: ChildOptions = {},
   ): Promise<readonly ChildEnd[]> => {
     const wait: NewStep = { kind: "jobs", name: as, position: null };
     const write = (executor: Executor): Promise<WrittenStep> => run.steps.write(wait, executor);
-    const enqueue = async (): Taken => {
-      const { step, hadSome, checkAgain } = await parts.enqueue(
-        held,
-        { name, payloads, options },
-        write,
-      );
-      const ended = await run.wait(wait, step, hadSome || payloads.length === 0);
-      if (ended === undefined) await checkAgain?.();
-      return ended;
+    const enqueue = async (): Promise<void> => {
+      const enqueued = await parts.enqueue(held, { name, payloads, options }, write).catch(refused);
+      await run.open(wait, enqueued.step, enqueued.hadSome || payloads.length === 0);
+      if (run.steps.ended(idOf("jobs", as)) === undefined)
+        await enqueued.checkAgain?.().catch(refused);
     };
-    return (await run.take("jobs", as, enqueue)) as readonly ChildEnd[];
+    const ends = (await run.wait(wait, interest, enqueue)).value as readonly ChildEnd[];
+    if (ends.some(({ status }) => status !== "done")) run.errors.noteFailure();
+    return ends;
   };
 
-  const job = async (name: string, payload: unknown, options?: ChildOptions): Promise<unknown> => {
+  /** A handler may catch that its children are refused. After any other error they may be running, or a later run would enqueue them. */
+  const refused = (error: unknown): never => {
+    const isRefusal = isQueueError(error) && error.code !== "SEQUENCE_BEHIND";
+    if (!isRefusal) run.breakOff(error);
+    throw error;
+  };
+
+  const job = async (
+    interest: Interest,
+    name: string,
+    payload: unknown,
+    options?: ChildOptions,
+  ): Promise<unknown> => {
     const definition = definitionOf(jobs, name);
-    return resultOfOne(name, definition, await children(name, [payload], options));
+    return resultOfOne(name, definition, await children(interest, name, [payload], options));
   };
 
   const all = async (
+    interest: Interest,
     name: string,
     payloads: readonly unknown[],
     options?: ChildOptions,
   ): Promise<unknown> => {
     const definition = definitionOf(jobs, name);
-    const ends = await children(name, payloads, options);
+    const ends = await children(interest, name, payloads, options);
     return ends.map((end) => childResult(name, definition, end));
   };
 
   const track =
-    <A extends readonly never[]>(take: (...given: A) => Promise<unknown>) =>
-    (...given: A): Promise<unknown> =>
-      run.unawaited.track(take(...given));
-  const functions = { commit, sleep, waitFor, job, jobs: all };
+    (take: (interest: Interest, ...given: never[]) => Promise<unknown>) =>
+    (...given: never[]): Promise<unknown> =>
+      run.promises.track((interest) => take(interest, ...given));
+  const functions = { commit, sleep, waitFor, job, jobs: all, race: raceSteps };
   const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
   return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };
 }

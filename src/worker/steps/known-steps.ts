@@ -2,15 +2,18 @@ import type { Executor } from "../../drizzle/executor.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { createOneAtATime } from "../../postgres/one-at-a-time.js";
 import type { Attempt } from "../../queries/fence.js";
+import type { RacedWait, StepChanges } from "../../queries/steps/change-steps.js";
+import { POSITIONS_OF_LOOK } from "../../queries/steps/end-waits.js";
 import type { EndedStep, JobSteps } from "../../queries/steps/load-steps.js";
-import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
+import type { NewStep, WriteHints, WrittenStep } from "../../queries/steps/write-step.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import { monotonicMs } from "../../time/clock.js";
 import { attemptError, type HeldJob } from "../hold/held-job.js";
-import type { Handover } from "./handover.js";
 import { resend } from "./resend.js";
-import { MOST_STEPS, misused } from "./step-rules.js";
+import type { Interest } from "./step-promises.js";
+import { misused } from "./step-rules.js";
 import { untilMended } from "./until-mended.js";
+import type { ValueOrder } from "./value-order.js";
 
 /** The statements on steps, for one set of tables. */
 export interface StepStatements {
@@ -20,8 +23,9 @@ export interface StepStatements {
     executor: Executor,
     attempt: Attempt,
     step: NewStep,
-    isNext?: boolean,
+    hints?: WriteHints,
   ): Promise<WrittenStep | undefined>;
+  change(executor: Executor, attempt: Attempt, changes: StepChanges): Promise<boolean>;
   endWaits(
     executor: Executor,
     attempt: Attempt,
@@ -39,36 +43,53 @@ export interface KnownStepsParts {
 /** Writes the end of a step: its value as JSON text, null for undefined. Without an executor over the worker's own connection. */
 export type WriteEnd = (value: string | null, executor?: Executor) => Promise<void>;
 
+/** A wait that is written, whether it is open, over or lost. */
+interface Wait extends RacedWait {
+  /** When it is due, on the local clock. */
+  readonly dueMs: number;
+}
+
 /** Steps are known by kind and name. */
 export const idOf = (kind: StepKind, name: string): string => `${kind} ${name}`;
+
+/** Whether a row counts towards the limit of steps. */
+const isCounted = ({ kind }: { readonly kind: StepKind }): boolean =>
+  kind !== "error" && kind !== "retry";
+
+const dueMsOf = (dueInMs: number | null): number =>
+  dueInMs === null ? Number.POSITIVE_INFINITY : monotonicMs() + dueInMs;
 
 /** What a run knows of its job's steps: all that is written, by earlier runs and by itself. */
 export class KnownSteps {
   /** Whether a look has errored. It may have ended a wait, for which nobody would wake the job any more. */
   mayHaveMissed = false;
+  /** How many steps and waits the job has, with those that have begun and are not written yet. */
+  count = 0;
   readonly #held: HeldJob;
   readonly #parts: KnownStepsParts;
-  readonly #handover: Handover;
+  readonly #order: ValueOrder;
   readonly #ended = new Map<string, EndedStep>();
-  /** The waits that are not over, and when each is due on the local clock. */
-  readonly #open = new Map<string, number>();
+  readonly #waits = new Map<string, Wait>();
+  /** The waits that are neither over nor lost. */
+  readonly #open = new Map<string, Wait>();
+  /** The waits that have lost a race or count again, until that is written. */
+  readonly #raced = new Map<string, Wait>();
   /** The names of the waits for children that wait for this job, by the ids of these waits. */
   readonly #deadlocked = new Map<string, string>();
   /** A run sends one statement at a time, so that 1,000 steps at once hold up no claim and no renewal. */
   readonly #inTurn = createOneAtATime();
   /** The look at the waits that has not begun yet. */
-  #nextLook: Promise<readonly EndedStep[]> | undefined;
+  #nextLook: Promise<readonly string[]> | undefined;
   #isLooking = false;
   #loading: Promise<void> | undefined;
   /** Whether a step of this run is committed. */
   #hasWritten = false;
   #startId = 0;
-  #position = 0;
 
-  constructor(held: HeldJob, parts: KnownStepsParts, handover: Handover) {
+  constructor(held: HeldJob, parts: KnownStepsParts, order: ValueOrder) {
     this.#held = held;
     this.#parts = parts;
-    this.#handover = handover;
+    this.#order = order;
   }
 
   /** Which start anew of the job this is; 0: none. */
@@ -76,18 +97,23 @@ export class KnownSteps {
     return this.#startId;
   }
 
-  get size(): number {
-    return this.#ended.size + this.#open.size;
-  }
-
   /** When the first wait is due, on the local clock. */
   get dueMs(): number {
-    return Math.min(...this.#open.values());
+    return Math.min(...[...this.#open.values()].map(({ dueMs }) => dueMs));
   }
 
   /** Whether the time of a wait is over, and no look is under way. */
   get needsLook(): boolean {
     return !this.#isLooking && this.dueMs <= monotonicMs();
+  }
+
+  get awaitsMessage(): boolean {
+    return [...this.#open.values()].some(({ kind }) => kind === "message");
+  }
+
+  /** Whether `change` has something to write by itself. */
+  get hasRaced(): boolean {
+    return this.#raced.size > 0;
   }
 
   /** Reads what is written, once. */
@@ -100,8 +126,12 @@ export class KnownSteps {
     return this.#ended.get(id);
   }
 
-  isOpen(id: string): boolean {
-    return this.#open.has(id);
+  hasWait(id: string): boolean {
+    return this.#waits.has(id);
+  }
+
+  isLost(id: string): boolean {
+    return this.#waits.get(id)?.isLost === true;
   }
 
   /** @throws {QueueError} `STEP_MISUSED` when this open wait could never end. */
@@ -113,75 +143,160 @@ export class KnownSteps {
       );
   }
 
-  /** Does the work of a step, which writes the step's end. That counts once `work` has resolved. */
-  async end(name: string, work: (write: WriteEnd) => Promise<unknown>): Promise<EndedStep> {
+  /**
+   * Does the work of a step, which writes the step's end. That counts once `work` has resolved.
+   *
+   * @param look Called if the record shows that a wait has ended meanwhile. Such waits get the positions before the
+   * step's, so the handler hears of them before it takes its next step.
+   */
+  async end(
+    name: string,
+    work: (write: WriteEnd) => Promise<unknown>,
+    look: (position: number) => Promise<void>,
+  ): Promise<EndedStep> {
     const kind = "step";
     const startedAtMs = monotonicMs();
     let position: number | undefined;
+    let ofWaits: number | undefined;
+    let hasNews = false;
     let ended: EndedStep | undefined;
     try {
       await work(async (value, executor) => {
-        position ??= this.#reserve(1);
+        if (this.#open.size > 0) ofWaits ??= this.#order.reserve(POSITIONS_OF_LOOK);
+        position ??= this.#order.reserve(1);
         const step: NewStep = { kind, name, position, value, tookMs: monotonicMs() - startedAtMs };
         // The value as it is stored: jsonb orders the keys of objects, and each run is to get the same.
-        const { value: stored } = await (executor === undefined
+        const { value: stored, ...written } = await (executor === undefined
           ? untilMended(this.#held, this.#parts.emit, () => this.write(step))
           : this.write(step, executor));
         ended = { kind, name, position, ...(stored !== null && { value: JSON.parse(stored) }) };
+        hasNews = written.hasNews;
       });
+      this.#noteProgress();
+      if (hasNews && ofWaits !== undefined) await look(ofWaits);
     } finally {
-      if (position !== undefined) this.#handover.written(position);
+      if (ofWaits !== undefined) this.#order.written(ofWaits);
+      if (position !== undefined) this.#order.written(position);
     }
     if (ended === undefined) throw new TypeError(`Step "${name}" has not written its end.`);
-    this.#noteProgress();
     this.#ended.set(idOf(kind, name), ended);
     return ended;
   }
 
   /**
-   * Writes a step.
+   * Writes a step. If the job turns out to be cancelled, its attempt is told to end.
    *
    * @param executor A transaction of the app. Over the worker's own connection, a statement without an answer is sent again.
-   * @throws {AttemptError} `LEASE_LOST` when the attempt does not hold the job any more.
+   * @throws {AttemptError} `LEASE_LOST` when the attempt does not hold the job any more. In a transaction also when the
+   * job is cancelled: that rolls it back.
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
     const { connection, statements } = this.#parts;
     let sent = 0;
     const write = (over: Executor): Promise<WrittenStep | undefined> => {
       sent += 1;
-      return statements.write(over, this.#held.job, step, this.#hasWritten && sent === 1);
+      return statements.write(over, this.#held.job, step, {
+        isNext: this.#hasWritten && sent === 1,
+        isBesideWaits: step.position !== null && this.#open.size > 0,
+      });
     };
     const written = await (executor === undefined
       ? this.#inTurn(() => resend(this.#held, () => write(connection)))
       : write(executor));
     if (written === undefined) throw this.#lost();
+    if (written.isCancelled) this.#held.abort("JOB_CANCELLED", "it was cancelled.");
+    if (written.isCancelled && executor !== undefined) throw this.#held.abortReason;
     return written;
   }
 
-  /** The job waits for what was written from now on. */
+  /** The job waits for what was written from now on. The next pause of a step takes the row of its last one. */
   wait({ kind, name }: NewStep, { dueInMs }: WrittenStep): void {
     this.#noteProgress();
-    if (this.#ended.has(idOf(kind, name))) return;
-    this.#open.set(
-      idOf(kind, name),
-      dueInMs === null ? Number.POSITIVE_INFINITY : monotonicMs() + dueInMs,
-    );
+    const id = idOf(kind, name);
+    const racesLost = this.#waits.get(id)?.racesLost ?? 0;
+    const wait: Wait = { kind, name, dueMs: dueMsOf(dueInMs), racesLost, isLost: false };
+    if (kind === "retry") this.drop(id);
+    this.#waits.set(id, wait);
+    // The look of another wait may have ended this one meanwhile.
+    if (!this.#ended.has(id)) this.#open.set(id, wait);
   }
 
-  /** Looks which waits are over, those of earlier runs too. Calls share a look that has not begun. */
-  endWaits(): Promise<readonly EndedStep[]> {
-    this.#nextLook ??= Promise.resolve().then(() => this.#inTurn(() => this.#look()));
+  /** Forgets a row that is deleted or written anew. */
+  drop(id: string): void {
+    for (const rows of [this.#ended, this.#waits, this.#open, this.#raced]) rows.delete(id);
+  }
+
+  /**
+   * Notes that a wait has lost a race, or counts again. Each run decides the races of earlier runs once more, and these
+   * must change nothing: the wait may have taken a message since. So its row counts the races that it has lost.
+   *
+   * @returns Whether that is news.
+   */
+  noteRaces(id: string, interest: Interest): boolean {
+    const wait = this.#waits.get(id);
+    if (wait === undefined) return false;
+    const isNews =
+      interest.losses > wait.racesLost ||
+      (interest.losses === wait.racesLost && wait.isLost && !interest.isLost);
+    if (isNews) this.setRaces(id, interest);
+    return isNews;
+  }
+
+  /** Ends a wait as lost, or opens it again. It gives back what it had got. The next `change` or look writes that. */
+  setRaces(id: string, { losses, isLost }: Interest): void {
+    const wait: Wait = { ...(this.#waits.get(id) as Wait), racesLost: losses, isLost };
+    this.drop(id);
+    this.#waits.set(id, wait);
+    this.#raced.set(id, wait);
+    if (!isLost) this.#open.set(id, wait);
+  }
+
+  /**
+   * Writes what became of raced waits, and further changes.
+   *
+   * @param more Asked when it is this statement's turn, since an earlier one may write the same. Its `onWritten` is
+   * called before the next turn.
+   */
+  change(more: () => Omit<StepChanges, "raced"> & { onWritten?(): void }): Promise<void> {
+    return this.#inTurn(async () => {
+      const { onWritten, ...changes } = more();
+      await this.#change(changes);
+      onWritten?.();
+    });
+  }
+
+  /**
+   * Looks which waits are over, those of earlier runs too, and gives their ids.
+   *
+   * @param position The first of the positions that are reserved for them. Calls without one share a look that has not begun.
+   */
+  endWaits(position?: number): Promise<readonly string[]> {
+    if (position !== undefined) return this.#inTurn(() => this.#look(position));
+    const look = (): Promise<readonly string[]> => {
+      this.#nextLook = undefined;
+      // Also for waits that are committed while the statement is on its way.
+      return this.#look(this.#order.reserve(POSITIONS_OF_LOOK));
+    };
+    this.#nextLook ??= Promise.resolve().then(() => this.#inTurn(look));
     return this.#nextLook;
   }
 
-  async #look(): Promise<readonly EndedStep[]> {
+  async #change({ errors, forgotten }: Omit<StepChanges, "raced">): Promise<void> {
     const { connection, statements } = this.#parts;
-    this.#nextLook = undefined;
+    const raced = [...this.#raced];
+    if (raced.length + errors.length + forgotten.length === 0) return;
+    const changes: StepChanges = { errors, forgotten, raced: raced.map(([, wait]) => wait) };
+    if (!(await resend(this.#held, () => statements.change(connection, this.#held.job, changes))))
+      throw this.#lost();
+    for (const [id, wait] of raced) if (this.#raced.get(id) === wait) this.#raced.delete(id);
+  }
+
+  async #look(position: number): Promise<readonly string[]> {
+    const { connection, statements } = this.#parts;
     this.#isLooking = true;
-    // Also for waits that are committed while the statement is on its way.
-    const position = this.#reserve(MOST_STEPS);
     let ended: readonly EndedStep[] | undefined;
     try {
+      if (this.hasRaced) await this.#change({ errors: [], forgotten: [] });
       ended = await resend(this.#held, () =>
         statements.endWaits(connection, this.#held.job, position),
       );
@@ -190,16 +305,18 @@ export class KnownSteps {
       throw error;
     } finally {
       this.#isLooking = false;
-      this.#handover.written(position);
+      this.#order.written(position);
     }
     if (ended === undefined) throw this.#lost();
     if (ended.length > 0) this.#noteProgress();
-    for (const step of ended) {
+    // A wait that has lost meanwhile is about to give back its end.
+    const over = ended.filter(({ kind, name }) => !this.#raced.has(idOf(kind, name)));
+    return over.map((step) => {
       const id = idOf(step.kind, step.name);
       this.#open.delete(id);
       this.#ended.set(id, step);
-    }
-    return ended;
+      return id;
+    });
   }
 
   #noteProgress(): void {
@@ -211,19 +328,26 @@ export class KnownSteps {
     const { connection, statements } = this.#parts;
     const steps = await resend(this.#held, () => statements.load(connection, this.#held.job));
     if (steps === undefined) throw this.#lost();
-    const { ended, open, startId } = steps;
-    const nowMs = monotonicMs();
+    const { ended, waits, startId } = steps;
     for (const step of ended) this.#ended.set(idOf(step.kind, step.name), step);
-    for (const { kind, name, dueInMs } of open)
-      this.#open.set(
-        idOf(kind, name),
-        dueInMs === null ? Number.POSITIVE_INFINITY : nowMs + dueInMs,
-      );
+    for (const { kind, name, dueInMs, racesLost, state } of waits) {
+      const wait: Wait = {
+        kind,
+        name,
+        racesLost,
+        dueMs: dueMsOf(dueInMs),
+        isLost: state === "lost",
+      };
+      this.#waits.set(idOf(kind, name), wait);
+      if (state === "open") this.#open.set(idOf(kind, name), wait);
+    }
+    this.count = [...ended, ...waits.filter(({ state }) => state !== "over")].filter(
+      isCounted,
+    ).length;
     this.#startId = startId;
-    this.#position = Math.max(0, ...ended.map(({ position }) => position));
-    if (open.length > 0) await this.endWaits();
-    if (open.some(({ kind, name }) => kind === "jobs" && this.isOpen(idOf(kind, name))))
-      await this.#findDeadlocks();
+    this.#order.beginAfter(ended.at(-1)?.position ?? 0);
+    if (this.#open.size > 0) await this.endWaits();
+    if ([...this.#open.values()].some(({ kind }) => kind === "jobs")) await this.#findDeadlocks();
   }
 
   /**
@@ -236,13 +360,6 @@ export class KnownSteps {
       statements.findDeadlocked(connection, this.#held.job.id),
     );
     for (const name of names) this.#deadlocked.set(idOf("jobs", name), name);
-  }
-
-  #reserve(count: number): number {
-    const position = this.#position + 1;
-    this.#position += count;
-    this.#handover.writing(position);
-    return position;
   }
 
   #lost(): Error {

@@ -1,12 +1,14 @@
 /** What one run of a handler has at work. The run does not end in the middle of it. */
 export interface RunWork {
-  add<T>(work: () => Promise<T>): Promise<T>;
+  /** @param counts Whether an error of this work is one that `ended` throws. */
+  add<T>(work: () => Promise<T>, counts?: (error: unknown) => boolean): Promise<T>;
   /**
    * Waits until nothing is at work.
    *
    * @throws the first error meanwhile, after all the other work has ended.
    */
   ended(): Promise<void>;
+  isIdle(): boolean;
   /** Calls `onIdle` if nothing is at work for the next two turns of the event loop. Each end of work does that too. */
   checkIdle(): void;
 }
@@ -27,13 +29,13 @@ export function createRunWork(onIdle: () => void): RunWork {
   };
 
   return {
-    async add(work) {
+    async add(work, counts) {
       const running = work();
       atWork.add(running);
       try {
         return await running;
       } catch (error) {
-        errors.push(error);
+        if (counts?.(error) !== false) errors.push(error);
         throw error;
       } finally {
         atWork.delete(running);
@@ -49,6 +51,7 @@ export function createRunWork(onIdle: () => void): RunWork {
       }
       if (errors.length > earlier) throw errors[earlier];
     },
+    isIdle: () => atWork.size === 0,
     checkIdle,
   };
 }

@@ -1,18 +1,17 @@
-import { isSequenceBehind } from "../../drizzle/sql-errors.js";
-import { followed } from "../../instrumentation/emitter.js";
 import type { QueueWork } from "../../instrumentation/listener.js";
 import type { EndedStep } from "../../queries/steps/load-steps.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
 import type { StepKind } from "../../tables/step-kinds.js";
-import { monotonicMs } from "../../time/clock.js";
+import { inBackground, monotonicMs } from "../../time/clock.js";
 import type { CommitEffect } from "../attempt/commit.js";
 import { type Outcome, outcomeOf } from "../attempt/outcome.js";
-import { noteStep, noteStepError } from "../attempt/step-errors.js";
-import { eventAttempt, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
-import { createHandover } from "./handover.js";
-import { idOf, KnownSteps, type KnownStepsParts, type WriteEnd } from "./known-steps.js";
+import { attemptError, eventAttempt, type HeldJob } from "../hold/held-job.js";
+import { harmless } from "./harmless.js";
+import { idOf, KnownSteps, type KnownStepsParts } from "./known-steps.js";
 import { createRunWaits, type RunWaits } from "./run-waits.js";
 import { createRunWork } from "./run-work.js";
+import { StepErrors, type StepErrorsParts } from "./step-errors.js";
+import { type Interest, StepPromises } from "./step-promises.js";
 import {
   checkStepName,
   IGNORED_ADVICE,
@@ -22,157 +21,88 @@ import {
   refuseInside,
   tooManySteps,
 } from "./step-rules.js";
-import { createUnawaitedSteps } from "./unawaited-steps.js";
+import { createValueOrder } from "./value-order.js";
 
-export interface StepRunParts extends KnownStepsParts {
-  /** Ends the run of a job that waits, or that is given back between two steps; its handler never goes on. */
+export interface StepRunParts extends KnownStepsParts, StepErrorsParts {
+  /** Ends the run of a job whose handler does not end by itself, since it waits. */
   readonly leave: (held: HeldJob, outcome: Outcome) => void;
   /** May refuse a step by throwing. */
   readonly beforeStep?: () => void;
   readonly follow?: ((work: QueueWork) => void) | undefined;
 }
 
-/** What comes of a step that is taken for the first time: its end; nothing if the job has to wait for it. */
-export type Taken = Promise<EndedStep | undefined>;
+/** A step or a wait, as a handler names it. */
+export interface NamedStep {
+  readonly kind: StepKind;
+  readonly name: string;
+  /** Its name in events and errors, if `name` holds a key. */
+  readonly shown?: string;
+}
 
 type HandlerEnd = "returned" | "threw";
 
-const never = <T>(): Promise<T> => new Promise(() => {});
+/** How a run ends whatever its handler still does: with an outcome, or as if the handler had thrown an error. */
+type Ending = { readonly outcome: Outcome } | { readonly error: unknown };
+
+/** After so many refusals a run gives no more answers, or a loop that catches every error would spin for ever. */
+const MOST_REFUSALS = 20_000;
+/** How long a run that is ending waits for its handler's `catch` and `finally`, in milliseconds. After an abort there is less time. */
+const UNWIND_MS = { usually: 5_000, afterAbort: 500, checkEvery: 100 };
+
+const RELEASE: Outcome = { kind: "release" };
 
 /**
- * One run of a handler, as far as its steps go.
+ * One run of a handler, as far as its steps go. It ends in one of three ways:
  *
- * It ends without its handler's return once the handler does nothing but wait: when no step or commit is at work, and the event
- * loop has turned twice. The promise of a wait then never settles, so neither `catch` nor `finally` runs. Nothing points
- * at such a promise any more, and it is collected with all that the handler holds.
+ * - The handler returns or throws. Steps that are at work are recorded first.
+ * - The handler does nothing but wait: no step or commit is at work, and the event loop has turned twice. The promise of a
+ *   wait then never settles, so neither `catch` nor `finally` runs. Nothing points at such a promise any more, and it is
+ *   collected with all that the handler holds.
+ * - The run is ended for it: by a hand-over, an abort, or trouble with the database.
+ *
+ * In each case every further step throws, so that `finally` runs and limiters get free. No step and no commit gets through
+ * from a `catch`, which might take the step for failed and undo the earlier ones.
  */
 export class StepRun {
+  readonly order = createValueOrder();
+  readonly work = createRunWork(() => this.#leaveIfWaiting());
+  readonly promises = new StepPromises((error) => this.errors.noteFailure(error));
   readonly steps: KnownSteps;
-  readonly unawaited = createUnawaitedSteps();
+  readonly errors: StepErrors;
+  readonly waits: RunWaits;
   readonly #held: HeldJob;
   readonly #parts: StepRunParts;
-  readonly #handover = createHandover();
-  readonly #waits: RunWaits;
-  /** The steps of this run. */
+  /** The steps of this run, but for those that have thrown. */
   readonly #names = new Set<string>();
-  readonly #work = createRunWork(() => this.#leaveIfWaiting());
+  #hasSteps = false;
   /** How many calls of `commit` have not ended. */
   #commits = 0;
-  /** How many steps the job has, with those that are not written yet: many may begin at once. */
-  #count: number | undefined;
-  #isLeft = false;
-  /** How the handler has ended. No step begins after that. */
   #handlerEnd: HandlerEnd | undefined;
-  #isGivenBack = false;
-  /** Why the database has refused a step, if that is why the job is given back. */
-  #refusal: unknown;
+  #ending: Ending | undefined;
+  #unwinding: NodeJS.Timeout | undefined;
+  #refusals = 0;
+  /** Whether the run has ended without its handler; `waits` if that was for a wait. */
+  #left: "waits" | "ended" | undefined;
 
   constructor(held: HeldJob, parts: StepRunParts) {
     this.#held = held;
     this.#parts = parts;
-    this.steps = new KnownSteps(held, parts, this.#handover);
-    this.#waits = createRunWaits(held, this.steps, this.#work, this.#handover);
+    this.steps = new KnownSteps(held, parts, this.order);
+    this.errors = new StepErrors(held, parts, this.steps, this.order);
+    this.waits = createRunWaits(held, this.steps, this.work, this.order);
   }
 
-  /**
-   * Takes a step. If it has ended before, `take` is not called.
-   *
-   * @param shown Its name in events and errors, which must not hold a key.
-   * @returns Its value as JSON, in the order in which the steps have ended. Never settles if the job has to wait for it.
-   */
-  async take(kind: StepKind, name: string, take: () => Taken, shown = name): Promise<unknown> {
-    if (this.#isOver(shown)) return never();
+  /** Takes a step or a wait, new or recorded, unless it is misused or the run is over. */
+  async take<T>({ kind, name, shown = name }: NamedStep, take: () => Promise<T>): Promise<T> {
+    this.#hasSteps = true;
+    if (this.#isTooLate()) this.#tellIgnored(String(shown));
+    if (this.#isOver() || this.#handlerEnd !== undefined) return this.#refuse();
     this.#check(kind, name, shown);
-    if (this.#held.abortReason !== undefined) return this.#giveBack();
-    noteStep(this.#held, name);
     const id = idOf(kind, name);
-    let ended: EndedStep | undefined;
+    this.#names.add(id);
+    this.errors.noteStep(id);
     try {
-      ended = await this.#work.add(() => this.#endOf(id, take));
-    } catch (error) {
-      if (!isSequenceBehind(error)) throw error;
-      // The handler does not hear of it: it might take the step for failed, and undo the earlier ones.
-      this.#refusal = error;
-      return this.#giveBack();
-    }
-    return ended === undefined ? this.#waits.enter(id) : ended.value;
-  }
-
-  /** Calls the handler's `commit` once the steps at work have ended: it completes the job, and they could not be recorded after that. */
-  async commit(commit: CommitEffect, effect: (tx: never) => unknown): Promise<unknown> {
-    if (this.#isLeft && this.#isOver("commit")) return never();
-    // A copy of the context makes a run too, for a handler that knows nothing of steps.
-    const hasSteps = this.#names.size > 0 || this.unawaited.hasAny();
-    if (hasSteps) refuseInside(this.#held, "commit was called");
-    this.#commits += 1;
-    try {
-      if (hasSteps) await this.#allRecorded();
-      if (hasSteps && this.#handlerEnd === "threw")
-        throw misused("commit came after the handler had thrown.");
-      return await commit((tx) => inside(this.#held, "commit", () => effect(tx)));
-    } finally {
-      this.#commits -= 1;
-      this.#work.checkIdle();
-    }
-  }
-
-  /** Does the work of a step, which writes the step's end when it is done. */
-  async end(name: string, work: (write: WriteEnd) => Promise<unknown>): Promise<EndedStep> {
-    const startedAtMs = monotonicMs();
-    let ended: EndedStep;
-    try {
-      ended = await followed(
-        this.#parts.follow,
-        () => this.steps.end(name, work),
-        (run) => ({ type: "step", ...eventAttempt(this.#held), step: name, run }),
-      );
-    } catch (error) {
-      noteStepError(this.#held, name, error);
-      throw error;
-    }
-    const durationMs = Math.round(monotonicMs() - startedAtMs);
-    this.#parts.emit?.({ type: "step.done", ...eventAttempt(this.#held), step: name, durationMs });
-    return ended;
-  }
-
-  /**
-   * The job waits for what was written.
-   *
-   * @param mayBeOver Whether that may have come before.
-   */
-  async wait(step: NewStep, written: WrittenStep, mayBeOver: boolean): Taken {
-    this.steps.wait(step, written);
-    if (mayBeOver) await this.#waits.look();
-    return this.steps.ended(idOf(step.kind, step.name));
-  }
-
-  /**
-   * Waits for the steps that are still at work when the handler has ended.
-   *
-   * @throws why a step is missing: the job must not be done without it.
-   */
-  finish(end: HandlerEnd): Promise<void> {
-    if (this.#isLeft && this.#held.commit !== "committed") this.#tellIgnored("return");
-    this.#handlerEnd = end;
-    this.#waits.stop();
-    return this.#allRecorded();
-  }
-
-  async #allRecorded(): Promise<void> {
-    await this.#work.ended();
-    // A step that is refused at once is no work, and its error takes some turns to come out.
-    if (this.unawaited.hasAny() && this.#handlerEnd !== "threw") await new Promise(setImmediate);
-    const failure = this.unawaited.failure();
-    if (failure !== undefined) throw failure.error;
-    if (this.#isGivenBack) throw this.#refusal ?? this.#held.signal.reason;
-  }
-
-  async #endOf(id: string, take: () => Taken): Taken {
-    try {
-      await this.steps.load();
-      const ended = this.steps.ended(id) ?? (await this.#first(id, take));
-      if (ended !== undefined) await this.#handover.turn(ended.position);
-      return ended;
+      return await take();
     } catch (error) {
       // A handler may take it once more.
       this.#names.delete(id);
@@ -180,40 +110,194 @@ export class StepRun {
     }
   }
 
-  async #first(id: string, take: () => Taken): Taken {
-    this.steps.refuseDeadlock(id);
-    if (this.steps.isOpen(id)) return undefined;
-    this.#count ??= this.steps.size;
-    if (this.#count >= MOST_STEPS) throw tooManySteps();
-    this.#count += 1;
+  /**
+   * Takes a wait. `begin` is called only the first time, and has to `open` it.
+   *
+   * @returns Its end, in the order in which the steps have ended. Never settles if the job has to wait for it.
+   */
+  wait(step: NamedStep, interest: Interest, begin: () => Promise<void>): Promise<EndedStep> {
+    const id = idOf(step.kind, step.name);
+    return this.take(step, async () => {
+      await this.work.add(async () => {
+        await this.load();
+        if (!this.steps.hasWait(id)) await this.first(begin);
+        this.steps.refuseDeadlock(id);
+      });
+      return this.waits.until(id, interest);
+    });
+  }
+
+  /** Reads what earlier runs have written. */
+  load(): Promise<void> {
+    return this.vital(this.steps.load());
+  }
+
+  /** Does what a step or a wait does when it is new. Before that, the way by which the function came to it is stored. */
+  async first<T>(begin: () => Promise<T>): Promise<T> {
+    await this.#checkWay();
+    if (!this.#isOver() && (this.errors.hasUnstored || this.steps.hasRaced))
+      await this.vital(this.errors.store());
+    if (this.#isOver()) return this.#refuse();
+    if (this.steps.count >= MOST_STEPS) throw tooManySteps();
+    this.steps.count += 1;
     try {
-      return await take();
+      return await begin();
     } catch (error) {
-      this.#count -= 1;
+      this.steps.count -= 1;
       throw error;
     }
   }
 
   /**
-   * What a handler still does beside its waits, or after its end, comes too late: it is told, and gets no answer.
+   * The job waits for what is written.
    *
-   * @throws why the attempt was ended, if that was before the handler's own end: it goes on, and holds a slot until it ends.
+   * @param mayBeOver Whether that may have come before.
    */
-  #isOver(name: string): boolean {
-    if (!this.#isLeft && this.#handlerEnd === undefined && this.#held.phase === "running")
-      return false;
-    if (!this.#isLeft) refuseWhenAborted(this.#held);
-    this.#tellIgnored(String(name));
-    return true;
+  async open(step: NewStep, written: WrittenStep, mayBeOver: boolean): Promise<void> {
+    this.steps.wait(step, written);
+    if (mayBeOver) await this.vital(this.waits.look());
+  }
+
+  /** Calls the handler's `commit` once the steps at work have ended: it completes the job, and they could not be recorded after that. */
+  async commit(commit: CommitEffect, effect: (tx: never) => unknown): Promise<unknown> {
+    // A copy of the context makes a run too, for a handler that knows nothing of steps.
+    const hasSteps = this.#hasSteps || this.promises.hasUnawaited();
+    if (this.#left === "waits") this.#tellIgnored("commit");
+    if (hasSteps) refuseInside(this.#held, "commit was called");
+    this.#commits += 1;
+    try {
+      if (hasSteps) await this.allRecorded();
+      if (hasSteps && this.#handlerEnd === "threw")
+        throw misused("commit came after the handler had thrown.");
+      return await commit((tx) => inside(this.#held, "commit", () => effect(tx)));
+    } catch (error) {
+      this.errors.noteFailure(error);
+      throw error;
+    } finally {
+      this.#commits -= 1;
+      this.work.checkIdle();
+    }
+  }
+
+  /** Ends the run between two steps. Those at work are still recorded. A later run goes on from there, as after a wait. */
+  endWith(outcome: Outcome): void {
+    this.#end(this.#ending ?? { outcome });
+  }
+
+  /** Ends the run as if the handler had thrown this error, whether or not it catches it. */
+  breakOff(error: unknown): void {
+    this.#end({ error });
+  }
+
+  /** For statements of the library. If one errors, nobody knows what became of its step, so the function must not go on. */
+  async vital<T>(statement: Promise<T>): Promise<T> {
+    try {
+      return await statement;
+    } catch (error) {
+      this.breakOff(error);
+      throw error;
+    }
+  }
+
+  /** Whether the run was broken off for this error. */
+  isBrokenBy(error: unknown): boolean {
+    return this.#ending !== undefined && "error" in this.#ending && this.#ending.error === error;
+  }
+
+  /**
+   * Waits for the steps that are still at work when the handler has ended.
+   *
+   * @throws why the job is not done.
+   */
+  finish(end: HandlerEnd): Promise<void> {
+    if (this.#left === "waits" && this.#handlerEnd === undefined && this.#refusals === 0)
+      this.#tellIgnored("return");
+    this.#handlerEnd = end;
+    this.waits.stop();
+    clearInterval(this.#unwinding);
+    return end === "returned" ? this.allRecorded() : this.work.ended();
+  }
+
+  /**
+   * Waits for the steps that are at work, before the job is completed.
+   *
+   * @throws why a step is missing: the job must not be done without it.
+   */
+  async allRecorded(): Promise<void> {
+    if (this.#held.commit === "committed") return;
+    await this.work.ended();
+    // A step that is refused at once is no work, and its error takes some turns to come out.
+    if (this.promises.hasUnawaited()) await new Promise(setImmediate);
+    const failure = this.promises.unawaitedFailure();
+    if (failure !== undefined) throw failure.error;
+    await this.#checkWay();
+    if (this.#ending === undefined && this.#held.commit === "none") await this.#storeTheEnd();
+    if (this.#ending !== undefined) return this.#refuse();
+  }
+
+  /**
+   * Decides how the attempt ends after the handler or `finish` has thrown.
+   *
+   * @param judge Tells what an error means for an attempt.
+   */
+  async endOfThrown(
+    error: unknown,
+    judge: (error: unknown) => Outcome | Promise<Outcome>,
+  ): Promise<Outcome> {
+    const { abortReason, commit } = this.#held;
+    const ending = this.#ending;
+    if (commit === "committed") return judge(error);
+    if (ending !== undefined) return "error" in ending ? judge(ending.error) : ending.outcome;
+    if (abortReason !== undefined) return judge(error);
+    // If that errors, the next attempt gets the same copies, and forgets them then.
+    const isCopy = await this.errors.forgetFor(error).catch(() => false);
+    return isCopy ? RELEASE : judge(error);
+  }
+
+  /** A step that pauses is not done, so the job waits for it as for any other. */
+  async #storeTheEnd(): Promise<void> {
+    const pauses = this.waits.ids().some((id) => id.startsWith(idOf("retry", "")));
+    if (!pauses) return this.vital(this.errors.storeFinal());
+    const isReopened = this.waits.reopen();
+    await this.vital(this.errors.store());
+    this.endWith(isReopened ? RELEASE : this.#outcome());
+  }
+
+  /** If `instanceof` has sent the function another way than before, it needs the real error. */
+  async #checkWay(): Promise<void> {
+    const misread = this.#ending === undefined ? this.errors.misread() : undefined;
+    if (misread === undefined) return;
+    this.endWith(RELEASE);
+    await this.vital(this.errors.forgetMisread(misread));
+  }
+
+  /** Whether no step may begin any more. An abort ends the run only here: a handler that needs no further step may still finish. */
+  #isOver(): boolean {
+    const { abortReason, phase } = this.#held;
+    if (abortReason !== undefined && this.#ending === undefined) this.breakOff(abortReason);
+    return this.#ending !== undefined || phase !== "running";
+  }
+
+  /** Whether the handler goes on beside its waits, or after its return. */
+  #isTooLate(): boolean {
+    return this.#left === "waits" || this.#handlerEnd === "returned";
   }
 
   #tellIgnored(step: string): void {
-    this.#parts.emit?.({
-      type: "step.ignored",
-      ...eventAttempt(this.#held),
-      step,
-      advice: IGNORED_ADVICE,
-    });
+    const attempt = eventAttempt(this.#held);
+    if (this.#refusals === 0)
+      this.#parts.emit?.({ type: "step.ignored", ...attempt, step, advice: IGNORED_ADVICE });
+  }
+
+  /** Tells the caller of a step that it does not begin. The turn of the event loop lets others run beside a loop that catches this. */
+  async #refuse(): Promise<never> {
+    this.#refusals += 1;
+    if (this.#refusals > MOST_REFUSALS) return new Promise(() => {});
+    await new Promise(setImmediate);
+    throw harmless(
+      this.#held.abortReason ??
+        attemptError(this.#held, "RUN_ENDED", "this run is over, so no further step begins in it."),
+    );
   }
 
   #check(kind: StepKind, name: string, shown: string): void {
@@ -222,37 +306,63 @@ export class StepRun {
     refuseInside(this.#held, `Step "${shown}" was taken`);
     if (this.#commits > 0 || this.#held.commit !== "none")
       throw misused(`Step "${shown}" was taken after commit had begun, which completes the job.`);
-    const id = idOf(kind, name);
-    if (this.#names.has(id))
+    if (this.#names.has(idOf(kind, name)))
       throw misused(
         `Two steps of this run are called "${shown}". Give one of them another name. For waitFor, job and jobs, pass { as }.`,
       );
-    refuseWhenAborted(this.#held);
-    this.#names.add(id);
   }
 
-  /** Its worker stops, or the database refuses: a later run goes on from here, as after a wait. */
-  #giveBack(): Promise<never> {
-    this.#isGivenBack = true;
-    this.#work.checkIdle();
-    return never();
+  /** A handler that swallows its refusal and goes on must not keep the job. */
+  #end(ending: Ending): void {
+    if (this.#left !== undefined) return;
+    this.#ending = ending;
+    if (this.#handlerEnd !== undefined || this.#unwinding !== undefined) return;
+    let busyMs = monotonicMs();
+    const check = (): void => {
+      if (!this.work.isIdle() || this.#commits > 0) busyMs = monotonicMs();
+      const { usually, afterAbort } = UNWIND_MS;
+      const mostMs = this.#held.abortReason === undefined ? usually : afterAbort;
+      if (monotonicMs() - busyMs >= mostMs) this.#leave("ended");
+    };
+    this.#unwinding = inBackground(setInterval(check, UNWIND_MS.checkEvery));
   }
 
   #leaveIfWaiting(): void {
-    if (this.#isLeft || this.#handlerEnd !== undefined || this.#commits > 0) return;
-    if (this.#waits.isEmpty() && !this.#isGivenBack) return;
-    // Also where the attempt was ended meanwhile, and this outcome comes too late: the slot gets free.
-    this.#isLeft = true;
-    this.#waits.stop();
-    this.#parts.leave(this.#held, this.#outcome());
+    if (this.#left !== undefined || this.#handlerEnd !== undefined || this.#commits > 0) return;
+    if (this.waits.ids().length === 0) return;
+    if (this.#ending !== undefined || this.#held.commit === "committed") this.#leave("ended");
+    else this.#prepareToWait();
+  }
+
+  /** Each piece of work here ends with another check whether the handler only waits. */
+  #prepareToWait(): void {
+    const failure = this.promises.unawaitedFailure();
+    if (failure !== undefined) return void this.work.add(() => this.#endBy(failure.error));
+    if (this.waits.reopen()) return;
+    if (!this.errors.hasUnstored && !this.steps.hasRaced) return this.#leave("waits");
+    void this.work.add(() => this.vital(this.errors.store()).catch(() => undefined));
+  }
+
+  async #endBy(error: unknown): Promise<void> {
+    this.endWith(await this.endOfThrown(error, (thrown) => outcomeOf(thrown, this.#held)));
+  }
+
+  /** Also where the attempt was ended meanwhile, and this outcome comes too late: the slot gets free. */
+  #leave(how: "waits" | "ended"): void {
+    const outcome = this.#outcome();
+    this.#ending = { outcome };
+    this.#left = how;
+    this.waits.stop();
+    clearInterval(this.#unwinding);
+    this.#parts.leave(this.#held, outcome);
   }
 
   #outcome(): Outcome {
+    const ending = this.#ending;
     if (this.#held.commit === "committed") return { kind: "committed" };
-    const failure = this.unawaited.failure();
-    if (failure !== undefined) return outcomeOf(failure.error, this.#held);
-    if (this.#refusal !== undefined) return outcomeOf(this.#refusal, this.#held);
-    if (this.#isGivenBack || this.steps.mayHaveMissed) return { kind: "release" };
+    if (ending !== undefined)
+      return "error" in ending ? outcomeOf(ending.error, this.#held) : ending.outcome;
+    if (this.steps.mayHaveMissed) return RELEASE;
     return { kind: "wait", dueInMs: Math.max(0, this.steps.dueMs - monotonicMs()) };
   }
 }

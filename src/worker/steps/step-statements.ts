@@ -1,3 +1,4 @@
+import { changeSteps } from "../../queries/steps/change-steps.js";
 import { endWaits } from "../../queries/steps/end-waits.js";
 import { findDeadlockedSteps } from "../../queries/steps/find-deadlock.js";
 import { loadSteps } from "../../queries/steps/load-steps.js";
@@ -10,5 +11,6 @@ export const stepStatements = (tables: TableNames, keepsJournal: boolean): StepS
   load: loadSteps(tables),
   findDeadlocked: findDeadlockedSteps(tables),
   write: writeStep(tables),
+  change: changeSteps(tables),
   endWaits: endWaits(tables, keepsJournal),
 });

@@ -62,6 +62,8 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
   const parts: StepsParts = {
     ...options,
     maxValueBytes: options.maxStepBytes,
+    errorClasses: {},
+    unlistedClasses: new Set(),
     statements: {
       ...statements,
       // Only a step that is taken counts: a copy of a handler's context asks for `step` too.

@@ -73,6 +73,7 @@ describe("a reason to end the attempt", () => {
     STORED_PAYLOAD_INVALID: { kind: "release", error: true },
     ATTEMPT_TIMED_OUT: { kind: "retry", delayMs: 700, error: true },
     RESULT_INVALID: { kind: "retry", delayMs: 700, error: true },
+    RUN_ENDED: { kind: "retry", delayMs: 700, error: true },
     COMMITTED_TWICE: { kind: "retry", delayMs: 700, error: true },
   };
   const codes = Object.keys(ways) as AttemptErrorCode[];

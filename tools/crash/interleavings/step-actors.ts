@@ -118,8 +118,8 @@ export const goesOn =
   };
 
 async function readsSteps(session: Session, hold: StepHold): Promise<void> {
-  const { open = [], ended = [] } = (await load(executorOf(session), attemptOf(hold))) ?? {};
-  hold.open = open.length;
+  const { waits = [], ended = [] } = (await load(executorOf(session), attemptOf(hold))) ?? {};
+  hold.open = waits.filter(({ state }) => state === "open").length;
   hold.hasHeard = ended.some(({ kind, value }) => kind === "message" && value !== undefined);
   if (hold.open > 0) await looks(session, hold)();
 }

@@ -38,6 +38,8 @@ async function runOnce(
   const { statements, enqueue } = store;
   let sent = 0;
   let isDead = false;
+  /** After a stop or the handler's error, steps throw into what is left of the run. */
+  let isOver = false;
   let begin = (_trouble: Trouble["what"]): void => undefined;
   const begun = new Promise<Trouble["what"]>((resolve) => {
     begin = resolve;
@@ -49,6 +51,7 @@ async function runOnce(
       sent += 1;
       if (trouble === undefined || sent !== trouble.after + 1) return send(...values);
       isDead = trouble.what.startsWith("crash");
+      isOver = true;
       begin(trouble.what);
       if (trouble.what === "crash after") await send(...values);
       return isDead ? never() : send(...values);
@@ -59,6 +62,7 @@ async function runOnce(
       // The step of jobs is written in the transaction that enqueues them.
       write: (...values: Parameters<typeof statements.write>) =>
         (values[2].kind === "jobs" ? statements.write : troubled(statements.write))(...values),
+      change: troubled(statements.change),
       endWaits: troubled(statements.endWaits),
       findDeadlocked: troubled(statements.findDeadlocked),
     },
@@ -82,7 +86,7 @@ async function runOnce(
           errored,
           runPlan(plan, step, {
             called: (name) => (isDead ? never() : watch.called(name)),
-            came: (path, to) => isDead || watch.came(path, to),
+            came: (path, to) => isOver || watch.came(path, to),
           }),
         ]),
     },

@@ -112,9 +112,9 @@ test("a loop goes on where it was", async () => {
   expect(log).toEqual(["step 0", "waits", "step 1", "waits", "step 2", "waits"]);
 });
 
-test("a step that comes after a wait has begun is told, and gets no answer", async () => {
+test("a step that comes after a wait has begun throws, and is not taken", async () => {
   const steps = createTestSteps(queue);
-  let late: Promise<unknown> | undefined;
+  let late = (): Promise<unknown> => Promise.resolve();
   const end = await runHandler({
     queue,
     name: "plan",
@@ -122,13 +122,13 @@ test("a step that comes after a wait has begun is told, and gets no answer", asy
     steps,
     handlers: {
       async plan({ step }) {
-        late = pause(30).then(() => step("save", say("saved")));
+        late = () => step("save", say("saved"));
         await step.sleep("day", { days: 1 });
         return "";
       },
     },
   });
   expect(end.kind).toBe("wait");
-  expect(await Promise.race([late, pause(60, "no answer")])).toBe("no answer");
+  await expect(late()).rejects.toMatchObject({ code: "RUN_ENDED" });
   expect([log, steps.taken]).toEqual([[], []]);
 });

@@ -5,7 +5,6 @@ import { durationMs } from "../../../../src/options/duration.js";
 import { defineJob } from "../../../../src/registry/define-job.js";
 import { childResult, resultOfOne } from "../../../../src/worker/steps/child-result.js";
 import { dueOf } from "../../../../src/worker/steps/due-of.js";
-import { createHandover } from "../../../../src/worker/steps/handover.js";
 import { stepKey } from "../../../../src/worker/steps/step-key.js";
 
 describe("a step's key", () => {
@@ -83,43 +82,4 @@ describe("the end of a job that a step waits for", () => {
       );
     },
   );
-});
-
-describe("the values of steps come back", () => {
-  const asked = (positions: readonly number[], handover = createHandover()) => {
-    const order: number[] = [];
-    const turns = positions.map(async (position) => {
-      await handover.turn(position);
-      order.push(position);
-      // What follows from a value has time to follow before the next one.
-      await Promise.resolve();
-      order.push(position + 0.5);
-    });
-    return { order, all: Promise.all(turns) };
-  };
-
-  test("in the order of their ends, whatever is asked for first", async () => {
-    const { order, all } = asked([3, 1, 2]);
-    await all;
-    expect(order).toEqual([1, 1.5, 2, 2.5, 3, 3.5]);
-  });
-
-  test("behind an earlier one that is being written", async () => {
-    const handover = createHandover();
-    handover.writing(1);
-    const { order, all } = asked([2], handover);
-    await new Promise(setImmediate);
-    expect(order).toEqual([]);
-    handover.written(1);
-    await all;
-    expect(order).toEqual([2, 2.5]);
-  });
-
-  test("beside a later one that is being written", async () => {
-    const handover = createHandover();
-    handover.writing(3);
-    const { order, all } = asked([2], handover);
-    await all;
-    expect(order).toEqual([2, 2.5]);
-  });
 });

@@ -4,22 +4,29 @@ interface Asked {
 }
 
 /**
- * Hands the values of steps to a handler in the order in which the steps have ended, in the first run as in all later
- * ones: so `Promise.race` has one winner for ever.
+ * Gives a handler the values and errors of its steps in the order in which the steps have ended, in the first run as in
+ * all later ones: so a race has one winner for ever.
  */
-export interface Handover {
-  /** Begins to write the end of a step: those behind it wait until that is `written`. */
-  writing(position: number): void;
+export interface ValueOrder {
+  /** All that ends in this run comes behind this position, the last one of earlier runs. */
+  beginAfter(position: number): void;
+  /** Gives the first of so many positions for ends that are about to be written. Those behind it wait until that is `written`. */
+  reserve(count: number): number;
   written(position: number): void;
-  /** Resolves when it is the turn of this position among those that have been asked for. */
-  turn(position: number): Promise<void>;
+  /** Gives the position of an error: the next one. So no step begins for a value that was still being written when the error came. */
+  ofError(): number;
+  /** Resolves when it is the turn of this position among those that have been asked for. An error goes before a value of its position. */
+  turn(position: number, isError?: boolean): Promise<void>;
 }
 
 /** Creates the order of one run. */
-export function createHandover(): Handover {
+export function createValueOrder(): ValueOrder {
   const beingWritten = new Set<number>();
   let asked: Asked[] = [];
   let isAtWork = false;
+  /** The highest position that was reserved, and the highest that no error may come before. */
+  let reserved = 0;
+  let passed = 0;
 
   const next = (): Asked | undefined => {
     const first = asked.reduce<Asked | undefined>(
@@ -38,6 +45,7 @@ export function createHandover(): Handover {
     for (let first = next(); first !== undefined; first = next()) {
       const given = first;
       asked = asked.filter((each) => each !== given);
+      passed = Math.max(passed, Math.ceil(given.position));
       given.go();
       // What follows from one value comes before the next value. Where there is no other, nobody has to wait.
       if (asked.length > 0) await new Promise(setImmediate);
@@ -46,7 +54,15 @@ export function createHandover(): Handover {
   };
 
   return {
-    writing: (position) => void beingWritten.add(position),
+    beginAfter(position) {
+      passed = position;
+    },
+    reserve(count) {
+      const position = Math.max(reserved, passed) + 1;
+      reserved = position + count - 1;
+      beingWritten.add(position);
+      return position;
+    },
     written(position) {
       // Whoever has written it asks for it first, and only then is it the turn of those behind it.
       setImmediate(() => {
@@ -54,9 +70,13 @@ export function createHandover(): Handover {
         void work();
       });
     },
-    turn: (position) =>
+    ofError() {
+      passed += 1;
+      return passed;
+    },
+    turn: (position, isError = false) =>
       new Promise((go) => {
-        asked.push({ position, go });
+        asked.push({ position: isError ? position - 0.5 : position, go });
         void work();
       }),
   };

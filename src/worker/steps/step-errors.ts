@@ -1,0 +1,352 @@
+import { StepFailedError } from "../../errors.js";
+import type { QueueEvent } from "../../instrumentation/instrumentation.js";
+import type { NewError, StepName } from "../../queries/steps/change-steps.js";
+import type { StoredError } from "../../tables/stored-error.js";
+import { monotonicMs } from "../../time/clock.js";
+import { eventAttempt, type HeldJob } from "../hold/held-job.js";
+import {
+  chainOf,
+  copyError,
+  type ErrorClasses,
+  type ErrorCopy,
+  errorOf,
+  unlistedClassOf,
+} from "./error-copy.js";
+import { idOf, type KnownSteps } from "./known-steps.js";
+import type { ValueOrder } from "./value-order.js";
+
+export interface StepErrorsParts {
+  /** The app's classes that the copy of an error keeps. */
+  readonly errorClasses: ErrorClasses;
+  /** The names of other classes, as far as this worker has warned of them. */
+  readonly unlistedClasses: Set<string>;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+}
+
+/** The value of a row of kind `error` or `retry`. */
+export interface StoredFailure {
+  readonly error: ErrorCopy;
+  /** How often a step with options was tried. Such an error is final, unless its row is a pause. */
+  readonly attempts?: number | undefined;
+  /** The id of the step that the function took next. */
+  readonly next?: string | undefined;
+}
+
+/** An error of a step, as this run has met it. */
+interface Thrown {
+  readonly step: string;
+  /** The name of its row. A loop may take one step again and again, so each error has its number. */
+  readonly row: string;
+  readonly position: number;
+  /** What the function gets. */
+  readonly error: unknown;
+  /** What a later run makes that of. */
+  readonly copy: ErrorCopy;
+  readonly attempts: number | undefined;
+  /** How many errors the function had got when it took the step. */
+  readonly takenAfter: number;
+  /** When the step's function began and threw, on the local clock. Undefined if that was in an earlier run. */
+  readonly ranMs: readonly [from: number, until: number] | undefined;
+  readonly unlistedClass: string | undefined;
+  next: string | undefined;
+  isStored: boolean;
+}
+
+/** So many errors a job may store. A loop that polls by a step which throws has no other limit. */
+const MOST_ERRORS = 10_000;
+
+const REMEDY = "Give the step maxAttempts: then its failure is final.";
+const WHY_REPEATED = {
+  ownError: `The function had caught this step's error and gone on, and then threw an error of its own. So the step runs again when the job does. ${REMEDY}`,
+  laterError: `The function had caught this step's error and gone on, and then threw the error of an earlier step. So both run again when the job does. ${REMEDY}`,
+  otherWay: `The function treats the stored copy of this step's error differently from the error itself, so the step runs again. Tell errors apart by name or code, or list the class in createQueue({ errorClasses }). Or: ${REMEDY}`,
+  tooMany: `The job has stored ${MOST_ERRORS} errors, which is the most. So this step runs again in the next run. ${REMEDY}`,
+} as const;
+
+const isFinal = ({ attempts }: Thrown): boolean => attempts !== undefined;
+
+/** Those of the attempts that are being settled. */
+const ofAttempts = new WeakMap<HeldJob, StepErrors>();
+
+/**
+ * What the stored error of an attempt says of steps. A requeue has to know how a function came to its error (ADR 0044):
+ *
+ * - If one of its steps threw `FailJob`, the requeue runs that step again, and no failure that the function had handled.
+ * - If it took other steps after a step's error and then gave up, these may have undone earlier ones.
+ */
+export const stepsOfError = (
+  held: HeldJob,
+  error: unknown,
+): Pick<StoredError, "step" | "afterStep"> => ofAttempts.get(held)?.stepsOf(error) ?? {};
+
+/**
+ * The errors that the steps of one run have thrown (ADR 0046).
+ *
+ * Invariant: before a function that has got an error begins a new step or waits, the error is stored. Later runs get a copy
+ * in place of another try, until an attempt ends with it.
+ */
+export class StepErrors {
+  readonly #held: HeldJob;
+  readonly #parts: StepErrorsParts;
+  readonly #steps: KnownSteps;
+  readonly #order: ValueOrder;
+  /** How many errors each step has had. */
+  readonly #counts = new Map<string, number>();
+  /** The errors that the function has got, in that order. */
+  readonly #thrown: Thrown[] = [];
+  /** Those of them that are to be stored, and those after which it has taken no step yet. */
+  readonly #unstored = new Set<Thrown>();
+  #latest: Thrown[] = [];
+  /** The copies that were asked for something that they have lost, by their rows. */
+  readonly #missed = new Set<string>();
+  /** The ids of all steps that this run has taken. */
+  readonly #taken = new Set<string>();
+  /** What the function was told that no further try would change, or that is no step's fault: a failed child or commit. */
+  readonly #others = new Set<unknown>();
+  /** Whether it has taken no step since such a failure. */
+  #hasJustFailed = false;
+
+  constructor(held: HeldJob, parts: StepErrorsParts, steps: KnownSteps, order: ValueOrder) {
+    this.#held = held;
+    this.#parts = parts;
+    this.#steps = steps;
+    this.#order = order;
+  }
+
+  /** How many errors the function has got. */
+  get count(): number {
+    return this.#thrown.length;
+  }
+
+  get hasUnstored(): boolean {
+    return this.#unstored.size > 0;
+  }
+
+  /** Notes that the function takes a step, new or recorded. */
+  noteStep(id: string): void {
+    this.#taken.add(id);
+    this.#hasJustFailed = false;
+    for (const thrown of this.#latest) thrown.next = id;
+    this.#latest = [];
+  }
+
+  /** Notes that the function is told of a failure: of any step or `commit`, or without an error of a wait's time-out. */
+  noteFailure(error?: unknown): void {
+    const thrown = this.#thrown.findLast((each) => each.error === error);
+    if (thrown !== undefined && !isFinal(thrown)) return;
+    this.#hasJustFailed = true;
+    if (error !== undefined) this.#others.add(error);
+  }
+
+  /** Rejects with the error that this step had at this place in an earlier run. Undefined if there was none. */
+  replay(step: string, takenAfter: number): Promise<never> | undefined {
+    const row = this.#nextRow(step);
+    const stored = this.#steps.ended(idOf("error", row));
+    if (stored === undefined) return undefined;
+    const { error: copy, attempts, next } = stored.value as StoredFailure;
+    const error =
+      attempts === undefined
+        ? errorOf(copy, this.#parts.errorClasses, () => this.#missed.add(row))
+        : this.#finalError(step, attempts, copy);
+    const { position } = stored;
+    return this.#give({
+      step,
+      row,
+      position,
+      error,
+      copy,
+      attempts,
+      takenAfter,
+      next,
+      ranMs: undefined,
+      unlistedClass: undefined,
+      isStored: true,
+    });
+  }
+
+  /**
+   * Rejects with what a step's function has thrown just now.
+   *
+   * @param attempts How often it was tried, if it has options. The function then gets the same `StepFailedError` as in later runs.
+   */
+  add(
+    step: string,
+    thrown: unknown,
+    { takenAfter, startedAtMs, attempts }: FailedTry,
+  ): Promise<never> {
+    const { errorClasses } = this.#parts;
+    const copy = copyError(thrown, errorClasses);
+    const error = attempts === undefined ? thrown : this.#finalError(step, attempts, copy);
+    return this.#give({
+      step,
+      row: this.#nextRow(step),
+      position: this.#order.ofError(),
+      error,
+      copy,
+      attempts,
+      takenAfter,
+      next: undefined,
+      ranMs: [startedAtMs, monotonicMs()],
+      unlistedClass: unlistedClassOf(thrown, errorClasses),
+      isStored: false,
+    });
+  }
+
+  /** Stores the errors that the function has got, since it goes on. */
+  store(): Promise<void> {
+    return this.#change(() => true, []);
+  }
+
+  /** Stores only final failures, since the function is at its end. If its result or its commit is refused, the other steps get their retry. */
+  storeFinal(): Promise<void> {
+    return this.#change(isFinal, []);
+  }
+
+  /**
+   * A step whose copy the function has asked for what that has lost, such as its class, and after which it has not taken the
+   * step that it took after the error itself. It needs the real error, so the step has to run again.
+   */
+  misread(): Thrown | undefined {
+    if (this.#missed.size === 0) return undefined;
+    return this.#thrown.find((each) => this.#missed.has(each.row) && this.#wentOtherWay(each));
+  }
+
+  /** Forgets the error that `misread` gave. */
+  forgetMisread({ step }: Thrown): Promise<void> {
+    this.#warn(step, WHY_REPEATED.otherWay);
+    return this.#forget(this.#thrown.filter((each) => each.step === step));
+  }
+
+  /**
+   * Forgets what the next attempt is to try again, since this one ends with `error`:
+   *
+   * - If that is a step's error, or is caused by one: that step, and steps that were taken after its error.
+   * - If it is the function's own: all steps. It may stand for any of them, as in `if (failures > 0) throw`.
+   * - If it is another failure, or follows one at once: none.
+   *
+   * @returns Whether the error is only a copy. Then this attempt has tried nothing, and does not count.
+   */
+  async forgetFor(error: unknown): Promise<boolean> {
+    const chain = chainOf(error);
+    const meant = this.#thrown.filter((each) => chain.has(each.error) && !isFinal(each));
+    if (meant.length > 0) {
+      const steps = new Set(meant.map(({ step }) => step));
+      const first = this.#thrown.indexOf(meant[0] as Thrown);
+      const later = this.#thrown.filter((each) => each.takenAfter > first && !steps.has(each.step));
+      this.#warnOfAll(later, WHY_REPEATED.laterError);
+      this.#warnOfAll(
+        meant.filter((each) => this.#wentOtherWay(each)),
+        WHY_REPEATED.otherWay,
+      );
+      await this.#forget([...this.#thrown.filter(({ step }) => steps.has(step)), ...later]);
+      return meant.every(({ ranMs }) => ranMs === undefined);
+    }
+    const isOther =
+      this.#hasJustFailed || this.hasUnstored || [...chain].some((each) => this.#others.has(each));
+    if (!isOther) this.#warnOfAll(this.#thrown, WHY_REPEATED.ownError);
+    await this.#forget(isOther ? [] : this.#thrown);
+    return false;
+  }
+
+  /** See {@link stepsOfError}. */
+  stepsOf(error: unknown): Pick<StoredError, "step" | "afterStep"> {
+    const chain = chainOf(error);
+    const wentOn = ({ step, next }: Thrown): boolean =>
+      next !== undefined && next !== idOf("step", step);
+    return {
+      step: this.#thrown.findLast((each) => chain.has(each.error))?.step,
+      afterStep: this.#thrown.findLast((each) => !each.isStored && wentOn(each))?.step,
+    };
+  }
+
+  #nextRow(step: string): string {
+    return `${(this.#counts.get(step) ?? 0) + 1} ${step}`;
+  }
+
+  #finalError(step: string, attempts: number, copy: ErrorCopy): StepFailedError {
+    return new StepFailedError(step, attempts, errorOf(copy, this.#parts.errorClasses));
+  }
+
+  async #give(thrown: Thrown): Promise<never> {
+    const { step, position, isStored, unlistedClass } = thrown;
+    this.#counts.set(step, (this.#counts.get(step) ?? 0) + 1);
+    await this.#order.turn(position, true);
+    ofAttempts.set(this.#held, this);
+    this.#thrown.push(thrown);
+    if (isFinal(thrown)) this.#warnOfClass(step, unlistedClass);
+    if (thrown.next === undefined) this.#latest.push(thrown);
+    if (!isStored && this.count <= MOST_ERRORS) this.#unstored.add(thrown);
+    if (this.count === MOST_ERRORS + 1) this.#warn(step, WHY_REPEATED.tooMany);
+    throw thrown.error;
+  }
+
+  #wentOtherWay({ next }: Thrown): boolean {
+    return next !== undefined && !this.#taken.has(next);
+  }
+
+  #forget(some: readonly Thrown[]): Promise<void> {
+    const forgotten = some.filter((each) => !isFinal(each));
+    return this.#change(isFinal, forgotten);
+  }
+
+  /** A final failure takes the place of its step's pause. */
+  #change(isToStore: (thrown: Thrown) => boolean, forget: readonly Thrown[]): Promise<void> {
+    return this.#steps.change(() => {
+      const stored = [...this.#unstored].filter(isToStore);
+      const forgotten = forget.filter(({ isStored }) => isStored);
+      return {
+        errors: stored.map(rowOf),
+        forgotten: [
+          ...forgotten.map(({ row }): StepName => ({ kind: "error", name: row })),
+          ...stored.filter(isFinal).map(({ step }): StepName => ({ kind: "retry", name: step })),
+        ],
+        onWritten: () => {
+          for (const thrown of forgotten) thrown.isStored = false;
+          for (const thrown of stored) {
+            thrown.isStored = true;
+            this.#unstored.delete(thrown);
+            this.#warnOfClass(thrown.step, thrown.unlistedClass);
+          }
+        },
+      };
+    });
+  }
+
+  #warnOfClass(step: string, errorClass: string | undefined): void {
+    const { unlistedClasses, emit } = this.#parts;
+    if (errorClass === undefined || unlistedClasses.has(errorClass)) return;
+    unlistedClasses.add(errorClass);
+    const advice = `Later runs get a copy of this step's error, for which "instanceof ${errorClass}" is false. Write createQueue({ errorClasses: { ${errorClass} } }), or tell errors apart by name or code.`;
+    const attempt = eventAttempt(this.#held);
+    emit?.({ type: "step.error_class_unlisted", ...attempt, step, errorClass, advice });
+  }
+
+  #warnOfAll(some: readonly Thrown[], advice: string): void {
+    const handled = some.filter((each) => each.isStored && !isFinal(each));
+    for (const step of new Set(handled.map((each) => each.step))) this.#warn(step, advice);
+  }
+
+  #warn(step: string, advice: string): void {
+    this.#parts.emit?.({ type: "step.repeated", ...eventAttempt(this.#held), step, advice });
+  }
+}
+
+/** A try of a step whose function has thrown. */
+export interface FailedTry extends Pick<Thrown, "takenAfter" | "attempts"> {
+  readonly startedAtMs: number;
+}
+
+function rowOf(thrown: Thrown): NewError {
+  const {
+    row: name,
+    position,
+    copy: error,
+    attempts,
+    next,
+    ranMs: [from, until] = [0, 0],
+  } = thrown;
+  const value: StoredFailure = { error, attempts, next };
+  const nowMs = monotonicMs();
+  const times = { startedAgoMs: nowMs - from, endedAgoMs: nowMs - until };
+  return { name, position, value, isFinal: isFinal(thrown), ...times };
+}

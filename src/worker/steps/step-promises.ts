@@ -1,0 +1,141 @@
+import { errorKind, isAttemptError } from "../../errors.js";
+import { misused } from "./step-rules.js";
+
+/**
+ * Who wants the end of one step. JavaScript does not tell a promise that it has lost a race, so `step.race` tells this.
+ *
+ * A step has lost when a race is decided without it, and nothing else awaits it. It counts again once something does.
+ */
+export class Interest {
+  isLost = false;
+  /** How often it has lost in this run. */
+  losses = 0;
+  /** Whether the handler has looked at the step's promise. */
+  isAwaited = false;
+  /** Called when `isLost` has changed. */
+  onChange: (() => void) | undefined;
+  readonly #listeners = new Set<object>();
+
+  /** @param instead The promise that the listener is derived from. That one does not count by itself any more. */
+  listen(listener: object, instead: object): void {
+    this.isAwaited = true;
+    this.#listeners.delete(instead);
+    this.#listeners.add(listener);
+    if (!this.isLost) return;
+    this.isLost = false;
+    this.onChange?.();
+  }
+
+  leave(listener: object): void {
+    if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
+    this.isLost = true;
+    this.losses += 1;
+    this.onChange?.();
+  }
+}
+
+/** The promise of a step, or one that `then` has derived from it. `await` calls `then` only if a promise is of another class than `Promise`. */
+class StepPromise extends Promise<unknown> {
+  #interest: Interest | undefined;
+
+  static of(taken: Promise<unknown>, interest: Interest): StepPromise {
+    const promise = new StepPromise((resolve) => resolve(taken));
+    promise.#interest = interest;
+    return promise;
+  }
+
+  static interestIn(given: unknown): Interest | undefined {
+    return given instanceof StepPromise ? given.#interest : undefined;
+  }
+
+  // oxlint-disable-next-line unicorn/no-thenable -- It is a promise.
+  override then<A = unknown, B = never>(
+    onValue?: ((value: unknown) => A | PromiseLike<A>) | null,
+    onError?: ((error: unknown) => B | PromiseLike<B>) | null,
+  ): Promise<A | B> {
+    const derived = super.then(onValue, onError);
+    (derived as Promise<unknown> as StepPromise).#interest = this.#interest;
+    this.#interest?.listen(derived, this);
+    return derived;
+  }
+}
+
+/** Listens to a promise without counting as its listener. */
+const watch = (
+  promise: Promise<unknown>,
+  onValue: ((value: unknown) => void) | undefined,
+  onError: (error: unknown) => void,
+): void => void Promise.prototype.then.call(promise, onValue, onError);
+
+interface Failure {
+  readonly error: unknown;
+}
+
+/**
+ * The promises that a handler gets from its steps.
+ *
+ * The error of a step that nobody awaits ends the attempt. Left unhandled, it would end the process. Swallowed, it would
+ * let the job go on without the step.
+ */
+export class StepPromises {
+  readonly #onError: (error: unknown) => void;
+  readonly #steps: { readonly interest: Interest; failure?: Failure }[] = [];
+
+  /** @param onError Hears of each error before the handler does. */
+  constructor(onError: (error: unknown) => void) {
+    this.#onError = onError;
+  }
+
+  /** Gives the promise of a step as the handler gets it. */
+  track(take: (interest: Interest) => Promise<unknown>): Promise<unknown> {
+    const step: { readonly interest: Interest; failure?: Failure } = { interest: new Interest() };
+    const promise = StepPromise.of(take(step.interest), step.interest);
+    watch(promise, undefined, (error) => {
+      this.#onError(error);
+      // The failure of a child stands in its own row, so it is not lost.
+      if (errorKind(error) !== "JobFailedError" && !isAttemptError(error, "RUN_ENDED"))
+        step.failure = { error };
+    });
+    this.#steps.push(step);
+    return promise;
+  }
+
+  /** Whether the handler has not looked at one of its steps so far. */
+  hasUnawaited(): boolean {
+    return this.#steps.some(({ interest }) => !interest.isAwaited);
+  }
+
+  /** The first error of such a step, if there is one by now. */
+  unawaitedFailure(): Failure | undefined {
+    return this.#steps.find(({ interest, failure }) => failure && !interest.isAwaited)?.failure;
+  }
+}
+
+/**
+ * Settles as the first of these steps does, and tells the others that they have lost. They also lose while the race
+ * itself has lost another one.
+ *
+ * @throws {QueueError} `STEP_MISUSED` when one of them is no step: nobody could end the waits inside of it.
+ */
+export function raceSteps(own: Interest, given: unknown): Promise<unknown> {
+  const steps: readonly Promise<unknown>[] = Array.isArray(given) ? [...given] : [];
+  const interests = steps.flatMap((step) => StepPromise.interestIn(step) ?? []);
+  if (steps.length === 0 || interests.length < steps.length)
+    return Promise.reject(
+      misused(
+        "step.race takes a list of steps and waits, each as it comes from step, or from its .then(). Put other work into a step, and pass the promise of an async function to Promise.race.",
+      ),
+    );
+  const listen = (): void => interests.forEach((each, at) => each.listen(own, steps[at] ?? own));
+  const leave = (): void => interests.forEach((each) => each.leave(own));
+  own.onChange = () => (own.isLost ? leave() : listen());
+  listen();
+  return new Promise((resolve, reject) => {
+    const decide = (settle: (end: unknown) => void) => (end: unknown) => {
+      own.onChange = undefined;
+      leave();
+      settle(end);
+    };
+    for (const step of steps) watch(step, decide(resolve), decide(reject));
+  });
+}
