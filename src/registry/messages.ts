@@ -1,4 +1,4 @@
-import type { $ZodType, input, output } from "zod/v4/core";
+import type { $ZodType, $ZodUndefined, $ZodVoid, input, output } from "zod/v4/core";
 import { QueueError } from "../errors.js";
 import { checkText, invalidOption, isObject } from "../options/option-checks.js";
 import { checkSchema } from "./check-schema.js";
@@ -14,6 +14,13 @@ export type MessageInput<S> = S extends $ZodType ? input<S> : never;
 
 /** What a job hears: the schema's output. */
 export type MessageOutput<S> = S extends $ZodType ? output<S> : never;
+
+/** What a wait with a time hears. A message without a value is `true`, since undefined means that the time is over. */
+export type HeardInTime<S> = S extends $ZodVoid | $ZodUndefined ? true : MessageOutput<S>;
+
+/** Whether a message has no value, as {@link HeardInTime} tells it. */
+export const hasNoValue = ({ _zod: { def } }: $ZodType): boolean =>
+  def.type === "void" || def.type === "undefined";
 
 /** The message map of a queue. */
 export type MessagesOf<Q> = Q extends { readonly messages: infer S extends MessageMap }

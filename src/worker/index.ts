@@ -31,6 +31,7 @@ export type {
   StepName,
   StepOptions,
   StepTry,
+  WaitTime,
 } from "./steps/step.js";
 export type { StepValue } from "./steps/step-value-types.js";
 export type { WorkerOptions, WorkerSettings } from "./worker-options.js";

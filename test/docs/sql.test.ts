@@ -141,6 +141,30 @@ describe("the roles of docs/schema.md", () => {
     await expect(queue.waitForJob(db, job)).rejects.toMatchObject({ code: "JOB_DELETED" });
   });
 
+  test("with the further grants its browsers see the count of a job's children", async () => {
+    const grants = /(?<=`)grant select \((started_at|parent_id|id, job_id)[^`]*/g;
+    for (const [grant] of schemaPage.text.matchAll(grants)) await database.pool.query(named(grant));
+    const { rows } = await database.pool.query(`
+      with parent as (
+        insert into queue_jobs (queue, name, payload, lease_version, available_at)
+        values ('other', 'plain', '{}', 1, now() + interval '100 years') returning id
+      )
+      insert into queue_steps (job_id, kind, name, children)
+      select id, 'jobs', 'gone', '{"name": "plain", "count": 1, "ids": "{0}"}' from parent returning job_id::int`);
+    const { body } = await createQueue({ jobs })
+      .watch(connectAs("app_web"), rows[0].job_id)
+      .toResponse();
+    let heard = "";
+    for await (const part of body?.pipeThrough(new TextDecoderStream()) ?? []) {
+      heard += part;
+      if (heard.includes("data:")) break;
+    }
+    await database.pool.query(
+      "delete from queue_steps; delete from queue_jobs where queue = 'other'",
+    );
+    expect(heard).toContain('"progress":{"done":1,"of":1}');
+  });
+
   test("its batch may meet another's that has a job in common", async () => {
     const db = connectAs("app_web");
     const queue = createQueue({ jobs });

@@ -9,13 +9,19 @@ import type {
   ResultOutput,
   RetryDecision,
 } from "../../registry/job-definition.js";
-import type { MessageMap, MessageOutput } from "../../registry/messages.js";
+import type { HeardInTime, MessageMap, MessageOutput } from "../../registry/messages.js";
 import type { Kept } from "./kept.js";
 import type { MustBeStorable, StepValue } from "./step-value-types.js";
 
 /** Another name for a step, where two of one name would be taken in one run: 1 to 1,024 bytes. */
 export interface StepName {
   readonly as?: string | undefined;
+}
+
+/** When a wait for a message gives up: after a time such as `{ days: 7 }`, or at `until`. */
+export interface WaitTime extends Duration {
+  /** At most ten years from now. It cannot stand beside a length of time. */
+  readonly until?: Date | undefined;
 }
 
 /** What can be said of a job that a step enqueues, beside another name for the step. */
@@ -126,7 +132,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
 
   /**
    * Waits for a time, or until a `Date`. The job holds no slot and no attempt meanwhile, and survives restarts and deploys.
-   * It does hold its ordering key.
+   * It does hold its ordering key. The time is read when the sleep first begins. If it is 0 or past, the sleep is over at once.
    *
    * @example
    * await step.sleep("trial", { days: 14 });
@@ -138,7 +144,10 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
    * earlier wait of this job has taken. The step is named after the message and the key, so only a second wait for the
    * same key needs `as`.
    *
-   * @returns Its value; with a time, undefined once that is over.
+   * Its time is read when the wait first begins. If that is 0 or past, the wait takes a message that is there, or is over at once.
+   *
+   * @returns Its value; with a time, undefined once that is over. Then a message of `z.void()` gives `true`. A value
+   * that may be missing needs `.nullable()`, since the undefined of `.optional()` looks like the end of the time.
    * @example
    * const approval = await step.waitFor("approved", userId, { days: 7 });
    */
@@ -150,8 +159,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
   waitFor<N extends keyof S & string>(
     message: N,
     key: JobKey,
-    time: Duration & StepName,
-  ): Promise<MessageOutput<S[N]> | undefined>;
+    time: WaitTime & StepName,
+  ): Promise<HeardInTime<S[N]> | undefined>;
 
   /**
    * Enqueues another job and waits for its result. The step has the name of the job, unless `as` gives it another one.
