@@ -61,7 +61,13 @@ export {
 export { changedShape, type ShapeChange } from "./registry/changed-shape.js";
 export { defineJob, type JobSpec } from "./registry/define-job.js";
 export { defineJobs } from "./registry/define-jobs.js";
-export { type FailedJob, failedJob } from "./registry/failed-job.js";
+export {
+  type CancelledJob,
+  cancelledJob,
+  type DoneStep,
+  type FailedJob,
+  failedJob,
+} from "./registry/failed-job.js";
 export type {
   Backoff,
   Debounce,

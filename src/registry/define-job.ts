@@ -133,6 +133,14 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
    */
   readonly whenFailed?: string | undefined;
   /**
+   * The name of another job, which is enqueued when this one has ended as cancelled, to undo what
+   * it has done. It is enqueued exactly once for each cancel, also if the job had not started. Its
+   * payload is a `CancelledJob` with the steps that were done, so define its schema with
+   * `cancelledJob(schema)`. If its idempotency key is taken, the job that has the key stands for it.
+   * @default none
+   */
+  readonly whenCancelled?: string | undefined;
+  /**
    * What the job was called before, the oldest name first. Its handler also runs jobs that wait
    * under these names.
    *
@@ -152,6 +160,7 @@ const OPTIONS = [
   "debounce",
   "result",
   "whenFailed",
+  "whenCancelled",
   "earlierNames",
   "queue",
   "priority",
@@ -179,25 +188,37 @@ const MISPLACED = new Map([
  *   maxAttempts: 5,
  * });
  */
-export function defineJob<S extends $ZodType, const F extends string | undefined = undefined>(
-  spec: JobSpec<S, undefined> & { readonly result?: undefined; readonly whenFailed?: F },
-): JobDefinition<S, undefined, F>;
+export function defineJob<
+  S extends $ZodType,
+  const F extends string | undefined = undefined,
+  const C extends string | undefined = undefined,
+>(
+  spec: JobSpec<S, undefined> & {
+    readonly result?: undefined;
+    readonly whenFailed?: F;
+    readonly whenCancelled?: C;
+  },
+): JobDefinition<S, undefined, F, C>;
 // A second signature, since a single one would infer `any` for the result inside `defineJobs`.
 export function defineJob<
   S extends $ZodType,
   R extends $ZodType,
   const F extends string | undefined = undefined,
+  const C extends string | undefined = undefined,
 >(
-  spec: JobSpec<S, R> & { readonly result: R & MustBeJson<R>; readonly whenFailed?: F },
-): JobDefinition<S, R, F>;
+  spec: JobSpec<S, R> & {
+    readonly result: R & MustBeJson<R>;
+    readonly whenFailed?: F;
+    readonly whenCancelled?: C;
+  },
+): JobDefinition<S, R, F, C>;
 export function defineJob(spec: JobSpec<$ZodType, $ZodType | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
-  const { payload, result, idempotencyKey, orderingKey, limitKey, debounce, whenFailed } = spec;
+  const { payload, result, idempotencyKey, orderingKey, limitKey, debounce } = spec;
   checkSchema("defineJob(): payload", payload);
   if (result !== undefined) checkSchema("defineJob(): result", result);
   for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey }))
     if (derive !== undefined) checkFunction(`defineJob(): ${option}`, derive);
-  if (whenFailed !== undefined) checkText("defineJob(): whenFailed", whenFailed);
   if (debounce !== undefined && !(debounce?.statement && orderingKey && !idempotencyKey))
     throw new QueueError(
       "INVALID_OPTION",
@@ -212,10 +233,18 @@ export function defineJob(spec: JobSpec<$ZodType, $ZodType | undefined>): JobDef
     ...orderRulesOf(spec),
     limitKey: limitKey as JobDefinition["limitKey"],
     debounce,
-    whenFailed,
+    ...followUpsOf(spec),
     ...earlierNamesOf(spec.earlierNames),
     ...settingsOf(spec),
   });
+}
+
+type FollowUps = Pick<JobDefinition, "whenFailed" | "whenCancelled">;
+
+function followUpsOf({ whenFailed, whenCancelled }: Partial<FollowUps>): FollowUps {
+  if (whenFailed !== undefined) checkText("defineJob(): whenFailed", whenFailed);
+  if (whenCancelled !== undefined) checkText("defineJob(): whenCancelled", whenCancelled);
+  return { whenFailed, whenCancelled };
 }
 
 /**

@@ -33,24 +33,27 @@ export function defineJobs<const M extends JobMap>(jobs: WithFollowUps<M>): M {
     }
     map[name] = definition;
   }
-  for (const name of Object.keys(map)) checkFollowUps(map, name);
+  for (const name of Object.keys(map)) {
+    checkFollowUps(map, name, "whenFailed");
+    checkFollowUps(map, name, "whenCancelled");
+  }
   refuseSharedNames(map);
   return Object.freeze(map) as M;
 }
 
 /**
- * Refuses a `whenFailed` that names no job, or leads back to the same job: its failures might never
+ * Refuses an option that names no job, or leads back to the same job: its follow-ups might never
  * end.
  */
-function checkFollowUps(jobs: JobMap, name: string): void {
+function checkFollowUps(jobs: JobMap, name: string, option: "whenFailed" | "whenCancelled"): void {
   const way = [name];
-  for (let next = jobs[name]?.whenFailed; next; next = jobs[next]?.whenFailed) {
+  for (let next = jobs[name]?.[option]; next; next = jobs[next]?.[option]) {
     const isWrong = !jobs[next] || way.includes(next);
     way.push(next);
     if (isWrong)
       throw new QueueError(
         "INVALID_OPTION",
-        `defineJobs(): whenFailed names no job, or goes in a ring: ${way.join(", ")}.`,
+        `defineJobs(): ${option} names no job, or goes in a ring: ${way.join(", ")}.`,
       );
   }
 }

@@ -82,6 +82,7 @@ export interface JobDefinition<
   S extends $ZodType = $ZodType,
   R extends $ZodType | undefined = $ZodType | undefined,
   F extends string | undefined = string | undefined,
+  C extends string | undefined = string | undefined,
 > extends FilledIn<Omit<JobSettings, "backoff">> {
   readonly [DEFINITION]: true;
   readonly payload: S;
@@ -103,6 +104,8 @@ export interface JobDefinition<
   readonly debounce: Debounce | undefined;
   /** The name of the job that is enqueued when this one has failed for good. */
   readonly whenFailed: F;
+  /** The name of the job that is enqueued when this one was cancelled. */
+  readonly whenCancelled: C;
   /** What the job was called before, the oldest name first. */
   readonly earlierNames?: readonly string[];
   /** What the job is called now. Only in the copies that a worker keeps for earlier names. */

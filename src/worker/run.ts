@@ -3,6 +3,7 @@ import { isFatal } from "../postgres/fatal-error.js";
 import { writingTransact } from "../postgres/writing-transact.js";
 import type { ClaimedJob } from "../queries/claim/claimed-row.js";
 import { workerRow } from "../queries/server/register-worker.js";
+import type { FollowUp } from "../queries/settle/follow-ups.js";
 import { monotonicMs } from "../time/clock.js";
 import { workerActivity } from "./activity/worker-activity.js";
 import { followAttempts } from "./attempt/follow-attempts.js";
@@ -23,6 +24,7 @@ import { createArrivals } from "./listen/arrivals.js";
 import { createPausedQueues } from "./listen/paused-queues.js";
 import type { WakeUp } from "./listen/wake-up.js";
 import { createWorkerWakeUp } from "./listen/worker-wake-up.js";
+import { followUpCancelledJobs } from "./maintenance/cancelled-jobs.js";
 import { createMaintenance } from "./maintenance/maintenance.js";
 import { orderJobs } from "./maintenance/order-jobs.js";
 import { createWorkerRest } from "./rest/worker-rest.js";
@@ -108,6 +110,19 @@ export function createRun(options: RunOptions): Run {
     plan.freed(job.queue);
     if (job.parentId !== null) steps.waiting.childEnded(job.parentId);
   };
+  const onFollowUp = ({ id, name, queue, orderingKey: key, created }: FollowUp): void => {
+    emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
+    if (key !== null) ordering.ended({ queue, key });
+  };
+  const onCancelled = followUpCancelledJobs({
+    ...options,
+    duties,
+    connection: () => over("aside"),
+    onFollowUp(followUp) {
+      onFollowUp(followUp);
+      loops.expect(monotonicMs());
+    },
+  });
   const holdings = createHoldings({
     ...options,
     concurrency: settings.concurrency,
@@ -140,6 +155,7 @@ export function createRun(options: RunOptions): Run {
     activity,
     onOrderedEnd: (key) => ordering.ended(key),
     onLeft,
+    onCancelled,
     emit,
   });
   const pauses = createPausedQueues({
@@ -193,10 +209,7 @@ export function createRun(options: RunOptions): Run {
       if (job.orderingKey !== null) ordering.ended({ queue: job.queue, key: job.orderingKey });
       onLeft(job);
     },
-    onFollowUp({ id, name, queue, orderingKey: key, created }) {
-      emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
-      if (key !== null) ordering.ended({ queue, key });
-    },
+    onFollowUp,
     onError: connections.report,
   });
   const keeper = keepLeases({ tables, holdings, renewal, emit, report });
@@ -229,6 +242,7 @@ export function createRun(options: RunOptions): Run {
     isResting: rest.isResting,
     onMessage: steps.waiting.messageSent,
     onChildCancelled: steps.waiting.searchSoon,
+    onCancelled,
     // PGlite delivers a notification in the context of its sender.
     onWake: (job) =>
       inContext(() => {

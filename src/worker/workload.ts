@@ -1,6 +1,7 @@
 import type { NextDue, NextDueOptions, ServedJobs } from "../queries/operate/find-next-due.js";
 import { STAYS_AWAY_MS } from "../queries/settle/unreadable-payloads.js";
 import { hasOrderRules } from "../registry/order-rules.js";
+import { namesWithWhenCancelled } from "./attempt/follow-up.js";
 import { claimLimits } from "./claim/claim-limits.js";
 import type { Duties } from "./duties.js";
 import type { Holdings } from "./hold/holdings.js";
@@ -70,5 +71,6 @@ export const nextDueOptions = (
   })),
   hasOrderRules: hasOrderRules(jobs),
   hasMessages: Object.keys(messages).length > 0,
+  cancelNames: namesWithWhenCancelled(jobs, names),
   staysAwayMs: STAYS_AWAY_MS,
 });

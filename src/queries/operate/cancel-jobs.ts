@@ -2,6 +2,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
 import { isHolder } from "../ordering/order-rules.js";
 import { wakeForKeysOf } from "../ordering/unblock-heads.js";
+import { tellOfCancels } from "../settle/cancel-follow-ups.js";
 import { CHILD_CANCELLED, wakeParents } from "../steps/wake-parents.js";
 import {
   isChanged,
@@ -55,7 +56,8 @@ const text = `
     (select case when finished_at is null or ${isHolder("item.id")} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as answer, ${wakeForKeysOf("select * from changed where status = 'cancelled'")} as woken,
-    ${tellOfChildren} as told, ${ownTransaction},
+    ${tellOfChildren} as told, ${tellOfCancels("select distinct name from changed where status = 'cancelled'")} as told_of_cancels,
+    ${ownTransaction},
     -- Once, not in each row.
     case when item.id = (select min(id) from item) then (
       select string_agg(distinct parent_id::text, ',') from changed where status = 'cancelled'

@@ -6,6 +6,7 @@ import { aside, dueTime, isInKeyTime, KEY_TIME_BEGINS, LINE_BEGINS } from "../ke
 import { integerList, textList } from "../list-literals.js";
 import { keysWithBlockedJobs, nextHeads } from "../ordering/unblock-heads.js";
 import { firstUserSchedules } from "../schedules/schedule-times.js";
+import { HAS_CANCELS_TO_FOLLOW } from "../settle/cancel-follow-ups.js";
 import { isUnreadable } from "../settle/unreadable-payloads.js";
 import { inStepTime, STEP_TIME_BEGINS, STEP_TIME_ENDS } from "../step-time.js";
 import { IS_FORGOTTEN, WAITS_FOR_JOBS } from "../steps/wake-parents.js";
@@ -25,6 +26,8 @@ export interface NextDueOptions extends ServedJobs {
   readonly hasOrderRules: boolean;
   /** Whether the app sends messages to jobs that wait. */
   readonly hasMessages: boolean;
+  /** Those of its names that have `whenCancelled`. @default none */
+  readonly cancelNames?: readonly string[];
   /** How long it leaves a job that was unreadable to other workers, in milliseconds. */
   readonly staysAwayMs: number;
   /** The names of the schedules that it runs. Without any, their table is not read: not every role may. */
@@ -34,7 +37,7 @@ export interface NextDueOptions extends ServedJobs {
 }
 
 /** The duties of a worker whose work is found in the database. */
-export type DueDuty = "unblock" | "wake waiting jobs";
+export type DueDuty = "unblock" | "wake waiting jobs" | "follow up cancelled jobs";
 
 /** What is to be done next. Times are milliseconds since 1970 on the server's clock. */
 export interface NextDue {
@@ -169,15 +172,16 @@ const HAS_NEW_MESSAGE = `
     and (select id from {steps} order by id limit 1) is not null`;
 
 /**
- * Whether a duty has work, by the conditions of its own statements. Like these it goes by no queue and no name: any
- * worker unblocks and wakes the jobs of all.
+ * Whether a duty has work, by the conditions of its own statements. Any worker unblocks and wakes the jobs of all
+ * queues and names. It follows up the cancelled jobs of its own names.
  */
-const duties = ({ hasOrderRules, hasMessages }: NextDueOptions): string => `
+const duties = ({ hasOrderRules, hasMessages, cancelNames = [] }: NextDueOptions): string => `
   ordering_key as materialized (${keysWithBlockedJobs("$most::int")}),
   wait as materialized (${WAITS_FOR_JOBS} order by id limit $most::int),
   duty as materialized (
     select exists (${nextHeads("ordering_key", hasOrderRules)}) as unblocks,
       ${hasMessages ? `${HAS_NEW_MESSAGE} or` : ""} exists (select from wait as step where ${IS_FORGOTTEN}) as wakes,
+      ${cancelNames.length > 0 ? HAS_CANCELS_TO_FOLLOW : "false"} as follows_up,
       $most::int is not null and $most::int in ((select count(*) from ordering_key), (select count(*) from wait)) as is_partial
     where (select at <= ${NOW} from next) is not true
   )`;
@@ -201,9 +205,12 @@ const text = (options: NextDueOptions): string => `
   schedule as materialized (${schedules(options)})
   select json_build_object(
     'nowMs', ${inMs(NOW)},
-    'jobsMs', ${inMs(`case when next.at <= ${NOW} or unblocks or wakes then ${NOW} else next.at end`)},
+    'jobsMs', ${inMs(`case when next.at <= ${NOW} or unblocks or wakes or follows_up then ${NOW} else next.at end`)},
     'laterMs', ${inMs("next.later_at")},
-    'duties', array_remove(array[case when unblocks then 'unblock' end, case when wakes then 'wake waiting jobs' end], null),
+    'duties', array_remove(array[
+      case when unblocks then 'unblock' end, case when wakes then 'wake waiting jobs' end,
+      case when follows_up then 'follow up cancelled jobs' end
+    ], null),
     'isPartial', is_partial is true,
     'schedules', schedule.number,
     'schedulesMs', case when schedule.at < ${FAR} then ${inMs(`greatest(schedule.at, ${NOW})`)} end
@@ -217,6 +224,7 @@ const text = (options: NextDueOptions): string => `
  * - Jobs, when their time has come, their lease has run out, and the limits of their queue and key allow it.
  * - Ordering keys that have no head.
  * - Jobs whose wait for other jobs is over, and messages that were not delivered.
+ * - Cancelled jobs that await their follow-ups.
  * - Schedules.
  *
  * Paused queues and schedules do not count, nor do old rows. If many jobs of another app are due later, the time may be
@@ -236,6 +244,7 @@ export function findNextDue(
     most_starts: integerList(limits.map(({ starts }) => starts)),
     per_ms: integerList(limits.map(({ perMs }) => perMs)),
     per_key: integerList(limits.map(({ perKey = null }) => perKey)),
+    cancel_names: textList(options.cancelNames ?? []),
     stays_away_ms: options.staysAwayMs,
     schedules: textList(options.schedules ?? []),
     scheduled_jobs: textList(options.userSchedulesOf ?? []),

@@ -4,6 +4,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { journaledColumns, writeJournal } from "../journal/write-journal.js";
 import { integerList } from "../list-literals.js";
 import { isHolder } from "../ordering/order-rules.js";
+import { awaitsFollowUp } from "../settle/cancel-follow-ups.js";
 import { template } from "../template.js";
 
 /** A row that is old enough to be deleted, and its place in the order of age. */
@@ -54,7 +55,7 @@ const removeText = ({ table, isOld, mayGo = "true" }: Kind): string => `
     select row.id from unnest($ids::text::bigint[]) as old(id)
     -- Lateral: otherwise the plan may not use the ids, if the statistics are wrong.
     cross join lateral (
-      select id from ${table}
+      select id from ${table} as candidate
       -- Checked again, since an operator may have requeued the job meanwhile.
       where id = old.id and ${isOld} and ${mayGo}
       for update skip locked
@@ -91,6 +92,9 @@ const isLongAgo =
   "finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'";
 const hasEndedLongAgo = `outcome = $outcome::text and ${isLongAgo}`;
 
+/** A job stays while it holds its ordering key, and until it has its follow-up. */
+const isNotNeeded = `not ${isHolder("old.id")} and (${awaitsFollowUp("candidate")}) is not true`;
+
 /** Jobs that ended with one outcome, longer ago than `olderThanMs`; not those that a step has enqueued. */
 export const oldJobs = (
   tables: TableNames,
@@ -104,7 +108,7 @@ export const oldJobs = (
       table: "{jobs}",
       at: "finished_at",
       isOld: hasEndedLongAgo,
-      mayGo: `parent_id is null and not ${isHolder("old.id")}`,
+      mayGo: `parent_id is null and ${isNotNeeded}`,
       keepsJournal,
     },
     tables,
@@ -129,7 +133,7 @@ export const oldChildren = (
       table: "{jobs}",
       at: "finished_at",
       isOld: hasEndedLongAgo,
-      mayGo: `parent_id is not null and not ${isHolder("old.id")}
+      mayGo: `parent_id is not null and ${isNotNeeded}
         and (
           select id from {steps} as step
           where step.id = parent_id and (step.position is null or (step.has_failed and step.ended_at < finished_at)) limit 1

@@ -31,8 +31,11 @@ export const shapeOfFollowUps = (jobs: readonly NewJob[]): Shape =>
 const read = (name: keyof NewJob, type: string): string =>
   type === "jsonb" ? `job -> '${name}'` : `(job ->> '${name}')::${type}`;
 
-/** The follow-ups of those jobs of the parts `settled` that have failed, in the order of these jobs. */
-function followUpRows(settled: readonly string[], shape: Shape): string {
+/** How a job has ended that gets a follow-up. */
+type End = "failed" | "cancelled";
+
+/** The follow-ups of those jobs of the parts `settled` that have this end, in the order of these jobs. */
+function followUpRows(settled: readonly string[], shape: Shape, end: End): string {
   const fields = fieldsOf(shape).map(
     ({ name, type, column }) => `${read(name, type)} as ${column}`,
   );
@@ -42,8 +45,8 @@ function followUpRows(settled: readonly string[], shape: Shape): string {
       ${milliseconds(read("maxDelayMs", "float8"))} as max_delay
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job
-      from (${settled.map((part) => `select id, status from ${part}`).join(" union all ")}) as ended where status = 'failed'
-    ) as failed
+      from (${settled.map((part) => `select id, status from ${part}`).join(" union all ")}) as ended where status = '${end}'
+    ) as ${end}
     where job is not null`;
   if (!shape.includes("debounced")) return rows;
   return `
@@ -55,14 +58,18 @@ function followUpRows(settled: readonly string[], shape: Shape): string {
 }
 
 /**
- * The parts that enqueue the follow-ups of those jobs of `settled` that have failed. They need the
+ * The parts that enqueue the follow-ups of those jobs of `settled` that have this end. They need the
  * value `follow_ups`.
  *
  * One that has an ordering key goes in as blocked, as if an earlier job of its key were there. Its worker frees it at once.
  */
-export const followUpParts = (settled: readonly string[], shape: Shape): string => `
+export const followUpParts = (
+  settled: readonly string[],
+  shape: Shape,
+  end: End = "failed",
+): string => `
   ${insertRowsParts([...ALWAYS, ...shape], {
-    given: (all) => followUpRows(settled, all),
+    given: (all) => followUpRows(settled, all, end),
     kind: "follow-ups",
   })},
   follow_ups as (
@@ -79,7 +86,7 @@ export const followUpParts = (settled: readonly string[], shape: Shape): string 
 /** For which workers are to be woken. */
 export const FOLLOWED = "select queue, name, count(*) as jobs from written group by queue, name";
 
-/** The value of `follow_ups`, by the ids of the jobs that fail. */
+/** The value of `follow_ups`, by the ids of the jobs that they follow. */
 export const followUpValue = (
   items: readonly { readonly id: number; readonly followUp?: NewJob | undefined }[],
 ): string =>

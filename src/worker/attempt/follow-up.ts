@@ -1,12 +1,16 @@
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
+import type { AwaitingJob, StepOfCancelled } from "../../queries/settle/cancel-follow-ups.js";
+import type { ChildEnd } from "../../queries/steps/child-ends.js";
 import { definitionOf } from "../../registry/define-jobs.js";
-import type { FailedJob } from "../../registry/failed-job.js";
+import { presentNameOf } from "../../registry/earlier-names.js";
+import type { CancelledJob, DoneStep, FailedJob } from "../../registry/failed-job.js";
+import type { JobMap } from "../../registry/job-definition.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { stepsOfError } from "../steps/step-errors.js";
 import { storedError } from "./stored-error.js";
 
-/** The payload of the failed job was already checked when it was enqueued. */
+/** The payload of the job that has ended was already checked when it was enqueued. */
 const ANY_SIZE = Number.MAX_SAFE_INTEGER;
 
 /** What the job that follows is checked against. */
@@ -37,17 +41,56 @@ export function followUpOf(
   return { ...prepared(admission, name, failed), traceContext };
 }
 
+/** Those of the names, earlier ones included, whose definitions have `whenCancelled`. */
+export const namesWithWhenCancelled = (jobs: JobMap, names: readonly string[]): readonly string[] =>
+  names.filter((name) => jobs[presentNameOf(jobs, name)]?.whenCancelled !== undefined);
+
+/** Makes the job that `whenCancelled` asks for. Undefined if the definition names none. */
+export function cancelFollowUpOf(
+  admission: FollowUpAdmission,
+  job: Omit<AwaitingJob, "version" | "mayHaveSteps">,
+  steps: readonly StepOfCancelled[],
+): NewJob | undefined {
+  const definition = definitionOf(admission.jobs, job.name);
+  if (definition.whenCancelled === undefined) return undefined;
+  const cancelled: CancelledJob = {
+    id: job.id,
+    name: definition.presentName ?? job.name,
+    payload: job.payload,
+    hasStarted: job.hasStarted,
+    isReplaced: job.isReplaced,
+    steps: steps.filter(({ isDone }) => isDone).map(doneStep),
+    otherChildren: steps.flatMap(({ children }) => children ?? []),
+  };
+  const { traceContext } = job;
+  return { ...prepared(admission, definition.whenCancelled, cancelled), traceContext };
+}
+
+function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
+  if (text === null) return hasValue ? { name, isTooLarge: true } : { name };
+  if (kind === "step") return { name, value: JSON.parse(text) };
+  const ends: readonly ChildEnd[] = JSON.parse(text);
+  if (ends.some(({ isTooLarge }) => isTooLarge)) return { name, isTooLarge: true };
+  return { name, results: ends.map(({ result = null }) => result) };
+}
+
 /**
  * If its schema or one of its key functions throws, the job is enqueued all the same: with the
  * payload as it is, and without keys. A strict schema that does not know `error.step` gets the
  * payload without that.
  */
-function prepared(admission: FollowUpAdmission, name: string, failed: FailedJob): NewJob {
+function prepared(
+  admission: FollowUpAdmission,
+  name: string,
+  ended: FailedJob | CancelledJob,
+): NewJob {
   try {
-    return prepareJob({ ...admission, maxPayloadBytes: ANY_SIZE }, name, failed);
+    return prepareJob({ ...admission, maxPayloadBytes: ANY_SIZE }, name, ended);
   } catch {
-    const { step, ...error } = failed.error;
-    if (step !== undefined) return prepared(admission, name, { ...failed, error });
+    if ("error" in ended) {
+      const { step, ...error } = ended.error;
+      if (step !== undefined) return prepared(admission, name, { ...ended, error });
+    }
     const { queue, priority, maxAttempts, debounce } = definitionOf(admission.jobs, name);
     return {
       name,
@@ -62,7 +105,7 @@ function prepared(admission: FollowUpAdmission, name: string, failed: FailedJob)
       sequenceNumber: null,
       limitKey: null,
       maxDelayMs: null,
-      payload: JSON.stringify(failed),
+      payload: JSON.stringify(ended),
       input: null,
       traceContext: null,
     };

@@ -1,3 +1,4 @@
+import { monotonicMs } from "../../time/clock.js";
 import { type Outcome, outcomeOf } from "../attempt/outcome.js";
 import type { HeldJob } from "./held-job.js";
 
@@ -7,7 +8,7 @@ export interface ForcedEnds {
   cancel(held: HeldJob): void;
   /** Its handler has ignored its abort for long, and has lost its slot. */
   giveUp(held: HeldJob): void;
-  /** Ends those that had to wait for the server. */
+  /** Ends those that had to wait: for the server, or for the end of their time. */
   goOn(): void;
 }
 
@@ -19,25 +20,52 @@ export interface ForcedEndsOptions {
   readonly canSettle: () => boolean;
 }
 
+/** How long a handler without a time limit may hold up the follow-up of its cancel, in milliseconds from its start. */
+const MOST_HELD_UP_MS = 900_000;
+
+/**
+ * Whether a cancelled job is to stay with its handler, although that ignores its abort. The follow-up
+ * could not undo what the handler is still doing.
+ */
+const holdsUpFollowUp = (held: HeldJob): boolean =>
+  held.definition.whenCancelled !== undefined &&
+  held.abortReason?.code === "JOB_CANCELLED" &&
+  held.phase === "running" &&
+  !held.hasLostLease &&
+  monotonicMs() - held.startedAtMs < (held.definition.timeoutMs ?? MOST_HELD_UP_MS);
+
 /** Creates them for one worker. */
 export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOptions): ForcedEnds {
   /** Jobs without a lease: while the server is away nobody else can start them, and each handler that still returns has done its job. */
   const waiting = new Set<HeldJob>();
+  /** Jobs whose handlers have lost their slots, and hold up a follow-up. */
+  const holdingUp = new Set<HeldJob>();
 
   /**
    * Whether a job that is told to end is settled only once its handler has returned, or is given up:
    *
    * - A commit under way decides by itself.
    * - A step at work could not be recorded after that, and its call would be repeated.
+   * - The follow-up of a cancel must not undo beside a handler that goes on.
    * - The next job of an ordering key must not start beside a handler that goes on.
    * - Neither must one more job of a queue than its limit allows.
    */
-  const waitsForHandler = ({ phase, commit, stepsAtWork, job }: HeldJob): boolean =>
+  const waitsForHandler = ({ phase, commit, stepsAtWork, job, definition }: HeldJob): boolean =>
     phase === "running" &&
-    (commit !== "none" || stepsAtWork > 0 || job.orderingKey !== null || isBounded(job.queue));
+    (commit !== "none" ||
+      stepsAtWork > 0 ||
+      definition.whenCancelled !== undefined ||
+      job.orderingKey !== null ||
+      isBounded(job.queue));
 
   /** If its commit comes through after all, the server lets one of the two win. */
   const endNow = (held: HeldJob): void => end(held, outcomeOf(held.abortReason, held));
+
+  const giveUp = (held: HeldJob): void => {
+    if (holdsUpFollowUp(held)) holdingUp.add(held);
+    else if (held.hasLostLease) waiting.add(held);
+    else endNow(held);
+  };
 
   return {
     timeOut(held) {
@@ -49,11 +77,10 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
       held.abort("JOB_CANCELLED", "it was cancelled.");
       if (!waitsForHandler(held)) end(held, { kind: "cancel" });
     },
-    giveUp(held) {
-      if (held.hasLostLease) waiting.add(held);
-      else endNow(held);
-    },
+    giveUp,
     goOn() {
+      for (const held of holdingUp)
+        if (!holdsUpFollowUp(held) && holdingUp.delete(held)) giveUp(held);
       if (waiting.size === 0 || !canSettle()) return;
       waiting.forEach(endNow);
       waiting.clear();

@@ -9,7 +9,10 @@ import type { OutcomesOptions } from "../settle/outcomes.js";
 /** What the holdings of a worker are made with. */
 export interface HoldingsOptions
   extends FollowUpAdmission,
-    Pick<OutcomesOptions, "retention" | "journalWorker" | "activity" | "emit" | "hearsSteps"> {
+    Pick<
+      OutcomesOptions,
+      "retention" | "journalWorker" | "onCancelled" | "activity" | "emit" | "hearsSteps"
+    > {
   readonly concurrency: number;
   readonly shortestLeaseMs: number;
   readonly maxPayloadBytes: number;

@@ -3,6 +3,7 @@ import type { Connection } from "../../postgres/connection.js";
 import { LOOK_HOLDS_MS } from "../../queries/enqueue/enqueue-parts.js";
 import { CONTROLS_CHANGED } from "../../queries/operate/queue-controls.js";
 import type { Registered, WorkerRegistration } from "../../queries/server/register-worker.js";
+import { CANCELLED } from "../../queries/settle/cancel-follow-ups.js";
 import { MESSAGE_SENT } from "../../queries/steps/send-message.js";
 import { CHILD_CANCELLED } from "../../queries/steps/wake-parents.js";
 import { after, monotonicMs } from "../../time/clock.js";
@@ -58,6 +59,8 @@ export interface WakeUpOptions {
   readonly onMessage: () => void;
   /** An operator has cancelled a job that a step may wait for. */
   readonly onChildCancelled: () => void;
+  /** An operator has cancelled a job, which may have a follow-up. */
+  readonly onCancelled: () => void;
   /** Jobs may be there that nobody tells of. */
   readonly onPoll: () => void;
   readonly onError: (error: unknown, retryInMs: number) => void;
@@ -106,6 +109,7 @@ export function createWakeUp(options: WakeUpOptions): WakeUp {
       }
       if (payload === MESSAGE_SENT) return options.onMessage();
       if (payload === CHILD_CANCELLED) return options.onChildCancelled();
+      if (payload === CANCELLED) return options.onCancelled();
       if (payload !== CONTROLS_CHANGED) return;
       isOutdated = true;
       options.onPoll();

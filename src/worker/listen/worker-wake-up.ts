@@ -14,6 +14,7 @@ export interface WorkerWakeUpOptions
       | "onWake"
       | "onMessage"
       | "onChildCancelled"
+      | "onCancelled"
       | "onPoll"
       | "onError"
     > {

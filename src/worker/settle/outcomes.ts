@@ -58,6 +58,8 @@ export interface OutcomesOptions extends SettleRules {
   readonly hasJobs: () => boolean;
   /** The job has left this worker's hands. */
   readonly onSettled: (held: HeldJob) => void;
+  /** A job has ended as cancelled. */
+  readonly onCancelled?: (() => void) | undefined;
   readonly activity?: ActivityCounter | undefined;
   /** The job is another's. */
   readonly onLost: (held: HeldJob) => void;
@@ -79,6 +81,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     held.isDone ||= isDone;
     activity?.ended(held, outcome);
     if (hearsSteps || !isDone) emit?.(settledEvent(held, outcome));
+    if (outcome.kind === "cancel") options.onCancelled?.();
     onSettled(held);
   };
 

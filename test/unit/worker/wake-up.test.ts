@@ -31,6 +31,7 @@ const options: WakeUpOptions = {
   arrivalsAreFrequent: () => false,
   onMessage: () => undefined,
   onChildCancelled: () => undefined,
+  onCancelled: () => undefined,
   onWake: () => expect.unreachable(),
   onPoll: () => undefined,
   onError: () => expect.unreachable(),

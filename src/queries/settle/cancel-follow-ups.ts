@@ -1,0 +1,239 @@
+import type { Executor, Row } from "../../drizzle/executor.js";
+import type { TableNames } from "../../tables/table-names.js";
+import { composer } from "../compose.js";
+import { IS_ALIVE, type NewJob } from "../enqueue/enqueue-parts.js";
+import { mayHaveSteps } from "../key-time.js";
+import { integerList, textList } from "../list-literals.js";
+import { withoutJit } from "../operate/without-jit.js";
+import { gatherChildEnds, valueText } from "../steps/child-ends.js";
+import { childIds } from "../steps/child-ids.js";
+import { isOwnStep } from "../steps/left-over.js";
+import { template } from "../template.js";
+import {
+  type FollowUp,
+  followUpParts,
+  followUpValue,
+  readFollowUps,
+  shapeOfFollowUps,
+} from "./follow-ups.js";
+import { wakeForSettled } from "./wake-for-settled.js";
+
+/**
+ * Invariant: a cancelled job whose definition has `whenCancelled` gets exactly one follow-up for that
+ * cancel. One statement inserts the follow-up and writes `followed_up_at`, if the job's row is still as it
+ * was read. Until then the row is not pruned.
+ *
+ * Workers register each name that has the option: as a row of the processed keys table with an empty
+ * key, which no job can have. Its `processed_at` says since when the option holds. So a deploy that adds
+ * the option does not undo the cancels of last month, and workers without the definition know what to keep.
+ */
+
+/** The payload of a notification for all workers: a job was cancelled. */
+export const CANCELLED = "cancelled";
+
+/** SQL that notifies the workers, if one of them serves one of these jobs. `names` is a query. */
+export const tellOfCancels = (names: string): string => `(
+  select count(pg_notify('{channel}', '${CANCELLED}'))
+  from (select from {workers} where ${IS_ALIVE} and names && array(${names}) limit 1) as worker
+)`;
+
+/** A registration expires so long after the last worker that had the option. Workers renew it once a day. */
+const REGISTERED_DAYS = 30;
+
+const registration = (column: string, name: string): string => `(
+  select ${column} from {processedKeys} as registered where registered.name = ${name} and registered.idempotency_key = '' limit 1
+)`;
+
+/** SQL for whether the cancelled `job` has had no follow-up for its latest cancel. It is the condition of an index. */
+export const lacksFollowUp = (job: string): string =>
+  `${job}.outcome = 'cancelled' and (${job}.followed_up_at is null or ${job}.followed_up_at < ${job}.cancel_requested_at)`;
+
+/**
+ * SQL for whether the follow-up of `job` is still to be enqueued.
+ *
+ * A job that has never started may be cancelled before the first worker runs, as in a test. So for such a job
+ * the option holds an hour earlier.
+ */
+export function awaitsFollowUp(job: string, name = `${job}.name`): string {
+  const since = registration("processed_at", name);
+  return `${lacksFollowUp(job)}
+    and ${job}.finished_at >= ${since} - interval '1 hour' and (${job}.lease_version = 0 or ${job}.finished_at >= ${since})`;
+}
+
+const NAMES = "unnest($cancel_names::text::text[]) as given (name)";
+
+/** The jobs that await their follow-up, the oldest of each name first. */
+const awaiting = (columns: string, fits: string, limit: string): string => `
+  select found.* from ${NAMES} cross join lateral (
+    select ${columns} from {jobs} as job
+    where job.name = given.name and ${awaitsFollowUp("job", "given.name")} and ${fits}
+    order by job.finished_at limit ${limit}
+  ) as found
+  limit ${limit}`;
+
+const NEEDS_REGISTRATION = `exists (
+  select from ${NAMES}
+  where (${registration("expires_at", "given.name")} > statement_timestamp() + interval '${REGISTERED_DAYS - 1} days') is not true
+)`;
+
+/** SQL for whether a worker has work for the names of `$cancel_names`. */
+export const HAS_CANCELS_TO_FOLLOW = `(${NEEDS_REGISTRATION} or (${awaiting("id", "true", "1")}) is not null)`;
+
+const registerText = `
+  insert into {processedKeys} (job_id, name, idempotency_key, processed_at, expires_at)
+  select 0, name, '', statement_timestamp() - $ago_ms::float8 * interval '1 millisecond',
+    statement_timestamp() + interval '${REGISTERED_DAYS} days'
+  -- All workers take the rows in one order. Otherwise two could wait for each other.
+  from ${NAMES} order by name collate "C"
+  on conflict (name, idempotency_key) do update set expires_at = excluded.expires_at`;
+
+const FOUND = `json_build_object(
+  'id', id, 'version', xmin::text, 'name', name, 'payload', payload, 'traceContext', trace_context::text,
+  'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null,
+  -- A worker whose jobs take no steps may have no privilege on their table.
+  'mayHaveSteps', ${mayHaveSteps()} and has_table_privilege($steps_table::text, 'select')
+) as job`;
+
+const findText = `
+  select ${NEEDS_REGISTRATION} as needs_registration, (
+    select coalesce(json_agg(job), '[]')
+    from (${awaiting(FOUND, "id <> all($passed::text::bigint[])", "$most::int")}) as found
+  )::text as jobs`;
+
+/** How large the values of a job's steps may be in its follow-up's payload, in bytes of JSON. */
+export const MAX_VALUES_BYTES = 1_024 * 1_024;
+
+/** Whether a value fits beside all smaller ones of its job. */
+const fits = (bytes: string): string =>
+  `sum(${bytes}) over (partition by job_id order by ${bytes}, id) <= ${MAX_VALUES_BYTES}`;
+
+const stepsText = `
+  with stored as materialized (
+    select own.* from unnest($ids::text::bigint[]) as given (id)
+    cross join lateral (select * from {steps} where job_id = given.id and kind in ('step', 'jobs') offset 0) as own
+    where ${isOwnStep("own")}
+  ),
+  step as materialized (
+    select id, job_id, kind, name, position, children, value, not has_failed as is_done from stored where position is not null
+    union all
+    -- The children may have ended while their parent waited for a worker.
+    select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
+    from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
+    left join lateral (${gatherChildEnds(false)}) as ended on true
+  ),
+  -- By their stored size first, so that large values are not read.
+  written as materialized (
+    select id, job_id, case when ${fits("pg_column_size(value)")} then ${valueText} end as text from step where is_done
+  ),
+  kept as materialized (
+    select id, case when ${fits("octet_length(text)")} then text end as text from written
+  )
+  select coalesce(json_agg(json_build_object(
+    'jobId', job_id, 'kind', kind, 'name', name, 'isDone', is_done, 'text', text, 'hasValue', value is not null,
+    'children', case when not is_done then ${childIds("step")} end
+  ) order by position, id), '[]')::text as steps
+  from step left join kept using (id)`;
+
+const enqueueText = `
+  followed as (
+    update {jobs} set followed_up_at = greatest(statement_timestamp(), cancel_requested_at)
+    where id = any(array(
+      select job.id from unnest($ids::text::bigint[], $versions::text::text[]) as seen (id, version)
+      cross join lateral (
+        select id from {jobs} where id = seen.id and xmin::text = seen.version for no key update skip locked
+      ) as job
+    ))
+    returning id, status
+  ),
+  marked as (select concat_ws(',', '"marked"', id) as said from followed)`;
+
+/** A cancelled job that awaits its follow-up. */
+export interface AwaitingJob {
+  readonly id: number;
+  /** The version of its row that was read. While that stays, its steps stay too. */
+  readonly version: string;
+  readonly name: string;
+  readonly payload: unknown;
+  /** JSON text. */
+  readonly traceContext: string | null;
+  readonly hasStarted: boolean;
+  readonly isReplaced: boolean;
+  readonly mayHaveSteps: boolean;
+}
+
+/** A step of a cancelled job: a function, or a wait for children. */
+export interface StepOfCancelled {
+  readonly kind: "step" | "jobs";
+  readonly name: string;
+  /** Whether it has succeeded, with all its children. */
+  readonly isDone: boolean;
+  readonly hasValue: boolean;
+  /** Its value as JSON: for children, how they ended. Null if it has none, or if that is too large. */
+  readonly text: string | null;
+  /** The ids of its children, if it is not done. */
+  readonly children: readonly number[] | null;
+}
+
+/** The statements by which a worker follows up the cancelled jobs of some names. */
+export interface CancelFollowUps {
+  /** Registers the names, or renews that. For a new name the option holds since `agoMs`. */
+  register(executor: Executor, agoMs: number): Promise<void>;
+  /** Finds up to `most` jobs, except those that are `passed` over. Locks nothing. */
+  find(
+    executor: Executor,
+    most: number,
+    passed: readonly number[],
+  ): Promise<{ readonly needsRegistration: boolean; readonly jobs: readonly AwaitingJob[] }>;
+  /** Reads the steps of jobs, in the order of their ends. */
+  steps(
+    executor: Executor,
+    ids: readonly number[],
+  ): Promise<readonly (StepOfCancelled & { readonly jobId: number })[]>;
+  /** Enqueues the follow-ups. Waits for no job's row: one that is locked or has changed is not `marked`. */
+  enqueue(
+    executor: Executor,
+    jobs: readonly (AwaitingJob & { readonly followUp: NewJob })[],
+  ): Promise<{ readonly marked: readonly number[]; readonly followUps: readonly FollowUp[] }>;
+}
+
+const parsed = <T>(row: Row | undefined, column: string): T => JSON.parse(String(row?.[column]));
+
+/** Prepares them for the names that have `whenCancelled`. */
+export function cancelFollowUps(tables: TableNames, names: readonly string[]): CancelFollowUps {
+  const register = template("when_cancelled_since", registerText, tables);
+  const find = template("find_cancelled", findText, tables);
+  const steps = template("read_cancelled_steps", withoutJit(stepsText, "steps"), tables);
+  const run = composer(tables);
+  const values = { cancel_names: textList(names), steps_table: tables.steps };
+  return {
+    async register(executor, agoMs) {
+      await executor.run(register.bind({ ...values, ago_ms: agoMs }));
+    },
+    async find(executor, most, passed) {
+      const [row] = await executor.run(find.bind({ ...values, most, passed: integerList(passed) }));
+      return { needsRegistration: row?.["needs_registration"] === true, jobs: parsed(row, "jobs") };
+    },
+    async steps(executor, ids) {
+      if (ids.length === 0) return [];
+      return parsed((await executor.run(steps.bind({ ids: integerList(ids) })))[0], "steps");
+    },
+    async enqueue(executor, jobs) {
+      const shape = shapeOfFollowUps(jobs.map(({ followUp }) => followUp));
+      const inserts = followUpParts(["followed"], shape, "cancelled");
+      const said = await run(executor, [
+        {
+          name: ["follow_up_cancelled", ...shape].join("_"),
+          text: () => [enqueueText, inserts, wakeForSettled(false, true)].join(","),
+          results: () => ["marked", "follow_ups", "woken"],
+          values: {
+            ids: integerList(jobs.map(({ id }) => id)),
+            versions: textList(jobs.map(({ version }) => version)),
+            follow_ups: followUpValue(jobs),
+          },
+        },
+      ]);
+      const marked = said().flatMap(([, about, id]) => (about === "marked" ? [Number(id)] : []));
+      return { marked, followUps: readFollowUps(said()) };
+    },
+  };
+}
