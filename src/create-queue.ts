@@ -40,7 +40,7 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
   readonly maxPayloadBytes?: number | undefined;
   /**
    * How large the value of a step may be as JSON, in bytes: 1 to 33,554,432. Each run reads all
-   * values of its job, so together they may have 64 MiB, or 1,000 times `maxPayloadBytes` if that
+   * steps of its job, so together they may have 64 MiB, or 1,000 times `maxPayloadBytes` if that
    * is more. @default 1_048_576, or `maxPayloadBytes` if that is more
    */
   readonly maxStepBytes?: number | undefined;

@@ -18,6 +18,7 @@ import { createHoldings, type Holdings } from "../worker/hold/holdings.js";
 import type { Settling } from "../worker/settle/settling.js";
 import { createSteps, type StepsParts } from "../worker/steps/create-steps.js";
 import { stepsOfError } from "../worker/steps/step-errors.js";
+import { mostValueBytes } from "../worker/steps/step-rules.js";
 import { ABORT_MS } from "../worker/stop-worker.js";
 import { commitInTest } from "./commit-in-test.js";
 import { fakeTimers } from "./fake-timers.js";
@@ -99,6 +100,7 @@ export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[
     jobs: attempt.jobs,
     messages: attempt.messages,
     maxValueBytes: attempt.maxStepBytes,
+    maxBytesOfJob: mostValueBytes(maxResultBytes),
     errorClasses: {},
     unlistedClasses: new Set(),
     connection: NOWHERE,

@@ -47,6 +47,12 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
   const { jobs, messages, maxValueBytes } = parts;
   const run = new StepRun(held, parts);
 
+  const textOf = (name: string, value: unknown): string | null => {
+    const text = stepValueText(name, value, maxValueBytes);
+    run.steps.countValue(name, text);
+    return text;
+  };
+
   /** Only a step with options gets a second argument: a function of 0.2.0 may have an optional one of its own. */
   const callIn = <First>(name: string, call: Call<First>, first: First, inTry?: Try): unknown =>
     inside(held, name, () => (inTry === undefined ? call(first) : call(first, inTry.given)));
@@ -62,7 +68,7 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
       const key = stepKey({ jobId, createdMs, startId: run.steps.startId, name });
       const called = (): unknown => callIn(name, call, key, inTry);
       const value = await (inTry?.inTime(called, false) ?? called());
-      await run.vital(write(stepValueText(name, value, maxValueBytes)));
+      await run.vital(write(textOf(name, value)));
     };
     return callStep(run, parts, held, { name, options, interest, once });
   };
@@ -81,7 +87,7 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
           return inTry?.inTime(called, true) ?? called();
         },
         async guard(executor, value) {
-          await write(stepValueText(name, keptOf(value), maxValueBytes), executor);
+          await write(textOf(name, keptOf(value)), executor);
         },
       });
       if (end.fate === "unknown") run.breakOff(end.error);

@@ -37,6 +37,8 @@ export interface KnownStepsParts {
   /** The worker's own connection. */
   readonly connection: Executor;
   readonly statements: StepStatements;
+  /** How large the values of a job's steps may be together, as JSON, in bytes. */
+  readonly maxBytesOfJob: number;
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
@@ -85,6 +87,9 @@ export class KnownSteps {
   /** Whether a step of this run is committed. */
   #hasWritten = false;
   #startId = 0;
+  /** The bytes of the values that are written or on their way, by the names of their steps. */
+  readonly #bytes = new Map<string, number>();
+  #totalBytes = 0;
 
   constructor(held: HeldJob, parts: KnownStepsParts, order: ValueOrder) {
     this.#held = held;
@@ -144,6 +149,21 @@ export class KnownSteps {
   }
 
   /**
+   * Counts a value that is about to be written towards those of the job.
+   *
+   * @throws {QueueError} `STEP_MISUSED` when they would be too large together.
+   */
+  countValue(name: string, text: string | null): void {
+    const { maxBytesOfJob } = this.#parts;
+    const bytes = Buffer.byteLength(text ?? "");
+    if (bytes > 0 && this.#totalBytes + bytes > maxBytesOfJob)
+      throw misused(
+        `With the value of step "${name}", those of this job are larger than ${maxBytesOfJob} bytes in all. Store large values elsewhere and return references, or split the job.`,
+      );
+    this.#setBytes(name, bytes);
+  }
+
+  /**
    * Does the work of a step, which writes the step's end. That counts once `work` has resolved.
    *
    * @param look Called if the record shows that a wait has ended meanwhile. Such waits get the positions before the
@@ -174,6 +194,9 @@ export class KnownSteps {
       });
       this.#noteProgress();
       if (hasNews && ofWaits !== undefined) await look(ofWaits);
+    } catch (error) {
+      this.#setBytes(name, 0);
+      throw error;
     } finally {
       if (ofWaits !== undefined) this.#order.written(ofWaits);
       if (position !== undefined) this.#order.written(position);
@@ -319,6 +342,17 @@ export class KnownSteps {
     });
   }
 
+  /** They are measured at the load, since the handler may change the values that it gets. */
+  #countStored(ended: readonly EndedStep[]): void {
+    for (const { kind, name, value } of ended)
+      if (kind === "step") this.#setBytes(name, Buffer.byteLength(JSON.stringify(value) ?? ""));
+  }
+
+  #setBytes(name: string, bytes: number): void {
+    this.#totalBytes += bytes - (this.#bytes.get(name) ?? 0);
+    this.#bytes.set(name, bytes);
+  }
+
   #noteProgress(): void {
     this.#held.resetAttempts();
     this.#hasWritten = true;
@@ -330,6 +364,7 @@ export class KnownSteps {
     if (steps === undefined) throw this.#lost();
     const { ended, waits, startId } = steps;
     for (const step of ended) this.#ended.set(idOf(step.kind, step.name), step);
+    this.#countStored(ended);
     for (const { kind, name, dueInMs, racesLost, state } of waits) {
       const wait: Wait = {
         kind,

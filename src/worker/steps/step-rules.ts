@@ -10,6 +10,13 @@ export const MOST_STEPS = 1_000;
 export const tooManySteps = (): FailJob =>
   new FailJob(`The job has taken ${MOST_STEPS} steps, which is the most that one may have.`);
 
+/**
+ * How many bytes the values of a job's steps may have together, since each run reads them all. It is never less than
+ * 0.2.0 allowed, where each step could have as much as a payload.
+ */
+export const mostValueBytes = (maxPayloadBytes: number): number =>
+  Math.max(64 * 1024 * 1024, MOST_STEPS * maxPayloadBytes);
+
 /** What the event `step.ignored` advises. */
 export const IGNORED_ADVICE =
   "The run had ended before this. While a wait is open, even one that has lost a race, await only steps and commit.";

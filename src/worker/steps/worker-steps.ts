@@ -11,6 +11,7 @@ import type { HeldJob } from "../hold/held-job.js";
 import type { CheckedSettings } from "../worker-options.js";
 import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
 import { createEnqueueChildren } from "./enqueue-children.js";
+import { mostValueBytes } from "./step-rules.js";
 import { stepStatements } from "./step-statements.js";
 import type { Deadline } from "./time-for-steps.js";
 import { createWaitingJobs, type WaitingJobs } from "./waiting-jobs.js";
@@ -57,11 +58,16 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
     onInUse: options.onInUse,
     ...waitingStatements(tables, options.aside, hasMessages),
   });
-  const statements = stepStatements(tables, options.settings.retention.keepsJournal);
+  const statements = stepStatements(
+    tables,
+    options.settings.retention.keepsJournal,
+    options.connection,
+  );
   const enqueue = createEnqueueChildren({ ...options, maxPayloadBytes: maxResultBytes });
   const parts: StepsParts = {
     ...options,
     maxValueBytes: options.maxStepBytes,
+    maxBytesOfJob: mostValueBytes(maxResultBytes),
     errorClasses: {},
     unlistedClasses: new Set(),
     statements: {

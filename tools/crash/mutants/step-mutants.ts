@@ -126,7 +126,7 @@ export const STEP_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a step's writes are recorded outside of their transaction",
-    changes: [["worker/steps/create-steps.ts", "maxValueBytes), executor)", "maxValueBytes))"]],
+    changes: [["worker/steps/create-steps.ts", "keptOf(value)), executor)", "keptOf(value)))"]],
     expects: ["D1"],
   },
 ];
