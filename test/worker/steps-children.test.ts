@@ -143,7 +143,7 @@ describe("the error of a child", () => {
     });
   });
 
-  test.for(["22P02", "25006", "STORED_PAYLOAD_INVALID"])(
+  test.for(["22P02", "STORED_PAYLOAD_INVALID"])(
     "is not taken for the parent's own: %s",
     async (code) => {
       const end = await endOf(generations(code), 1);

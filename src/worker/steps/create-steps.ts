@@ -1,23 +1,23 @@
 import type { Executor } from "../../drizzle/executor.js";
 import { messageKeyOf } from "../../enqueue/enqueue-options.js";
 import { isQueueError, QueueError } from "../../errors.js";
-import { type Duration, durationMs } from "../../options/duration.js";
+import type { Duration } from "../../options/duration.js";
 import type { ChildEnd } from "../../queries/steps/child-ends.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
 import { definitionOf } from "../../registry/define-jobs.js";
 import { firstNameOf } from "../../registry/earlier-names.js";
 import type { JobKey, JobMap } from "../../registry/job-definition.js";
-import { type MessageMap, messageSchema } from "../../registry/messages.js";
+import { hasNoValue, type MessageMap, messageSchema } from "../../registry/messages.js";
 import { readStored } from "../../registry/parse-payload.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
 import { childResult, resultOfOne } from "./child-result.js";
-import { dueOf } from "./due-of.js";
+import { dueOf, timeoutOf } from "./due-of.js";
 import type { EnqueueChildren } from "./enqueue-children.js";
 import { keptOf } from "./kept.js";
 import { idOf } from "./known-steps.js";
-import type { ChildOptions, Step, StepName, StepOptions, StepTry } from "./step.js";
+import type { ChildOptions, Step, StepName, StepOptions, StepTry, WaitTime } from "./step.js";
 import { stepKey } from "./step-key.js";
 import { type Interest, raceSteps } from "./step-promises.js";
 import { inside, stepValueText } from "./step-rules.js";
@@ -101,8 +101,10 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
 
   const sleep = async (interest: Interest, name: string, time: Duration | Date): Promise<void> => {
     const kind = "sleep";
-    const begin = async (): Promise<void> =>
-      open({ kind, name, position: null, ...dueOf(time) }, time instanceof Date);
+    const begin = async (): Promise<void> => {
+      const due = dueOf(time);
+      await open({ kind, name, position: null, ...due }, "dueAt" in due || due.dueInMs === 0);
+    };
     await run.wait({ kind, name }, interest, begin);
   };
 
@@ -110,20 +112,18 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     interest: Interest,
     message: string,
     givenKey: JobKey,
-    options: Duration & StepName = {},
+    options?: WaitTime & StepName,
   ): Promise<unknown> => {
     const kind = "message";
     const schema = messageSchema(messages, message);
     const key = messageKeyOf(`step.waitFor("${message}"): key`, givenKey);
-    const dueInMs = durationMs(`step.waitFor("${message}")`, options, ["as"]) ?? null;
-    const name = options.as ?? `${message} ${key}`;
-    const shown = options.as ?? `${message} <key>`;
-    const begin = (): Promise<void> =>
-      open({ kind, name, position: null, message, key, dueInMs }, true);
+    const { name, shown } = namesOfWait(message, key, options);
+    const begin = async (): Promise<void> =>
+      open({ kind, name, position: null, message, key, ...timeoutOf(message, options) }, true);
     const { value } = await run.wait({ kind, name, shown }, interest, begin);
     if (value === undefined) return void run.errors.noteFailure();
     const read = readStored(schema, value);
-    if (read.ok) return read.output;
+    if (read.ok) return hasNoValue(schema) && mayHaveTime(options) ? true : read.output;
     throw new QueueError(
       "INVALID_PAYLOAD",
       `The value of message "${message}" does not fit the schema of this worker. Lift it with changedShape(), or give the new shape a new name.`,
@@ -186,3 +186,17 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
   const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
   return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };
 }
+
+/** A wait for a message is named after the message and its key. Events do not show the key. */
+const namesOfWait = (
+  message: string,
+  key: string,
+  options: StepName | undefined,
+): Record<"name" | "shown", string> => ({
+  name: options?.as ?? `${message} ${key}`,
+  shown: options?.as ?? `${message} <key>`,
+});
+
+/** Whether the options of a wait have the type of a time. That includes `isUrgent ? { hours: 1 } : {}`. */
+const mayHaveTime = (options: object | undefined): boolean =>
+  options !== undefined && Object.keys(options).join() !== "as";

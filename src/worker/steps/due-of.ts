@@ -24,7 +24,7 @@ export function dueOf(time: Duration | Date): Due {
  *
  * @throws {QueueError} `INVALID_OPTION` as {@link dueOf} does, and when it has two times.
  */
-export function timeoutOf(message: string, time: WaitTime): Due | undefined {
+export function timeoutOf(message: string, time: WaitTime = {}): Due | undefined {
   const of = `step.waitFor("${message}")`;
   // A `Date` has no parts, so the job would wait for ever.
   if (time instanceof Date)
