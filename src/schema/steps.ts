@@ -41,6 +41,7 @@ export type QueueStepsColumns = {
   value: Json;
   jobCreatedAt: Instant;
   racesLost: Int;
+  afterPosition: Int;
 };
 
 /** The steps table. */
@@ -83,6 +84,8 @@ export function defineStepsTable<Name extends string>(
     jobCreatedAt: instant("job_created_at"),
     // How often the wait has lost a `step.race`. Null: never.
     racesLost: integer("races_lost"),
+    // The highest position that the function had got when it took the step. Null in rows of 0.2.0.
+    afterPosition: integer("after_position"),
   };
   return table(tableName, columns, (step) => [
     uniqueIndex(`${tableName}_name_unique`).on(step.jobId, step.kind, step.name),

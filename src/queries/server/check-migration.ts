@@ -10,6 +10,7 @@ const ADDED: readonly (readonly [table: keyof TableNames, column: string])[] = [
   ["jobs", "followed_up_at"],
   ["steps", "job_created_at"],
   ["steps", "races_lost"],
+  ["steps", "after_position"],
   ["journal", "reused_id"],
   ["limits", "pending_starts"],
 ];

@@ -15,6 +15,8 @@ export interface StepName {
 export interface NewError {
   readonly name: string;
   readonly position: number;
+  /** The highest position that the function had got when it took the step. */
+  readonly afterPosition?: number | undefined;
   readonly value: unknown;
   /** Whether it is the last failure of a step with options. */
   readonly isFinal: boolean;
@@ -41,13 +43,13 @@ const ago = (ms: string): string => `statement_timestamp() - "${ms}" * interval 
 const text = `
   with ${heldForStep("false")},
   stored as (
-    insert into {steps} (job_id, job_created_at, kind, name, position, value, has_failed, started_at, ended_at)
-    select id, created_at, 'error', name, position, value, "isFinal", ${ago("startedAgoMs")}, ${ago("endedAgoMs")}
+    insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, has_failed, started_at, ended_at)
+    select id, created_at, 'error', name, position, "afterPosition", value, "isFinal", ${ago("startedAgoMs")}, ${ago("endedAgoMs")}
     from held, jsonb_to_recordset($errors::text::jsonb)
-      as error(name text, position int, value jsonb, "isFinal" boolean, "startedAgoMs" float8, "endedAgoMs" float8)
+      as error(name text, position int, "afterPosition" int, value jsonb, "isFinal" boolean, "startedAgoMs" float8, "endedAgoMs" float8)
     -- Also a row that a requeue of 0.2.0 has opened, as if it were a wait.
     on conflict (job_id, kind, name) do update
-    set position = excluded.position, value = excluded.value, has_failed = excluded.has_failed,
+    set position = excluded.position, after_position = excluded.after_position, value = excluded.value, has_failed = excluded.has_failed,
       started_at = excluded.started_at, ended_at = excluded.ended_at
   ),
   forgotten as (

@@ -14,6 +14,8 @@ export interface NewStep {
   readonly name: string;
   /** Its place in the order in which the steps of the job have ended; null: the job waits for it. */
   readonly position: number | null;
+  /** The highest position that the function had got when it took the step. */
+  readonly afterPosition?: number | undefined;
   /** JSON text; null for undefined. */
   readonly value?: string | null;
   /** How long ago its function began, in milliseconds. */
@@ -85,8 +87,8 @@ const ofPause = (column: string): string =>
 
 const general = (isBesideWaits: boolean): string => `
   with ${heldForStep()}
-  insert into {steps} as step (job_id, job_created_at, kind, name, position, value, started_at, ended_at, due_at, message, key)
-  select id, created_at, $kind::text, $name::text, $position::int, $value::text::jsonb, ${startedAt},
+  insert into {steps} as step (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at, due_at, message, key)
+  select id, created_at, $kind::text, $name::text, $position::int, $after_position::int, $value::text::jsonb, ${startedAt},
     case when $position::int is not null then statement_timestamp() end,
     coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
     $message::text, $key::text
@@ -99,8 +101,8 @@ const general = (isBesideWaits: boolean): string => `
 /** The commonest case: a function has ended. It gives back no attempts and expects no conflict, which makes it cheaper. */
 const next = `
   with held as materialized (${held("id, created_at")})
-  insert into {steps} (job_id, job_created_at, kind, name, position, value, started_at, ended_at)
-  select id, created_at, $kind::text, $name::text, $position::int, $value::text::jsonb, ${startedAt}, statement_timestamp()
+  insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
+  select id, created_at, $kind::text, $name::text, $position::int, $after_position::int, $value::text::jsonb, ${startedAt}, statement_timestamp()
   from held
   returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled`;
 
@@ -133,6 +135,7 @@ const valuesOf = (step: NewStep): Record<string, Value> => ({
   kind: step.kind,
   name: step.name,
   position: step.position,
+  after_position: step.afterPosition ?? null,
   value: step.value ?? null,
   took_ms: step.tookMs ?? 0,
   due_in_ms: step.dueInMs ?? null,

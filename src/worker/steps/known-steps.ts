@@ -78,6 +78,8 @@ export class KnownSteps {
   readonly #raced = new Map<string, Wait>();
   /** The names of the waits for children that wait for this job, by the ids of these waits. */
   readonly #deadlocked = new Map<string, string>();
+  /** The highest position that the function had got when it took each step. */
+  readonly #afterPositions = new Map<string, number>();
   /** A run sends one statement at a time, so that 1,000 steps at once hold up no claim and no renewal. */
   readonly #inTurn = createOneAtATime();
   /** The look at the waits that has not begun yet. */
@@ -129,6 +131,16 @@ export class KnownSteps {
 
   ended(id: string): EndedStep | undefined {
     return this.#ended.get(id);
+  }
+
+  /** Notes that the function takes a step. A requeue has to tell the steps that follow another from those beside it (ADR 0044). */
+  noteTaken(id: string): void {
+    this.#afterPositions.set(id, this.#order.lastGiven());
+  }
+
+  /** What `noteTaken` has noted. Pauses and errors belong to their step. */
+  afterPositionOf(kind: StepKind, name: string): number | undefined {
+    return this.#afterPositions.get(idOf(isCounted({ kind }) ? kind : "step", name));
   }
 
   hasWait(id: string): boolean {
@@ -215,10 +227,11 @@ export class KnownSteps {
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
     const { connection, statements } = this.#parts;
+    const row = { ...step, afterPosition: this.afterPositionOf(step.kind, step.name) };
     let sent = 0;
     const write = (over: Executor): Promise<WrittenStep | undefined> => {
       sent += 1;
-      return statements.write(over, this.#held.job, step, {
+      return statements.write(over, this.#held.job, row, {
         isNext: this.#hasWritten && sent === 1,
         isBesideWaits: step.position !== null && this.#open.size > 0,
       });

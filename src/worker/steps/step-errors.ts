@@ -295,7 +295,10 @@ export class StepErrors {
       const stored = [...this.#unstored].filter(isToStore);
       const forgotten = forget.filter(({ isStored }) => isStored);
       return {
-        errors: stored.map(rowOf),
+        errors: stored.map((thrown) => ({
+          ...rowOf(thrown),
+          afterPosition: this.#steps.afterPositionOf("error", thrown.step),
+        })),
         forgotten: [
           ...forgotten.map(({ row }): StepName => ({ kind: "error", name: row })),
           ...stored.filter(isFinal).map(({ step }): StepName => ({ kind: "retry", name: step })),

@@ -100,6 +100,7 @@ export class StepRun {
     this.#check(kind, name, shown);
     const id = idOf(kind, name);
     this.#names.add(id);
+    this.steps.noteTaken(id);
     this.errors.noteStep(id);
     try {
       return await take();

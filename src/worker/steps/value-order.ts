@@ -17,6 +17,8 @@ export interface ValueOrder {
   ofError(): number;
   /** Resolves when it is the turn of this position among those that have been asked for. An error goes before a value of its position. */
   turn(position: number, isError?: boolean): Promise<void>;
+  /** The highest position whose turn has come in this run; 0: none. */
+  lastGiven(): number;
 }
 
 /** Creates the order of one run. */
@@ -27,6 +29,7 @@ export function createValueOrder(): ValueOrder {
   /** The highest position that was reserved, and the highest that no error may come before. */
   let reserved = 0;
   let passed = 0;
+  let lastGiven = 0;
 
   const next = (): Asked | undefined => {
     const first = asked.reduce<Asked | undefined>(
@@ -45,7 +48,8 @@ export function createValueOrder(): ValueOrder {
     for (let first = next(); first !== undefined; first = next()) {
       const given = first;
       asked = asked.filter((each) => each !== given);
-      passed = Math.max(passed, Math.ceil(given.position));
+      lastGiven = Math.max(lastGiven, Math.ceil(given.position));
+      passed = Math.max(passed, lastGiven);
       given.go();
       // What follows from one value comes before the next value. Where there is no other, nobody has to wait.
       if (asked.length > 0) await new Promise(setImmediate);
@@ -70,6 +74,7 @@ export function createValueOrder(): ValueOrder {
         void work();
       });
     },
+    lastGiven: () => lastGiven,
     ofError() {
       passed += 1;
       return passed;
