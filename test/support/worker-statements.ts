@@ -95,7 +95,7 @@ export const STATEMENTS: readonly (readonly [
   [
     "settle: restart",
     (executor, ids) =>
-      settle(executor, itemsOf(ids, { way: "restart", payload: "{}", received: ["a"] })),
+      settle(executor, itemsOf(ids, { way: "restart", payload: "{}", received: { a: true } })),
   ],
   [
     "settle: leave to others",

@@ -52,8 +52,8 @@ export type Settlement =
 export interface Restart {
   /** The new payload, as JSON. */
   readonly payload: string;
-  /** The names of the waits whose messages the function has got. The messages of other waits are heard again. */
-  readonly received: readonly string[];
+  /** For each `waitFor` of the run, by its name: whether the function has got its message. If not, that is heard again. */
+  readonly received: Readonly<Record<string, boolean>>;
 }
 
 /** An attempt's error as JSON, with a line of it. */
@@ -224,7 +224,8 @@ function returned(
 ): string {
   if (way === "leave") return "id, status, queue, name, error_history";
   if (way === "wait") return "id, status";
-  if (way === "restart") return `id, status, created_at, ${own("received")} as received`;
+  if (way === "restart")
+    return `id, status, created_at, started_at, ${own("received")} as received`;
   const columns = way === "remove" && keepsResults ? keyColumnsWithResult : keyColumns;
   if (keepsJournal && deletes(way)) return `id, ${columns}, ${journaledColumns}`;
   return `id${recordsKeys || way === "end" ? `, ${columns}` : ""}`;

@@ -13,9 +13,9 @@
 const entryName = (step: string): string => `jsonb_build_array(${step}.message, ${step}.key)::text`;
 
 /** SQL for the entry for the wait `step`; null if earlier rounds have taken no such message. */
-export const takenEntry = (step: string): string => `(
+export const takenEntry = (jobId: string, step: string): string => `(
   select start.value -> 'taken' -> ${entryName(step)} from {steps} as start
-  where start.job_id = ${step}.job_id and start.kind = 'start'
+  where start.job_id = ${jobId} and start.kind = 'start'
 )`;
 
 /** SQL for the id up to which the messages of an entry are dealt with. */
@@ -52,6 +52,7 @@ export const withTaken = (jobId: string, stepIds: string): string => `(
 const earlier = `
   restart_earlier as materialized (
     select job.id as job_id, job.created_at, job.received, start.started_at, start.value,
+      (select max(started_at) from {steps} where job_id = job.id and started_at < job.started_at) as went_on_at,
       case when (start.value #>> '{mark,xid}')::xid8 < pg_snapshot_xmin(pg_current_snapshot())
         then (start.value #>> '{mark,lastId}')::bigint end as final_id
     from restart_job as job
@@ -69,7 +70,9 @@ const listed = `
         select key as name, ${takenIds("value")} as id from jsonb_each(job.value -> 'taken')
         union
         select ${entryName("step")}, message_id from {steps} as step
-        where step.job_id = job.job_id and message_id is not null and job.received ? step.name
+        where step.job_id = job.job_id and message_id is not null
+          -- This run may have skipped the wait. Then the function got its message if an earlier run went on after it.
+          and coalesce((job.received -> step.name)::boolean, step.ended_at < job.went_on_at)
       ) as taken group by name
     ) as listed
   )`;
@@ -106,7 +109,7 @@ const mark = `
 
 /**
  * The parts that replace the steps of each job of the part `restart_job` by a `start` row. That part has `id`,
- * `created_at` and `received`: the names of the waits whose messages the function has got, as a jsonb array.
+ * `created_at`, `started_at`, and `received` as in `Restart`.
  */
 export const restartParts = `
   ${earlier}, ${listed}, ${raised},

@@ -58,10 +58,22 @@ function settlementOf(
       return doneSettlement(held, outcome.result, retention);
     case "committed":
       return discardSettlement(retention);
-    case "retry":
-      return retrySettlement(held, outcome);
     case "fail":
       return failSettlement(held, outcome);
+    case "cancel":
+      return ended("cancelled", {});
+    default:
+      return queuedSettlement(held, outcome);
+  }
+}
+
+/** An outcome after which the job is queued again. */
+type Queued = Exclude<Outcome, { kind: "done" | "committed" | "fail" | "cancel" }>;
+
+function queuedSettlement(held: HeldJob, outcome: Queued): Settlement {
+  switch (outcome.kind) {
+    case "retry":
+      return retrySettlement(held, outcome);
     case "snooze":
       return ended("queued", { delayMs: outcome.delayMs, isUncounted: true });
     case "wait":
@@ -72,8 +84,6 @@ function settlementOf(
       return releaseSettlement(held, outcome.error);
     case "lost":
       return ended("queued", { isUncounted: true, hasLostLease: true });
-    case "cancel":
-      return ended("cancelled", {});
   }
 }
 
@@ -138,6 +148,18 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
     case "done":
     case "committed":
       return { type: "job.done", ...attempt, durationMs: durationOf(held), by: doneBy(outcome) };
+    case "fail":
+      return { type: "job.failed", ...attempt, error: eventErrorOf(held, outcome.error) };
+    case "cancel":
+      return { type: "job.cancelled", ...attempt, ...lastError(held, outcome.error) };
+    default:
+      return queuedEvent(held, outcome);
+  }
+}
+
+function queuedEvent(held: HeldJob, outcome: Queued): QueueEvent {
+  const attempt = eventAttempt(held);
+  switch (outcome.kind) {
     case "retry":
       return {
         type: "attempt.errored",
@@ -145,8 +167,6 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
         error: eventErrorOf(held, outcome.error),
         retryInMs: Math.round(outcome.delayMs),
       };
-    case "fail":
-      return { type: "job.failed", ...attempt, error: eventErrorOf(held, outcome.error) };
     case "snooze":
       return { type: "job.snoozed", ...attempt, delayMs: outcome.delayMs };
     case "wait":
@@ -156,8 +176,6 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
     case "release":
     case "lost":
       return { type: "job.released", ...attempt, ...handOverOf(outcome) };
-    case "cancel":
-      return { type: "job.cancelled", ...attempt, ...lastError(held, outcome.error) };
   }
 }
 
