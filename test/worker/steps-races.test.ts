@@ -1,0 +1,189 @@
+import { setTimeout as pause } from "node:timers/promises";
+import { sql } from "drizzle-orm";
+import { createAdmin } from "drizzle-queue/admin";
+import { describe, expect, test, vi } from "vitest";
+import { type Flow, queue, useFlows } from "./flow.js";
+import { createGate } from "./room.js";
+
+const app = useFlows();
+const admin = createAdmin({ queue });
+const SOON = { seconds: 0.001 };
+const openWaits = () => app.room.rows("select name from queue_steps where ended_at is null");
+const send = (key: string, value: string) =>
+  app.room.db.transaction((tx) => queue.send(tx, "approved", key, value));
+
+async function run(flow: Flow, child?: (text: string) => unknown): Promise<unknown> {
+  await using _worker = await app.start(flow, child);
+  return await app.result(await app.add());
+}
+
+describe("step.race", () => {
+  test("leaves no wait open, so any await may follow", async () => {
+    const gate = createGate();
+    const first = await run(
+      async ({ step }) => {
+        const winner = await step.race([
+          step.waitFor("approved", "ada"),
+          step.job("child", "slow"),
+          step.race([step.sleep("day", { days: 1 }), step.sleep("week", { days: 7 })]),
+          step.sleep("limit", SOON).then(() => "limit"),
+        ]);
+        await pause(20);
+        gate.open();
+        return winner;
+      },
+      () => gate.opened.then(() => null),
+    );
+    expect([first, await openWaits()]).toEqual(["limit", []]);
+    expect(app.room.spy.all("step.ignored")).toEqual([]);
+  });
+
+  test("gives the message of a loser back", async () => {
+    const heard = await run(async ({ step }) => {
+      await step("send", () =>
+        send("a", "first")
+          .then(() => send("b", "second"))
+          .then(() => null),
+      );
+      const first = await step.race([step.waitFor("approved", "a"), step.waitFor("approved", "b")]);
+      await step.sleep("nap", SOON);
+      return [first, await step.waitFor("approved", "b", { as: "again" })];
+    });
+    expect(heard).toEqual(["first", "second"]);
+  });
+
+  test("a loser counts again when it is awaited again, and keeps its message in later runs", async () => {
+    const heard = await run(async ({ step }) => {
+      const approval = step.waitFor("approved", "ada");
+      const firsts: unknown[] = [];
+      for (const [round, time] of [SOON, SOON, { days: 1 }].entries()) {
+        firsts.push(
+          await step.race([approval, step.sleep(`round ${round}`, time).then(() => round)]),
+        );
+        if (round === 1) await step("remind", () => app.approve().then(() => null));
+      }
+      await step.sleep("nap", SOON);
+      return [
+        ...firsts,
+        (await step.waitFor("approved", "ada", { as: "more", ...SOON })) ?? "no more",
+      ];
+    });
+    expect(heard).toEqual([0, 1, "yes", "no more"]);
+  });
+
+  test("a sleep that loses keeps its time", async () => {
+    const due = () => app.room.rows("select due_at::text from queue_steps where name = 'deadline'");
+    const times = await run(async ({ step }) => {
+      const deadline = step.sleep("deadline", { days: 1 });
+      const seen: unknown[] = [];
+      for (const round of ["a", "b"]) {
+        await step.race([deadline, step.sleep(round, SOON)]);
+        seen.push(await step(round, () => due().then(JSON.stringify)));
+      }
+      return seen;
+    });
+    expect(new Set(times as unknown[]).size).toBe(1);
+  });
+
+  test("a wait does not lose while something else awaits it", async () => {
+    const heard = await run(async ({ step }) => {
+      const approval = step.waitFor("approved", "ada");
+      const remind = step
+        .race([approval, step.sleep("limit", SOON)])
+        .then(() => step("remind", () => app.approve().then(() => "reminded")));
+      return Promise.all([approval, remind]);
+    });
+    expect(heard).toEqual(["yes", "reminded"]);
+  });
+
+  test("a step that loses gets no further try, and its error ends nothing", async () => {
+    const raced = createGate();
+    const fails = vi.fn<() => Promise<never>>(() =>
+      raced.opened.then(() => Promise.reject(new Error("No."))),
+    );
+    const first = await run(async ({ step }) => {
+      const winner = await step.race([
+        step("plain", fails),
+        step("with tries", fails, { maxAttempts: 3, backoff: SOON }),
+        step.sleep("limit", SOON).then(() => "limit"),
+      ]);
+      raced.open();
+      return winner;
+    });
+    expect([first, fails.mock.calls.length, await openWaits()]).toEqual(["limit", 2, []]);
+  });
+
+  test("a wait that has lost opens again if new code awaits it by itself", async () => {
+    const id = await app.add();
+    {
+      await using _old = await app.start(async ({ step }) => {
+        await step.race([step.waitFor("approved", "ada"), step.sleep("limit", SOON)]);
+        return step.sleep("day", { days: 1 });
+      });
+      await app.room.spy.next("job.waits", ({ dueInMs }) => Number(dueInMs) > 60_000);
+    }
+    await app.approve();
+    await admin.runNow(app.room.db, id);
+    await using _new = await app.start(({ step }) => step.waitFor("approved", "ada"));
+    expect(await app.result(id)).toBe("yes");
+  });
+
+  test.for([[[]], [[Promise.resolve()]], ["text"]])("%j is refused", async ([given]) => {
+    await using _worker = await app.start(({ step }) => step.race(given as never));
+    expect(await app.error(await app.add())).toMatchObject({ code: "STEP_MISUSED" });
+  });
+});
+
+describe("the next step knows", () => {
+  /** Takes up to 30 steps, and tells how many. */
+  const untilStopped =
+    (stop: Flow, atThird: () => Promise<unknown>): Flow =>
+    async (context) => {
+      let isStopped = false;
+      void Promise.resolve(stop(context)).then(() => (isStopped = true));
+      let taken = 0;
+      // oxlint-disable-next-line no-unmodified-loop-condition -- The wait sets it.
+      while (!isStopped && taken < 30) {
+        taken += 1;
+        await context.step(`step ${taken}`, async () => void (taken === 3 && (await atThird())));
+      }
+      return taken;
+    };
+
+  test("of a message", async () => {
+    expect(
+      await run(untilStopped(({ step }) => step.waitFor("approved", "ada"), app.approve)),
+    ).toBe(3);
+  });
+
+  test("of a child's end", async () => {
+    const gate = createGate();
+    const endChild = () => Promise.all([gate.open(), app.room.spy.next("job.done")]);
+    const flow = untilStopped(({ step }) => step.job("child", "x"), endChild);
+    expect(await run(flow, () => gate.opened.then(() => null))).toBe(3);
+  });
+
+  test("of a cancel, and nothing is committed after that", async () => {
+    await app.room.rows("create table written (n int)");
+    await using _worker = await app.start(async ({ step, job }) => {
+      for (let n = 1; n < 30; n += 1)
+        await step.commit(`write ${n}`, async (tx) => {
+          await tx.execute(sql`insert into written values (${n})`);
+          if (n === 3) await admin.cancel(app.room.db, job.id);
+        });
+    });
+    await app.add();
+    await app.room.spy.next("job.cancelled");
+    expect(await app.room.rows("select n from written order by n")).toEqual([{ n: 1 }, { n: 2 }]);
+  });
+
+  test("of a cancel, and a call that was made is recorded", async () => {
+    await using _worker = await app.start(async ({ step, job }) => {
+      await step("first", async () => void (await admin.cancel(app.room.db, job.id)));
+      await step("second", () => null).catch(() => step("third", () => null));
+    });
+    await app.add();
+    await app.room.spy.next("job.cancelled");
+    expect(await app.recorded()).toEqual(["first"]);
+  });
+});
