@@ -279,12 +279,26 @@ export class KnownSteps {
   }
 
   /** Ends a wait as lost, or opens it again. It gives back what it had got. The next `change` or look writes that. */
-  setRaces(id: string, { losses, isLost }: Interest): void {
+  setRaces(id: string, { losses, isLost }: Pick<Interest, "losses" | "isLost">): void {
     const wait: Wait = { ...(this.#waits.get(id) as Wait), racesLost: losses, isLost };
     this.drop(id);
     this.#waits.set(id, wait);
     this.#raced.set(id, wait);
     if (!isLost) this.#open.set(id, wait);
+  }
+
+  /**
+   * Closes the open sleeps and waits for messages that the handler is not in, since they are gone from its code.
+   * Otherwise operators would be told that the job waits for them. Like the losers of a race, they open again if a later
+   * run reaches them.
+   *
+   * A wait for children stays open, because that keeps their rows until their results are stored.
+   */
+  closeUnreached(reached: readonly string[]): void {
+    const isReached = new Set(reached);
+    for (const [id, { kind, racesLost }] of this.#open)
+      if ((kind === "sleep" || kind === "message") && !isReached.has(id))
+        this.setRaces(id, { losses: racesLost, isLost: true });
   }
 
   /**

@@ -340,6 +340,7 @@ export class StepRun {
     const failure = this.promises.unawaitedFailure();
     if (failure !== undefined) return void this.work.add(() => this.#endBy(failure.error));
     if (this.waits.reopen()) return;
+    this.steps.closeUnreached(this.waits.ids());
     if (!this.errors.hasUnstored && !this.steps.hasRaced) return this.#leave("waits");
     void this.work.add(() => this.vital(this.errors.store()).catch(() => undefined));
   }
