@@ -1,4 +1,4 @@
-import { invalidOption, isObject } from "../options/option-checks.js";
+import { checkInteger, invalidOption, isObject } from "../options/option-checks.js";
 import { checkAbortCode } from "./run-attempt.js";
 
 /** What a test gives beside the job. */
@@ -19,6 +19,9 @@ export function checkParts(who: string, { queue, handlers, db, abort }: Parts): 
   if (!canBegin) throw invalidOption(`${who}: db`, "a Drizzle database or transaction", db);
   if (abort !== undefined && !isPromise(abort)) checkAbortCode(abort);
 }
+
+/** @throws {QueueError} `INVALID_OPTION` when it is no id, or leaves no room for those of children. */
+export const checkJobId = (what: string, id: unknown): void => checkInteger(what, id, 1, 1e15);
 
 const isPromise = (given: unknown): given is PromiseLike<unknown> =>
   isObject(given) && typeof given["then"] === "function";

@@ -5,6 +5,13 @@ import { inJsonbOrder } from "./jsonb-text.js";
 /** The parts of a new job that its handler sees. */
 export type PreparedJob = Omit<NewJob, "runAt" | "delayMs" | "input" | "traceContext">;
 
+interface Claim {
+  readonly id: number;
+  readonly attempt: number;
+  readonly leaseVersion: number;
+  readonly createdMs?: number;
+}
+
 /** A job as a worker would have claimed it. */
 export function claimedInTest(
   {
@@ -17,11 +24,7 @@ export function claimedInTest(
     orderingKey,
     payload,
   }: PreparedJob,
-  {
-    id,
-    attempt,
-    leaseVersion,
-  }: { readonly id: number; readonly attempt: number; readonly leaseVersion: number },
+  { id, attempt, leaseVersion, createdMs = Date.now() }: Claim,
 ): ClaimedJob {
   const nowMs = Date.now();
   return {
@@ -40,7 +43,7 @@ export function claimedInTest(
     claimedUs: nowMs * 1_000,
     expiredLeases: 0,
     place: { atUs: nowMs * 1_000, id },
-    createdMs: nowMs,
+    createdMs,
     isProcessed: false,
     parentId: null,
     isRecovered: false,

@@ -3,6 +3,19 @@ import { eventsByType } from "../instrumentation/events-by-type.js";
 import type { EventAttempt, QueueEvent } from "../instrumentation/instrumentation.js";
 import type { JobLeft } from "../queries/operate/find-jobs-left.js";
 
+/** An event by which a worker warns of a handler's use of steps, such as `step.repeated`. */
+export type StepWarning = Extract<
+  QueueEvent,
+  { readonly type: `step.${string}`; readonly advice: string }
+>;
+
+export const isWarning = (event: QueueEvent): event is StepWarning =>
+  event.type.startsWith("step.") && "advice" in event;
+
+/** Adds `warnings` to an answer. They are not enumerable, so that a test can compare the whole answer without them. */
+export const withWarnings = <T extends object>(answer: T, warnings: readonly StepWarning[]): T =>
+  Object.defineProperty(answer, "warnings", { value: warnings });
+
 /** A job, with the attempt that ended it. */
 export interface DrainedJob<N extends string = string> {
   readonly id: number;
@@ -43,6 +56,8 @@ export interface DrainReport<N extends string = string> {
    * commit.
    */
   readonly errors: readonly ErroredJob<N>[];
+  /** What the worker has warned of in the use of steps. Always there, but not enumerable: `toEqual` ignores it. */
+  readonly warnings?: readonly StepWarning[];
 }
 
 /** Follows a worker by its events. */
@@ -56,7 +71,10 @@ export interface DrainLog {
 }
 
 type Ends = {
-  -readonly [K in Exclude<keyof DrainReport, "errors">]: Required<DrainReport>[K][number];
+  -readonly [K in Exclude<
+    keyof DrainReport,
+    "errors" | "warnings"
+  >]: Required<DrainReport>[K][number];
 };
 type End = { [K in keyof Ends]: { readonly as: K; readonly job: Ends[K] } }[keyof Ends];
 
@@ -72,6 +90,7 @@ export function createDrainLog(
   const held = new Map<number, string>();
   const ends = new Map<number, End>();
   const errors: ErroredJob[] = [];
+  const warnings: StepWarning[] = [];
   let lastFault: EventError | undefined;
 
   const letGo = (id: number): void => {
@@ -118,19 +137,27 @@ export function createDrainLog(
   });
 
   return {
-    event: (told) => event("jobName" in told ? { ...told, jobName: nameOf(told.jobName) } : told),
+    event(told) {
+      const named = "jobName" in told ? { ...told, jobName: nameOf(told.jobName) } : told;
+      if (isWarning(named)) warnings.push(named);
+      event(named);
+    },
     held: () => [...held].map(([id, name]) => ({ id, name, state: "running" })),
     lastFault: () => lastFault,
-    report: () => ({
-      done: all("done"),
-      failed: all("failed"),
-      retrying: all("retrying"),
-      snoozed: all("snoozed"),
-      ...(all("waiting").length > 0 && { waiting: all("waiting") }),
-      cancelled: all("cancelled"),
-      lost: all("lost"),
-      errors,
-    }),
+    report: () =>
+      withWarnings(
+        {
+          done: all("done"),
+          failed: all("failed"),
+          retrying: all("retrying"),
+          snoozed: all("snoozed"),
+          ...(all("waiting").length > 0 && { waiting: all("waiting") }),
+          cancelled: all("cancelled"),
+          lost: all("lost"),
+          errors,
+        },
+        warnings,
+      ),
   };
 }
 

@@ -4,6 +4,7 @@ import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { JobDefinition, ResultOutput } from "../registry/job-definition.js";
 import { parseStored } from "../registry/parse-payload.js";
 import type { Progress } from "../tables/progress.js";
+import { type StepWarning, withWarnings } from "./drain-log.js";
 import { inJsonbOrder } from "./jsonb-text.js";
 import type { AttemptEnd } from "./run-attempt.js";
 
@@ -11,6 +12,8 @@ import type { AttemptEnd } from "./run-attempt.js";
 interface Told {
   /** What the handler has reported last by `progress`. Left out if it has reported nothing. */
   readonly progress?: Progress;
+  /** What a worker would warn of in the use of steps. Always there, but not enumerable: `toEqual` ignores it. */
+  readonly warnings?: readonly StepWarning[];
 }
 
 /** What is told of an attempt that has errored. */
@@ -69,7 +72,13 @@ export interface HandlerWait extends Told {
  * @throws {QueueError} `INVALID_PAYLOAD` when the result's own schema refuses it after it was
  * stored.
  */
-export function handlerEnd(
+export const handlerEnd = (
+  name: string,
+  definition: JobDefinition,
+  end: AttemptEnd,
+): HandlerEnd | HandlerWait => withWarnings(endingOf(name, definition, end), end.warnings);
+
+function endingOf(
   name: string,
   definition: JobDefinition,
   { outcome, step, committedResult, errorAfterCommit, followUp, progress }: AttemptEnd,

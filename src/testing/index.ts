@@ -1,6 +1,6 @@
 /** Public entry "drizzle-queue/testing": for the tests of apps. */
 export { type DrainOptions, drainJobs } from "./drain-jobs.js";
-export type { DrainedJob, DrainReport, ErroredJob } from "./drain-log.js";
+export type { DrainedJob, DrainReport, ErroredJob, StepWarning } from "./drain-log.js";
 export type { HandlerEnd, HandlerWait } from "./handler-end.js";
 export type { AbortCode } from "./run-attempt.js";
 export { type RunBatchOptions, runBatch } from "./run-batch.js";

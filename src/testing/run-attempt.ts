@@ -21,8 +21,10 @@ import { stepsOfError } from "../worker/steps/step-errors.js";
 import { mostValueBytes } from "../worker/steps/step-rules.js";
 import { ABORT_MS } from "../worker/stop-worker.js";
 import { commitInTest } from "./commit-in-test.js";
+import { isWarning, type StepWarning } from "./drain-log.js";
 import { fakeTimers } from "./fake-timers.js";
 import { NOWHERE, type StepStore } from "./step-store.js";
+import { withMovableDate } from "./test-clock.js";
 import { timedOut } from "./timed-out.js";
 import { transactInTest } from "./transact-in-test.js";
 
@@ -78,6 +80,8 @@ export interface AttemptEnd {
   readonly attempts: number;
   /** What the handler has reported last of its progress. */
   readonly progress: Progress | undefined;
+  /** It grows if the handler goes on after its run. */
+  readonly warnings: readonly StepWarning[];
 }
 
 /**
@@ -87,10 +91,18 @@ export interface AttemptEnd {
  * @throws {QueueError} `TEST_TIMED_OUT` when the handler goes on after its abort. `INVALID_OPTION`
  * when it calls `commit` and `db` was left out or is not a valid fake.
  */
-export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[]> {
-  const { claimed, handlers, maxResultBytes, store } = attempt;
+export const runAttempt = (attempt: Attempt): Promise<readonly AttemptEnd[]> =>
+  withMovableDate(() => runOnClock(attempt));
+
+async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
+  const { claimed, maxResultBytes, store } = attempt;
+  const handlers = store.clock.showTo(attempt.handlers);
   const events: QueueEvent[] = [];
-  const emit = (event: QueueEvent): void => void events.push(event);
+  const warnings: StepWarning[] = [];
+  const emit = (event: QueueEvent): void => {
+    events.push(event);
+    if (isWarning(event)) warnings.push(event);
+  };
   const transaction = transactInTest(attempt.db);
   const { resultOf, ...commits } = commitInTest(transaction.transact, maxResultBytes);
   let misuse: QueueError | undefined;
@@ -160,6 +172,7 @@ export async function runAttempt(attempt: Attempt): Promise<readonly AttemptEnd[
       ),
       attempts: (running[place]?.job ?? job).attempts,
       progress: progress.get(job.id),
+      warnings,
       committedResult: resultOf(job.id),
       errorAfterCommit: told.find((event) => event.type === "handler.errored_after_commit")?.error,
     };

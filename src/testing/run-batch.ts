@@ -7,7 +7,7 @@ import { definitionOf } from "../registry/define-jobs.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap, NoMessages } from "../registry/messages.js";
 import { type CheckedBatch, checkHandlers } from "../worker/attempt/check-handlers.js";
-import { checkParts, trapAbort } from "./check-parts.js";
+import { checkJobId, checkParts, trapAbort } from "./check-parts.js";
 import { claimedInTest } from "./claimed-in-test.js";
 import { type HandlerEnd, handlerEnd } from "./handler-end.js";
 import { runAttempt } from "./run-attempt.js";
@@ -23,13 +23,15 @@ export interface RunBatchOptions<
 > extends Pick<RunHandlerOptions<M, N, DB, S>, "queue" | "name" | "handlers" | "db" | "abort"> {
   /** The payloads of the jobs, as you would pass them to `enqueue`: 1 to the handler's `max`. */
   readonly payloads: readonly PayloadOf<M, N>[];
+  /** The ids of the jobs, one for each payload: 1 to 10^15, all different. @default 1, 2, 3 … */
+  readonly jobIds?: readonly number[] | undefined;
 }
 
-const OPTIONS = ["queue", "name", "payloads", "handlers", "db", "abort"] as const;
+const OPTIONS = ["queue", "name", "payloads", "jobIds", "handlers", "db", "abort"] as const;
 
 /**
  * Runs a batch handler once, as `runHandler` runs a handler, and tells how the attempt ends for each
- * job, in the order of the payloads. The ids of the jobs begin with 1.
+ * job, in the order of the payloads.
  *
  * @throws {QueueError} as `runHandler` does. `INVALID_OPTION` also when the handler takes single jobs,
  * or fewer than there are. Always as a rejection.
@@ -52,14 +54,15 @@ export async function runBatch(
   trapAbort(options?.abort);
   refuseUnknownOptions("runBatch()", options, OPTIONS);
   checkParts("runBatch()", options);
-  const { queue, name, payloads, db, abort } = options;
+  const { queue, name, payloads, jobIds, db, abort } = options;
   const definition = definitionOf(queue.jobs, name);
   const handlers = checkHandlers(queue.jobs, [name], options.handlers);
   checkPayloads(name, handlers[name], payloads);
+  if (jobIds !== undefined) checkJobIds(jobIds, payloads.length);
   const ends = await runAttempt({
     claimed: payloads.map((payload, place) =>
       claimedInTest(prepareJob(queue, name, payload), {
-        id: place + 1,
+        id: jobIds?.[place] ?? place + 1,
         attempt: 1,
         leaseVersion: 1,
       }),
@@ -76,6 +79,12 @@ export async function runBatch(
   });
   // Without steps, no job can wait in one.
   return ends.map((end) => handlerEnd(name, definition, end) as HandlerEnd);
+}
+
+function checkJobIds(ids: unknown, count: number): void {
+  if (!Array.isArray(ids) || ids.length !== count || new Set(ids).size !== count)
+    throw invalidOption("runBatch(): jobIds", `a list of ${count} different ids`, ids);
+  for (const id of ids) checkJobId("runBatch(): jobIds", id);
 }
 
 function checkPayloads(

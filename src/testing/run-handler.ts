@@ -3,18 +3,22 @@ import type { PayloadOf } from "../enqueue/enqueue.js";
 import type { EnqueueOptions } from "../enqueue/enqueue-options.js";
 import { prepareJob } from "../enqueue/prepare-job.js";
 import { QueueError } from "../errors.js";
-import { checkInteger, refuseUnknownOptions } from "../options/option-checks.js";
+import { checkInteger, invalidOption, refuseUnknownOptions } from "../options/option-checks.js";
+import type { ClaimedJob } from "../queries/claim/claimed-row.js";
+import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import { definitionOf } from "../registry/define-jobs.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap, NoMessages } from "../registry/messages.js";
 import { checkHandlers } from "../worker/attempt/check-handlers.js";
 import type { AnyHandlers } from "../worker/attempt/handlers.js";
+import type { Outcome } from "../worker/attempt/outcome.js";
 import type { WorkerQueue } from "../worker/worker-options.js";
-import { checkParts, trapAbort } from "./check-parts.js";
+import { checkJobId, checkParts, trapAbort } from "./check-parts.js";
 import { claimedInTest } from "./claimed-in-test.js";
 import { type HandlerEnd, type HandlerWait, handlerEnd } from "./handler-end.js";
-import { type AbortCode, runAttempt } from "./run-attempt.js";
-import { createStepStore } from "./step-store.js";
+import { type AbortCode, type AttemptEnd, runAttempt } from "./run-attempt.js";
+import { createStepStore, dueAtMsOf, type StepStore } from "./step-store.js";
+import { isOpen, leftMsOf } from "./stored-step.js";
 import { storeOf, type TestSteps } from "./test-steps.js";
 
 /** The options of {@link runHandler}. */
@@ -48,6 +52,8 @@ export interface RunHandlerOptions<
    * the job. @default the job has taken no step yet
    */
   readonly steps?: TestSteps<NoInfer<M>, NoInfer<S>> | undefined;
+  /** The job's id: 1 to 10^15. With `steps` it stays the same in each run. @default 1, or that of `steps` */
+  readonly jobId?: number | undefined;
   /** The number of the attempt: 1 to the job's `maxAttempts`. @default 1, or with `steps` the next one */
   readonly attempt?: number | undefined;
   /**
@@ -65,6 +71,7 @@ const OPTIONS = [
   "handlers",
   "db",
   "steps",
+  "jobId",
   "attempt",
   "abort",
 ] as const;
@@ -75,7 +82,9 @@ const OPTIONS = [
  *
  * The handler gets the same context as in a worker, and the worker's own code decides how the
  * attempt ends. If the handler throws, the error is part of the result and is not thrown here.
- * `job.id` is always 1.
+ *
+ * A run begins no earlier than the job is due: by `options`, or with `steps` after the backoff or
+ * snooze of the run before. That time passes at once, for `Date` within the handler too.
  *
  * Three things cannot be tested this way, since there is no row: a commit that takes longer than
  * the lease, an idempotency key that another job has recorded meanwhile, and, in a transaction of
@@ -105,20 +114,17 @@ export function runHandler<
   DB extends PgDatabase | undefined = undefined,
   S extends MessageMap = NoMessages,
 >(options: RunHandlerOptions<M, N, DB, S>): Promise<HandlerEnd<M[N]>>;
-export async function runHandler(
-  options: RunHandlerOptions<JobMap, string, PgDatabase | undefined, MessageMap>,
-): Promise<HandlerEnd | HandlerWait> {
+export async function runHandler(options: Options): Promise<HandlerEnd | HandlerWait> {
   trapAbort(options?.abort);
   refuseUnknownOptions("runHandler()", options, OPTIONS);
   checkParts("runHandler()", options);
   const { queue, name, steps, db, abort } = options;
   const definition = definitionOf(queue.jobs, name);
   const store = steps === undefined ? createStepStore(queue) : storeOf(steps);
-  const { attempt = store.attempt } = options;
   const prepared = prepareJob(queue, name, options.payload, options.options);
-  checkInteger("runHandler(): attempt", attempt, 1, prepared.maxAttempts);
+  const job = claim(store, prepared, options);
   const [end] = await runAttempt({
-    claimed: [claimedInTest(prepared, { id: 1, attempt, leaseVersion: store.begin() })],
+    claimed: [job],
     jobs: queue.jobs,
     messages: queue.messages,
     store,
@@ -131,11 +137,70 @@ export async function runHandler(
   });
   // One end for each job.
   if (end === undefined) throw new TypeError("An attempt ended without a word.");
-  store.attempt = end.attempts + (end.outcome.kind === "retry" ? 1 : 0);
-  if (end.outcome.kind === "wait" && steps === undefined)
+  noteEnd(store, job, end);
+  const { outcome } = end;
+  if (outcome.kind === "wait" && steps === undefined)
     throw new QueueError(
       "INVALID_OPTION",
       "runHandler(): the handler waits in a step, so steps must be given: createTestSteps(queue).",
     );
-  return handlerEnd(name, definition, end);
+  return handlerEnd(name, definition, { ...end, outcome: onClock(outcome, store) });
+}
+
+type Options = RunHandlerOptions<JobMap, string, PgDatabase | undefined, MessageMap>;
+
+/** Lets time pass until the job is due, and begins its attempt. */
+function claim(store: StepStore, job: NewJob, options: Options): ClaimedJob {
+  const { attempt = store.attempt } = options;
+  checkInteger("runHandler(): attempt", attempt, 1, job.maxAttempts);
+  const id = chooseId(store, options.jobId);
+  const { createdMs, dueAtMs } = (store.times ??= firstTimes(store, job, options));
+  store.clock.passUntil(dueAtMs);
+  return claimedInTest(job, { id, attempt, leaseVersion: store.begin(), createdMs });
+}
+
+/** Notes the number and the time of the next attempt. */
+function noteEnd(store: StepStore, job: ClaimedJob, { outcome, attempts }: AttemptEnd): void {
+  const isUsedUp = outcome.kind === "retry" || outcome.kind === "lost";
+  store.attempt = Math.min(attempts + (isUsedUp ? 1 : 0), job.maxAttempts);
+  const dueAtMs = "delayMs" in outcome ? store.clock.nowMs() + outcome.delayMs : 0;
+  store.times = { createdMs: job.createdMs, dueAtMs };
+}
+
+/** @throws {QueueError} `INVALID_OPTION` when it is no id, or another one than the job has. */
+function chooseId(store: StepStore, given: number | undefined): number {
+  if (given !== undefined) checkJobId("runHandler(): jobId", given);
+  store.jobId ??= given ?? 1;
+  if (given === undefined || given === store.jobId) return store.jobId;
+  throw invalidOption(
+    "runHandler(): jobId",
+    `${store.jobId}, the id of the job of these steps`,
+    given,
+  );
+}
+
+/** How many jobs with `steps` have begun. */
+let begun = 0;
+
+/** The times of a job at its first run. */
+function firstTimes(
+  { clock }: StepStore,
+  job: NewJob,
+  { steps, options }: Options,
+): NonNullable<StepStore["times"]> {
+  const nowMs = clock.nowMs() - clock.aheadMs;
+  // The keys of steps go by the job's id and this time. Two jobs of a test may share both, so the
+  // time gets a fraction of a millisecond, which `job.createdAt` drops.
+  if (steps !== undefined) begun += 1;
+  const fraction = steps === undefined ? 0 : (begun % 1_024) / 1_024;
+  const isDelayed = options?.delayMs !== undefined || options?.runAt !== undefined;
+  return { createdMs: nowMs + fraction, dueAtMs: isDelayed ? dueAtMsOf(job, nowMs) : 0 };
+}
+
+/** A worker measures a wait by the real time. If `Date` is fake, passing that much would not be enough. */
+function onClock(outcome: Outcome, store: StepStore): Outcome {
+  if (outcome.kind !== "wait") return outcome;
+  const open = store.steps().filter(isOpen);
+  const left = open.flatMap((step) => leftMsOf(step, store.clock.nowMs()) ?? []);
+  return { ...outcome, dueInMs: Math.min(...left) };
 }

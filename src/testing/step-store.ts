@@ -13,11 +13,13 @@ import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-c
 import type { StepStatements } from "../worker/steps/known-steps.js";
 import { inJsonbOrder } from "./jsonb-text.js";
 import { ended, isOpen, type StoredStep, withinLimit } from "./stored-step.js";
+import { createTestClock, type TestClock } from "./test-clock.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {
   readonly id: number;
   readonly job: NewJob;
+  readonly dueAtMs: number;
   readonly end: ChildEnd | undefined;
   readonly endedAtMs: number;
 }
@@ -40,6 +42,11 @@ interface End extends Pick<StoredStep, "value"> {
 export interface StepStore {
   /** The number of the next attempt. */
   attempt: number;
+  /** The id of the job. Its children get the ids behind it. Undefined until the test has chosen it, or the job has run. */
+  jobId: number | undefined;
+  /** When the job was enqueued, and when it may run again. Undefined before its first run. */
+  times: { readonly createdMs: number; readonly dueAtMs: number } | undefined;
+  readonly clock: TestClock;
   readonly statements: StepStatements;
   readonly enqueue: EnqueueChildren;
   /** Begins an attempt: whoever held the job before does not hold it any more. Gives the lease version. */
@@ -50,15 +57,16 @@ export interface StepStore {
   record(name: string, value: string | null): void;
   steps(): readonly StoredStep[];
   children(): readonly StoredChild[];
+  /** If the child is due later, time passes until then. */
   endChild(id: number, end: Omit<ChildEnd, "id">): void;
   /** @param value As JSON text. */
   send(name: string, key: string, value: string): void;
-  nowMs(): number;
-  pass(ms: number): void;
 }
 
-/** The id of the first job that a step enqueues: the job of the steps itself is 1. */
-const FIRST_CHILD = 2;
+/** When a job is due that is enqueued at this time. */
+export const dueAtMsOf = ({ runAt, delayMs }: NewJob, nowMs: number): number =>
+  runAt === null ? nowMs + delayMs : Date.parse(runAt);
+
 /** There is nothing to send a statement to. */
 export const NOWHERE: Executor = { run: () => Promise.resolve([]) };
 
@@ -69,9 +77,10 @@ export function createStepStore(admission: Admission): StepStore {
   let messages: readonly StoredMessage[] = [];
   let leaseVersion = 0;
   let lastId = 0;
-  let passedMs = 0;
+  const clock = createTestClock();
+  const { nowMs } = clock;
 
-  const nowMs = (): number => Date.now() + passedMs;
+  const firstChild = (): number => (store.jobId ?? 1) + 1;
   const isHeld = (attempt: Attempt): boolean => attempt.leaseVersion === leaseVersion;
   const change = (id: number, to: Partial<StoredStep>): void => {
     steps = steps.map((step) => (step.id === id ? { ...step, ...to } : step));
@@ -90,16 +99,18 @@ export function createStepStore(admission: Admission): StepStore {
     return step.dueInMs == null ? null : nowMs() + step.dueInMs;
   };
 
-  const heard = ({ message, key }: StoredStep): End | undefined => {
+  const heard = ({ message, key, openedAtMs, dueAtMs }: StoredStep): End | undefined => {
     const taken = new Set(steps.map(({ messageId }) => messageId));
     const first = messages.find(
       (sent) => sent.name === message && sent.key === key && !taken.has(sent.id),
     );
+    // A worker would have ended the wait at its time-out, before that message came.
+    if (first && first.atMs > openedAtMs && first.atMs >= (dueAtMs ?? Infinity)) return undefined;
     return first && { value: first.value, atMs: first.atMs, messageId: first.id };
   };
 
   const answered = ({ jobs }: StoredStep): End | undefined => {
-    const awaited = jobs?.flatMap((id) => children[id - FIRST_CHILD] ?? []);
+    const awaited = jobs?.flatMap((id) => children[id - firstChild()] ?? []);
     if (awaited === undefined || awaited.some(({ end }) => end === undefined)) return undefined;
     return {
       value: JSON.stringify(withinLimit(awaited.flatMap(({ end }) => end ?? []))),
@@ -136,6 +147,7 @@ export function createStepStore(admission: Admission): StepStore {
       isLost: false,
       racesLost: 0,
       value: step.value == null ? null : inJsonbOrder(step.value),
+      openedAtMs: nowMs(),
       dueAtMs: dueAtMs(step),
       message: step.message ?? null,
       key: step.key ?? null,
@@ -192,7 +204,13 @@ export function createStepStore(admission: Admission): StepStore {
       for (const { isLost, racesLost, ...wait } of raced) {
         const step = steps.find(isNamed(wait));
         if (step !== undefined)
-          change(step.id, { isLost, racesLost, position: null, messageId: null });
+          change(step.id, {
+            isLost,
+            racesLost,
+            position: null,
+            messageId: null,
+            openedAtMs: nowMs(),
+          });
       }
       return true;
     },
@@ -204,8 +222,11 @@ export function createStepStore(admission: Admission): StepStore {
     },
   };
 
-  return {
+  const store: StepStore = {
     attempt: 1,
+    jobId: undefined,
+    times: undefined,
+    clock,
     statements,
     async enqueue(parent, added, write) {
       const jobs = prepareChildren(admission, parent, added);
@@ -221,10 +242,16 @@ export function createStepStore(admission: Admission): StepStore {
       const before = children.length;
       children = unique.map(
         (job, place) =>
-          children[place] ?? { id: FIRST_CHILD + place, job, end: undefined, endedAtMs: 0 },
+          children[place] ?? {
+            id: firstChild() + place,
+            job,
+            dueAtMs: dueAtMsOf(job, nowMs()),
+            end: undefined,
+            endedAtMs: 0,
+          },
       );
       const places = placeOf.slice(before);
-      change(step.id, { jobs: places.map((place) => FIRST_CHILD + place) });
+      change(step.id, { jobs: places.map((place) => firstChild() + place) });
       return { step, hadSome: places.some((place) => place < before) };
     },
     begin() {
@@ -250,6 +277,7 @@ export function createStepStore(admission: Admission): StepStore {
     steps: () => steps,
     children: () => children,
     endChild(id, end) {
+      clock.passUntil(children[id - firstChild()]?.dueAtMs ?? 0);
       children = children.map((child) =>
         child.id === id ? { ...child, end: { ...end, id }, endedAtMs: nowMs() } : child,
       );
@@ -264,9 +292,6 @@ export function createStepStore(admission: Admission): StepStore {
       };
       messages = [...messages, sent];
     },
-    nowMs,
-    pass(ms) {
-      passedMs += ms;
-    },
   };
+  return store;
 }

@@ -14,6 +14,8 @@ export interface StoredStep {
   readonly racesLost: number;
   /** JSON text; null for undefined. */
   readonly value: string | null;
+  /** When the job began to wait for it. */
+  readonly openedAtMs: number;
   readonly dueAtMs: number | null;
   readonly message: string | null;
   readonly key: string | null;
@@ -52,3 +54,7 @@ export function withinLimit(ends: readonly ChildEnd[]): readonly ChildEnd[] {
     end.status === "done" ? { id: end.id, status: "done", isTooLarge: true } : end,
   );
 }
+
+/** How long a wait lasts at most from this time on, in milliseconds; null: for ever. */
+export const leftMsOf = ({ dueAtMs }: StoredStep, nowMs: number): number | null =>
+  dueAtMs === null ? null : Math.max(0, dueAtMs - nowMs);

@@ -10,6 +10,8 @@ export interface TestClock {
   /** The time on this clock, whoever asks. */
   nowMs(): number;
   pass(ms: number): void;
+  /** Does nothing if that time is over. */
+  passUntil(atMs: number): void;
   /**
    * Makes handlers in which `Date` tells the time of this clock. Call them within {@link withMovableDate}.
    *
@@ -35,15 +37,19 @@ let calls = 0;
  */
 export function createTestClock(hasRows = false): TestClock {
   const state = { aheadMs: 0, hasRows };
+  const nowMs = (): number => (replaced.get(Date) ?? Date).now() + state.aheadMs;
+  const pass = (ms: number): void => {
+    state.aheadMs += Math.max(0, Math.ceil(ms));
+    // A handler of this clock may be at work.
+    if (calls > 0 && state.aheadMs > 0) replaceDate();
+  };
   return {
     get aheadMs() {
       return state.aheadMs;
     },
-    nowMs: () => (replaced.get(Date) ?? Date).now() + state.aheadMs,
-    pass(ms) {
-      state.aheadMs += Math.max(0, Math.ceil(ms));
-      if (calls > 0 && state.aheadMs > 0) replaceDate();
-    },
+    nowMs,
+    pass,
+    passUntil: (atMs) => pass(atMs - nowMs()),
     showTo(handlers, onStart) {
       const onClock = (handler: HandlerFunction) => (context: Context) => {
         for (const { job } of "jobs" in context ? context.jobs : [context]) onStart?.(job);

@@ -1,8 +1,9 @@
 import { messageKeyOf } from "../enqueue/enqueue-options.js";
 import { QueueError } from "../errors.js";
+import type { EventError } from "../instrumentation/event-error.js";
 import type { ReadError } from "../instrumentation/read-error.js";
 import { type Duration, durationMs } from "../options/duration.js";
-import { invalidOption } from "../options/option-checks.js";
+import { invalidOption, refuseUnknownOptions } from "../options/option-checks.js";
 import type { ErrorChain } from "../queries/ends/job-error.js";
 import { definitionOf } from "../registry/define-jobs.js";
 import type { JobKey, JobMap, PayloadInput, ResultInput } from "../registry/job-definition.js";
@@ -10,9 +11,10 @@ import { type MessageInput, type MessageMap, messageSchema } from "../registry/m
 import { parseMessage, parseResult } from "../registry/parse-payload.js";
 import { errorLine, storedError } from "../worker/attempt/stored-error.js";
 import { checkStepName, stepValueText } from "../worker/steps/step-rules.js";
+import { checkJobId } from "./check-parts.js";
 import { inJsonbOrder } from "./jsonb-text.js";
 import { createStepStore, type StepStore } from "./step-store.js";
-import { ended, isOpen } from "./stored-step.js";
+import { ended, isOpen, leftMsOf, type StoredStep } from "./stored-step.js";
 
 /** A step that has ended. */
 export interface TakenStep {
@@ -29,6 +31,8 @@ export interface OpenStep {
   readonly name: string;
   /** How long it waits at most, in milliseconds; null: for ever. */
   readonly dueInMs: number | null;
+  /** Only if the `sleep` is the pause of a step with options: how often that step has errored, and its last error. */
+  readonly pause?: { readonly attempts: number; readonly error: EventError };
 }
 
 /** A job that a step has enqueued. */
@@ -47,14 +51,14 @@ type ResultOf<D> = [ResultInput<D>] extends [void] ? [] : [result: ResultInput<D
 
 /** What is stored of one job's steps from run to run, and the time that passes for them. */
 export interface TestSteps<M extends JobMap, S extends MessageMap> {
-  /** The steps that have ended, in the order of their ends. */
+  /** The steps that have ended, in the order of their ends. Not those that have errored, or lost a race. */
   readonly taken: readonly TakenStep[];
-  /** What the job waits for. */
+  /** What the job waits for. Not the waits that have lost a `step.race`. */
   readonly waits: readonly OpenStep[];
   /** The jobs that its steps have enqueued. */
   readonly jobs: readonly JobOfStep<M>[];
   /**
-   * Lets time pass for what the job waits for. The clock of the process stays as it is.
+   * Lets time pass for what the job waits for, and for `Date` within its handler. The test's own `Date` stays as it is.
    *
    * @example
    * steps.pass({ days: 14 });
@@ -70,7 +74,8 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
   /** Sends a message, as `queue.send` does. */
   send<N extends keyof S & string>(message: N, key: JobKey, value: MessageInput<S[N]>): void;
   /**
-   * Ends a job that a step has enqueued: the first one of this name that is open.
+   * Ends a job that a step has enqueued: the first one of this name that is open. If it is due later, time passes
+   * until then.
    *
    * @param result What its handler returns. A job without a result schema has none.
    */
@@ -97,6 +102,20 @@ const chainOf = ({ name, message, code, step, cause }: ReadError): ErrorChain =>
   ...(cause === undefined ? [] : chainOf(cause)),
 ];
 
+/** A pause is shown as a sleep, so that programs which know all kinds go on compiling. */
+function openStepOf(step: StoredStep, nowMs: number): OpenStep {
+  const { kind, name, value } = step;
+  const dueInMs = leftMsOf(step, nowMs);
+  if (kind !== "retry") return { kind: kind as OpenStep["kind"], name, dueInMs };
+  const { attempts, error } = JSON.parse(String(value)) as { attempts: number; error: ReadError };
+  const told = {
+    name: error.name,
+    message: error.message,
+    ...(error.code && { code: error.code }),
+  };
+  return { kind: "sleep", name, dueInMs, pause: { attempts, error: told } };
+}
+
 const stores = new WeakMap<object, StepStore>();
 
 /** @throws {QueueError} `INVALID_OPTION` when these are none that {@link createTestSteps} has made. */
@@ -113,6 +132,7 @@ export function storeOf(steps: object): StepStore {
  * `runHandler` runs the handler until it waits, errors or ends, and records its steps here. Then let time pass, send
  * what it waits for, or end its jobs, and run it again.
  *
+ * @throws {QueueError} `INVALID_OPTION` when an option is unknown or wrong.
  * @example
  * import { createTestSteps, runHandler } from "drizzle-queue/testing";
  *
@@ -124,9 +144,16 @@ export function storeOf(steps: object): StepStore {
  */
 export function createTestSteps<M extends JobMap, S extends MessageMap>(
   queue: StepsQueue<M, S>,
+  options: {
+    /** The job's id: 1 to 10^15. Its children get the ids behind it. @default that of the first `runHandler` */
+    readonly jobId?: number | undefined;
+  } = {},
 ): TestSteps<M, S> {
+  refuseUnknownOptions("createTestSteps()", options, ["jobId"]);
+  if (options.jobId !== undefined) checkJobId("createTestSteps(): jobId", options.jobId);
   const { jobs, messages, maxPayloadBytes } = queue;
   const store = createStepStore(queue);
+  store.jobId = options.jobId;
 
   const openJob = (of: string, name: string): number => {
     const open = store.children().filter(({ end }) => end === undefined);
@@ -150,11 +177,7 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
       return store
         .steps()
         .filter(isOpen)
-        .map(({ kind, name, dueAtMs }) => ({
-          kind: (kind === "retry" ? "sleep" : kind) as OpenStep["kind"],
-          name,
-          dueInMs: dueAtMs && Math.max(0, dueAtMs - store.nowMs()),
-        }));
+        .map((step) => openStepOf(step, store.clock.nowMs()));
     },
     get jobs() {
       return store.children().map(({ id, job, end }) => ({
@@ -168,7 +191,7 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
       const ms = durationMs("steps.pass()", time);
       if (ms === undefined)
         throw invalidOption("steps.pass()", "a time such as { days: 14 }", time);
-      store.pass(ms);
+      store.clock.pass(ms);
     },
     record(name, value) {
       checkStepName(name);
