@@ -20,16 +20,29 @@ export function waitsOf({ job, waits, now }: JobCircumstances): readonly StoredS
 }
 
 /** Says what a step waits for. */
-export function waitText(
-  { kind, name, dueAt, message, key, children }: StoredStep,
-  now: Date,
-): string {
+export function waitText(step: StoredStep, now: Date): string {
+  const { kind, name, dueAt, message, key, children, error, attempts = 0 } = step;
   const until = dueAt === null ? "" : timeText(dueAt, now);
+  if (error !== undefined)
+    return `It waits for try ${attempts + 1} of step "${name}" at ${until}. The last one threw ${stepErrorText(error)}`;
   if (kind === "sleep") return `It sleeps in step "${name}" until ${until}.`;
   const atMost = until && `, until ${until} at the latest`;
   if (children !== null) return `It waits for ${childrenText(children)}${atMost}.`;
   return `It waits for message "${message}" with key "${key}"${atMost}.`;
 }
+
+/** Says in a word or two how a step or a wait has ended. */
+export function endText({ kind, hasFailed, hasLost, error, attempts }: StoredStep): string {
+  if (hasLost === true) return "lost a race";
+  if (attempts !== undefined) return attempts === 1 ? "failed" : `failed ${attempts} times`;
+  if (error !== undefined) return "threw, caught";
+  if (!hasFailed) return "done";
+  return kind === "message" ? "timed out" : "not all done";
+}
+
+/** The error of a step, in one line. */
+export const stepErrorText = ({ name, code, message }: NonNullable<StoredStep["error"]>): string =>
+  `${code ?? name}: ${message.split("\n", 1)[0]}`;
 
 /** So many jobs are named in a sentence. */
 const NAMED = 5;

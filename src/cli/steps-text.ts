@@ -1,4 +1,5 @@
 import { timeText } from "../admin/time-texts.js";
+import { endText, stepErrorText } from "../admin/wait-texts.js";
 import type { StoredChildren, StoredStep } from "../queries/steps/list-steps.js";
 import type { Output } from "./output.js";
 import { table } from "./table.js";
@@ -33,10 +34,9 @@ export function stepsText(
   ];
 }
 
-function stateText({ endedAt, hasFailed, kind }: StoredStep): string {
-  if (endedAt === null) return "waits";
-  if (!hasFailed) return "done";
-  return kind === "message" ? "timed out" : "not all done";
+function stateText(step: StoredStep): string {
+  if (step.endedAt !== null) return endText(step);
+  return step.attempts === undefined ? "waits" : `waits for try ${step.attempts + 1}`;
 }
 
 function whenText({ endedAt, dueAt, startedAt }: StoredStep, now: Date): string {
@@ -44,7 +44,8 @@ function whenText({ endedAt, dueAt, startedAt }: StoredStep, now: Date): string 
   return dueAt === null ? `since ${timeText(startedAt, now)}` : `until ${timeText(dueAt, now)}`;
 }
 
-function detailText({ children, ...step }: StoredStep): string {
+function detailText({ children, error, ...step }: StoredStep): string {
+  if (error !== undefined) return stepErrorText(error);
   if (children !== null) return childrenText(children);
   return "value" in step ? JSON.stringify(step.value) : "";
 }

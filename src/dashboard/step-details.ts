@@ -1,6 +1,7 @@
 import { harmlessJson } from "../admin/harmless-text.js";
 import type { StoredChildren, StoredStep } from "../admin/index.js";
 import { lengthText } from "../admin/time-texts.js";
+import { endText, stepErrorText } from "../admin/wait-texts.js";
 import { html, type Markup } from "./html.js";
 import type { PageRequest } from "./page-request.js";
 import { quantity } from "./queue-table.js";
@@ -11,19 +12,23 @@ const SHOWN_CHARACTERS = 1_000;
 
 /** How a step has ended, or until when it waits. */
 export function stepState(step: StoredStep, now: Date): Markup {
-  const { kind, startedAt, endedAt, dueAt, hasFailed } = step;
+  const { startedAt, endedAt, dueAt, hasFailed, hasLost } = step;
   if (endedAt === null)
-    return html`<span class="badge">${kind === "sleep" ? "sleeps" : "waits"}</span>${dueAt !== null && html` until ${fullMoment(dueAt, now)}`}`;
-  const [state, text] = hasFailed
-    ? ["failed", kind === "message" ? "timed out" : "not all done"]
-    : ["done", "done"];
+    return html`<span class="badge">${openText(step)}</span>${dueAt !== null && html` until ${fullMoment(dueAt, now)}`}`;
+  const state = hasFailed ? "failed" : hasLost === true ? "cancelled" : "done";
   const ms = Number(endedAt) - Number(startedAt);
-  return html`<span class="badge ${state}">${text}</span>${ms >= 1_000 && ` after ${lengthText(ms)}`}`;
+  return html`<span class="badge ${state}">${endText(step)}</span>${ms >= 1_000 && ` after ${lengthText(ms)}`}`;
 }
 
-/** What a step waited for, and its value if payloads are shown. */
+function openText({ kind, attempts }: StoredStep): string {
+  if (attempts !== undefined) return `waits for try ${attempts + 1}`;
+  return kind === "sleep" ? "sleeps" : "waits";
+}
+
+/** What a step waited for or threw, and its value if payloads are shown. */
 export function stepDetails(request: PageRequest, step: StoredStep): Markup | undefined {
-  const { name, message, key, children, valueBytes } = step;
+  const { name, message, key, children, valueBytes, error } = step;
+  if (error !== undefined) return html`<br><small class="error">${stepErrorText(error)}</small>`;
   if (children !== null) return childList(request, children);
   // Unless the handler gives it another one, that is its name.
   const isNamedSo = name === `${message} ${key}`;

@@ -62,7 +62,8 @@ export function openShop(room: Room, ...failing: string[]) {
   const handlers = { ...leaves, flow, latest: flow } as unknown as Handlers;
   const add = async (name: Name, input: string, options?: Options): Promise<number> =>
     (await queue.enqueueNow(room.db, name as "flow", input, options)).id;
-  const drain = () => drainJobs({ queue, db: room.db, handlers, timeoutMs: 25_000 });
+  const drain = (runsScheduled = false) =>
+    drainJobs({ queue, db: room.db, handlers, runsScheduled, timeoutMs: 25_000 });
   return {
     down,
     effects,

@@ -114,18 +114,18 @@ const runsAgain = (action: JobAction | undefined): boolean =>
   goesOn(action) || action === "restart";
 
 /** Whether a step of the job no longer counts, since a new one takes its place. */
-const loses = (action: JobAction | undefined, wait: FamilyWait | undefined): boolean =>
+const forgets = (action: JobAction | undefined, wait: FamilyWait | undefined): boolean =>
   action === "rewind"
     ? wait?.isRewound === true
     : action === "restart" || action === "replace" || action === "repeat";
 
-const lostWaits = (job: FamilyJob, members: Members): readonly FamilyWait[] =>
-  job.waits.filter((wait) => loses(members.get(job.id), wait));
+const forgottenWaits = (job: FamilyJob, members: Members): readonly FamilyWait[] =>
+  job.waits.filter((wait) => forgets(members.get(job.id), wait));
 
 /** Whether the step that waits for a child no longer counts. */
-function isLost(families: Families, link: Parent, members: Members): boolean {
+function isForgotten(families: Families, link: Parent, members: Members): boolean {
   const parent = parentOf(families, link);
-  return parent !== undefined && loses(members.get(parent.id), waitOf(parent, link));
+  return parent !== undefined && forgets(members.get(parent.id), waitOf(parent, link));
 }
 
 const VERDICTS: readonly unknown[] = ["FailJob", "JobFailedError", "StepFailedError"];
@@ -145,20 +145,6 @@ const gaveUpOver = (job: FamilyJob, wait: FamilyWait): boolean =>
     : wait.kind === "error" && wait.name === job.error.step);
 
 /**
- * Whether the function went on from a failure to a step that only threw, and so has no row. That is assumed if the requeue
- * goes back to such a step. It is also assumed of a step's final failure, if the job ended with another step's error.
- */
-function endedInFallback(
-  { error, waits }: FamilyJob,
-  wait: FamilyWait,
-  action?: JobAction,
-): boolean {
-  if (action === "rewind" && !waits.some(({ isRewound }) => isRewound)) return true;
-  if (wait.kind !== "error" || error?.step === undefined) return false;
-  return error.step !== wait.name && error.name !== "StepFailedError";
-}
-
-/**
  * Whether a wait is open, or its failure may be why the job ended.
  *
  * If the function began a step after a failure, it has handled that: a second try could run both branches, such as a
@@ -166,11 +152,12 @@ function endedInFallback(
  * the step to go back to.
  */
 function isUnhandled(job: FamilyJob, wait: FamilyWait, action: JobAction | undefined): boolean {
-  if (!goesOn(action) || loses(action, wait)) return false;
+  if (!goesOn(action) || forgets(action, wait)) return false;
   if (wait.isOpen) return true;
   if (!wait.hasFailed) return false;
-  if (!wait.wentOn) return !endedInFallback(job, wait, action);
-  return action === "resume" && gaveUpOver(job, wait);
+  if (action === "resume") return !wait.wentOn || gaveUpOver(job, wait);
+  // A named step that only threw has no row, and may be the fallback of any failure.
+  return !wait.wentOn && job.waits.some(({ isRewound }) => isRewound);
 }
 
 const unhandledWaits = (job: FamilyJob, members: Members): readonly FamilyWait[] =>
@@ -194,7 +181,7 @@ function membersOf(
   const ofRoot = anew ? "restart" : from === undefined ? "resume" : "rewind";
   const members = new Map<number, JobAction>([[root.id, ofRoot]]);
 
-  /** What becomes of a child whose parent loses the step that waits for it. */
+  /** What becomes of a child whose parent forgets the step that waits for it. */
   const afterRestart = (child: FamilyJob): JobAction => {
     if (child.status === "done") return "repeat";
     if (!child.hasIdempotencyKey) return "replace";
@@ -202,7 +189,7 @@ function membersOf(
     if (isOpen(child)) return "keep";
     const isShared = child.parents.some((link) => {
       const parent = parentOf(families, link);
-      return parent !== undefined && !parent.isReplaced && !isLost(families, link, members);
+      return parent !== undefined && !parent.isReplaced && !isForgotten(families, link, members);
     });
     return isShared ? "resume" : "replace";
   };
@@ -218,7 +205,7 @@ function membersOf(
     if (job === undefined) continue;
     for (const child of childrenOf(families, unhandledWaits(job, members)).filter(isOver))
       add(child, "resume");
-    for (const child of childrenOf(families, lostWaits(job, members)))
+    for (const child of childrenOf(families, forgottenWaits(job, members)))
       add(child, afterRestart(child));
   }
   return members;
@@ -229,15 +216,15 @@ function objectionsTo(families: Families, members: Members): readonly Objection[
   const where = (fits: (action: JobAction | undefined) => boolean): readonly FamilyJob[] =>
     jobs.filter(({ id }) => fits(members.get(id)));
   const handled = where(runsAgain).flatMap((job) => whyHandled(families, job, members) ?? []);
-  const losesAll = (job: FamilyJob): boolean =>
+  const forgetsAll = (job: FamilyJob): boolean =>
     members.get(job.id) === "rewind" && job.waits.every(({ isRewound }) => isRewound);
   const gaveUpAfterSteps = where(goesOn)
-    .filter((job) => !losesAll(job))
+    .filter((job) => !forgetsAll(job))
     .flatMap((job) =>
       gaveUpAfter(job).map((step): Objection => ({ answer: "gave_up", job, step })),
     );
   const beginAnew = where((action) => action !== "resume" && action !== "keep");
-  const waits = beginAnew.flatMap((job) => lostWaits(job, members).filter(hasDoneKeys));
+  const waits = beginAnew.flatMap((job) => forgottenWaits(job, members).filter(hasDoneKeys));
   const keysTaken: readonly Objection[] =
     waits.length > 0 ? [{ answer: "keys_taken", waits, mayBeUndone: beginAnew.some(mayUndo) }] : [];
   return [...handled.slice(0, 1), ...gaveUpAfterSteps.slice(0, 1), ...keysTaken];
@@ -288,7 +275,7 @@ function whyHandled(
 /** Whether a parent that goes on will wait for its child, in the same step or in a new one. */
 function waitsAgain(parent: FamilyJob, link: Parent, action: JobAction | undefined): boolean {
   const wait = waitOf(parent, link);
-  return wait !== undefined && (loses(action, wait) || isUnhandled(parent, wait, action));
+  return wait !== undefined && (forgets(action, wait) || isUnhandled(parent, wait, action));
 }
 
 /** Undefined if the parent still waits for its child, or has failed with the child's failure. */
@@ -358,22 +345,41 @@ const otherParents = (families: Families, members: Members): readonly OtherParen
       }),
     );
 
-/**
- * A job that goes on forgets what has failed, or it would fail at the same place again. It also forgets the pauses of
- * steps, since these count the tries.
- */
+/** What becomes of the steps of a job that goes on. */
 function whenResumed(
   job: FamilyJob,
   members: Members,
 ): readonly (readonly [id: number, WaitAction])[] {
-  const action = members.get(job.id);
-  return job.waits.flatMap((wait): readonly (readonly [number, WaitAction])[] => {
-    const { id, kind, hasFailed, isOverdue, children } = wait;
-    if (kind === "retry" || loses(action, wait)) return [[id, "forget"]];
-    if (!isUnhandled(job, wait, action)) return [];
-    if (kind === "error" || children?.areGone === true) return [[id, "forget"]];
-    return hasFailed || isOverdue || children !== null ? [[id, "begin"]] : [];
+  const changed = job.waits.flatMap((wait) => {
+    const action = actionOfWait(job, wait, members.get(job.id));
+    return action === undefined ? [] : [{ ...wait, action }];
   });
+  // A race whose winner runs again is open again. A sleep or a time-out that has lost it would win at once.
+  const sinceUs = Math.min(...changed.flatMap(({ endedAtUs }) => endedAtUs ?? []));
+  const losers = job.waits.filter(
+    ({ kind, hasLost, endedAtUs }) => hasLost && kind !== "jobs" && Number(endedAtUs) >= sinceUs,
+  );
+  return [
+    ...changed.map(({ id, action }) => [id, action] as const),
+    ...losers.map(({ id }) => [id, "forget"] as const),
+  ];
+}
+
+/**
+ * A job that goes on forgets what has failed, or it would fail at the same place again. It also forgets the pauses of
+ * steps, since these count the tries.
+ */
+function actionOfWait(
+  job: FamilyJob,
+  wait: FamilyWait,
+  ofJob: JobAction | undefined,
+): WaitAction | undefined {
+  const { kind, hasFailed, isOverdue, children } = wait;
+  if (kind === "retry" || forgets(ofJob, wait)) return "forget";
+  if (!isUnhandled(job, wait, ofJob)) return undefined;
+  if (kind === "error") return "forget";
+  if (children !== null) return children.areGone ? "forget" : "begin";
+  return hasFailed || isOverdue ? "begin" : undefined;
 }
 
 function endedAncestors(families: Families, job: FamilyJob): readonly FamilyJob[] {
@@ -393,7 +399,7 @@ function parentStepOf(
   members: Members,
   waits: ReadonlyMap<number, WaitAction>,
 ): number | null {
-  const left = parents.filter((link) => !isLost(families, link, members));
+  const left = parents.filter((link) => !isForgotten(families, link, members));
   const waiting = left.filter((link) => {
     const parent = parentOf(families, link);
     return waits.has(link.stepId) || (parent !== undefined && waitOf(parent, link)?.isOpen);

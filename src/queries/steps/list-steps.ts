@@ -1,6 +1,7 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { StepKind } from "../../tables/step-kinds.js";
+import type { StoredCause } from "../../tables/stored-error.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { instant, instantOrNull } from "../operate/stored-job.js";
 import { template } from "../template.js";
@@ -31,19 +32,28 @@ export interface StoredChildren {
   readonly first: readonly StoredChild[];
 }
 
-/** A step as it is stored: one that has ended, or a wait that the job is in. */
+/**
+ * A step as it is stored: one that has ended, or a wait that the job is in. An error that the function has gone past has
+ * an entry of its own, so a name may come several times.
+ */
 export interface StoredStep {
-  /** `step` a function that has run · `sleep` · `message` a wait for a message · `jobs` a wait for other jobs. */
+  /** `step` a function that has run · `sleep` also the pause between two tries of a step · `message` a wait for a message · `jobs` a wait for other jobs. */
   readonly kind: Exclude<StepKind, "start" | "retry" | "error">;
   readonly name: string;
-  /** When the wait began, or the call of the function that succeeded. */
+  /** When the wait began, or the call of the function that succeeded or threw. */
   readonly startedAt: Date;
   /** When a sleep is over, or a wait times out. Null without a time. */
   readonly dueAt: Date | null;
   /** Null: the job waits for it. */
   readonly endedAt: Date | null;
-  /** Whether the wait has timed out, or not all its jobs have succeeded. */
+  /** Whether the function threw, the wait has timed out, or not all its jobs have succeeded. */
   readonly hasFailed: boolean;
+  /** What the function of the step threw. In a pause, that is the error of the last try. */
+  readonly error?: Pick<StoredCause, "name" | "message" | "code">;
+  /** How often a step with options was tried: before this pause, or before it failed for good. */
+  readonly attempts?: number;
+  /** True if the wait has lost a `step.race`. Its jobs run on. */
+  readonly hasLost?: boolean;
   /** The message that a step of kind `message` waits for. */
   readonly message: string | null;
   readonly key: string | null;
@@ -91,26 +101,57 @@ const childList = (children: string): string => `(
   from (${children}) as child
 )`;
 
+/** SQL for the name of the step to which a row belongs. The name of an error begins with its number. */
+export const STEP_NAME =
+  "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";
+
+/** SQL for whether a row is a wait that has lost a race. */
+export const HAS_LOST =
+  "(kind in ('sleep', 'message', 'jobs') and ended_at is not null and position is null)";
+
+/** So much is listed of an error's message: a job may have thousands. */
+const MESSAGE_LENGTH = 500;
+
+/** What only some rows have. */
+const extras = `json_strip_nulls(case
+  when kind in ('error', 'retry') then json_build_object('attempts', value -> 'attempts', 'error', json_build_object(
+    'name', value #> '{error,name}', 'message', left(value #>> '{error,message}', ${MESSAGE_LENGTH}), 'code', value #> '{error,code}'
+  ))
+  when ${HAS_LOST} then json_build_object('hasLost', true)
+end)`;
+
+const HAS_VALUE = "kind in ('step', 'message')";
+
+/**
+ * The rows that are listed. A pause counts until it is over. An error is open only after a requeue of 0.2.0, which has
+ * taken it back. A wait that has lost comes behind what had ended by then.
+ */
+const listed = `
+  select *, coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
+  from {steps} as step
+  where job_id = $job_id::bigint and ${isOwnStep("step")} and (ended_at is null or not $only_open::boolean)
+    and case kind when 'start' then false when 'retry' then ended_at is null when 'error' then ended_at is not null else true end`;
+
 const text = `
   select json_build_object(
     'steps', (select coalesce(json_agg(json_build_object(
-      'kind', kind, 'name', name, 'message', message, 'key', key, 'hasFailed', has_failed,
+      'kind', case kind when 'error' then 'step' when 'retry' then 'sleep' else kind end, 'name', ${STEP_NAME},
+      'message', message, 'key', key, 'hasFailed', has_failed or kind = 'error', 'extras', ${extras},
       'startedAt', date_part('epoch', started_at) * 1000, 'dueAt', date_part('epoch', due_at) * 1000,
       'endedAt', date_part('epoch', ended_at) * 1000,
-      'valueBytes', case when kind <> 'jobs' and value is not null then pg_column_size(value) else 0 end,
-      'given', case when kind <> 'jobs' and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
+      'valueBytes', case when ${HAS_VALUE} and value is not null then pg_column_size(value) else 0 end,
+      'given', case when ${HAS_VALUE} and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
       'children', case when children is not null then jsonb_build_object(
         'name', children ->> 'name',
         'count', ${childCount("step")},
-        'open', case when ended_at is null then (select count(*) from (${openJobsOf("step")}) as open) else 0 end,
+        'open', case when ended_at is null or ${HAS_LOST} then (select count(*) from (${openJobsOf("step")}) as open) else 0 end,
         'first', coalesce(case
           when ${childCount("step")} <= ${CHILDREN_LISTED} then ${childList(ofFew)}
-          when ended_at is not null then ${childList(ofEnded)}
+          when ended_at is not null and not ${HAS_LOST} then ${childList(ofEnded)}
           else ${childList(`select id, status, id as place from (${openJobsOf("step")} order by id limit ${CHILDREN_LISTED}) as open`)}
         end, '[]')
       ) end
-    ) order by position, id), '[]') from {steps} as step
-      where job_id = $job_id::bigint and ${isOwnStep("step")} and kind not in ('start', 'retry', 'error') and (ended_at is null or not $only_open::boolean)),
+    ) order by rank, position, kind <> 'error', id), '[]') from (${listed}) as step),
     'parent', (
       select json_build_object('id', parent.id, 'name', parent.name, 'status', parent.status, 'isWaiting', step.ended_at is null)
       from {jobs} as job join {steps} as step on step.id = job.parent_id join {jobs} as parent on parent.id = step.job_id
@@ -124,6 +165,7 @@ type StepJson = Omit<StoredStep, "startedAt" | "dueAt" | "endedAt" | "value"> & 
   readonly endedAt: number | null;
   /** The value in an array: JSON has no undefined. */
   readonly given: readonly [value: unknown] | null;
+  readonly extras: Pick<StoredStep, "error" | "attempts" | "hasLost"> | null;
 };
 
 /** What a job without steps has, for those who know that without asking. */
@@ -154,9 +196,10 @@ export function listSteps(
   };
 }
 
-function stepOf({ startedAt, dueAt, endedAt, given, ...told }: StepJson): StoredStep {
+function stepOf({ startedAt, dueAt, endedAt, given, extras: more, ...told }: StepJson): StoredStep {
   return {
     ...told,
+    ...more,
     startedAt: instant(startedAt),
     dueAt: instantOrNull(dueAt),
     endedAt: instantOrNull(endedAt),

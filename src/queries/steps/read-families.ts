@@ -12,6 +12,7 @@ import { type Template, template } from "../template.js";
 import { childEnds } from "./child-ends.js";
 import { childIds, childKeys, isListedChild, listedChildren } from "./child-ids.js";
 import { isOwnStep } from "./left-over.js";
+import { HAS_LOST, STEP_NAME } from "./list-steps.js";
 
 /** A job, with what a requeue has to know of its waits and its parents. */
 export interface FamilyJob {
@@ -34,7 +35,7 @@ export interface FamilyJob {
   /** The steps that wait for it, or did. A job with an idempotency key may have several. */
   readonly parents: readonly Parent[];
   /**
-   * Its waits that are open or have failed, and the final failures and pauses of steps that have not succeeded. To begin
+   * Its waits that are open, have failed or have lost a race, and the final failures and pauses of steps that have not succeeded. To begin
    * anew, also all other waits that have children. To go back to a step, all its steps.
    */
   readonly waits: readonly FamilyWait[];
@@ -50,12 +51,16 @@ export interface Parent {
 /** A row of a job's steps. Mostly it is a wait: a sleep, or a wait for a message or for children. */
 export interface FamilyWait {
   readonly id: number;
-  readonly kind: StepKind | "error" | "retry";
+  readonly kind: StepKind;
   /** The name of its step. */
   readonly name: string;
   readonly isOpen: boolean;
   /** Whether it has timed out, not all its children have succeeded, or it is the final failure of a step. */
   readonly hasFailed: boolean;
+  /** Whether it has lost a `step.race`. */
+  readonly hasLost: boolean;
+  /** In microseconds since 1970. Null while it is open. */
+  readonly endedAtUs: number | null;
   /** Whether it waits for a message, and its time is over. */
   readonly isOverdue: boolean;
   /** Whether no wait of its job has failed after it. */
@@ -118,53 +123,58 @@ const children = (readsJournal: boolean): string => `
 /**
  * The `own` rows of `job`.
  *
- * - The name of an error begins with its number.
- * - A `start` row counts from when it was written: a requeue that goes back to a step forgets what came after a failure,
- *   and that failure stays handled.
+ * A row follows another if its `after_position` has reached that one's position. Rows of 0.2.0 have none, and their
+ * `bare_start` is compared with the other's end. So is the time when a `start` row was written: a requeue that goes back
+ * to a step forgets what followed a failure, and that failure stays handled.
  */
 const own = `
   own as (
-    select id, kind, message, children, value, due_at, ended_at, has_failed,
-      case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end as name,
-      case when kind = 'start' then ended_at else started_at end as started_at,
-      kind in ('sleep', 'message', 'jobs') and ended_at is not null and position is null as has_lost
+    select id, kind, ${STEP_NAME} as name, message, children, value, position, after_position, started_at, due_at, ended_at,
+      has_failed, ${HAS_LOST} as has_lost,
+      case when kind = 'start' then ended_at when after_position is null then started_at end as bare_start
     from {steps} as step where job_id = job.id and ${isOwnStep("step")}
   )`;
 
-/**
- * Marks the rows of the step `$from`, and all that began after its first end. What ran beside it cannot depend on it.
- * Sleeps and time-outs that have lost a race since then begin again too, or they would win it at once.
- */
+/** Marks the rows of the step `$from`, and all that follow its first end. What ran beside it cannot depend on it. */
 const marked = `
   marked as (
     select own.*, (
-      name = $from::text or started_at > named.ended_at or has_lost and children is null and own.ended_at >= named.ended_at
+      name = $from::text or coalesce(after_position >= named.position, started_at > named.ended_at)
     ) is true as is_rewound
-    from own, (select min(ended_at) as ended_at from own where name = $from::text and kind <> 'retry') as named
+    from own, (
+      select min(position) as position, min(ended_at) as ended_at from own where name = $from::text and kind <> 'retry'
+    ) as named
   )`;
 
-/** The waits of `job`. One that has failed and is open again, since its child was requeued, stays the last failure. */
+/** Whether a row that fits follows the row at hand. */
+const isFollowed = (fits: string): string => `(
+  position <= max(after_position) filter (where ${fits}) over () or ended_at < max(bare_start) filter (where ${fits}) over ()
+) is true`;
+
+/**
+ * The waits of `job`. One that has failed and is open again, since its child was requeued, stays the last failure.
+ *
+ * The row of an error names the `next` step that the function took, also if that only threw.
+ */
 const waits = (readsJournal: boolean): string => `
   with ${own}, ${marked}
   select coalesce(json_agg(json_build_object(
-    'id', id, 'kind', kind, 'name', name, 'isOpen', ended_at is null, 'hasFailed', has_failed and not has_lost,
+    'id', id, 'kind', kind, 'name', name, 'isOpen', ended_at is null, 'hasFailed', has_failed, 'hasLost', has_lost,
+    'endedAtUs', date_part('epoch', ended_at) * 1e6,
     'isOverdue', (message is not null and due_at <= statement_timestamp()) is true,
     'isLastFailure', has_failed and coalesce(ended_at, 'infinity') = last_failure,
-    'wentOn', (has_lost or ended_at < last_start) is true, 'wentOnWell', (ended_at < last_good_start) is true,
-    'isRewound', is_rewound,
+    'wentOn', went_on or has_lost or (kind = 'error' and value ? 'next'), 'wentOnWell', went_on_well, 'isRewound', is_rewound,
     'children', case when children is not null and $with_children::boolean then (${children(readsJournal)}) end
   ) order by id), '[]')
   from (
-    select *, max(started_at) over () as last_start,
-      max(started_at) filter (
-        where ended_at is not null and not has_failed and not has_lost and kind not in ('error', 'retry')
-      ) over () as last_good_start,
+    select *, ${isFollowed("true")} as went_on,
+      ${isFollowed("position is not null and not has_failed and kind not in ('error', 'retry')")} as went_on_well,
       max(coalesce(ended_at, 'infinity')) filter (where has_failed) over () as last_failure,
       bool_or(kind = 'step' and not is_rewound) over (partition by name) as has_succeeded
     from marked
   ) as step
   where case kind when 'start' then false when 'retry' then not has_succeeded else
-    ended_at is null or has_failed or $from::text is not null
+    ended_at is null or has_failed or has_lost or $from::text is not null
       or ($anew::boolean and $with_children::boolean and children is not null)
   end`;
 
