@@ -15,6 +15,8 @@ import type { DriverAnswer } from "./kept.js";
  * | NUL or half an emoji in a text | U+FFFD, since PostgreSQL cannot store them |
  *
  * @example
+ * import type { StepValue } from "drizzle-queue/worker";
+ *
  * const logged = <T>(name: string, run: () => Promise<T>): Promise<StepValue<T>> => {
  *   console.log(name);
  *   return step(name, run);
