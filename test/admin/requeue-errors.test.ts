@@ -144,7 +144,7 @@ describe("a requeue", () => {
       await step.waitFor("answer", "ada");
     });
     const requeue = async (): Promise<void> => {
-      expect(await previous.createAdmin({}).requeue(room.db, id)).toBe("requeued");
+      expect(await previous.createAdmin({ queue }).requeue(room.db, id)).toBe("requeued");
       await shop.drain();
     };
     await requeue();
