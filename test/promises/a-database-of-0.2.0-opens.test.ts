@@ -57,7 +57,16 @@ describe("on a database that 0.2.0 has filled, the present release", () => {
     expect(empty).toEqual(["queue_workers"]);
     await upgradeTables(database);
     expect(await rowsOfTables()).toMatchObject(rows);
-    expect(await readBy(present)).toMatchObject(read);
+    // New is the count of children, where 0.2.0 had no progress.
+    const counted = new Map([
+      [idOf("has a child"), { done: 0, of: 1 }],
+      [idOf("fans out"), { done: 1, of: 2 }],
+    ]);
+    const jobs = read.jobs.map((job) => ({
+      ...job,
+      progress: job?.progress ?? counted.get(job?.id ?? 0) ?? null,
+    }));
+    expect(await readBy(present)).toMatchObject({ ...read, jobs });
     const abandoned = await admin.getJob(database.db, idOf("is abandoned"));
     expect(abandoned).toMatchObject({ status: "running", progress: { done: 1, of: 2 } });
   });
