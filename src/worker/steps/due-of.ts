@@ -1,3 +1,4 @@
+import { databaseTime } from "../../enqueue/enqueue-options.js";
 import { MAX_DELAY_MS, QueueError } from "../../errors.js";
 import { type Duration, timeLeftMs } from "../../options/duration.js";
 import { invalidOption } from "../../options/option-checks.js";
@@ -42,6 +43,6 @@ function dueAt(of: string, date: Date): Due {
   const atMs = date instanceof Date ? date.getTime() : Number.NaN;
   // PostgreSQL cannot read the earliest times of JavaScript.
   if (atMs <= Date.now() + MAX_DELAY_MS)
-    return { dueAt: new Date(Math.max(0, atMs)).toISOString() };
+    return { dueAt: databaseTime(new Date(Math.max(0, atMs))) };
   throw invalidOption(of, "a valid Date, at most ten years from now", date);
 }
