@@ -9,10 +9,7 @@ const ANSWERS: ReadonlyMap<string, string> = new Map([
   ["child", "enqueued by steps of these: they go on"],
   ["requeued", "queued again"],
   ["despite_handled", "queued again, although its parent went on without it, or has ended"],
-  [
-    "despite_gave_up",
-    "queued again, although it gave up after steps that may have undone earlier ones",
-  ],
+  ["despite_gave_up", "queued again, although later steps or a follow-up may have undone its work"],
   [
     "despite_keys_taken",
     "queued again; its children that are done under an idempotency key do not run again",
@@ -23,7 +20,7 @@ const ANSWERS: ReadonlyMap<string, string> = new Map([
   ],
   [
     "gave_up",
-    "skipped: it gave up after steps that may have undone earlier ones, so decide on its page",
+    "skipped: later steps or a follow-up may have undone its work, so decide on its page",
   ],
   ["replaced", "left as it was: its parent began anew, and has replaced it"],
   [

@@ -208,7 +208,7 @@ function jobsColumns() {
     sequenceNumber: bigint("sequence_number", { mode: "number" }),
     // When its parent began anew, and so gave up this job for another one. It is never requeued.
     replacedAt: instant("replaced_at"),
-    // When a worker last enqueued its `whenCancelled` job. A requeue leaves it as it is.
+    // When a worker enqueued its `whenCancelled` job.
     followedUpAt: instant("followed_up_at"),
   };
 }

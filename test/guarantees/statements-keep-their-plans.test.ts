@@ -156,6 +156,13 @@ async function fill(): Promise<void> {
     `insert into queue_processed_keys (name, idempotency_key, job_id, input_hash, expires_at)
        select name, idempotency_key, id, input_hash, finished_at from queue_jobs where idempotency_key is not null and status = 'done'`,
   );
+  // Cancelled jobs that have had their follow-ups, and others whose name has none.
+  await database.pool.query(
+    `insert into queue_processed_keys (name, idempotency_key, job_id, processed_at) values ('note', '', 0, now() - interval '1 day');
+     insert into queue_jobs (queue, name, payload, status, outcome, finished_at, followed_up_at)
+       select 'default', name, '{}', 'cancelled', 'cancelled', now(), case when name = 'note' then now() end
+       from generate_series(1, 5000), unnest('{note, other}'::text[]) as name`,
+  );
 }
 
 describe("with a million rows no statement of a worker reads a whole table or walks what it was not asked for", () => {

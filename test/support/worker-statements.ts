@@ -7,6 +7,7 @@ import type { NewJob } from "../../src/queries/enqueue/enqueue-parts.js";
 import { findNextDue } from "../../src/queries/operate/find-next-due.js";
 import { oldJobs, oldProcessedKeys } from "../../src/queries/operate/prune-rows.js";
 import { unblockHeads } from "../../src/queries/ordering/unblock-heads.js";
+import { cancelFollowUps } from "../../src/queries/settle/cancel-follow-ups.js";
 import { guardJob } from "../../src/queries/settle/guard-job.js";
 import { settleJobs } from "../../src/queries/settle/settle.js";
 import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
@@ -129,6 +130,15 @@ export const STATEMENTS: readonly (readonly [
         })),
       ),
   ],
+  ["find cancelled jobs", (executor) => cancels.find(executor, 20, [])],
+  [
+    "follow up cancelled jobs",
+    (executor, ids) =>
+      cancels.enqueue(
+        executor,
+        ids.map((id) => ({ id, version: "1", followUp: followUpOf(id) })),
+      ),
+  ],
   [
     "renew",
     (executor, ids) =>
@@ -183,6 +193,7 @@ export const STATEMENTS: readonly (readonly [
         limits: [],
         hasOrderRules: false,
         hasMessages: false,
+        cancelNames: ["note"],
         staysAwayMs: 0,
       })(executor, "quick"),
   ],
@@ -209,6 +220,7 @@ export const STATEMENTS: readonly (readonly [
 
 const claim = claimJobs(tables);
 const settle = settleJobs(tables);
+const cancels = cancelFollowUps(tables, ["note", "report"]);
 
 const item = (id: number, settlement: Settlement) => ({
   id,

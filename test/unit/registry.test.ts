@@ -58,6 +58,7 @@ describe("defineJob", () => {
     ["idempotencyKey", { idempotencyKey: "id" }],
     ["result", { result: {} }],
     ["whenFailed", { whenFailed: "" }],
+    ["whenCancelled", { whenCancelled: 7 }],
     ['"lease"', { lease: 5 }],
     ["payload", { payload: { parse: () => 1 } }],
   ])("refuses a wrong %s by name: %j", (named, options) => {
@@ -76,6 +77,14 @@ describe("defineJob", () => {
   test.each([[undefined], [null], [5]])("refuses %s in place of a definition", (spec) => {
     expect(() => defineJob(spec as never)).toThrow(invalid("defineJob()"));
   });
+});
+
+test("whenCancelled is refused where it names no job, or its own", () => {
+  const naming = (whenCancelled: string) => ({
+    a: defineJob({ payload: z.object({}), whenCancelled }),
+  });
+  expect(() => defineJobs(naming("b"))).toThrow(invalid("whenCancelled names no job"));
+  expect(() => defineJobs(naming("a"))).toThrow(invalid("goes in a ring: a, a."));
 });
 
 describe("whenFailed", () => {

@@ -1,3 +1,4 @@
+import { drizzle } from "drizzle-orm/node-postgres";
 import {
   cancelledJob,
   createQueue,
@@ -11,9 +12,11 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, type defineHandlers, type WorkerSettings } from "drizzle-queue/worker";
+import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { runCommand } from "../cli/command-line.js";
+import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 
@@ -27,6 +30,7 @@ const queue = createQueue({
     trip: defineJob({ ...settings, earlierNames: ["tour"], whenCancelled: "undo" }),
     quick: defineJob({ ...settings, leaseMs: 1_500, whenCancelled: "undo" }),
     plain: defineJob(settings),
+    keyed: defineJob({ ...settings, idempotencyKey: (text) => text }),
     undo: defineJob({ payload: cancelledJob(payload), queue: "undoing" }),
   }),
 });
@@ -66,6 +70,7 @@ const handlers = {
   trip: flow,
   quick: flow,
   plain: flow,
+  keyed: flow,
   undo: ({ payload: cancelled }) => void undone.push(cancelled),
 } satisfies Handlers;
 const drain = () => drainJobs({ queue, db: room.db, handlers, timeoutMs: 10_000 });
@@ -140,13 +145,23 @@ describe("the follow-up of a cancelled job", () => {
     expect(undoneIds()).toEqual([retry, lost, asked]);
   });
 
-  test("comes again for a second cancel", async () => {
+  test("comes again for each cancel after a requeue, also by hand", async () => {
     const id = await cancelSleeper();
     await drain();
     await admin.requeue(room.db, id);
+    await room.rows(
+      "update queue_jobs set status = 'cancelled', outcome = 'cancelled', finished_at = now() where id = $1",
+      [id],
+    );
+    await drain();
+    // As 0.2.0 requeues.
+    await room.rows(
+      "update queue_jobs set status = 'queued', outcome = null, finished_at = null, cancel_requested_at = null where id = $1",
+      [id],
+    );
     await admin.cancel(room.db, id);
     await drain();
-    expect(undoneIds()).toEqual([id, id]);
+    expect(undoneIds()).toEqual([id, id, id]);
   });
 
   test("comes once for each of many jobs, though three workers search", async () => {
@@ -276,6 +291,89 @@ describe("the follow-up of a cancelled job", () => {
     await worker.stop();
     expect(undoneIds()).toEqual(ids);
   });
+});
+
+describe("a requeue of a cancelled job", () => {
+  test("by a filter skips it once it has had its follow-up, and its parent too", async () => {
+    flows["parent"] = ({ step }) => step.job("trip", "sleeps");
+    const parent = await enqueue("parent", "plain");
+    const [alone, plain] = [await cancelSleeper(), await enqueue("later", "plain")];
+    await admin.cancelMany(room.db, [parent, alone + 1, plain]);
+    await drain();
+    const note = expect.stringContaining("has had a follow-up");
+    expect(await admin.requeueMany(room.db, [parent, alone, plain])).toMatchObject([
+      { answer: "gave_up", note },
+      { answer: "gave_up", note },
+      { answer: "requeued" },
+    ]);
+    expect(await admin.requeueMany(room.db, [alone], { anew: true })).toMatchObject([
+      { answer: "requeued" },
+    ]);
+  });
+
+  test("takes the cancel back if no worker has seen that", async () => {
+    const id = await cancelSleeper();
+    expect(await admin.requeueMany(room.db, [id])).toMatchObject([{ answer: "requeued" }]);
+    await drain();
+    expect(undone).toEqual([]);
+  });
+
+  test("forgets no step before the follow-up has it", async () => {
+    const id = await cancelSleeper();
+    expect(await admin.requeue(room.db, id, { anew: true })).toBe("busy");
+    expect(await admin.requeue(room.db, id, { from: "mail" })).toBe("busy");
+    await drain();
+    expect(await admin.requeue(room.db, id, { anew: true })).toBe("requeued");
+    expect(undone).toMatchObject([{ id, steps: [{ name: "hotel" }, { name: "mail" }] }]);
+  });
+
+  test("does not begin anew with children that are done under a key, which the follow-up may have undone", async () => {
+    flows["parent"] = async ({ step }) => {
+      await step.job("keyed", "flight");
+      await step.sleep("a week", { days: 7 });
+    };
+    const id = await enqueue("parent");
+    await drain();
+    await admin.cancel(room.db, id);
+    await drain();
+    expect(await admin.requeue(room.db, id, { anew: true })).toBe("keys_taken");
+  });
+});
+
+test.each([
+  ["when_cancelled_since", "gets no answer"],
+  ["find_cancelled", "gets no answer"],
+  ["read_cancelled_steps", "gets no answer"],
+  ["follow_up_cancelled", "never arrives"],
+  ["follow_up_cancelled", "gets no answer"],
+])("there is one follow-up although %s %s", async (statement, fault) => {
+  const id = await cancelSleeper();
+  await room.rows("update queue_processed_keys set expires_at = now() + interval '1 day'");
+  const proxy = await createTcpProxy(room.url);
+  let sentOver: number | undefined;
+  let isCut = false;
+  proxy.intercept((chunk, direction, connection) => {
+    const isIt = direction === "toServer" && chunk.includes(`drizzle_queue_${statement}`);
+    if (isIt) sentOver ??= connection.id;
+    const strikes = fault === "never arrives" ? isIt : direction === "toClient";
+    if (isCut || !strikes || sentOver !== connection.id) return "pass";
+    isCut = true;
+    connection.cut();
+    return "drop";
+  });
+  const pool = new pg.Pool({ connectionString: proxy.url });
+  const { listener: instrumentation } = room.spy;
+  const db = drizzle(pool);
+  const worker = createWorker({ queue, db, handlers, instrumentation, pollIntervalMs: 20 });
+  await worker.start();
+  await waitUntil("it has a follow-up", async () => isCut && (await followUps()) > 0);
+  await worker.stop();
+  await pool.end();
+  await proxy.close();
+  await drain();
+  expect(
+    await room.rows("select (payload -> 'id')::int as id from queue_jobs where name = 'undo'"),
+  ).toEqual([{ id }]);
 });
 
 test("a running job gets its follow-up when its handler has ended, with the step that was at work", async () => {

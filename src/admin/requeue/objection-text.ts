@@ -8,6 +8,8 @@ export function objectionText(job: FamilyJob, objection: Objection): string {
     return `Done under an idempotency key, so not run again: ${doneText(objection.waits)}.`;
   if (objection.answer === "handled") return handledText(job, objection) + holds;
   const who = objection.job === job ? "It" : `Its job ${nameOf(objection.job)}`;
+  if (objection.step === undefined)
+    return `${who} was cancelled, and has had a follow-up, which may have undone its work.`;
   return `${who} took further steps after "${objection.step}" had failed, and then gave up. These may have undone or replaced earlier work.${holds}`;
 }
 

@@ -37,7 +37,8 @@ export interface Handled {
 /** Why a requeue may do harm. */
 export type Objection =
   | Handled
-  | { readonly answer: "gave_up"; readonly job: FamilyJob; readonly step: string }
+  /** Without a `step`, it is the follow-up of the job's cancel that may have undone its work. */
+  | { readonly answer: "gave_up"; readonly job: FamilyJob; readonly step?: string }
   | {
       readonly answer: "keys_taken";
       /** The waits whose done children would answer the new steps. */
@@ -220,8 +221,10 @@ function objectionsTo(families: Families, members: Members): readonly Objection[
     members.get(job.id) === "rewind" && job.waits.every(({ isRewound }) => isRewound);
   const gaveUpAfterSteps = where(goesOn)
     .filter((job) => !forgetsAll(job))
-    .flatMap((job) =>
-      gaveUpAfter(job).map((step): Objection => ({ answer: "gave_up", job, step })),
+    .flatMap((job): readonly Objection[] =>
+      job.isFollowedUp
+        ? [{ answer: "gave_up", job }]
+        : gaveUpAfter(job).map((step) => ({ answer: "gave_up", job, step })),
     );
   const beginAnew = where((action) => action !== "resume" && action !== "keep");
   const waits = beginAnew.flatMap((job) => forgottenWaits(job, members).filter(hasDoneKeys));
@@ -233,8 +236,12 @@ function objectionsTo(families: Families, members: Members): readonly Objection[
 const hasDoneKeys = ({ children }: FamilyWait): boolean =>
   children !== null && children.doneWithKey.length > 0;
 
-/** Whether a function has the shape of a saga: it took a step after a failure, or between a child's success and `FailJob`. */
-const mayUndo = ({ waits, error }: FamilyJob): boolean =>
+/**
+ * Whether a job has had the follow-up of a cancel, or its function has the shape of a saga: it took a step after a
+ * failure, or between a child's success and `FailJob`.
+ */
+const mayUndo = ({ waits, error, isFollowedUp }: FamilyJob): boolean =>
+  isFollowedUp ||
   error?.afterStep !== undefined ||
   waits.some(
     (wait) =>

@@ -11,6 +11,7 @@ import {
   type RequeuePlan,
   requeueJobs,
 } from "../../queries/operate/requeue-jobs.js";
+import { findAwaiting } from "../../queries/settle/cancel-follow-ups.js";
 import { type Families, type FamilyJob, readFamilies } from "../../queries/steps/read-families.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { RequeueOptions } from "../job-changes.js";
@@ -66,7 +67,8 @@ export function createRequeue(
     while (ids.length > 0) {
       const found = await read(executor, { ...request, ids, anew: mode.anew, from: mode.from });
       transaction ??= found.transaction;
-      const { plans, verdicts } = decideFirst(found.families, ids, mode);
+      const awaiting = await findAwaiting(executor, tables, mayAwait(found.families, ids, mode));
+      const { plans, verdicts } = decideFirst(found.families, ids, mode, awaiting);
       const written = await write(executor, plans, transaction);
       for (const id of ids) {
         const verdict = found.families.has(id) ? verdicts.get(id) : MISSING;
@@ -90,6 +92,21 @@ interface Verdict extends Remark<RequeueAnswer> {
 }
 
 const MISSING: Verdict = { answer: "missing" };
+const AWAITS_FOLLOW_UP: Verdict = {
+  answer: "busy",
+  note: "No worker has enqueued its whenCancelled job yet, which needs its steps. Try again when one has.",
+};
+
+/** The cancelled jobs whose steps would be forgotten before a follow-up could undo them. */
+const mayAwait = (
+  families: Families,
+  ids: readonly number[],
+  mode: RequeueMode,
+): readonly number[] =>
+  (forgetsSteps(mode) ? ids : []).filter((id) => {
+    const job = families.get(id);
+    return job?.status === "cancelled" && !job.isFollowedUp && !job.isReplaced;
+  });
 
 /**
  * How many jobs the plans of one statement may name before further plans have to wait. The plan of each parent of a
@@ -106,13 +123,14 @@ function decideFirst(
   families: Families,
   ids: readonly number[],
   mode: RequeueMode,
+  awaiting: readonly number[],
 ): { readonly plans: readonly RequeuePlan[]; readonly verdicts: ReadonlyMap<number, Verdict> } {
   const plans: RequeuePlan[] = [];
-  const verdicts = new Map<number, Verdict>();
+  const verdicts = new Map(awaiting.map((id) => [id, AWAITS_FOLLOW_UP]));
   const restarted = new Set<number>();
   const isPlanned = (id: number): boolean => verdicts.get(id)?.planId !== undefined;
   let planned = 0;
-  for (const id of ids) {
+  for (const id of ids.filter((each) => !verdicts.has(each))) {
     if (planned > MOST_PLANNED) break;
     const job = families.get(id);
     if (job === undefined || isPlanned(id)) continue;

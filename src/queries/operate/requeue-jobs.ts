@@ -5,6 +5,7 @@ import { mayReadJournal } from "../journal/check-journal.js";
 import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
 import { BLOCKED, firstOf, keepsOutNewHeads } from "../ordering/ordering.js";
+import { tellOfCancels } from "../settle/cancel-follow-ups.js";
 import { messagesSince, withTaken } from "../steps/taken-messages.js";
 import { type Template, template } from "../template.js";
 import { CANCEL } from "./cancel-jobs.js";
@@ -19,8 +20,9 @@ import { outdatedParts } from "./outdated-jobs.js";
  * - `done`: the job was done, and is not repeated.
  * - `handled`: its parent went on without it, is done, was cancelled or is deleted. A run could be a
  *   second effect, such as a charge after the invoice that took its place.
- * - `gave_up`: its function took further steps after a failure and then gave up, as a saga does. It
- *   would go on as if the steps that it has undone still held.
+ * - `gave_up`: its function took further steps after a failure and then gave up, as a saga does. Or
+ *   it was cancelled, and has had its `whenCancelled` job. It would go on as if the steps that were
+ *   undone still held.
  * - `replaced`: its parent began anew, and enqueues another job in its place.
  * - `keys_taken`: it cannot begin anew, since it may have undone children that are done under an
  *   idempotency key. These would not run again.
@@ -30,7 +32,8 @@ import { outdatedParts } from "./outdated-jobs.js";
  * - `unknown`: the job is debounced, and no table tells whether there was a later job of its key,
  *   such as with `retention: { done: 0 }`.
  * - `busy`: another transaction has locked a row that the requeue needs, or the parent that waits
- *   for the job is running.
+ *   for the job is running. Or its steps are to be forgotten, and its `whenCancelled` job is not
+ *   enqueued yet.
  * - `missing`: there is no such job.
  */
 export type RequeueAnswer =
@@ -172,7 +175,7 @@ const jobChanges = `
     set status = 'queued', outcome = null, finished_at = null, available_at = ${inTimeOf("job.", "statement_timestamp()")},
       -- Another job of its key may be open, so a worker unblocks this job when its turn has come.
       blockers = case when ordering_key is null then 0 else ${BLOCKED} end, parent_id = ${newParent},
-      attempts = 0, expired_leases = 0, cancel_requested_at = null, started_at = null, locked_by = null
+      attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null
     where id = any(array(${idsOf(RUN_AGAIN)}))
     returning queue, name
   ),
@@ -256,7 +259,7 @@ const text = (readsJournal: boolean): string => `
     when id in (select root from sources where id in (select id from refused where answer = 'outdated')) then 'outdated'
     when id in (select root from sources where id in (select id from refused)) then 'unknown'
     else 'busy'
-  end as answer, ${wakeFor(changedLines)} as woken
+  end as answer, ${wakeFor(changedLines)} as woken, ${tellOfCancels("select distinct name from replaced")} as told
   from item`;
 
 /**

@@ -44,7 +44,13 @@ const registration = (column: string, name: string): string => `(
   select ${column} from {processedKeys} as registered where registered.name = ${name} and registered.idempotency_key = '' limit 1
 )`;
 
-/** SQL for whether the cancelled `job` has had no follow-up for its latest cancel. It is the condition of an index. */
+const isRenewedWithin = (days: number, name: string): string =>
+  `${registration("expires_at", name)} > statement_timestamp() + interval '${REGISTERED_DAYS - days} days'`;
+
+/**
+ * SQL for whether `job` is cancelled, and has had no follow-up for that. It is the condition of an index. The times
+ * are compared since a requeue of 0.2.0 does not clear `followed_up_at`.
+ */
 export const lacksFollowUp = (job: string): string =>
   `${job}.outcome = 'cancelled' and (${job}.followed_up_at is null or ${job}.followed_up_at < ${job}.cancel_requested_at)`;
 
@@ -60,6 +66,28 @@ export function awaitsFollowUp(job: string, name = `${job}.name`): string {
     and ${job}.finished_at >= ${since} - interval '1 hour' and (${job}.lease_version = 0 or ${job}.finished_at >= ${since})`;
 }
 
+const MAY_READ = "select has_table_privilege($keys_table::text, 'select') as is_granted";
+
+/** Only if a worker had the option in the last two days: the app may have removed it. */
+const awaitedText = `
+  select job.id::text as id from unnest($ids::text::bigint[]) as given (id)
+  cross join lateral (select * from {jobs} where id = given.id limit 1) as job
+  where ${awaitsFollowUp("job")} and ${isRenewedWithin(2, "job.name")}`;
+
+/** Tells which of these jobs still await their follow-up. None, if this role may not read the processed keys. */
+export async function findAwaiting(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+): Promise<readonly number[]> {
+  if (ids.length === 0) return [];
+  const mayRead = template("may_read_processed_keys", MAY_READ, tables);
+  const [row] = await executor.run(mayRead.bind({ keys_table: tables.processedKeys }));
+  if (row?.["is_granted"] !== true) return [];
+  const find = template("find_awaiting_follow_up", awaitedText, tables);
+  return (await executor.run(find.bind({ ids: integerList(ids) }))).map(({ id }) => Number(id));
+}
+
 const NAMES = "unnest($cancel_names::text::text[]) as given (name)";
 
 /** The jobs that await their follow-up, the oldest of each name first. */
@@ -73,7 +101,7 @@ const awaiting = (columns: string, fits: string, limit: string): string => `
 
 const NEEDS_REGISTRATION = `exists (
   select from ${NAMES}
-  where (${registration("expires_at", "given.name")} > statement_timestamp() + interval '${REGISTERED_DAYS - 1} days') is not true
+  where (${isRenewedWithin(1, "given.name")}) is not true
 )`;
 
 /** SQL for whether a worker has work for the names of `$cancel_names`. */
@@ -192,7 +220,7 @@ export interface CancelFollowUps {
   /** Enqueues the follow-ups. Waits for no job's row: one that is locked or has changed is not `marked`. */
   enqueue(
     executor: Executor,
-    jobs: readonly (AwaitingJob & { readonly followUp: NewJob })[],
+    jobs: readonly (Pick<AwaitingJob, "id" | "version"> & { readonly followUp: NewJob })[],
   ): Promise<{ readonly marked: readonly number[]; readonly followUps: readonly FollowUp[] }>;
 }
 

@@ -8,6 +8,7 @@ import { integerList } from "../list-literals.js";
 import { ownTransaction } from "../operate/change-jobs.js";
 import { withoutJit } from "../operate/without-jit.js";
 import { IS_HOLDER } from "../ordering/order-rules.js";
+import { lacksFollowUp } from "../settle/cancel-follow-ups.js";
 import { type Template, template } from "../template.js";
 import { childEnds } from "./child-ends.js";
 import { childIds, childKeys, isListedChild, listedChildren } from "./child-ids.js";
@@ -24,6 +25,8 @@ export interface FamilyJob {
   /** Whether a worker holds it. */
   readonly isHeld: boolean;
   readonly isReplaced: boolean;
+  /** Whether it is cancelled, and its `whenCancelled` job was enqueued. */
+  readonly isFollowedUp: boolean;
   readonly hasIdempotencyKey: boolean;
   readonly hasOrderingKey: boolean;
   /** Whether it has failed and holds its ordering key. */
@@ -212,14 +215,15 @@ const text = (readsJournal: boolean): string => `
     select found.* from unnest($ids::text::bigint[]) as given(id) cross join lateral (
       select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, ordering_key,
         ${IS_REPLACED} as is_replaced, (${IS_HOLDER}) is true as is_holder,
+        status = 'cancelled' and (${lacksFollowUp("listed")}) is not true as is_followed_up,
         case when status = 'failed' then error_history -> -1 end as error
-      from {jobs} where id = given.id limit 1
+      from {jobs} as listed where id = given.id limit 1
     ) as found
   ), ${parents}
   select coalesce(json_agg(json_build_object(
     'id', id, 'name', name, 'status', status, 'version', version, 'isHeld', (lease_until > statement_timestamp()) is true,
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
-    'isHolder', is_holder, 'parentStepId', parent_id, 'waits', (${waits(readsJournal)}),
+    'isFollowedUp', is_followed_up, 'isHolder', is_holder, 'parentStepId', parent_id, 'waits', (${waits(readsJournal)}),
     'error', case when error is not null then
       json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep'))
     end

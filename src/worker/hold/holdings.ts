@@ -195,8 +195,10 @@ export function createHoldings(options: HoldingsOptions): Holdings {
         end(held, { kind: "fail", error: LAST_LEASE_EXPIRED, isWritten: true });
       return;
     }
-    if (job.outcome === "cancelled") emit?.({ type: "job.cancelled", ...attempt });
-    else emit?.({ type: "job.failed", ...attempt, error: LAST_LEASE_EXPIRED });
+    if (job.outcome === "cancelled") {
+      emit?.({ type: "job.cancelled", ...attempt });
+      options.onCancelled?.();
+    } else emit?.({ type: "job.failed", ...attempt, error: LAST_LEASE_EXPIRED });
     unblock(job);
     options.onLeft(job);
   };

@@ -4,7 +4,7 @@ import { z } from "zod";
 import type { ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
 import type { Outcome } from "../../../src/worker/attempt/outcome.js";
 import type { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { createHoldings } from "../../../src/worker/hold/holdings.js";
+import { createHoldings, type Holdings } from "../../../src/worker/hold/holdings.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 
 const claimed = (leaseVersion: number) =>
@@ -16,6 +16,11 @@ const claimed = (leaseVersion: number) =>
   });
 
 const answerWith = (job: ClaimedJob) => claimAnswer({ jobs: [job], hasScanned: true });
+
+interface Stuck {
+  readonly held: HeldJob;
+  readonly holdings: Holdings;
+}
 
 const options = () => ({
   concurrency: 2,
@@ -213,6 +218,33 @@ test("a job is told done once, though its handler goes on long after its commit"
   endHandler();
   await holdings.idle();
   expect(types).toEqual(["job.claimed", "handler.stuck", "job.done"]);
+});
+
+test.each([
+  ["its time is over", ({ held }: Stuck) => held.start(performance.now() - 60_000)],
+  ["its lease is lost", ({ held, holdings }: Stuck) => holdings.expire(held, "renewal")],
+])("a job with whenCancelled stays with a handler that ignores the cancel until %s", (_, end) => {
+  const payload = z.object({});
+  const holdings = createHoldings({
+    ...options(),
+    jobs: defineJobs({
+      report: defineJob({ payload, timeoutMs: 60_000, whenCancelled: "undo" }),
+      undo: defineJob({ payload: z.unknown() }),
+    }),
+    runJob(held) {
+      held.start(performance.now());
+      return new Promise(() => {});
+    },
+  });
+  const [held] = holdings.take(answerWith(claimed(1)), 0, 2);
+  if (held === undefined) throw new Error("It has not started.");
+  holdings.cancel(held);
+  holdings.freeUp(0);
+  holdings.freeUp(5_000);
+  expect([holdings.outcomes.size(), holdings.room().free]).toEqual([0, 2]);
+  end({ held, holdings });
+  holdings.freeUp(5_050);
+  expect(holdings.outcomes.take(Infinity)).toMatchObject([{ outcome: { kind: "cancel" } }]);
 });
 
 test("a suspected crasher keeps others of its kind away until it has run for two seconds", () => {
