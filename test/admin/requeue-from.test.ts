@@ -76,6 +76,15 @@ test.each(["a", "b", "c"])("steps that ran beside step %s stay", async (from) =>
   expect(await goBack(shop, id, from)).toEqual([from, "last"]);
 });
 
+test("steps that a worker of 0.2.0 has written go by their times", async () => {
+  const shop = openShop(room, "ship");
+  const id = await shop.run(async ({ step }) => {
+    for (const name of ["pay", "pack", "label", "ship"]) await step(name, () => shop.act(name));
+  });
+  await room.rows("update queue_steps set after_position = null, job_created_at = null");
+  expect(await goBack(shop, id, "pack")).toEqual(["pack", "label", "ship"]);
+});
+
 test("a name of several kinds stands for all of them", async () => {
   const shop = openShop(room, "last");
   const id = await shop.run(async ({ step }) => {
