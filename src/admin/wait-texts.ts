@@ -32,8 +32,16 @@ export function waitText(step: StoredStep, now: Date): string {
 }
 
 /** Says in a word or two how a step or a wait has ended. */
-export function endText({ kind, hasFailed, hasLost, error, attempts }: StoredStep): string {
+export function endText({
+  kind,
+  hasFailed,
+  hasLost,
+  isUnreached,
+  error,
+  attempts,
+}: StoredStep): string {
   if (hasLost === true) return "lost a race";
+  if (isUnreached === true) return "no longer reached";
   if (attempts !== undefined) return attempts === 1 ? "failed" : `failed ${attempts} times`;
   if (error !== undefined) return "threw, caught";
   if (!hasFailed) return "done";

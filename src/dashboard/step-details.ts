@@ -12,10 +12,10 @@ const SHOWN_CHARACTERS = 1_000;
 
 /** How a step has ended, or until when it waits. */
 export function stepState(step: StoredStep, now: Date): Markup {
-  const { startedAt, endedAt, dueAt, hasFailed, hasLost } = step;
+  const { startedAt, endedAt, dueAt, hasFailed, hasLost, isUnreached } = step;
   if (endedAt === null)
     return html`<span class="badge">${openText(step)}</span>${dueAt !== null && html` until ${fullMoment(dueAt, now)}`}`;
-  const state = hasFailed ? "failed" : hasLost === true ? "cancelled" : "done";
+  const state = hasFailed ? "failed" : (hasLost ?? isUnreached) === true ? "cancelled" : "done";
   const ms = Number(endedAt) - Number(startedAt);
   return html`<span class="badge ${state}">${endText(step)}</span>${ms >= 1_000 && ` after ${lengthText(ms)}`}`;
 }

@@ -151,6 +151,10 @@ test("a wait that the function no longer reaches is not told of, and counts agai
     'It waits for message "shipped" with key "ada".',
   ]);
   expect((await checkJobs({ queue, db: room.db })).waits).toMatchObject([{ message: "shipped" }]);
+  expect((await admin.listSteps(room.db, job.id)).steps).toMatchObject([
+    { message: "paid", isUnreached: true },
+    { message: "shipped", endedAt: null },
+  ]);
 
   expect(await runUntilItWaits(paid)).toEqual(['It waits for message "paid" with key "ada".']);
   await using _ = await start(paid);

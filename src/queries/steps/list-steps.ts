@@ -54,6 +54,8 @@ export interface StoredStep {
   readonly attempts?: number;
   /** True if the wait has lost a `step.race`. Its jobs run on. */
   readonly hasLost?: boolean;
+  /** True if the wait was closed because the function no longer reaches it. */
+  readonly isUnreached?: boolean;
   /** The message that a step of kind `message` waits for. */
   readonly message: string | null;
   readonly key: string | null;
@@ -105,7 +107,7 @@ const childList = (children: string): string => `(
 export const STEP_NAME =
   "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";
 
-/** SQL for whether a row is a wait that has lost a race. */
+/** SQL for whether a row is a wait that has lost a race, or is no longer reached. */
 export const HAS_LOST =
   "(kind in ('sleep', 'message', 'jobs') and ended_at is not null and position is null)";
 
@@ -117,6 +119,7 @@ const extras = `json_strip_nulls(case
   when kind in ('error', 'retry') then json_build_object('attempts', value -> 'attempts', 'error', json_build_object(
     'name', value #> '{error,name}', 'message', left(value #>> '{error,message}', ${MESSAGE_LENGTH}), 'code', value #> '{error,code}'
   ))
+  when ${HAS_LOST} and races_lost is null then json_build_object('isUnreached', true)
   when ${HAS_LOST} then json_build_object('hasLost', true)
 end)`;
 
@@ -165,7 +168,7 @@ type StepJson = Omit<StoredStep, "startedAt" | "dueAt" | "endedAt" | "value"> & 
   readonly endedAt: number | null;
   /** The value in an array: JSON has no undefined. */
   readonly given: readonly [value: unknown] | null;
-  readonly extras: Pick<StoredStep, "error" | "attempts" | "hasLost"> | null;
+  readonly extras: Pick<StoredStep, "error" | "attempts" | "hasLost" | "isUnreached"> | null;
 };
 
 /** What a job without steps has, for those who know that without asking. */
