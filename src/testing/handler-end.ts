@@ -4,6 +4,7 @@ import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { JobDefinition, ResultOutput } from "../registry/job-definition.js";
 import { parseStored } from "../registry/parse-payload.js";
 import type { Progress } from "../tables/progress.js";
+import type { Outcome } from "../worker/attempt/outcome.js";
 import { type StepWarning, withWarnings } from "./drain-log.js";
 import { inJsonbOrder } from "./jsonb-text.js";
 import type { AttemptEnd } from "./run-attempt.js";
@@ -51,7 +52,7 @@ type Ending<D> =
       readonly followUp?: { readonly name: string; readonly payload: unknown };
     })
   | { readonly kind: "snooze"; readonly delayMs: number }
-  /** It is given back, its attempt with it: the worker stops. */
+  /** It is given back, its attempt with it: the worker stops, or `timeoutMs` leaves no time for its next step. */
   | { readonly kind: "release" }
   | { readonly kind: "cancel" }
   /** Another attempt holds the job: nothing is written. */
@@ -90,7 +91,8 @@ function endingOf(
     return { kind: "wait", dueInMs: 0, restart: { payload: JSON.parse(outcome.payload) }, ...told };
   if (outcome.kind === "retry")
     return { kind: "retry", error: outcome.error, ...where, delayMs: outcome.delayMs, ...told };
-  if (outcome.kind !== "done" && outcome.kind !== "committed") return { ...outcome, ...told };
+  if (outcome.kind === "release") return { kind: "release", ...told };
+  if (!isDone(outcome)) return { ...outcome, ...told };
   const isCommitted = outcome.kind === "committed";
   return {
     kind: "done",
@@ -100,6 +102,9 @@ function endingOf(
     ...told,
   };
 }
+
+const isDone = (outcome: Outcome): outcome is Extract<Outcome, { kind: "done" | "committed" }> =>
+  outcome.kind === "done" || outcome.kind === "committed";
 
 const toldOf = (followUp: NewJob | undefined) =>
   followUp && {

@@ -116,6 +116,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     errorClasses: {},
     unlistedClasses: new Set(),
     connection: NOWHERE,
+    deadline: () => ({ atMs: Number.POSITIVE_INFINITY, wholeMs: Number.POSITIVE_INFINITY }),
     statements: store.statements,
     transact: store.recording(transaction.transact),
     enqueue: store.enqueue,

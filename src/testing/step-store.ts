@@ -149,6 +149,7 @@ export function createStepStore(admission: Admission): StepStore {
       value: step.value == null ? null : inJsonbOrder(step.value),
       openedAtMs: nowMs(),
       dueAtMs: dueAtMs(step),
+      tookMs: step.tookMs ?? 0,
       message: step.message ?? null,
       key: step.key ?? null,
       messageId: null,
@@ -166,6 +167,7 @@ export function createStepStore(admission: Admission): StepStore {
     load: () =>
       Promise.resolve({
         ended: ended(steps),
+        longestMs: Math.max(0, ...steps.map(({ tookMs }) => tookMs)),
         waits: steps
           .filter(({ kind }) => kind !== "step" && kind !== "error")
           .map((step) => ({

@@ -17,6 +17,8 @@ export interface StoredStep {
   /** When the job began to wait for it. */
   readonly openedAtMs: number;
   readonly dueAtMs: number | null;
+  /** How long its function took, in milliseconds; 0 for a wait. */
+  readonly tookMs: number;
   readonly message: string | null;
   readonly key: string | null;
   /** The message that ended it. */

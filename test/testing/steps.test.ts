@@ -178,10 +178,10 @@ describe("an abort", () => {
     const abort = new Promise<typeof code>((resolve) => {
       begin = resolve;
     });
-    const onboard: Onboard = async ({ step, signal }) => {
+    const onboard: Onboard = async ({ step }) => {
       await step("first", async () => {
         begin(code);
-        await vi.waitUntil(() => signal.aborted);
+        await new Promise(setImmediate);
       });
       return step("second", () => "done");
     };

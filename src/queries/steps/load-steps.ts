@@ -34,6 +34,8 @@ export interface JobSteps {
   readonly waits: readonly StoredWait[];
   /** The row of the latest start anew; 0: there was none. */
   readonly startId: number;
+  /** How long the function of the longest step took, in milliseconds; 0 without any. */
+  readonly longestMs: number;
 }
 
 /** Reads the rows of the steps that have ended, in the order of their ends. Sorted here, since the values may be large. */
@@ -63,7 +65,8 @@ const text = `
   with left_over as (delete from {steps} as step where job_id = $id::bigint and ${isLeftOver("step")})
   select step.id::text as id, kind, name, position, races_lost, ended_at is null as open,
     case when position is not null then ${valueText} end as value,
-    date_part('epoch', due_at - statement_timestamp()) * 1000 as due
+    date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
+    case when kind = 'step' then date_part('epoch', step.ended_at - step.started_at) * 1000 end as took
   from (select from {jobs} where id = $id::bigint and ${FENCE} limit 1) as job
   left join {steps} as step on job_id = $id::bigint and ${isOwnStep("step")}`;
 
@@ -86,6 +89,7 @@ export function loadSteps(
       ended: readEndedSteps(rows),
       waits: rows.filter(({ kind }) => WAITS.includes(kind)).map(readWait),
       startId: Math.max(0, ...starts.map(({ id }) => Number(id))),
+      longestMs: Math.max(0, ...rows.map(({ took }) => Number(took ?? 0))),
     };
   };
 }

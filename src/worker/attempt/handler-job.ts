@@ -1,5 +1,5 @@
 import { parseStored } from "../../registry/parse-payload.js";
-import { attemptError, type HeldJob } from "../hold/held-job.js";
+import { attemptError, type HeldJob, isLastAttempt } from "../hold/held-job.js";
 
 /** The job that a handler runs. */
 export interface HandlerJob<N extends string = string> {
@@ -7,10 +7,15 @@ export interface HandlerJob<N extends string = string> {
   readonly name: N;
   readonly queue: string;
   readonly priority: number;
-  /** The number of this attempt, counted from 1. */
+  /** The number of this attempt, counted from 1. A new step gives the job all its attempts back, so it is 1 again after that. */
   readonly attempt: number;
   readonly maxAttempts: number;
-  /** Whether this is the last attempt. */
+  /**
+   * Whether this is the last attempt: if the handler throws now, the job fails.
+   *
+   * In a durable function it is false after a new step, and while the job is handed over. If a step has thrown in the
+   * last attempt, it stays true for the steps that undo or report, and the job fails when the error is thrown on.
+   */
   readonly isLastAttempt: boolean;
   /** The idempotency key. Pass it on to other services, so that they refuse a second call. */
   readonly idempotencyKey: string | null;
@@ -26,7 +31,7 @@ export function describeJob({ job, definition }: HeldJob): HandlerJob {
     priority: job.priority,
     attempt: job.attempts,
     maxAttempts: job.maxAttempts,
-    isLastAttempt: job.attempts >= job.maxAttempts,
+    isLastAttempt: isLastAttempt(job),
     idempotencyKey: job.idempotencyKey,
     createdAt: new Date(job.createdMs),
   };

@@ -95,7 +95,10 @@ class Context {
   static readonly #step: PropertyDescriptor & ThisType<Context> = {
     enumerable: true,
     get() {
-      this.#used.steps ??= this.#steps(this.#held);
+      if (this.#used.steps === undefined) {
+        this.#used.steps = this.#steps(this.#held);
+        this.#used.steps.run.attempts.showOn(this.job);
+      }
       return this.#used.steps.step;
     },
   };

@@ -116,6 +116,11 @@ export class HeldJob {
     this.#job = { ...this.#job, attempts: 1, expiredLeases: 0 };
   }
 
+  /** Its handler has acted on being in the last attempt, so the steps of that give no attempts back. */
+  useUpAttempts(): void {
+    this.#job = { ...this.#job, attempts: Math.max(this.#job.attempts, this.#job.maxAttempts) };
+  }
+
   /** It has left this worker's hands. */
   drop(): boolean {
     return this.#move("drop");
@@ -147,6 +152,10 @@ export class HeldJob {
     return true;
   }
 }
+
+/** Whether an error now would fail the job. */
+export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
+  attempts >= maxAttempts;
 
 /** The lease of one job, or of several together. */
 export interface Leased extends Pick<HeldJob, "leasedAtMs" | "abortReason"> {

@@ -30,6 +30,7 @@ import type { StepOptions, StepTry } from "./step.js";
 import type { StoredFailure } from "./step-errors.js";
 import type { Interest } from "./step-promises.js";
 import type { StepRun, StepRunParts } from "./step-run.js";
+import { noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
 
 /** A step with a function: `step` or `step.commit`. */
 export interface StepCall {
@@ -55,7 +56,7 @@ export class Try {
   readonly timeoutMs: number | undefined;
   readonly #timeout = new AbortController();
 
-  constructor(held: HeldJob, attempt: number, timeoutMs: number | undefined) {
+  constructor(held: HeldJob, step: string, attempt: number, timeoutMs: number | undefined) {
     const own = this.#timeout.signal;
     let signal: AbortSignal | undefined;
     this.timeoutMs = timeoutMs;
@@ -63,6 +64,7 @@ export class Try {
       attempt,
       // Only a step that asks for it counts as one that an abort may cut short.
       get signal(): AbortSignal {
+        noteSignalUse(held, step);
         signal ??= AbortSignal.any([held.signal, own]);
         return signal;
       },
@@ -123,8 +125,8 @@ export function callStep(
     try {
       return await run.first(() => {
         startedAtMs = monotonicMs();
-        return record(tries && new Try(held, attempt, tries.timeoutMs));
-      });
+        return record(tries && new Try(held, name, attempt, tries.timeoutMs));
+      }, "function");
     } catch (error) {
       if (startedAtMs === undefined) throw error;
       if (saysNothingOfStep(error, held)) run.breakOff(error);
@@ -160,11 +162,19 @@ export function callStep(
 
   const record = async (inTry: Try | undefined): Promise<EndedStep> => {
     const startedAtMs = monotonicMs();
+    const work = (write: WriteEnd): Promise<void> =>
+      once((value, executor) => {
+        refuseIfCutShort(held, name);
+        return write(value, executor);
+      }, inTry);
+    held.stepsAtWork += 1;
     const ended = await followed(
       parts.follow,
-      () => steps.end(name, (write) => once(write, inTry), look),
+      () => steps.end(name, work, look),
       (begin) => ({ type: "step", ...eventAttempt(held), step: name, run: begin }),
-    );
+    ).finally(() => {
+      held.stepsAtWork -= 1;
+    });
     const tookMs = Math.round(monotonicMs() - startedAtMs);
     emit?.({ type: "step.done", ...eventAttempt(held), step: name, durationMs: tookMs });
     return ended;

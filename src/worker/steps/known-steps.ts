@@ -1,5 +1,4 @@
 import type { Executor } from "../../drizzle/executor.js";
-import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { createOneAtATime } from "../../postgres/one-at-a-time.js";
 import type { Attempt } from "../../queries/fence.js";
 import type { RacedWait, StepChanges } from "../../queries/steps/change-steps.js";
@@ -12,7 +11,7 @@ import { attemptError, type HeldJob } from "../hold/held-job.js";
 import { resend } from "./resend.js";
 import type { Interest } from "./step-promises.js";
 import { misused } from "./step-rules.js";
-import { untilMended } from "./until-mended.js";
+import { type UntilMendedParts, untilMended } from "./until-mended.js";
 import type { ValueOrder } from "./value-order.js";
 
 /** The statements on steps, for one set of tables. */
@@ -33,13 +32,12 @@ export interface StepStatements {
   ): Promise<readonly EndedStep[] | undefined>;
 }
 
-export interface KnownStepsParts {
+export interface KnownStepsParts extends UntilMendedParts {
   /** The worker's own connection. */
   readonly connection: Executor;
   readonly statements: StepStatements;
   /** How large the values of a job's steps may be together, as JSON, in bytes. */
   readonly maxBytesOfJob: number;
-  readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
 /** Writes the end of a step: its value as JSON text, null for undefined. Without an executor over the worker's own connection. */
@@ -67,6 +65,10 @@ export class KnownSteps {
   mayHaveMissed = false;
   /** How many steps and waits the job has, with those that have begun and are not written yet. */
   count = 0;
+  /** How long the longest recorded step took, in any run, in milliseconds. */
+  longestMs = 0;
+  /** Whether this run has recorded the function of a step. */
+  hasRecorded = false;
   readonly #held: HeldJob;
   readonly #parts: KnownStepsParts;
   readonly #order: ValueOrder;
@@ -199,12 +201,14 @@ export class KnownSteps {
         const step: NewStep = { kind, name, position, value, tookMs: monotonicMs() - startedAtMs };
         // The value as it is stored: jsonb orders the keys of objects, and each run is to get the same.
         const { value: stored, ...written } = await (executor === undefined
-          ? untilMended(this.#held, this.#parts.emit, () => this.write(step))
+          ? untilMended(this.#held, this.#parts, () => this.write(step))
           : this.write(step, executor));
         ended = { kind, name, position, ...(stored !== null && { value: JSON.parse(stored) }) };
         hasNews = written.hasNews;
       });
       this.#noteProgress();
+      this.hasRecorded = true;
+      this.longestMs = Math.max(this.longestMs, monotonicMs() - startedAtMs);
       if (hasNews && ofWaits !== undefined) await look(ofWaits);
     } catch (error) {
       this.#setBytes(name, 0);
@@ -407,6 +411,7 @@ export class KnownSteps {
       isCounted,
     ).length;
     this.#startId = startId;
+    this.longestMs = steps.longestMs;
     this.#order.beginAfter(ended.at(-1)?.position ?? 0);
     if (this.#open.size > 0) await this.endWaits();
     if ([...this.#open.values()].some(({ kind }) => kind === "jobs")) await this.#findDeadlocks();

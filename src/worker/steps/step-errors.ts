@@ -3,7 +3,7 @@ import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { NewError, StepName } from "../../queries/steps/change-steps.js";
 import type { StoredError } from "../../tables/stored-error.js";
 import { monotonicMs } from "../../time/clock.js";
-import { eventAttempt, type HeldJob } from "../hold/held-job.js";
+import { eventAttempt, type HeldJob, isLastAttempt } from "../hold/held-job.js";
 import {
   chainOf,
   copyError,
@@ -30,6 +30,8 @@ export interface StoredFailure {
   readonly attempts?: number | undefined;
   /** The id of the step that the function took next. */
   readonly next?: string | undefined;
+  /** Set if the step threw in the job's last attempt. */
+  readonly isOfLastAttempt?: true | undefined;
 }
 
 /** An error of a step, as this run has met it. */
@@ -48,6 +50,8 @@ interface Thrown {
   /** When the step's function began and threw, on the local clock. Undefined if that was in an earlier run. */
   readonly ranMs: readonly [from: number, until: number] | undefined;
   readonly unlistedClass: string | undefined;
+  /** Whether the job had no attempt left when the function got it, in this run or in the first. */
+  isOfLastAttempt: boolean;
   next: string | undefined;
   isStored: boolean;
 }
@@ -105,6 +109,8 @@ export class StepErrors {
   readonly #others = new Set<unknown>();
   /** Whether it has taken no step since such a failure. */
   #hasJustFailed = false;
+  /** The latest error, unless the function has tried that step again or was told of another failure since. */
+  #inHand: Thrown | undefined;
 
   constructor(held: HeldJob, parts: StepErrorsParts, steps: KnownSteps, order: ValueOrder) {
     this.#held = held;
@@ -122,8 +128,21 @@ export class StepErrors {
     return this.#unstored.size > 0;
   }
 
+  /**
+   * Whether an error came from a step in the job's last attempt.
+   *
+   * @param error If it is none of a step's, or is left out, the answer is for the latest error of a step.
+   */
+  isOfLastAttempt(error?: unknown): boolean {
+    const chain = error === undefined ? undefined : chainOf(error);
+    const meant = chain && this.#thrown.findLast((each) => chain.has(each.error));
+    return (meant ?? this.#inHand)?.isOfLastAttempt === true;
+  }
+
   /** Notes that the function takes a step, new or recorded. */
   noteStep(id: string): void {
+    if (this.#inHand !== undefined && id === idOf("step", this.#inHand.step))
+      this.#inHand = undefined;
     this.#taken.add(id);
     this.#hasJustFailed = false;
     for (const thrown of this.#latest) thrown.next = id;
@@ -135,7 +154,9 @@ export class StepErrors {
     const thrown = this.#thrown.findLast((each) => each.error === error);
     if (thrown !== undefined && !isFinal(thrown)) return;
     this.#hasJustFailed = true;
-    if (error !== undefined) this.#others.add(error);
+    if (error === undefined) return;
+    this.#others.add(error);
+    this.#inHand = undefined;
   }
 
   /** Rejects with the error that this step had at this place in an earlier run. Undefined if there was none. */
@@ -143,7 +164,7 @@ export class StepErrors {
     const row = this.#nextRow(step);
     const stored = this.#steps.ended(idOf("error", row));
     if (stored === undefined) return undefined;
-    const { error: copy, attempts, next } = stored.value as StoredFailure;
+    const { error: copy, attempts, next, isOfLastAttempt = false } = stored.value as StoredFailure;
     const error =
       attempts === undefined
         ? errorOf(copy, this.#parts.errorClasses, () => this.#missed.add(row))
@@ -160,6 +181,7 @@ export class StepErrors {
       next,
       ranMs: undefined,
       unlistedClass: undefined,
+      isOfLastAttempt,
       isStored: true,
     });
   }
@@ -188,6 +210,7 @@ export class StepErrors {
       next: undefined,
       ranMs: [startedAtMs, monotonicMs()],
       unlistedClass: unlistedClassOf(thrown, errorClasses),
+      isOfLastAttempt: false,
       isStored: false,
     });
   }
@@ -273,6 +296,8 @@ export class StepErrors {
     await this.#order.turn(position, true);
     ofAttempts.set(this.#held, this);
     this.#thrown.push(thrown);
+    this.#inHand = thrown;
+    thrown.isOfLastAttempt ||= isLastAttempt(this.#held.job);
     if (isFinal(thrown)) this.#warnOfClass(step, unlistedClass);
     if (thrown.next === undefined) this.#latest.push(thrown);
     if (!isStored && this.count <= MOST_ERRORS) this.#unstored.add(thrown);
@@ -348,7 +373,12 @@ function rowOf(thrown: Thrown): NewError {
     next,
     ranMs: [from, until] = [0, 0],
   } = thrown;
-  const value: StoredFailure = { error, attempts, next };
+  const value: StoredFailure = {
+    error,
+    attempts,
+    next,
+    isOfLastAttempt: thrown.isOfLastAttempt || undefined,
+  };
   const nowMs = monotonicMs();
   const times = { startedAgoMs: nowMs - from, endedAgoMs: nowMs - until };
   return { name, position, value, isFinal: isFinal(thrown), ...times };

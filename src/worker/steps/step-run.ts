@@ -8,6 +8,7 @@ import { type Outcome, outcomeOf } from "../attempt/outcome.js";
 import { attemptError, eventAttempt, type HeldJob } from "../hold/held-job.js";
 import { harmless } from "./harmless.js";
 import { idOf, KnownSteps, type KnownStepsParts } from "./known-steps.js";
+import { RunAttempts } from "./run-attempts.js";
 import { createRunWaits, type RunWaits } from "./run-waits.js";
 import { createRunWork } from "./run-work.js";
 import { StepErrors, type StepErrorsParts } from "./step-errors.js";
@@ -21,6 +22,7 @@ import {
   refuseInside,
   tooManySteps,
 } from "./step-rules.js";
+import { handOverFor } from "./time-for-steps.js";
 import { createValueOrder } from "./value-order.js";
 
 export interface StepRunParts extends KnownStepsParts, StepErrorsParts {
@@ -70,6 +72,7 @@ export class StepRun {
   readonly steps: KnownSteps;
   readonly errors: StepErrors;
   readonly waits: RunWaits;
+  readonly attempts: RunAttempts;
   readonly #held: HeldJob;
   readonly #parts: StepRunParts;
   /** The steps of this run, but for those that have thrown. */
@@ -90,6 +93,7 @@ export class StepRun {
     this.steps = new KnownSteps(held, parts, this.order);
     this.errors = new StepErrors(held, parts, this.steps, this.order);
     this.waits = createRunWaits(held, this.steps, this.work, this.order);
+    this.attempts = new RunAttempts(held, this.errors, () => this.#isGivenBack());
   }
 
   /** Takes a step or a wait, new or recorded, unless it is misused or the run is over. */
@@ -121,7 +125,7 @@ export class StepRun {
     return this.take(step, async () => {
       await this.work.add(async () => {
         await this.load();
-        if (!this.steps.hasWait(id)) await this.first(begin);
+        if (!this.steps.hasWait(id)) await this.first(begin, "wait");
         this.steps.refuseDeadlock(id);
       });
       return this.waits.until(id, interest);
@@ -133,11 +137,16 @@ export class StepRun {
     return this.vital(this.steps.load());
   }
 
-  /** Does what a step or a wait does when it is new. Before that, the way by which the function came to it is stored. */
-  async first<T>(begin: () => Promise<T>): Promise<T> {
+  /**
+   * Does what a step or a wait does when it is new. Before that, the way by which the function came to it is stored.
+   *
+   * @param begins If there is no time for a function, the job is handed over. A wait needs none.
+   */
+  async first<T>(begin: () => Promise<T>, begins: "function" | "wait"): Promise<T> {
     await this.#checkWay();
     if (!this.#isOver() && (this.errors.hasUnstored || this.steps.hasRaced))
       await this.vital(this.errors.store());
+    if (begins === "function" && !this.#isOver()) this.#handOverIfLate();
     if (this.#isOver()) return this.#refuse();
     if (this.steps.count >= MOST_STEPS) throw tooManySteps();
     this.steps.count += 1;
@@ -250,9 +259,23 @@ export class StepRun {
     if (commit === "committed") return judge(error);
     if (ending !== undefined) return "error" in ending ? judge(ending.error) : ending.outcome;
     if (abortReason !== undefined) return judge(error);
+    const isLast = this.attempts.isLastFor(error);
     // If that errors, the next attempt gets the same copies, and forgets them then.
     const isCopy = await this.errors.forgetFor(error).catch(() => false);
-    return isCopy ? RELEASE : judge(error);
+    if (isLast) this.#held.useUpAttempts();
+    return isCopy && !isLast ? RELEASE : judge(error);
+  }
+
+  #handOverIfLate(): void {
+    const handOver = handOverFor(this.#held, this.#parts.deadline(), this.steps);
+    if (handOver !== undefined) this.endWith({ kind: "release", handOver });
+  }
+
+  /** Whether a later run goes on from here, whatever the handler throws. */
+  #isGivenBack(): boolean {
+    const ending = this.#ending;
+    if (ending !== undefined && "outcome" in ending) return ending.outcome.kind === "release";
+    return this.#held.abortReason?.code === "WORKER_STOPPING";
   }
 
   /** A step that pauses is not done, so the job waits for it as for any other. */

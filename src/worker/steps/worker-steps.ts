@@ -13,11 +13,10 @@ import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
 import { createEnqueueChildren } from "./enqueue-children.js";
 import { mostValueBytes } from "./step-rules.js";
 import { stepStatements } from "./step-statements.js";
-import type { Deadline } from "./time-for-steps.js";
 import { createWaitingJobs, type WaitingJobs } from "./waiting-jobs.js";
 import { waitingStatements } from "./waiting-statements.js";
 
-export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connection"> {
+export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connection" | "deadline"> {
   readonly tables: TableNames;
   readonly jobs: JobMap;
   readonly limits: QueueLimits;
@@ -31,7 +30,6 @@ export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connecti
   readonly aside: () => Executor;
   /** Gives the jobs that the worker holds. */
   readonly held: () => Iterable<HeldJob>;
-  readonly deadline: () => Deadline;
   /** Called once, when the worker learns that there are steps. */
   readonly onInUse: () => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
