@@ -216,6 +216,11 @@ export type QueueEvent =
       readonly type: "handler.errored_after_commit";
       readonly error: EventError;
     })
+  | (EventAttempt & {
+      /** A function that a handler gave to `defer` threw. The outcome of the attempt stays as it is. */
+      readonly type: "defer.errored";
+      readonly error: EventError;
+    })
   | {
       readonly type: "statement.errored";
       readonly statement: string;

@@ -48,6 +48,7 @@ export const LEVELS: Readonly<Record<QueueEvent["type"], Level>> = {
   "leases.renewed": "debug",
   "handler.stuck": "error",
   "handler.errored_after_commit": "error",
+  "defer.errored": "error",
   "statement.errored": "warn",
   "connection.lost": "warn",
   "connection.restored": "info",

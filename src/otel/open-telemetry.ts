@@ -40,9 +40,11 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): Instrumentati
   return {
     event(event) {
       if (event.type === "worker.started") queues.add(event.queues);
-      // This event comes while the attempt's span is active.
+      // These events come while the attempt's span is active.
       const span = trace.getActiveSpan();
-      if (event.type === "handler.errored_after_commit" && span) recordError(span, event.error);
+      const isLate =
+        event.type === "handler.errored_after_commit" || event.type === "defer.errored";
+      if (isLate && span) recordError(span, event.error);
     },
     around(work) {
       switch (work.type) {

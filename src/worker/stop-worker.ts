@@ -42,7 +42,7 @@ const CLOSE_MS = 400;
  * Stops a worker, in this order:
  *
  * - It claims no more jobs, and gives back jobs that have not started.
- * - Handlers end, or are aborted.
+ * - Handlers end, or are aborted. What they have deferred runs, also if they ignore the abort.
  * - Outcomes are written. Then the duties unblock and wake the jobs that have waited for these, and write what ran.
  * - Leases and connections are given up.
  *
@@ -58,13 +58,17 @@ export async function stopRun(options: StopOptions): Promise<StopReport> {
     holdings.abortAll();
     await within(ABORT_MS, holdings.idle());
   }
+  const stuck = holdings.running();
+  const cleanedUp = stuck.map(holdings.abandon);
   // Handlers of several attempts of one job may be stuck.
-  const abandoned = [...new Set(holdings.running().map(({ job }) => job.id))];
+  const abandoned = [
+    ...new Set(stuck.filter(({ outcome }) => outcome === undefined).map(({ job }) => job.id)),
+  ];
   const reported = options.reports.finish();
   loops.finish();
   await within(
     Math.max(0, untilMs - monotonicMs()) + SETTLE_MS,
-    Promise.all([options.loopsEnded, reported]).then(() => undefined),
+    Promise.all([options.loopsEnded, reported, ...cleanedUp]).then(() => undefined),
   );
   loops.end();
   keeper.stop();

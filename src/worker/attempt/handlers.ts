@@ -59,6 +59,16 @@ export interface HandlerContext<
    * progress({ done: 3, of: 12, note: "Reading page 4" });
    */
   readonly progress: (progress: Progress) => void;
+  /**
+   * Has a function called when this run ends, in whatever way: also at a wait, where `finally` does not run.
+   *
+   * The functions are awaited one after the other, the last first, before the outcome is written. If one
+   * throws, the event `defer.errored` tells so, and the outcome stays. They can take no step, and cannot
+   * `commit`. A function that is given after the end of the run is called at once.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `cleanUp` is no function.
+   */
+  readonly defer: (cleanUp: () => unknown) => void;
 }
 
 /** The function that does the work of a job. */

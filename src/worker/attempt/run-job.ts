@@ -2,6 +2,7 @@ import { isAttemptError } from "../../errors.js";
 import type { Progress } from "../../tables/progress.js";
 import { monotonicMs } from "../../time/clock.js";
 import type { Batch } from "../hold/batch.js";
+import { defer, refuseInDeferred } from "../hold/deferred.js";
 import type { HeldJob } from "../hold/held-job.js";
 import type { RunSteps } from "../steps/create-steps.js";
 import { takeSignal } from "../steps/watched-signal.js";
@@ -71,6 +72,7 @@ function callHandler(options: RunJobOptions, held: HeldJob, used: Used): unknown
   if (typeof handler !== "function")
     throw new TypeError(`Job "${held.job.name}" has no handler of its own.`);
   const commit: CommitEffect = (effect) => {
+    refuseInDeferred(held, "commit was called");
     const running =
       used.steps?.run.commit((given) => options.commit(held, given), effect) ??
       options.commit(held, effect);
@@ -109,6 +111,7 @@ class Context {
   readonly job: HandlerJob;
   readonly commit: CommitEffect;
   readonly progress: (progress: Progress) => void;
+  readonly defer: (cleanUp: () => unknown) => void;
 
   constructor(options: RunJobOptions, held: HeldJob, commit: CommitEffect, used: Used) {
     this.#held = held;
@@ -118,6 +121,7 @@ class Context {
     this.job = describeJob(held);
     this.commit = commit;
     this.progress = (given) => options.progress(held, given);
+    this.defer = (cleanUp) => defer([held], cleanUp, options.emit);
     // Defined on the object itself, so that a copy of the context has them too. Both in one call take twice as long.
     Object.defineProperty(this, "signal", Context.#signal);
     Object.defineProperty(this, "step", Context.#step);

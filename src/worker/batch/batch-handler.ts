@@ -78,6 +78,8 @@ export interface BatchContext<D, N extends string, Tx> {
    */
   readonly signal: AbortSignal;
   readonly commit: BatchCommit<D, N, Tx>;
+  /** Has a function called when this run ends, as `defer` does in a handler of a single job. */
+  readonly defer: (cleanUp: () => unknown) => void;
 }
 
 /**

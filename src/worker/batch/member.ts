@@ -47,9 +47,10 @@ export class Member {
 
 /** Whether a commit may still complete the job: neither the app nor anybody else has ended it. */
 export function isOpen(member: Member): boolean {
-  const { abortReason, phase } = Member.heldOf(member);
+  const { abortReason, phase, outcome } = Member.heldOf(member);
   const isAborted = abortReason !== undefined && abortReason.code !== "WORKER_STOPPING";
-  return phase === "running" && !isAborted && Member.rejectionOf(member) === undefined;
+  const isRunning = phase === "running" && outcome === undefined;
+  return isRunning && !isAborted && Member.rejectionOf(member) === undefined;
 }
 
 /** A signal that is aborted once each of these jobs must end. */

@@ -10,6 +10,7 @@ import {
 } from "../attempt/attempt-end.js";
 import type { CheckedBatch, CheckedHandlers } from "../attempt/check-handlers.js";
 import type { Outcome } from "../attempt/outcome.js";
+import { defer, refuseInDeferred } from "../hold/deferred.js";
 import { attemptError, type HeldJob } from "../hold/held-job.js";
 import type { CommitBatch } from "./commit-batch.js";
 import { jointSignal, Member } from "./member.js";
@@ -78,7 +79,7 @@ async function callHandler(options: RunBatchOptions, members: readonly Member[])
   try {
     // A claim asks only for jobs that have a handler, and this one takes many.
     const { run } = options.handlers[name] as CheckedBatch;
-    const returned = await run(new BatchContext(options.commitBatch, members, commits) as never);
+    const returned = await run(new BatchContext(options, members, commits) as never);
     return { returned, hasCommitted: await isCommitted(options, members, commits) };
   } catch (error) {
     await Promise.allSettled(commits);
@@ -98,12 +99,17 @@ class BatchContext {
   };
   readonly jobs: readonly Member[];
   readonly commit: (effect: Parameters<CommitBatch>[1]) => Promise<unknown>;
+  readonly defer: (cleanUp: () => unknown) => void;
   #signal: AbortSignal | undefined;
 
-  constructor(commit: CommitBatch, members: readonly Member[], commits: Promise<unknown>[]) {
+  constructor(options: RunBatchOptions, members: readonly Member[], commits: Promise<unknown>[]) {
     this.jobs = members;
+    const first = Member.heldOf(members[0] as Member);
+    this.defer = (cleanUp) =>
+      defer([first, ...members.slice(1).map(Member.heldOf)], cleanUp, options.emit);
     this.commit = (effect) => {
-      const running = commit(members, effect);
+      refuseInDeferred(first, "commit was called");
+      const running = options.commitBatch(members, effect);
       commits.push(running);
       // Handled when the handler has ended. Until then it must not count as unhandled, which would
       // end the process.

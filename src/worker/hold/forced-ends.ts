@@ -1,5 +1,6 @@
 import { monotonicMs } from "../../time/clock.js";
 import { type Outcome, outcomeOf } from "../attempt/outcome.js";
+import { giveUpDeferred } from "./deferred.js";
 import type { HeldJob } from "./held-job.js";
 
 /** Ends attempts whose handlers go on: they take too long, were cancelled, or ignore their abort. */
@@ -8,6 +9,12 @@ export interface ForcedEnds {
   cancel(held: HeldJob): void;
   /** Its handler has ignored its abort for long, and has lost its slot. */
   giveUp(held: HeldJob): void;
+  /**
+   * Its worker stops, and waits no longer for its handler. If only a deferred function hangs, the outcome is written.
+   *
+   * @returns Resolves when the deferred functions that were left have ended.
+   */
+  abandon(held: HeldJob): Promise<void>;
   /** Ends those that had to wait: for the server, or for the end of their time. */
   goOn(): void;
 }
@@ -47,21 +54,32 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
    * - A commit under way decides by itself.
    * - A step at work could not be recorded after that, and its call would be repeated.
    * - The follow-up of a cancel must not undo beside a handler that goes on.
+   * - The next run is to find free what deferred functions release.
    * - The next job of an ordering key must not start beside a handler that goes on.
    * - Neither must one more job of a queue than its limit allows.
    */
-  const waitsForHandler = ({ phase, commit, stepsAtWork, job, definition }: HeldJob): boolean =>
+  const waitsForHandler = ({
+    phase,
+    commit,
+    stepsAtWork,
+    deferred,
+    job,
+    definition,
+  }: HeldJob): boolean =>
     phase === "running" &&
     (commit !== "none" ||
       stepsAtWork > 0 ||
+      deferred !== undefined ||
       definition.whenCancelled !== undefined ||
       job.orderingKey !== null ||
       isBounded(job.queue));
 
-  /** If its commit comes through after all, the server lets one of the two win. */
-  const endNow = (held: HeldJob): void => end(held, outcomeOf(held.abortReason, held));
+  /** If its commit comes through after all, the server lets one of the two win. A deferred function that hangs changes no outcome. */
+  const endNow = (held: HeldJob): void =>
+    end(held, held.outcome ?? outcomeOf(held.abortReason, held));
 
   const giveUp = (held: HeldJob): void => {
+    void giveUpDeferred(held);
     if (holdsUpFollowUp(held)) holdingUp.add(held);
     else if (held.hasLostLease) waiting.add(held);
     else endNow(held);
@@ -78,6 +96,10 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
       if (!waitsForHandler(held)) end(held, { kind: "cancel" });
     },
     giveUp,
+    abandon(held) {
+      if (held.outcome !== undefined) end(held, held.outcome);
+      return giveUpDeferred(held);
+    },
     goOn() {
       for (const held of holdingUp)
         if (!holdsUpFollowUp(held) && holdingUp.delete(held)) giveUp(held);

@@ -3,6 +3,8 @@ import type { EventAttempt } from "../../instrumentation/instrumentation.js";
 import type { ClaimedJob } from "../../queries/claim/claimed-row.js";
 import type { JobDefinition } from "../../registry/job-definition.js";
 import type { StoredProgress } from "../../tables/progress.js";
+import { monotonicMs } from "../../time/clock.js";
+import type { Outcome } from "../attempt/outcome.js";
 
 /** `waiting` prefetched · `running` in its handler · `ending` on its way to be settled · `over` no longer ours. */
 export type Phase = "waiting" | "running" | "ending" | "over";
@@ -23,6 +25,16 @@ export interface WatchedSignal {
   /** @param step By default the step whose function calls this, if any. */
   noteUse(step?: string): void;
   isUsedBy(step: string): boolean;
+}
+
+/** The functions that a run has given to `defer`. None of these promises rejects. */
+export interface Deferred {
+  /** If the run has ended, the function is called at once. */
+  add(call: () => Promise<void>): void;
+  /** The run has ended: calls them one after the other, the last first. Resolves when all have ended. */
+  run(): Promise<void>;
+  /** The handler or one of them hangs: calls those that are left. Resolves when these have ended. */
+  giveUp(): Promise<void>;
 }
 
 /**
@@ -53,6 +65,10 @@ export class HeldJob {
   stepsAtWork = 0;
   /** Undefined until its handler asks for `signal`. */
   watchedSignal: WatchedSignal | undefined;
+  /** Undefined until its handler calls `defer`, or is given up. */
+  deferred: Deferred | undefined;
+  #outcome: Outcome | undefined;
+  #decidedAtMs = 0;
   #job: ClaimedJob;
   #phase: Phase = "waiting";
   #hasLostLease = false;
@@ -104,6 +120,20 @@ export class HeldJob {
     const tookMs = nowMs - this.startedAtMs;
     this.tookMs = Math.round(tookMs);
     return tookMs;
+  }
+
+  /** Its handler has ended or waits. The first outcome counts: a handler that waits may return afterwards. */
+  decide(outcome: Outcome): void {
+    if (this.#outcome !== undefined) return;
+    this.#outcome = outcome;
+    if (outcome.kind === "wait") this.#decidedAtMs = monotonicMs();
+  }
+
+  /** What was decided, as it is to be written now: the time that deferred functions take is part of a wait. */
+  get outcome(): Outcome | undefined {
+    if (this.#outcome?.kind !== "wait") return this.#outcome;
+    const dueInMs = Math.max(0, this.#outcome.dueInMs - (monotonicMs() - this.#decidedAtMs));
+    return { ...this.#outcome, dueInMs };
   }
 
   /** Its attempt has ended, and the outcome is to be written. Refused once the job is done. */

@@ -22,7 +22,7 @@ import { createSlots } from "./slots.js";
  */
 export interface Holdings
   extends Pick<HeldJobs, "all" | "ids" | "has">,
-    Pick<ForcedEnds, "timeOut" | "cancel"> {
+    Pick<ForcedEnds, "timeOut" | "cancel" | "abandon"> {
   readonly outcomes: Outcomes;
   /** Reserves places for so many jobs that a claim may bring; what it returns gives them back, once. */
   reserve(jobs: number): () => void;
@@ -146,11 +146,18 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     onChange();
   };
 
+  /** Ends a run whose handler has ended or waits, after its deferred functions. */
+  const endRun = (held: HeldJob, outcome: Outcome): Promise<void> | undefined => {
+    held.decide(outcome);
+    if (held.deferred === undefined) return void end(held, outcome);
+    return held.deferred.run().then(() => end(held, held.outcome ?? outcome));
+  };
+
   // Not "async": that would keep a frame for each job, and these are many.
   const run = (held: HeldJob, batch?: Batch): Promise<void> =>
     inContext(() => options.runJob(held, batch)).then((outcome) => {
       prefetch.observe(held.returned(monotonicMs()), held.job.length, batch?.jobs.length);
-      end(held, outcome);
+      return endRun(held, outcome);
     });
 
   const runBatch = async (batch: Batch): Promise<void> => {
@@ -250,11 +257,13 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     },
     leave: (held, outcome) =>
       inContext(() => {
-        end(held, outcome);
-        slots.leave(held);
+        const ending = endRun(held, outcome);
+        if (ending === undefined) slots.leave(held);
+        else void ending.then(() => slots.leave(held));
       }),
     timeOut: forced.timeOut,
     cancel: forced.cancel,
+    abandon: forced.abandon,
     freeUp(nowMs) {
       slots.freeStuck(nowMs);
       forced.goOn();
