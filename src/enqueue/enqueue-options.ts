@@ -77,18 +77,21 @@ export function checkOptions(definition: JobDefinition, options: EnqueueOptions)
 }
 
 /**
- * In the handlers of `drainJobs`, `Date` tells by this property how far it is ahead of the database.
- * By `Symbol.for`, since an app may have bundled the entries of this package apart.
+ * In the handlers of `drainJobs`, `Date` is ahead of the database. By this property it tells what to
+ * store for a time. By `Symbol.for`, since an app may have bundled the entries of this package apart.
  */
-export const AHEAD_OF_DATABASE_MS: unique symbol = Symbol.for("drizzle-queue.aheadOfDatabaseMs");
+export const TIME_TO_STORE: unique symbol = Symbol.for("drizzle-queue.timeToStore");
+
+/** Gives the time to store for that of a job or a wait, in milliseconds since 1970. */
+export type TimeToStore = (atMs: number, of: "job" | "wait") => number;
 
 /**
  * Sends a Date as text. Not every driver takes a Date, and none may read it in the session's time
  * zone.
  */
-export function databaseTime(time: Date): string {
-  const aheadMs = (Date as { readonly [AHEAD_OF_DATABASE_MS]?: number })[AHEAD_OF_DATABASE_MS];
-  return (aheadMs ? new Date(Math.max(0, time.getTime() - aheadMs)) : time).toISOString();
+export function databaseTime(time: Date, of: "job" | "wait"): string {
+  const toStore = (Date as { readonly [TIME_TO_STORE]?: TimeToStore })[TIME_TO_STORE];
+  return (toStore === undefined ? time : new Date(toStore(time.getTime(), of))).toISOString();
 }
 
 function startOf({ runAt, delayMs }: EnqueueOptions): string | null {
@@ -96,7 +99,7 @@ function startOf({ runAt, delayMs }: EnqueueOptions): string | null {
   if (delayMs !== undefined)
     throw new QueueError("INVALID_OPTION", "runAt and delayMs exclude each other.");
   const year = runAt instanceof Date ? runAt.getUTCFullYear() : 0;
-  if (year >= 1 && year <= 9999) return databaseTime(runAt);
+  if (year >= 1 && year <= 9999) return databaseTime(runAt, "job");
   throw invalidOption("runAt", "a valid Date in the years 1 to 9999", runAt);
 }
 

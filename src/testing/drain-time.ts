@@ -8,7 +8,7 @@ import { passTime } from "../queries/steps/pass-time.js";
 import { stepsInUse } from "../queries/steps/steps-in-use.js";
 import type { TableNames } from "../tables/table-names.js";
 import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
-import { createTestClock } from "./test-clock.js";
+import { createTestClock, type TestClock } from "./test-clock.js";
 
 /**
  * The time of one call of `drainJobs`. The database's clock cannot be moved. So the clock of the handlers jumps to
@@ -70,7 +70,17 @@ const versionOf = ({ id, leaseVersion }: JobVersion): string => `${id} ${leaseVe
 export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
   // A wrong `db` is refused by the worker.
   const client: object = Object((db as { readonly $client?: unknown } | undefined)?.$client ?? db);
-  const clock = createTestClock(true);
+  /** The `runAt` that handlers have given after time had passed. Rows keep it, since tests look at them. */
+  const givenTimes = new Set<number>();
+  const clock: TestClock = createTestClock((atMs, of) => {
+    const realMs = Math.max(0, atMs - clock.aheadMs);
+    if (of === "wait") return realMs;
+    const nowMs = clock.nowMs();
+    // A job whose time has come only on this clock must be due all the same.
+    if (atMs <= nowMs) return atMs > nowMs - clock.aheadMs ? realMs : atMs;
+    givenTimes.add(atMs);
+    return atMs;
+  });
   const known = openJobs.get(client) ?? new Map<number, JobTime>();
   openJobs.set(client, known);
   /** The jobs that waited when the call began, and the retries. */
@@ -90,7 +100,8 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
   const look = async ({ executor, tables, served }: TimedDatabase) =>
     (await listDueTimes(tables)(executor, served)).map((job) => {
       const time = timeOf(job.id, job.createdMs);
-      const due = time.due?.atMs === job.dueAtMs ? time.due : { atMs: job.dueAtMs, passedMs: 0 };
+      const passedMs = givenTimes.has(Math.round(job.dueAtMs)) ? clock.aheadMs : 0;
+      const due = time.due?.atMs === job.dueAtMs ? time.due : { atMs: job.dueAtMs, passedMs };
       time.due = due;
       const isWoken = job.dueInMs > 0 && job.dueInMs < WOKEN_MS;
       return { ...job, isWoken, dueInMs: job.dueInMs - due.passedMs, time, due };

@@ -1,5 +1,5 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { AHEAD_OF_DATABASE_MS } from "../enqueue/enqueue-options.js";
+import { TIME_TO_STORE, type TimeToStore } from "../enqueue/enqueue-options.js";
 import type { CheckedHandlers, HandlerFunction } from "../worker/attempt/check-handlers.js";
 import type { HandlerJob } from "../worker/attempt/handler-job.js";
 
@@ -24,7 +24,10 @@ export interface TestClock {
 type Context = { readonly job: HandlerJob } | { readonly jobs: readonly { job: HandlerJob }[] };
 
 /** The clock of the handler that is being called. */
-const current = new AsyncLocalStorage<{ readonly aheadMs: number; readonly hasRows: boolean }>();
+const current = new AsyncLocalStorage<{
+  readonly aheadMs: number;
+  readonly toStore: TimeToStore | undefined;
+}>();
 /** For each stand-in for `Date`, the one that it has replaced. */
 const replaced = new WeakMap<DateConstructor, DateConstructor>();
 /** How many calls of the kit are under way. */
@@ -33,10 +36,10 @@ let calls = 0;
 /**
  * Creates a clock on which no time has passed.
  *
- * @param hasRows Whether the times of its jobs are in a database, whose clock stays behind.
+ * @param toStore Given if its jobs are in a database, whose clock stays behind.
  */
-export function createTestClock(hasRows = false): TestClock {
-  const state = { aheadMs: 0, hasRows };
+export function createTestClock(toStore?: TimeToStore): TestClock {
+  const state = { aheadMs: 0, toStore };
   const nowMs = (): number => (replaced.get(Date) ?? Date).now() + state.aheadMs;
   const pass = (ms: number): void => {
     state.aheadMs += Math.max(0, Math.ceil(ms));
@@ -96,9 +99,8 @@ function replaceDate(): void {
       ),
     get(_, key) {
       if (key === "now" && isMoved()) return now;
-      if (key !== AHEAD_OF_DATABASE_MS) return Reflect.get(original, key);
-      const clock = current.getStore();
-      return clock?.hasRows ? clock.aheadMs : 0;
+      if (key === TIME_TO_STORE && isMoved()) return current.getStore()?.toStore;
+      return Reflect.get(original, key);
     },
   });
   replaced.set(standIn, original);

@@ -143,6 +143,24 @@ test("a function goes on in the next call at its own time, and a new job at the 
   expect(seen).toEqual([24, 24, 0]);
 });
 
+test("a job that is enqueued after time has passed keeps its runAt, and runs at that time", async () => {
+  const passed = stopwatch();
+  const runAt = new Date(Date.now() + 2 * DAY_MS);
+  await start();
+  const main: Main = async ({ step }) => {
+    await step.sleep("a day", { days: 1 });
+    await step("now", () => queue.enqueueNow(room.db, "other", {}, { runAt: new Date() }));
+    await step("later", () => queue.enqueueNow(room.db, "other", {}, { runAt }));
+  };
+  const other = (): void => void seen.push(passed());
+  await drain(main, other);
+  expect(await room.rows("select available_at from queue_jobs where status = 'queued'")).toEqual([
+    { available_at: runAt },
+  ]);
+  await drain(main, other);
+  expect(seen).toEqual([24, 48]);
+});
+
 test("after twenty jumps many delays pass at once, and none of their jobs is early", async () => {
   const passed = stopwatch();
   for (let hour = 1; hour <= 30; hour += 1)

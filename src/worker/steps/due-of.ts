@@ -43,6 +43,6 @@ function dueAt(of: string, date: Date): Due {
   const atMs = date instanceof Date ? date.getTime() : Number.NaN;
   // PostgreSQL cannot read the earliest times of JavaScript.
   if (atMs <= Date.now() + MAX_DELAY_MS)
-    return { dueAt: databaseTime(new Date(Math.max(0, atMs))) };
+    return { dueAt: databaseTime(new Date(Math.max(0, atMs)), "wait") };
   throw invalidOption(of, "a valid Date, at most ten years from now", date);
 }
