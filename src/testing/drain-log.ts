@@ -65,6 +65,8 @@ export interface DrainLog {
   event(event: QueueEvent): void;
   /** The jobs that the worker holds, according to its events. */
   held(): readonly JobLeft[];
+  /** The name of the job that has restarted last. */
+  lastRestarted(): string | undefined;
   /** The last error between the worker and the database. */
   lastFault(): EventError | undefined;
   report(): DrainReport;
@@ -91,6 +93,7 @@ export function createDrainLog(
   const ends = new Map<number, End>();
   const errors: ErroredJob[] = [];
   const warnings: StepWarning[] = [];
+  let lastRestarted: string | undefined;
   let lastFault: EventError | undefined;
 
   const letGo = (id: number): void => {
@@ -124,7 +127,10 @@ export function createDrainLog(
       end({ as: "waiting", job: { ...jobOf(event), dueInMs: event.dueInMs } }),
     "job.cancelled": (event) => end({ as: "cancelled", job: jobOf(event) }),
     "job.released": ({ jobId }) => letGo(jobId),
-    "job.restarted": ({ jobId }) => letGo(jobId),
+    "job.restarted"({ jobId, jobName }) {
+      lastRestarted = jobName;
+      letGo(jobId);
+    },
     // This event comes before the worker claims the job again, if it does.
     "lease.lost": (event) => end({ as: "lost", job: jobOf(event) }),
     "handler.errored_after_commit": (event) => void errors.push(erroredOf(event)),
@@ -143,6 +149,7 @@ export function createDrainLog(
       event(named);
     },
     held: () => [...held].map(([id, name]) => ({ id, name, state: "running" })),
+    lastRestarted: () => lastRestarted,
     lastFault: () => lastFault,
     report: () =>
       withWarnings(

@@ -90,11 +90,18 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
       const isAnswered = left !== undefined && left.count > 0;
       const { first, count } = isAnswered ? left : heldOf(log);
       return timedOut(
-        `drainJobs(): not drained after ${afterMs} ms: ${listed(first, count)}. End what hangs, let go of rows that a transaction has locked, or raise timeoutMs.`,
+        `drainJobs(): not drained after ${afterMs} ms: ${listed(first, count)}. End what hangs, let go of rows that a transaction has locked, or raise timeoutMs.${adviceOnRestart(log)}`,
         log.lastFault(),
       );
     },
   };
+}
+
+function adviceOnRestart(log: DrainLog): string {
+  const name = log.lastRestarted();
+  return name === undefined
+    ? ""
+    : ` Job "${name}" has restarted. If it goes on for ever, test it with runHandler, or let it wait and leave out runsScheduled.`;
 }
 
 /** If the database does not answer, the worker's events say which jobs it holds. */

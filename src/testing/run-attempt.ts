@@ -112,6 +112,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     jobs: attempt.jobs,
     messages: attempt.messages,
     maxValueBytes: attempt.maxStepBytes,
+    maxResultBytes,
     maxBytesOfJob: mostValueBytes(maxResultBytes),
     errorClasses: {},
     unlistedClasses: new Set(),

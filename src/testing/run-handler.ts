@@ -33,7 +33,7 @@ export interface RunHandlerOptions<
   readonly name: N;
   /**
    * The payload as you would pass it to `enqueue`. It is checked, converted to JSON and parsed
-   * again before the handler gets it.
+   * again before the handler gets it. After `step.restart`, the handler gets the payload of that.
    */
   readonly payload: PayloadOf<M, N>;
   /** Options as for `enqueue`. @default the settings of the job's definition */
@@ -139,10 +139,10 @@ export async function runHandler(options: Options): Promise<HandlerEnd | Handler
   if (end === undefined) throw new TypeError("An attempt ended without a word.");
   noteEnd(store, job, end);
   const { outcome } = end;
-  if (outcome.kind === "wait" && steps === undefined)
+  if ((outcome.kind === "wait" || outcome.kind === "restart") && steps === undefined)
     throw new QueueError(
       "INVALID_OPTION",
-      "runHandler(): the handler waits in a step, so steps must be given: createTestSteps(queue).",
+      `runHandler(): the handler ${outcome.kind === "wait" ? "waits in a step" : "restarts"}, so steps must be given: createTestSteps(queue).`,
     );
   return handlerEnd(name, definition, { ...end, outcome: onClock(outcome, store) });
 }
@@ -156,7 +156,8 @@ function claim(store: StepStore, job: NewJob, options: Options): ClaimedJob {
   const id = chooseId(store, options.jobId);
   const { createdMs, dueAtMs } = (store.times ??= firstTimes(store, job, options));
   store.clock.passUntil(dueAtMs);
-  return claimedInTest(job, { id, attempt, leaseVersion: store.begin(), createdMs });
+  const present = { ...job, payload: store.payload ?? job.payload };
+  return claimedInTest(present, { id, attempt, leaseVersion: store.begin(), createdMs });
 }
 
 /** Notes the number and the time of the next attempt. */
@@ -165,6 +166,9 @@ function noteEnd(store: StepStore, job: ClaimedJob, { outcome, attempts }: Attem
   store.attempt = Math.min(attempts + (isUsedUp ? 1 : 0), job.maxAttempts);
   const dueAtMs = "delayMs" in outcome ? store.clock.nowMs() + outcome.delayMs : 0;
   store.times = { createdMs: job.createdMs, dueAtMs };
+  if (outcome.kind !== "restart") return;
+  store.restart(outcome);
+  store.attempt = 1;
 }
 
 /** @throws {QueueError} `INVALID_OPTION` when it is no id, or another one than the job has. */

@@ -5,6 +5,7 @@ import type { Admission } from "../enqueue/prepare-job.js";
 import { QueueError } from "../errors.js";
 import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { Attempt } from "../queries/fence.js";
+import type { Restart } from "../queries/settle/settle-jobs.js";
 import type { StepName } from "../queries/steps/change-steps.js";
 import type { ChildEnd } from "../queries/steps/child-ends.js";
 import type { NewStep, WrittenStep } from "../queries/steps/write-step.js";
@@ -46,6 +47,8 @@ export interface StepStore {
   jobId: number | undefined;
   /** When the job was enqueued, and when it may run again. Undefined before its first run. */
   times: { readonly createdMs: number; readonly dueAtMs: number } | undefined;
+  /** The payload that the last restart has stored, as JSON text. Undefined before the first one. */
+  payload: string | undefined;
   readonly clock: TestClock;
   readonly statements: StepStatements;
   readonly enqueue: EnqueueChildren;
@@ -55,6 +58,8 @@ export interface StepStore {
   recording(transact: GuardedTransaction): GuardedTransaction;
   /** @param value As JSON text; null for undefined. */
   record(name: string, value: string | null): void;
+  /** Forgets the steps, and keeps which messages the function has got. */
+  restart(restart: Restart): void;
   steps(): readonly StoredStep[];
   children(): readonly StoredChild[];
   /** If the child is due later, time passes until then. */
@@ -77,6 +82,10 @@ export function createStepStore(admission: Admission): StepStore {
   let messages: readonly StoredMessage[] = [];
   let leaseVersion = 0;
   let lastId = 0;
+  let lastIdBeforeRun = 0;
+  let startId = 0;
+  /** The messages that earlier rounds have taken. */
+  const takenBefore = new Set<number | null>();
   const clock = createTestClock();
   const { nowMs } = clock;
 
@@ -102,7 +111,11 @@ export function createStepStore(admission: Admission): StepStore {
   const heard = ({ message, key, openedAtMs, dueAtMs }: StoredStep): End | undefined => {
     const taken = new Set(steps.map(({ messageId }) => messageId));
     const first = messages.find(
-      (sent) => sent.name === message && sent.key === key && !taken.has(sent.id),
+      (sent) =>
+        sent.name === message &&
+        sent.key === key &&
+        !taken.has(sent.id) &&
+        !takenBefore.has(sent.id),
     );
     // A worker would have ended the wait at its time-out, before that message came.
     if (first && first.atMs > openedAtMs && first.atMs >= (dueAtMs ?? Infinity)) return undefined;
@@ -177,7 +190,7 @@ export function createStepStore(admission: Admission): StepStore {
             state: step.isLost ? "lost" : isOpen(step) ? "open" : "over",
             racesLost: step.racesLost,
           })),
-        startId: 0,
+        startId,
       }),
     // Its children take no steps, and wait for no key.
     findDeadlocked: () => Promise.resolve([]),
@@ -228,6 +241,7 @@ export function createStepStore(admission: Admission): StepStore {
     attempt: 1,
     jobId: undefined,
     times: undefined,
+    payload: undefined,
     clock,
     statements,
     async enqueue(parent, added, write) {
@@ -258,6 +272,7 @@ export function createStepStore(admission: Admission): StepStore {
     },
     begin() {
       leaseVersion += 1;
+      lastIdBeforeRun = lastId;
       return leaseVersion;
     },
     recording: (transact) => async (held, work) => {
@@ -275,6 +290,15 @@ export function createStepStore(admission: Admission): StepStore {
     record(name, value) {
       const position = (ended(steps).at(-1)?.position ?? 0) + 1;
       add(NOWHERE, { kind: "step", name, position, value });
+    },
+    restart({ payload, received }) {
+      const got = new Map(Object.entries(received));
+      // A wait that the last run has skipped counts if an earlier run went on after it.
+      for (const { name, messageId, id } of steps)
+        if (got.get(name) ?? id < lastIdBeforeRun) takenBefore.add(messageId);
+      steps = [];
+      startId += 1;
+      store.payload = payload;
     },
     steps: () => steps,
     children: () => children,

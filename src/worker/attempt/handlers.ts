@@ -1,5 +1,11 @@
 import type { PgDatabase, PgTransaction, TxOf } from "../../drizzle/transaction.js";
-import type { JobMap, JobsOf, PayloadOutput, ResultInput } from "../../registry/job-definition.js";
+import type {
+  JobMap,
+  JobsOf,
+  PayloadInput,
+  PayloadOutput,
+  ResultInput,
+} from "../../registry/job-definition.js";
 import type { MessageMap, MessagesOf, NoMessages } from "../../registry/messages.js";
 import type { Progress } from "../../tables/progress.js";
 import type { BatchHandler } from "../batch/batch-handler.js";
@@ -46,7 +52,7 @@ export interface HandlerContext<
   readonly signal: AbortSignal;
   readonly commit: Commit<D, Tx>;
   /** Makes the handler a durable function: what a step has done is not done again, and a wait may last for days. */
-  readonly step: Step<M, S, Tx>;
+  readonly step: Step<M, S, Tx, PayloadInput<D>>;
   /**
    * Reports how far the job has come. `queue.watch`, the dashboard and the command line show it.
    *

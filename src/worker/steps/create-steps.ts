@@ -8,7 +8,7 @@ import { definitionOf } from "../../registry/define-jobs.js";
 import { firstNameOf } from "../../registry/earlier-names.js";
 import type { JobKey, JobMap } from "../../registry/job-definition.js";
 import { hasNoValue, type MessageMap, messageSchema } from "../../registry/messages.js";
-import { readStored } from "../../registry/parse-payload.js";
+import { parsePayload, readStored } from "../../registry/parse-payload.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
@@ -28,6 +28,8 @@ export interface StepsParts extends StepRunParts {
   readonly messages: MessageMap;
   /** How large a value may be as JSON, in bytes. */
   readonly maxValueBytes: number;
+  /** How large a payload or a result may be as JSON, in bytes. */
+  readonly maxResultBytes: number;
   readonly transact: GuardedTransaction;
   readonly enqueue: EnqueueChildren;
 }
@@ -178,11 +180,17 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     return ends.map((end) => childResult(name, definition, end));
   };
 
+  const restart = async (_interest: Interest, payload: unknown): Promise<void> => {
+    const { definition } = held;
+    const name = definition.presentName ?? held.job.name;
+    await run.restart(parsePayload(name, definition, payload, parts.maxResultBytes).stored);
+  };
+
   const track =
     (take: (interest: Interest, ...given: never[]) => Promise<unknown>) =>
     (...given: never[]): Promise<unknown> =>
       run.promises.track((interest) => take(interest, ...given));
-  const functions = { commit, sleep, waitFor, job, jobs: all, race: raceSteps };
+  const functions = { commit, sleep, waitFor, job, jobs: all, race: raceSteps, restart };
   const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
   return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };
 }

@@ -1,7 +1,7 @@
 import type { EndedStep } from "../../queries/steps/load-steps.js";
 import { inBackground } from "../../time/clock.js";
 import type { HeldJob } from "../hold/held-job.js";
-import type { KnownSteps } from "./known-steps.js";
+import { idOf, type KnownSteps } from "./known-steps.js";
 import type { RunWork } from "./run-work.js";
 import type { Interest } from "./step-promises.js";
 import type { ValueOrder } from "./value-order.js";
@@ -19,6 +19,8 @@ export interface RunWaits {
    * requeue has taken back the winner. Tells whether there were any.
    */
   reopen(): boolean;
+  /** For each wait for a message, by its name: whether the handler has got its end by now. */
+  received(): Record<string, boolean>;
   /** The run is over: their times are not checked any more. */
   stop(): void;
 }
@@ -41,6 +43,8 @@ export function createRunWaits(
   order: ValueOrder,
 ): RunWaits {
   const waiting = new Map<string, Waiter>();
+  /** The waits whose ends were handed over. */
+  const told = new Map<string, Waiter>();
   let dueCheck: NodeJS.Timeout | undefined;
   let isStopped = false;
 
@@ -56,6 +60,7 @@ export function createRunWaits(
       // A value before it may have won a race against it.
       if (waiter.interest.isLost || steps.ended(id) !== ended) return tellIfOver(id);
       waiting.delete(id);
+      told.set(id, waiter);
       waiter.tell(ended);
     });
   };
@@ -108,6 +113,17 @@ export function createRunWaits(
       for (const [id, { interest }] of lost) steps.setRaces(id, interest);
       if (lost.length > 0) void work.add(() => look().catch(stop));
       return lost.length > 0;
+    },
+    received() {
+      const kind = idOf("message", "");
+      return Object.fromEntries(
+        [...waiting, ...told]
+          .filter(([id]) => id.startsWith(kind))
+          .map(([id, { interest }]) => [
+            id.slice(kind.length),
+            told.has(id) && interest.isAwaited && !interest.isLost,
+          ]),
+      );
     },
     stop,
   };

@@ -8,7 +8,9 @@ import type { HeldJob } from "../hold/held-job.js";
 export const MOST_STEPS = 1_000;
 
 export const tooManySteps = (): FailJob =>
-  new FailJob(`The job has taken ${MOST_STEPS} steps, which is the most that one may have.`);
+  new FailJob(
+    `The job has taken ${MOST_STEPS} steps, which is the most that one may have. Go on with return step.restart(payload), or split the work with step.jobs.`,
+  );
 
 /**
  * How many bytes the values of a job's steps may have together, since each run reads them all. It is never less than

@@ -60,7 +60,7 @@ const RELEASE: Outcome = { kind: "release" };
  * - The handler does nothing but wait: no step or commit is at work, and the event loop has turned twice. The promise of a
  *   wait then never settles, so neither `catch` nor `finally` runs. Nothing points at such a promise any more, and it is
  *   collected with all that the handler holds.
- * - The run is ended for it: by a hand-over, an abort, or trouble with the database.
+ * - The run is ended for it: by a restart, a hand-over, an abort, or trouble with the database.
  *
  * In each case every further step throws, so that `finally` runs and limiters get free. No step and no commit gets through
  * from a `catch`, which might take the step for failed and undo the earlier ones.
@@ -80,6 +80,8 @@ export class StepRun {
   #hasSteps = false;
   /** How many calls of `commit` have not ended. */
   #commits = 0;
+  /** The call of `step.restart`, while it waits for the steps at work and after that. Never rejects. */
+  #restart: Promise<unknown> | undefined;
   #handlerEnd: HandlerEnd | undefined;
   #ending: Ending | undefined;
   #unwinding: NodeJS.Timeout | undefined;
@@ -100,7 +102,8 @@ export class StepRun {
   async take<T>({ kind, name, shown = name }: NamedStep, take: () => Promise<T>): Promise<T> {
     this.#hasSteps = true;
     if (this.#isTooLate()) this.#tellIgnored(String(shown));
-    if (this.#isOver() || this.#handlerEnd !== undefined) return this.#refuse();
+    if (this.#isOver() || this.#handlerEnd !== undefined || this.#restart !== undefined)
+      return this.#refuse();
     this.#check(kind, name, shown);
     const id = idOf(kind, name);
     this.#names.add(id);
@@ -176,6 +179,7 @@ export class StepRun {
     if (hasSteps) refuseInside(this.#held, "commit was called");
     this.#commits += 1;
     try {
+      if (this.#restart !== undefined) await this.#refuse();
       if (hasSteps) await this.allRecorded();
       if (hasSteps && this.#handlerEnd === "threw")
         throw misused("commit came after the handler had thrown.");
@@ -187,6 +191,27 @@ export class StepRun {
       this.#commits -= 1;
       this.work.checkIdle();
     }
+  }
+
+  /** Ends the run with a restart once the steps at work have ended. If one of them throws, so does this. */
+  restart(payload: string): Promise<void> {
+    // A message that comes from now on cannot have gone into the payload.
+    const outcome: Outcome = { kind: "restart", payload, received: this.waits.received() };
+    const restart = async (): Promise<void> => {
+      await Promise.all([this.allRecorded(), this.load()]);
+      if (this.#isOver()) return this.#refuse();
+      this.endWith(outcome);
+    };
+    return this.take({ kind: "start", name: "restart" }, () => {
+      const restarted = restart();
+      this.#restart = restarted.catch((error: unknown) => {
+        this.#restart = undefined;
+        // Otherwise the attempt might end with a refusal, which does not count.
+        if (this.#refusals > 0 && this.#ending === undefined) this.breakOff(error);
+        this.work.checkIdle();
+      });
+      return restarted;
+    });
   }
 
   /** Ends the run between two steps. Those at work are still recorded. A later run goes on from there, as after a wait. */
@@ -219,12 +244,13 @@ export class StepRun {
    *
    * @throws why the job is not done.
    */
-  finish(end: HandlerEnd): Promise<void> {
+  async finish(end: HandlerEnd): Promise<void> {
     if (this.#left === "waits" && this.#handlerEnd === undefined && this.#refusals === 0)
       this.#tellIgnored("return");
     this.#handlerEnd = end;
     this.waits.stop();
     clearInterval(this.#unwinding);
+    if (this.#restart !== undefined) await this.#restart;
     return end === "returned" ? this.allRecorded() : this.work.ended();
   }
 
@@ -355,7 +381,7 @@ export class StepRun {
     if (this.#left !== undefined || this.#handlerEnd !== undefined || this.#commits > 0) return;
     if (this.waits.ids().length === 0) return;
     if (this.#ending !== undefined || this.#held.commit === "committed") this.#leave("ended");
-    else this.#prepareToWait();
+    else if (this.#restart === undefined) this.#prepareToWait();
   }
 
   /** Each piece of work here ends with another check whether the handler only waits. */

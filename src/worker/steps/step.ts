@@ -71,8 +71,10 @@ export interface StepTry {
  *
  * Each kind of step has names of its own, so `step("charge", …)` and `step.job("charge", …)` are two steps. `step` and
  * `step.commit` are one kind, and so are `step.job` and `step.jobs`.
+ *
+ * `P` is the payload that `restart` takes. Leave it out in a helper that does not restart.
  */
-export interface Step<M extends JobMap, S extends MessageMap, Tx> {
+export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   /**
    * Runs a function until it has succeeded once, with tries of its own. All tries have the same `key`.
    *
@@ -195,4 +197,20 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx> {
    * const approval = await step.race([step.waitFor("approved", userId), step.sleep("patience", { days: 7 })]);
    */
   race<const P extends readonly Promise<unknown>[]>(steps: P): Promise<Awaited<P[number]>>;
+
+  /**
+   * Ends this round of the function, and begins the next one with this payload and without steps. So a function can go
+   * on for ever. Return what it gives: no step and no `commit` can follow.
+   *
+   * The job keeps its id, its keys and its progress, and has all its attempts again. The next round hears each message
+   * that this one has not got. Steps that are at work end first. Child jobs run on, and nothing waits for them any more.
+   *
+   * @throws {QueueError} `INVALID_PAYLOAD` when the payload does not fit the job's schema. Then nothing changes.
+   * @example
+   * const report: HandlerFor<typeof queue, "report", typeof db> = async ({ payload, step }) => {
+   *   await step.sleep("month", { days: 30 });
+   *   return step.restart(payload);
+   * };
+   */
+  restart(payload: P): Promise<never>;
 }
