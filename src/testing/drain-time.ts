@@ -39,7 +39,7 @@ interface JobTime {
   aheadMs: number;
   hasRun?: true;
   /** The time in its row, and how much has passed since that was written. */
-  due?: { readonly atMs: number; passedMs: number };
+  due?: { readonly atMs: number; passedMs: number } | undefined;
 }
 
 /** A time to jump to. `later`: of a job that was snoozed, or enqueued for later, during the call. */
@@ -139,6 +139,7 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
         clock.pass(time.aheadMs - clock.aheadMs);
         time.aheadMs = clock.aheadMs;
         time.hasRun = true;
+        time.due = undefined;
         // The row keeps its time: the keys of steps and the messages that count go by it.
         createdAt.setTime(time.createdMs + time.atCreationMs);
       }),

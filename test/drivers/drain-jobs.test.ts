@@ -16,7 +16,7 @@ const queue = createQueue({
       payload,
       result: payload,
       maxAttempts: 2,
-      backoff: fixed({ delayMs: 60_000 }),
+      backoff: fixed({ delayMs: 60_000, jitter: 0 }),
     }),
   }),
 });
@@ -82,7 +82,7 @@ test("PGlite keeps its clock and its leases while the date of handlers moves, al
 }, async () => {
   const { client, close } = await openPglite();
   const db = drizzle(client);
-  const days = (ms: number): number => Math.round(ms / 86_400_000) + 0;
+  const minutes = (ms: number): number => Math.round(ms / 60_000);
   const drain = async (runsScheduled: boolean) => {
     const beganMs = Date.now();
     let seen: readonly number[] = [];
@@ -95,23 +95,26 @@ test("PGlite keeps its clock and its leases while the date of handlers moves, al
       timeoutMs: 20_000,
       handlers: {
         async first({ step }) {
-          if (runsScheduled) await step.sleep("trial", { days: 14 });
+          if (runsScheduled) await step.sleep("trial", { hours: 2 });
           const serverMs = await step.commit("ask", async (tx) => {
             const { rows } = await tx.execute(sql`select extract(epoch from now()) as at`);
             return Number(rows[0]?.["at"]) * 1_000;
           });
-          await step.job("second", { n: 0 });
-          seen = [days(Date.now() - beganMs), days(serverMs - beganMs)];
+          await step.job("second", { n: 0 }, { maxAttempts: 3 });
+          seen = [minutes(Date.now() - beganMs), minutes(Math.abs(serverMs - beganMs))];
         },
-        second: ({ payload }) => payload,
+        second({ payload, job }) {
+          if (runsScheduled && !job.isLastAttempt) throw new Error("not yet");
+          return payload;
+        },
       },
     });
     return seen;
   };
   try {
-    expect(await drain(true)).toEqual([14, 0]);
+    expect(await drain(true)).toEqual([122, 0]);
     vi.useFakeTimers({ toFake: ["Date"], now: new Date("2031-01-01") });
-    expect(await drain(true)).toEqual([14, 0]);
+    expect(await drain(true)).toEqual([122, 0]);
     expect(await drain(false)).toEqual([0, 0]);
   } finally {
     vi.useRealTimers();
