@@ -54,7 +54,11 @@ type Ending<D> =
   | { readonly kind: "snooze"; readonly delayMs: number }
   /** It is given back, its attempt with it: the worker stops, or `timeoutMs` leaves no time for its next step. */
   | { readonly kind: "release" }
-  | { readonly kind: "cancel" }
+  | {
+      readonly kind: "cancel";
+      /** The job that the definition names in `whenCancelled`, if any. Its payload is as it is stored. */
+      readonly followUp?: { readonly name: string; readonly payload: unknown };
+    }
   /** Another attempt holds the job: nothing is written. */
   | { readonly kind: "lost" };
 
@@ -87,6 +91,7 @@ function endingOf(
   const told: Told = progress === undefined ? {} : { progress };
   const where = step === undefined ? {} : { step };
   if (outcome.kind === "fail") return { ...outcome, ...where, ...toldOf(followUp), ...told };
+  if (outcome.kind === "cancel") return { ...outcome, ...toldOf(followUp), ...told };
   if (outcome.kind === "restart")
     return { kind: "wait", dueInMs: 0, restart: { payload: JSON.parse(outcome.payload) }, ...told };
   if (outcome.kind === "retry")

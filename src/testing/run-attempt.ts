@@ -10,6 +10,7 @@ import type { MessageMap } from "../registry/messages.js";
 import type { Progress } from "../tables/progress.js";
 import { after, monotonicMs } from "../time/clock.js";
 import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
+import { cancelFollowUpOf } from "../worker/attempt/follow-up.js";
 import { runEither } from "../worker/attempt/job-runner.js";
 import type { Outcome } from "../worker/attempt/outcome.js";
 import { checkProgress } from "../worker/attempt/progress-reports.js";
@@ -74,7 +75,7 @@ export interface AttemptEnd {
   /** The result that `commit` would have stored, as JSON text. */
   readonly committedResult: string | null;
   readonly errorAfterCommit: EventError | undefined;
-  /** The job that would be enqueued because this one failed. */
+  /** The job that would be enqueued because this one failed or was cancelled. */
   readonly followUp: NewJob | undefined;
   /** How many attempts the job has used: a step gives it all of them again. */
   readonly attempts: number;
@@ -167,11 +168,13 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   const settling = holdings.outcomes.take(monotonicMs()) ?? [];
   return claimed.map((job, place) => {
     const told = events.filter((event) => "jobId" in event && event.jobId === job.id);
+    const end = endOf(
+      told,
+      settling.find(({ held }) => held.job.id === job.id),
+    );
     return {
-      ...endOf(
-        told,
-        settling.find(({ held }) => held.job.id === job.id),
-      ),
+      ...end,
+      ...(end.outcome.kind === "cancel" && { followUp: followUpOfCancel(attempt, job) }),
       attempts: (running[place]?.job ?? job).attempts,
       progress: progress.get(job.id),
       warnings,
@@ -180,6 +183,13 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     };
   });
 }
+
+const followUpOfCancel = ({ jobs, store }: Attempt, job: ClaimedJob): NewJob | undefined =>
+  cancelFollowUpOf(
+    { jobs },
+    { ...job, traceContext: null, hasStarted: true, isReplaced: false },
+    store.stepsOfCancelled(),
+  );
 
 const claimOf = (jobs: readonly ClaimedJob[]): ClaimAnswer => ({
   jobs,

@@ -5,6 +5,7 @@ import type { Admission } from "../enqueue/prepare-job.js";
 import { QueueError } from "../errors.js";
 import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { Attempt } from "../queries/fence.js";
+import type { StepOfCancelled } from "../queries/settle/cancel-follow-ups.js";
 import type { Restart } from "../queries/settle/settle-jobs.js";
 import type { StepName } from "../queries/steps/change-steps.js";
 import type { ChildEnd } from "../queries/steps/child-ends.js";
@@ -13,7 +14,7 @@ import type { GuardedTransaction } from "../worker/attempt/guarded-transaction.j
 import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-children.js";
 import type { StepStatements } from "../worker/steps/known-steps.js";
 import { inJsonbOrder } from "./jsonb-text.js";
-import { ended, isOpen, type StoredStep, withinLimit } from "./stored-step.js";
+import { ended, isOpen, type StoredStep, stepsOfCancelled, withinLimit } from "./stored-step.js";
 import { createTestClock, type TestClock } from "./test-clock.js";
 
 /** A job that a step has enqueued. */
@@ -61,6 +62,8 @@ export interface StepStore {
   /** Forgets the steps, and keeps which messages the function has got. */
   restart(restart: Restart): void;
   steps(): readonly StoredStep[];
+  /** The steps as the follow-up of a cancel gets them. */
+  stepsOfCancelled(): readonly StepOfCancelled[];
   children(): readonly StoredChild[];
   /** If the child is due later, time passes until then. */
   endChild(id: number, end: Omit<ChildEnd, "id">): void;
@@ -301,6 +304,7 @@ export function createStepStore(admission: Admission): StepStore {
       store.payload = payload;
     },
     steps: () => steps,
+    stepsOfCancelled: () => stepsOfCancelled(steps, (wait) => answered(wait)?.value ?? null),
     children: () => children,
     endChild(id, end) {
       clock.passUntil(children[id - firstChild()]?.dueAtMs ?? 0);

@@ -1,4 +1,5 @@
 import type { Executor } from "../drizzle/executor.js";
+import { MAX_VALUES_BYTES, type StepOfCancelled } from "../queries/settle/cancel-follow-ups.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "../queries/steps/child-ends.js";
 import type { NewStep } from "../queries/steps/write-step.js";
 import { jsonbBytes } from "./jsonb-text.js";
@@ -60,3 +61,40 @@ export function withinLimit(ends: readonly ChildEnd[]): readonly ChildEnd[] {
 /** How long a wait lasts at most from this time on, in milliseconds; null: for ever. */
 export const leftMsOf = ({ dueAtMs }: StoredStep, nowMs: number): number | null =>
   dueAtMs === null ? null : Math.max(0, dueAtMs - nowMs);
+
+/**
+ * The steps of a cancelled job, as a worker reads them for its follow-up.
+ *
+ * @param endsOf Gives how the children of an open wait have ended, as JSON text, if all have.
+ */
+export function stepsOfCancelled(
+  steps: readonly StoredStep[],
+  endsOf: (wait: StoredStep) => string | null,
+): readonly StepOfCancelled[] {
+  const last = Number.MAX_SAFE_INTEGER;
+  const read = steps
+    .toSorted((a, b) => (a.position ?? last) - (b.position ?? last))
+    .flatMap((step): readonly StepOfCancelled[] => {
+      const { kind, name, jobs } = step;
+      if (kind !== "step" && kind !== "jobs") return [];
+      const text = step.position === null ? endsOf(step) : step.value;
+      const isDone = kind === "step" || areDone(text);
+      return [
+        { kind, name, isDone, hasValue: text !== null, text, children: isDone ? null : jobs },
+      ];
+    });
+  const bytesOf = ({ isDone, text }: StepOfCancelled): number =>
+    isDone && text !== null ? jsonbBytes(JSON.parse(text)) : 0;
+  let bytes = 0;
+  const tooLarge = read
+    .toSorted((a, b) => bytesOf(a) - bytesOf(b))
+    .filter((step) => {
+      bytes += bytesOf(step);
+      return bytes > MAX_VALUES_BYTES;
+    });
+  return read.map((step) => (tooLarge.includes(step) ? { ...step, text: null } : step));
+}
+
+const areDone = (ends: string | null): boolean =>
+  ends !== null &&
+  (JSON.parse(ends) as readonly ChildEnd[]).every(({ status }) => status === "done");

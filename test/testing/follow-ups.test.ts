@@ -1,5 +1,5 @@
-import { createQueue, defineJob, defineJobs, failedJob, fixed } from "drizzle-queue";
-import { drainJobs, runHandler } from "drizzle-queue/testing";
+import { cancelledJob, createQueue, defineJob, defineJobs, failedJob, fixed } from "drizzle-queue";
+import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -59,4 +59,49 @@ test("drainJobs fails a job at once whose payload does not fit: there are no oth
   const { done, failed } = await drainJobs({ queue, db: room.db, handlers });
   expect(failed).toMatchObject([{ error: { code: "STORED_PAYLOAD_INVALID" } }]);
   expect(done).toMatchObject([{ name: "chargeFailed" }]);
+});
+
+test("runHandler tells of the job that is enqueued when this one is cancelled", async () => {
+  const trips = createQueue({
+    jobs: defineJobs({
+      trip: defineJob({ payload: charge, whenCancelled: "undo" }),
+      leg: defineJob({ payload: z.string(), result: z.string() }),
+      undo: defineJob({ payload: cancelledJob(charge) }),
+    }),
+  });
+  const large = "x".repeat(600_000);
+  const { trip } = defineHandlers(trips, {
+    async trip({ step }) {
+      await step("hotel", () => ({ booking: 7 }));
+      await step("larger", () => `${large}x`);
+      await step("large", () => large);
+      await Promise.all([step.job("leg", "out"), step.job("leg", "back", { as: "back" })]);
+    },
+    leg: () => "booked",
+    undo: () => undefined,
+  });
+  const steps = createTestSteps(trips);
+  const run = { queue: trips, handlers: { trip }, name: "trip", payload, steps } as const;
+  await runHandler(run);
+  steps.endJob("leg", "LH 1");
+  expect(await runHandler({ ...run, abort: "JOB_CANCELLED" })).toEqual({
+    kind: "cancel",
+    followUp: {
+      name: "undo",
+      payload: {
+        id: 1,
+        name: "trip",
+        payload,
+        hasStarted: true,
+        isReplaced: false,
+        steps: [
+          { name: "hotel", value: { booking: 7 } },
+          { name: "larger", isTooLarge: true },
+          { name: "large", value: large },
+          { name: "leg", results: ["LH 1"] },
+        ],
+        otherChildren: [3],
+      },
+    },
+  });
 });
