@@ -22,7 +22,8 @@ export interface CreateDrainOptions<
    * your platform allows.
    *
    * Three to five seconds before the end, no new job starts. Then the handlers that still run are
-   * aborted, and their jobs are given back without using an attempt.
+   * aborted, and their jobs are given back without using an attempt. A durable function is handed over
+   * earlier, between two steps.
    */
   readonly maxDurationMs: number;
   /** The schedules to run, as `createScheduler` takes them. @default none */

@@ -52,7 +52,9 @@ export interface JobSettings {
   readonly leaseMs?: number | undefined;
   /**
    * How long one attempt may take, in milliseconds: 1 to 2,147,483,647, or `null` for no limit.
-   * @default 900_000
+   *
+   * In a durable function it limits one run. Once half of it is used, the job is handed over before its next step, and
+   * goes on in a new run. So any step shorter than half is safe. @default 900_000
    */
   readonly timeoutMs?: number | null | undefined;
   /**

@@ -48,6 +48,8 @@ export interface HandlerContext<
   readonly job: HandlerJob<N>;
   /**
    * Aborted when the attempt must end. Its `reason` says why. Pass it on to `fetch` and the like.
+   *
+   * A step that uses it and returns after the abort is not recorded. Use outside of steps counts for all steps.
    */
   readonly signal: AbortSignal;
   readonly commit: Commit<D, Tx>;
