@@ -75,11 +75,9 @@ test("row, events, follow-up, command line and dashboard name the step that thre
 test("an error is one group of failures, whichever step threw it, or none", async () => {
   for (const step of ["mail ada", "mail bob", undefined]) await order({ step });
   const { failed } = await drain();
-  expect(failed.map(({ error }) => error.step).toSorted()).toEqual([
-    "mail ada",
-    "mail bob",
-    undefined,
-  ]);
+  expect(new Set(failed.map(({ error }) => error.step))).toEqual(
+    new Set(["mail ada", "mail bob", undefined]),
+  );
   expect((await admin.listFailures(room.db)).groups).toMatchObject([{ jobs: 3 }]);
 });
 

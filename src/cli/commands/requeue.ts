@@ -18,7 +18,7 @@ A filter skips the jobs whose run could be a second effect, and says why. By the
     },
     {
       name: "reuse-results",
-      about: "with --anew or --from: although children that are done under a key do not run again",
+      about: "with --anew or --from: keep the results of children done under a key",
       needs: ["anew", "from"],
     },
   ],
