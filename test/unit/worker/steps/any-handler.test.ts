@@ -1,138 +1,225 @@
-import {
-  createTestSteps,
-  type HandlerEnd,
-  type HandlerWait,
-  runHandler,
-} from "drizzle-queue/testing";
+import process from "node:process";
+import { type AbortCode, createTestSteps, runHandler } from "drizzle-queue/testing";
 import fc from "fast-check";
+import pLimit from "p-limit";
 import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import { storeOf } from "../../../../src/testing/test-steps.js";
-import { anyPlan, type Plan, queue, runPlan, type Watch } from "./plans.js";
+import { anyPlan, type Plan, queue } from "./plans.js";
+import { runPlan, type World } from "./run-plan.js";
 
-/** What happens to a run when it has sent so many statements. */
-interface Trouble {
-  readonly after: number;
-  /** The process is gone, before the statement is carried out or after it; its worker stops; the handler throws. */
-  readonly what: "crash before" | "crash after" | "stop" | "error";
+/**
+ * What may happen at a point: at each statement, and when the function of a step begins.
+ *
+ * - The process is gone, before that is carried out or after it.
+ * - The attempt is aborted.
+ * - Code outside of all steps throws.
+ */
+const TROUBLES = ["crash before", "crash after", "WORKER_STOPPING", "ATTEMPT_TIMED_OUT", "own error"] as const;
+type Trouble = (typeof TROUBLES)[number];
+
+interface Disturbance {
+  /** By the number of the point, counted over all runs. */
+  readonly troubles: ReadonlyMap<number, Trouble>;
+  /** The parts before which the function sleeps. */
+  readonly naps: ReadonlySet<string>;
 }
-
-const anyTrouble: fc.Arbitrary<Trouble> = fc.record({
-  after: fc.nat(12),
-  what: fc.constantFrom("crash before", "crash after", "stop", "error"),
-});
 
 const never = <T>(): Promise<T> => new Promise(() => {});
 
-/** Sleeps that last equally long are to end at the same time. */
+/** Only `steps.pass` moves the time. */
 beforeAll(() => void vi.useFakeTimers({ toFake: ["Date"] }));
 afterAll(() => void vi.useRealTimers());
 
-/** One run, which its trouble may end. */
-async function runOnce(
-  plan: Plan,
-  steps: ReturnType<typeof createTestSteps<typeof queue.jobs, typeof queue.messages>>,
-  trouble: Trouble | undefined,
-  watch: Watch,
-): Promise<(HandlerEnd | HandlerWait)["kind"] | "crash" | { readonly result: unknown }> {
-  const store = storeOf(steps);
-  const { statements, enqueue } = store;
-  let sent = 0;
-  let isDead = false;
-  /** After a stop or the handler's error, steps throw into what is left of the run. */
-  let isOver = false;
-  let begin = (_trouble: Trouble["what"]): void => undefined;
-  const begun = new Promise<Trouble["what"]>((resolve) => {
-    begin = resolve;
-  });
-  const troubled =
-    <A extends unknown[], T>(send: (...values: A) => Promise<T>) =>
-    async (...values: A): Promise<T> => {
-      if (isDead) return never();
-      sent += 1;
-      if (trouble === undefined || sent !== trouble.after + 1) return send(...values);
-      isDead = trouble.what.startsWith("crash");
-      isOver = true;
-      begin(trouble.what);
-      if (trouble.what === "crash after") await send(...values);
-      return isDead ? never() : send(...values);
-    };
-  Object.assign(store, {
-    statements: {
-      load: troubled(statements.load),
-      // The step of jobs is written in the transaction that enqueues them.
-      write: (...values: Parameters<typeof statements.write>) =>
-        (values[2].kind === "jobs" ? statements.write : troubled(statements.write))(...values),
-      change: troubled(statements.change),
-      endWaits: troubled(statements.endWaits),
-      findDeadlocked: troubled(statements.findDeadlocked),
-    },
-    enqueue: troubled(enqueue),
-  });
-  const crashed = begun.then((what) => (what.startsWith("crash") ? "crash" : never<"crash">()));
-  const stopped = begun.then((what) => (what === "stop" ? ("WORKER_STOPPING" as const) : never()));
-  const errored = begun.then((what) =>
-    what === "error" ? Promise.reject(new Error("Trouble.")) : never<string>(),
-  );
-  errored.catch(() => undefined);
-  const run = runHandler({
-    queue,
-    name: "plan",
-    payload: {},
-    steps,
-    abort: stopped as Promise<"WORKER_STOPPING">,
-    handlers: {
-      plan: ({ step }) =>
-        Promise.race([
-          errored,
-          runPlan(plan, step, {
-            called: (name) => (isDead ? never() : watch.called(name)),
-            came: (path, to) => isOver || watch.came(path, to),
-          }),
-        ]),
-    },
-  });
-  const end = await Promise.race([run, crashed]);
-  Object.assign(store, { statements, enqueue });
-  if (end === "crash") return end;
-  return end.kind === "done" ? { result: end.result } : end.kind;
-}
+/** One job, from its first run to its end. */
+class Game {
+  readonly steps = createTestSteps(queue);
+  readonly faults: string[] = [];
+  /** What each part came to, and the steps whose functions were called. */
+  readonly ends = new Map<string, string>();
+  readonly effects = new Set<string>();
+  readonly paths = new Set<string>();
+  points = 0;
+  readonly #plan: Plan;
+  readonly #disturbance: Disturbance;
+  /** Steps after whose error the function has begun another step, or has waited. */
+  readonly #handled = new Set<string>();
+  readonly #sent = new Set<string>();
+  #limit = pLimit(2);
 
-/** Runs a plan to its end; what it waits for comes whenever there is nothing else to do. */
-async function play(plan: Plan, troubles: readonly Trouble[] = []) {
-  const steps = createTestSteps(queue);
-  const faults: string[] = [];
-  const ends = new Map<string, string>();
-  const watch: Watch = {
-    called(name) {
-      if (steps.taken.some((step) => step.name === name && step.kind === "step"))
-        faults.push(`${name} ran again`);
-    },
-    came(path, to) {
-      const before = ends.get(path) ?? to;
-      if (before !== to) faults.push(`${path} came to "${before}", then to "${to}"`);
-      ends.set(path, to);
-    },
-  };
-  for (let run = 0; run < 300; run += 1) {
-    const end = await runOnce(plan, steps, troubles[run], watch);
-    if (typeof end === "object") return { ...end, faults };
-    if (end !== "wait") continue;
-    const [first] = steps.waits.filter(({ dueInMs }) => dueInMs === null);
-    const next = Math.min(...steps.waits.map(({ dueInMs }) => dueInMs ?? Number.POSITIVE_INFINITY));
-    if (first?.kind === "jobs") steps.endJob("other", 0);
-    else if (first !== undefined) steps.send("word", "key", 0);
-    else if (next > 0) steps.pass({ seconds: next / 1_000 });
+  constructor(plan: Plan, disturbance: Partial<Disturbance> = {}) {
+    this.#plan = plan;
+    this.#disturbance = { troubles: new Map(), naps: new Set(), ...disturbance };
   }
-  throw new Error(`It does not end. Waits: ${JSON.stringify(steps.waits)}`);
+
+  /** What it waits for comes whenever there is nothing else to do. */
+  async play() {
+    for (let run = 0; run < 500; run += 1) {
+      const end = await this.#run();
+      if (end?.kind === "fail") throw end.error;
+      if (end?.kind === "wait") this.#endWait();
+      if (end?.kind !== "done") continue;
+      const { faults, ends, effects, steps } = this;
+      return { result: end.result, faults, ends, effects, open: steps.waits };
+    }
+    throw new Error(`It does not end. Waits: ${JSON.stringify(this.steps.waits)}`);
+  }
+
+  #endWait(): void {
+    const { steps } = this;
+    const nextMs = Math.min(...steps.waits.map(({ dueInMs }) => dueInMs ?? Infinity));
+    const child = steps.jobs.find(({ status }) => status === "open");
+    if (child?.name === "other") steps.endJob("other", 0);
+    else if (child !== undefined) steps.failJob("plan", "No.");
+    else if (steps.waits.some(({ dueInMs }) => dueInMs === null)) steps.send("word", "key", 0);
+    else if (nextMs > 0) steps.pass({ seconds: nextMs / 1_000 });
+  }
+
+  /** Gives no end after a crash. */
+  async #run() {
+    const store = storeOf(this.steps);
+    const { statements, enqueue } = store;
+    const caught: string[] = [];
+    let trouble: Trouble | undefined;
+    let holding = 0;
+    let begin = (_trouble: Trouble): void => undefined;
+    const begun = new Promise<Trouble>((resolve) => {
+      begin = resolve;
+    });
+    const when = (fits: (what: Trouble) => boolean) =>
+      begun.then((what) => (fits(what) ? what : never<Trouble>()));
+    const isDead = () => trouble?.startsWith("crash") === true;
+    const point =
+      <A extends unknown[], T>(act: (...values: A) => Promise<T>) =>
+      async (...values: A): Promise<T> => {
+        if (isDead()) return never();
+        const now = this.#disturbance.troubles.get(this.points++);
+        if (now === undefined || trouble !== undefined) return act(...values);
+        trouble = now;
+        begin(now);
+        if (now === "crash after") await act(...values);
+        return isDead() ? never() : act(...values);
+      };
+    const troubled = Object.entries(statements).map(([name, send]) => [name, point(send)]);
+    const write: typeof statements.write = (...values) =>
+      // The step of jobs is written in the transaction that enqueues them.
+      (values[2].kind === "jobs" ? statements.write : point(statements.write))(...values);
+    Object.assign(store, {
+      statements: { ...Object.fromEntries(troubled), write },
+      enqueue: point(enqueue),
+    });
+    const world: World = {
+      limit: this.#limit,
+      napsBefore: (path) => this.paths.add(path) && this.#disturbance.naps.has(path),
+      takes: (name) => {
+        const before = [...caught];
+        return point(async () => this.#called(name, before));
+      },
+      // After the trouble, steps throw into what is left of the run.
+      caught: (name) => void (trouble === undefined && caught.push(name)),
+      came: (path, to) => void (trouble === undefined && this.#came(path, to)),
+      holds() {
+        holding += 1;
+        return () => void (holding -= 1);
+      },
+      send: (key) => {
+        if (!this.#sent.has(key)) this.steps.send("word", key, 1);
+        this.#sent.add(key);
+      },
+    };
+    const run = runHandler({
+      queue,
+      name: "plan",
+      payload: {},
+      steps: this.steps,
+      abort: when((what) => what === what.toUpperCase()) as Promise<AbortCode>,
+      handlers: {
+        plan: (context) =>
+          Promise.race([
+            when((what) => what === "own error").then(() => Promise.reject(new Error("Own."))),
+            runPlan(this.#plan, context, world),
+          ]),
+      },
+    });
+    const end = await Promise.race([run, when(isDead).then(() => undefined)]);
+    Object.assign(store, { statements, enqueue });
+    if (end === undefined) this.#limit = pLimit(2);
+    else await this.#checkEnd(() => holding);
+    if (end?.kind === "wait") for (const name of caught) this.#handled.add(name);
+    for (const warning of end?.warnings ?? []) this.#warned(warning, trouble);
+    return end;
+  }
+
+  /** Each `finally` around a step and each `defer` has run, and the limiter is free. */
+  async #checkEnd(holding: () => number): Promise<void> {
+    const left = () => holding() + this.#limit.activeCount + this.#limit.pendingCount;
+    for (let turn = 0; turn < 100 && left() > 0; turn += 1) await new Promise(setImmediate);
+    if (left() > 0) this.faults.push("something is still held");
+  }
+
+  /** The named exception: after an error of the function's own, steps that it had handled run again. */
+  #warned({ type, step }: { type: string; step: string }, trouble: Trouble | undefined): void {
+    if (type !== "step.repeated" || trouble !== "own error") this.faults.push(`${type} ${step}`);
+    for (const name of this.#handled) if (name.split("#")[0] === step) this.#handled.delete(name);
+  }
+
+  #called(name: string, caughtBefore: readonly string[]): void {
+    const isRecorded = this.steps.taken.some((step) => step.name === name && step.kind === "step");
+    if (isRecorded || this.#handled.has(name)) this.faults.push(`${name} ran again`);
+    for (const earlier of caughtBefore) this.#handled.add(earlier);
+    this.effects.add(name);
+  }
+
+  #came(path: string, to: string): void {
+    const before = this.ends.get(path) ?? to;
+    if (before !== to) this.faults.push(`${path} came to "${before}", then to "${to}"`);
+    this.ends.set(path, to);
+  }
 }
 
-test("any handler and each part of it comes to one end, whatever happens to its runs, and no recorded step runs again", async () => {
-  await fc.assert(
-    fc.asyncProperty(anyPlan, fc.array(anyTrouble, { maxLength: 8 }), async (plan, troubles) => {
-      const undisturbed = await play(plan);
-      expect(undisturbed.faults).toEqual([]);
-      expect(await play(plan, troubles)).toEqual(undisturbed);
-    }),
-    { numRuns: 100, seed: 1 },
-  );
-}, 60_000);
+/** `PLAN_SEED=7 PLAN_TIMES=20` tries other functions, and twenty times as many. */
+const settings = (numRuns: number) => ({
+  numRuns: numRuns * Number(process.env["PLAN_TIMES"] ?? 1),
+  seed: Number(process.env["PLAN_SEED"] ?? 1),
+});
+const TIMEOUT_MS = 120_000 * Number(process.env["PLAN_TIMES"] ?? 1);
+
+async function undisturbed(plan: Plan) {
+  const game = new Game(plan);
+  const end = await game.play();
+  expect(end).toMatchObject({ faults: [], open: [] });
+  return { end, points: game.points, paths: [...game.paths] };
+}
+
+test(
+  "a function takes the same branches, has the same effects and lets go of all, whatever happens at any one point",
+  async () => {
+    const property = fc.asyncProperty(anyPlan, async (plan) => {
+      const { end, points, paths } = await undisturbed(plan);
+      fc.pre(points <= 30);
+      for (const path of paths)
+        expect(await new Game(plan, { naps: new Set([path]) }).play(), path).toEqual(end);
+      for (let at = 0; at < points; at += 1)
+        for (const what of TROUBLES)
+          expect(await new Game(plan, { troubles: new Map([[at, what]]) }).play(), `${what} at ${at}`).toEqual(end);
+    });
+    await fc.assert(property, settings(6));
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "the same holds for larger functions, and trouble at many points",
+  async () => {
+    const troubles = fc.array(fc.tuple(fc.nat(), fc.constantFrom(...TROUBLES)), { maxLength: 10 });
+    const property = fc.asyncProperty(anyPlan, troubles, fc.array(fc.nat()), async (plan, some, naps) => {
+      const { end, points, paths } = await undisturbed(plan);
+      const game = new Game(plan, {
+        troubles: new Map(some.map(([at, what]) => [at % (points + 1), what])),
+        naps: new Set(naps.flatMap((at) => paths[at % paths.length] ?? [])),
+      });
+      expect(await game.play()).toEqual(end);
+    });
+    await fc.assert(property, settings(40));
+  },
+  TIMEOUT_MS,
+);
