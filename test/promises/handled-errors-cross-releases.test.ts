@@ -19,7 +19,9 @@ afterEach(() => database.drop());
 
 const queueOn = ({ queue: { createQueue, defineJob } }: Release) =>
   createQueue({
-    jobs: { pay: defineJob({ payload: z.enum(["falls back", "tries", "races"]), result: z.string() }) },
+    jobs: {
+      pay: defineJob({ payload: z.enum(["falls back", "tries", "races"]), result: z.string() }),
+    },
     messages: { paid: z.string() },
   });
 const adminOn = (release: Release) => release.admin.createAdmin({ queue: queueOn(release) });
@@ -42,11 +44,14 @@ async function runUntil(release: Release, type: "job.waits" | "job.failed" | "jo
     instrumentation: spy.listener,
     handlers: {
       async pay({ payload, step }) {
-        if (payload === "tries") return step("card", card, { maxAttempts: 2, backoff: { days: 1 } });
+        if (payload === "tries")
+          return step("card", card, { maxAttempts: 2, backoff: { days: 1 } });
         const race = release === present ? step.race : Promise.race.bind(Promise);
         const paid = await (payload === "races"
           ? race([step.waitFor("paid", "a"), step("invoice", () => "invoice")])
-          : step("card", card).catch(() => step("invoice", () => (log.push("invoice"), "invoice"))));
+          : step("card", card).catch(() =>
+              step("invoice", () => (log.push("invoice"), "invoice")),
+            ));
         for (const day of [1, 2, 3]) await step.sleep(`day ${day}`, { days: 1 });
         return paid;
       },
@@ -77,7 +82,9 @@ test("a worker of 0.2.0 ignores a stored error, and the next one finds it again"
 });
 
 test("a function goes back and forth behind a wait that has lost a race", async () => {
-  expect(await goThrough(await add("races"), [present, previous, present, previous])).toBe("invoice");
+  expect(await goThrough(await add("races"), [present, previous, present, previous])).toBe(
+    "invoice",
+  );
 });
 
 test("a worker of 0.2.0 goes on from the pause of a step", async () => {

@@ -84,7 +84,7 @@ export const stepsOfError = (
 ): Pick<StoredError, "step" | "afterStep"> => ofAttempts.get(held)?.stepsOf(error) ?? {};
 
 /**
- * The errors that the steps of one run have thrown (ADR 0046).
+ * The errors that the steps of one run have thrown (ADR 0047).
  *
  * Invariant: before a function that has got an error begins a new step or waits, the error is stored. Later runs get a copy
  * in place of another try, until an attempt ends with it.
@@ -252,10 +252,12 @@ export class StepErrors {
   async forgetFor(error: unknown): Promise<boolean> {
     const chain = chainOf(error);
     const meant = this.#thrown.filter((each) => chain.has(each.error) && !isFinal(each));
+    // A step that has succeeded since would not run again, and the function would miss its errors.
+    const failed = this.#thrown.filter(({ step }) => !this.#steps.ended(idOf("step", step)));
     if (meant.length > 0) {
       const steps = new Set(meant.map(({ step }) => step));
       const first = this.#thrown.indexOf(meant[0] as Thrown);
-      const later = this.#thrown.filter((each) => each.takenAfter > first && !steps.has(each.step));
+      const later = failed.filter((each) => each.takenAfter > first && !steps.has(each.step));
       this.#warnOfAll(later, WHY_REPEATED.laterError);
       this.#warnOfAll(
         meant.filter((each) => this.#wentOtherWay(each)),
@@ -266,8 +268,8 @@ export class StepErrors {
     }
     const isOther =
       this.#hasJustFailed || this.hasUnstored || [...chain].some((each) => this.#others.has(each));
-    if (!isOther) this.#warnOfAll(this.#thrown, WHY_REPEATED.ownError);
-    await this.#forget(isOther ? [] : this.#thrown);
+    if (!isOther) this.#warnOfAll(failed, WHY_REPEATED.ownError);
+    await this.#forget(isOther ? [] : failed);
     return false;
   }
 

@@ -14,7 +14,13 @@ import { runPlan, type World } from "./run-plan.js";
  * - The attempt is aborted.
  * - Code outside of all steps throws.
  */
-const TROUBLES = ["crash before", "crash after", "WORKER_STOPPING", "ATTEMPT_TIMED_OUT", "own error"] as const;
+const TROUBLES = [
+  "crash before",
+  "crash after",
+  "WORKER_STOPPING",
+  "ATTEMPT_TIMED_OUT",
+  "own error",
+] as const;
 type Trouble = (typeof TROUBLES)[number];
 
 interface Disturbance {
@@ -79,6 +85,7 @@ class Game {
     const store = storeOf(this.steps);
     const { statements, enqueue } = store;
     const caught: string[] = [];
+    const cameLate = new Map<string, string>();
     let trouble: Trouble | undefined;
     let holding = 0;
     let begin = (_trouble: Trouble): void => undefined;
@@ -116,7 +123,8 @@ class Game {
       },
       // After the trouble, steps throw into what is left of the run.
       caught: (name) => void (trouble === undefined && caught.push(name)),
-      came: (path, to) => void (trouble === undefined && this.#came(path, to)),
+      came: (path, to) =>
+        trouble === undefined ? this.#came(path, to) : void cameLate.set(path, to),
       holds() {
         holding += 1;
         return () => void (holding -= 1);
@@ -144,6 +152,7 @@ class Game {
     Object.assign(store, { statements, enqueue });
     if (end === undefined) this.#limit = pLimit(2);
     else await this.#checkEnd(() => holding);
+    if (end?.kind === "done") for (const [path, to] of cameLate) this.#came(path, to);
     if (end?.kind === "wait") for (const name of caught) this.#handled.add(name);
     for (const warning of end?.warnings ?? []) this.#warned(warning, trouble);
     return end;
@@ -200,7 +209,10 @@ test(
         expect(await new Game(plan, { naps: new Set([path]) }).play(), path).toEqual(end);
       for (let at = 0; at < points; at += 1)
         for (const what of TROUBLES)
-          expect(await new Game(plan, { troubles: new Map([[at, what]]) }).play(), `${what} at ${at}`).toEqual(end);
+          expect(
+            await new Game(plan, { troubles: new Map([[at, what]]) }).play(),
+            `${what} at ${at}`,
+          ).toEqual(end);
     });
     await fc.assert(property, settings(6));
   },
@@ -211,14 +223,19 @@ test(
   "the same holds for larger functions, and trouble at many points",
   async () => {
     const troubles = fc.array(fc.tuple(fc.nat(), fc.constantFrom(...TROUBLES)), { maxLength: 10 });
-    const property = fc.asyncProperty(anyPlan, troubles, fc.array(fc.nat()), async (plan, some, naps) => {
-      const { end, points, paths } = await undisturbed(plan);
-      const game = new Game(plan, {
-        troubles: new Map(some.map(([at, what]) => [at % (points + 1), what])),
-        naps: new Set(naps.flatMap((at) => paths[at % paths.length] ?? [])),
-      });
-      expect(await game.play()).toEqual(end);
-    });
+    const property = fc.asyncProperty(
+      anyPlan,
+      troubles,
+      fc.array(fc.nat()),
+      async (plan, some, naps) => {
+        const { end, points, paths } = await undisturbed(plan);
+        const game = new Game(plan, {
+          troubles: new Map(some.map(([at, what]) => [at % (points + 1), what])),
+          naps: new Set(naps.flatMap((at) => paths[at % paths.length] ?? [])),
+        });
+        expect(await game.play()).toEqual(end);
+      },
+    );
     await fc.assert(property, settings(40));
   },
   TIMEOUT_MS,

@@ -100,7 +100,9 @@ export async function runPlan(whole: Plan, context: Context, world: World): Prom
   const both = async (path: string): Promise<string> => {
     const [a, b] = [`${path} a`, `${path} b`];
     await send(path, a, b);
-    const first = await step.race([a, b].map((key) => step.waitFor("word", key, NEVER).then(() => key)));
+    const first = await step.race(
+      [a, b].map((key) => step.waitFor("word", key, NEVER).then(() => key)),
+    );
     return `${first}, then ${await step.waitFor("word", b, { as: path, ...NEVER })}`;
   };
 
@@ -117,7 +119,8 @@ export async function runPlan(whole: Plan, context: Context, world: World): Prom
   const loop = async (failures: number, between: Plan, path: string): Promise<string> => {
     for (let round = 0; ; round += 1) {
       const as = `${path}#${round}`;
-      const does = () => (round < failures ? Promise.reject(new Error("Not yet.")) : `round ${round}`);
+      const does = () =>
+        round < failures ? Promise.reject(new Error("Not yet.")) : `round ${round}`;
       try {
         return await held(as, () => effect(path, does, as));
       } catch (error) {
