@@ -52,8 +52,8 @@ export interface DrainReport<N extends string = string> {
    */
   readonly lost: readonly DrainedJob<N>[];
   /**
-   * Every attempt that errored, even if a later one succeeded, and every error after a successful
-   * commit.
+   * Every attempt that errored, even if a later one succeeded, every error after a successful
+   * commit, and every error of a deferred function.
    */
   readonly errors: readonly ErroredJob<N>[];
   /** What the worker has warned of in the use of steps. Always there, but not enumerable: `toEqual` ignores it. */
@@ -134,6 +134,7 @@ export function createDrainLog(
     // This event comes before the worker claims the job again, if it does.
     "lease.lost": (event) => end({ as: "lost", job: jobOf(event) }),
     "handler.errored_after_commit": (event) => void errors.push(erroredOf(event)),
+    "defer.errored": (event) => void errors.push(erroredOf(event)),
     "statement.errored": ({ error }) => {
       lastFault = error;
     },

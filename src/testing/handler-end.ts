@@ -13,6 +13,8 @@ import type { AttemptEnd } from "./run-attempt.js";
 interface Told {
   /** What the handler has reported last by `progress`. Left out if it has reported nothing. */
   readonly progress?: Progress;
+  /** What the functions threw that the handler gave to `defer`. Left out if none did. */
+  readonly deferErrors?: readonly EventError[];
   /** What a worker would warn of in the use of steps. Always there, but not enumerable: `toEqual` ignores it. */
   readonly warnings?: readonly StepWarning[];
 }
@@ -86,9 +88,10 @@ export const handlerEnd = (
 function endingOf(
   name: string,
   definition: JobDefinition,
-  { outcome, step, committedResult, errorAfterCommit, followUp, progress }: AttemptEnd,
+  end: AttemptEnd,
 ): HandlerEnd | HandlerWait {
-  const told: Told = progress === undefined ? {} : { progress };
+  const { outcome, step, committedResult, errorAfterCommit, followUp } = end;
+  const told = toldOfEvery(end);
   const where = step === undefined ? {} : { step };
   if (outcome.kind === "fail") return { ...outcome, ...where, ...toldOf(followUp), ...told };
   if (outcome.kind === "cancel") return { ...outcome, ...toldOf(followUp), ...told };
@@ -110,6 +113,11 @@ function endingOf(
 
 const isDone = (outcome: Outcome): outcome is Extract<Outcome, { kind: "done" | "committed" }> =>
   outcome.kind === "done" || outcome.kind === "committed";
+
+const toldOfEvery = ({ progress, deferErrors }: AttemptEnd): Told => ({
+  ...(progress && { progress }),
+  ...(deferErrors.length > 0 && { deferErrors }),
+});
 
 const toldOf = (followUp: NewJob | undefined) =>
   followUp && {

@@ -5,6 +5,7 @@ import type { QueueEvent } from "../instrumentation/instrumentation.js";
 import { invalidOption } from "../options/option-checks.js";
 import type { ClaimAnswer, ClaimedJob } from "../queries/claim/claimed-row.js";
 import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
+import type { ErrorClasses } from "../registry/error-classes.js";
 import type { JobDefinition, JobMap } from "../registry/job-definition.js";
 import type { MessageMap } from "../registry/messages.js";
 import type { Progress } from "../tables/progress.js";
@@ -64,6 +65,7 @@ export interface Attempt {
   readonly db: PgDatabase | undefined;
   readonly maxResultBytes: number;
   readonly maxStepBytes: number;
+  readonly errorClasses: ErrorClasses;
   readonly abort: AbortCode | PromiseLike<AbortCode> | undefined;
 }
 
@@ -75,6 +77,8 @@ export interface AttemptEnd {
   /** The result that `commit` would have stored, as JSON text. */
   readonly committedResult: string | null;
   readonly errorAfterCommit: EventError | undefined;
+  /** What its deferred functions have thrown. */
+  readonly deferErrors: readonly EventError[];
   /** The job that would be enqueued because this one failed or was cancelled. */
   readonly followUp: NewJob | undefined;
   /** How many attempts the job has used: a step gives it all of them again. */
@@ -115,7 +119,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     maxValueBytes: attempt.maxStepBytes,
     maxResultBytes,
     maxBytesOfJob: mostValueBytes(maxResultBytes),
-    errorClasses: {},
+    errorClasses: attempt.errorClasses,
     unlistedClasses: new Set(),
     connection: NOWHERE,
     deadline: () => ({ atMs: Number.POSITIVE_INFINITY, wholeMs: Number.POSITIVE_INFINITY }),
@@ -180,6 +184,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
       warnings,
       committedResult: resultOf(job.id),
       errorAfterCommit: told.find((event) => event.type === "handler.errored_after_commit")?.error,
+      deferErrors: told.filter((event) => event.type === "defer.errored").map(({ error }) => error),
     };
   });
 }
@@ -231,6 +236,7 @@ async function untilEnded(
   } finally {
     isOver = true;
     for (const call of callOff) call();
+    for (const held of holdings.running()) void holdings.abandon(held);
   }
 }
 

@@ -75,6 +75,7 @@ export async function runBatch(
     db,
     maxResultBytes: queue.maxPayloadBytes,
     maxStepBytes: queue.maxStepBytes,
+    errorClasses: queue.errorClasses,
     abort,
   });
   // Without steps, no job can wait in one.

@@ -133,6 +133,7 @@ export async function runHandler(options: Options): Promise<HandlerEnd | Handler
     db,
     maxResultBytes: queue.maxPayloadBytes,
     maxStepBytes: queue.maxStepBytes,
+    errorClasses: queue.errorClasses,
     abort,
   });
   // One end for each job.

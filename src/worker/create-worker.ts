@@ -190,6 +190,7 @@ function workerOf<
       messages: queue.messages,
       maxResultBytes: queue.maxPayloadBytes,
       maxStepBytes: queue.maxStepBytes,
+      errorClasses: queue.errorClasses,
       handlers,
       db,
       driver,

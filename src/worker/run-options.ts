@@ -3,6 +3,7 @@ import type { PgDatabase } from "../drizzle/transaction.js";
 import type { QueueEvent } from "../instrumentation/instrumentation.js";
 import type { QueueWork } from "../instrumentation/listener.js";
 import type { Driver } from "../postgres/drivers/driver.js";
+import type { ErrorClasses } from "../registry/error-classes.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap } from "../registry/messages.js";
 import type { QueueLimits } from "../registry/queue-limits.js";
@@ -21,6 +22,7 @@ export interface RunOptions {
   readonly messages: MessageMap;
   readonly maxResultBytes: number;
   readonly maxStepBytes: number;
+  readonly errorClasses: ErrorClasses;
   readonly handlers: CheckedHandlers;
   readonly db: PgDatabase;
   readonly driver: Driver;

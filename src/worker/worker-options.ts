@@ -14,6 +14,7 @@ import {
 } from "../options/option-checks.js";
 import { unknownJob } from "../registry/define-jobs.js";
 import { allNamesOf } from "../registry/earlier-names.js";
+import type { ErrorClasses } from "../registry/error-classes.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap, NoMessages } from "../registry/messages.js";
 import type { QueueLimits } from "../registry/queue-limits.js";
@@ -66,6 +67,7 @@ export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
   readonly maxStepBytes: number;
+  readonly errorClasses: ErrorClasses;
   readonly limits: QueueLimits;
   readonly messages: S;
   readonly instrumentation: Listeners | undefined;

@@ -10,6 +10,7 @@ import type { JobKey, JobMap } from "../../registry/job-definition.js";
 import { hasNoValue, type MessageMap, messageSchema } from "../../registry/messages.js";
 import { parsePayload, readStored } from "../../registry/parse-payload.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
+import { refuseInDeferred } from "../hold/deferred.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
 import { childResult, resultOfOne } from "./child-result.js";
@@ -188,8 +189,10 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
 
   const track =
     (take: (interest: Interest, ...given: never[]) => Promise<unknown>) =>
-    (...given: never[]): Promise<unknown> =>
-      run.promises.track((interest) => take(interest, ...given));
+    (...given: never[]): Promise<unknown> => {
+      refuseInDeferred(held, "A step was taken");
+      return run.promises.track((interest) => take(interest, ...given));
+    };
   const functions = { commit, sleep, waitFor, job, jobs: all, race: raceSteps, restart };
   const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
   return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };

@@ -1,5 +1,12 @@
 import { DRIZZLE_ERROR_CLASSES } from "../../drizzle/statement-error.js";
-import { AttemptError, FailJob, JobFailedError, QueueError, SnoozeJob } from "../../errors.js";
+import {
+  AttemptError,
+  FailJob,
+  JobFailedError,
+  QueueError,
+  SnoozeJob,
+  StepFailedError,
+} from "../../errors.js";
 import { clean, type ReadError, readError, tried } from "../../instrumentation/read-error.js";
 import type { ErrorClasses } from "../../registry/error-classes.js";
 
@@ -50,6 +57,7 @@ const KNOWN_CLASSES: ErrorClasses = {
   JobFailedError,
   QueueError,
   SnoozeJob,
+  StepFailedError,
 };
 
 /** The longest texts of the error that was thrown, and of each of its causes. */

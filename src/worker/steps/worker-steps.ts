@@ -1,6 +1,7 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { QueueWork } from "../../instrumentation/listener.js";
+import type { ErrorClasses } from "../../registry/error-classes.js";
 import type { JobMap } from "../../registry/job-definition.js";
 import type { MessageMap } from "../../registry/messages.js";
 import type { QueueLimits } from "../../registry/queue-limits.js";
@@ -23,6 +24,7 @@ export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connecti
   readonly messages: MessageMap;
   readonly maxResultBytes: number;
   readonly maxStepBytes: number;
+  readonly errorClasses: ErrorClasses;
   readonly settings: CheckedSettings;
   readonly duties: Duties;
   readonly transact: GuardedTransaction;
@@ -66,7 +68,6 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
     ...options,
     maxValueBytes: options.maxStepBytes,
     maxBytesOfJob: mostValueBytes(maxResultBytes),
-    errorClasses: {},
     unlistedClasses: new Set(),
     statements: {
       ...statements,

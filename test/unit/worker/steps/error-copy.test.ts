@@ -8,6 +8,7 @@ import {
   JobFailedError,
   QueueError,
   SnoozeJob,
+  StepFailedError,
 } from "drizzle-queue";
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
@@ -50,6 +51,7 @@ describe("the copy of an error", () => {
     Object.assign(new TypeError("fields"), { code: 11, ok: false, none: null, list: ["a", 1] }),
     new AggregateError([new SyntaxError("one"), new URIError("two")], "several"),
     new FailJob("final"),
+    new StepFailedError("card", 3, new Error("no")),
     new SnoozeJob({ delayMs: 5 }),
     new JobFailedError({ jobId: 1, jobName: "child" }, "cancelled"),
     new QueueError("INVALID_PAYLOAD", "bad", { issues: [{ path: ["a", 0], message: "no" }] }),
