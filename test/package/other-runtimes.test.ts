@@ -1,11 +1,13 @@
-import { spawn } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { cpSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
+import { buildSync } from "esbuild";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { allPackages, createAppFolder, installOwnPackage } from "../support/app-folder.js";
+import { buildFolder } from "../support/build-folder.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";
 import { installFixture } from "../support/matrix/install-fixture.js";
 import { hasOpenSsl, startTlsServer, type TlsServer } from "../support/tls-server.js";
@@ -101,4 +103,29 @@ describe.skipIf(!isLinux || !hasOpenSsl())("on other runtimes, over TLS", () => 
       scheduler: "schedule.enqueued",
     });
   });
+});
+
+describe.skipIf(!isLinux)("a refused step that nobody awaits", () => {
+  const outfile = join(buildFolder("runtimes"), "refusals.mjs");
+  beforeAll(() => {
+    installFixture("test/package/runtimes");
+    const entry = fileURLToPath(new URL("../worker/refusals-process.ts", import.meta.url));
+    buildSync({ entryPoints: [entry], outfile, bundle: true, platform: "node", format: "esm" });
+  }, 120_000);
+
+  test.each(["Bun", "Deno"] as const)(
+    "does not end %s, as the app's own rejection does",
+    (runtime) => {
+      const { program, args } = RUNTIMES[runtime];
+      const path = join(installFixture("test/package/runtimes"), "node_modules", program);
+      const env = { ...process.env, DENO_NO_UPDATE_CHECK: "1", DO_NOT_TRACK: "1", NO_COLOR: "1" };
+      const { status, stdout, stderr } = spawnSync(path, [...args, outfile], {
+        env,
+        encoding: "utf8",
+      });
+      expect([status, stdout]).toEqual([1, "alive\n"]);
+      expect(stderr).toMatch(/error: own$/im);
+      expect(stderr).not.toMatch(/error: (refused|wrapped|several)$/im);
+    },
+  );
 });
