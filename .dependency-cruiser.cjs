@@ -165,9 +165,9 @@ module.exports = {
       to: { path: "^src/(worker|postgres|schema)/", dependencyTypesNot: ["type-only"] },
     },
     {
-      name: "node modules only in postgres, worker and cli",
+      name: "node modules only in postgres, worker, testing and cli",
       severity: "error",
-      from: { path: "^src/", pathNot: "^src/(postgres|worker|cli)/" },
+      from: { path: "^src/", pathNot: "^src/(postgres|worker|testing|cli)/" },
       to: { dependencyTypes: ["core"], dependencyTypesNot: ["type-only"] },
     },
     ...Object.entries(rooms).flatMap(rulesOf),
