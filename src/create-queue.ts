@@ -15,7 +15,7 @@ import { withdrawJobsTemplate } from "./queries/enqueue/withdraw-jobs.js";
 import { sendMessageTemplate } from "./queries/steps/send-message.js";
 import { defineJobs } from "./registry/define-jobs.js";
 import { checkErrorClasses, type ErrorClasses } from "./registry/error-classes.js";
-import type { WithFollowUps } from "./registry/failed-job.js";
+import type { WithFollowUps } from "./registry/follow-up-payloads.js";
 import type { JobMap } from "./registry/job-definition.js";
 import { checkMessages, type MessageMap, type NoMessages } from "./registry/messages.js";
 import { checkLimits, type QueueLimits } from "./registry/queue-limits.js";

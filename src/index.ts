@@ -67,7 +67,7 @@ export {
   type DoneStep,
   type FailedJob,
   failedJob,
-} from "./registry/failed-job.js";
+} from "./registry/follow-up-payloads.js";
 export type {
   Backoff,
   Debounce,

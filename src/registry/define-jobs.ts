@@ -1,7 +1,7 @@
 import { QueueError } from "../errors.js";
 import { checkText, invalidOption, isObject } from "../options/option-checks.js";
 import { refuseSharedNames } from "./earlier-names.js";
-import type { WithFollowUps } from "./failed-job.js";
+import type { WithFollowUps } from "./follow-up-payloads.js";
 import { DEFINITION, type JobDefinition, type JobMap } from "./job-definition.js";
 
 /**

@@ -94,13 +94,12 @@ function endingOf(
   const told = toldOfEvery(end);
   const where = step === undefined ? {} : { step };
   if (outcome.kind === "fail") return { ...outcome, ...where, ...toldOf(followUp), ...told };
-  if (outcome.kind === "cancel") return { ...outcome, ...toldOf(followUp), ...told };
   if (outcome.kind === "restart")
     return { kind: "wait", dueInMs: 0, restart: { payload: JSON.parse(outcome.payload) }, ...told };
   if (outcome.kind === "retry")
     return { kind: "retry", error: outcome.error, ...where, delayMs: outcome.delayMs, ...told };
   if (outcome.kind === "release") return { kind: "release", ...told };
-  if (!isDone(outcome)) return { ...outcome, ...told };
+  if (!isDone(outcome)) return { ...outcome, ...toldOf(followUp), ...told };
   const isCommitted = outcome.kind === "committed";
   return {
     kind: "done",

@@ -4,7 +4,7 @@ import type { AwaitingJob, StepOfCancelled } from "../../queries/settle/cancel-f
 import type { ChildEnd } from "../../queries/steps/child-ends.js";
 import { definitionOf } from "../../registry/define-jobs.js";
 import { presentNameOf } from "../../registry/earlier-names.js";
-import type { CancelledJob, DoneStep, FailedJob } from "../../registry/failed-job.js";
+import type { CancelledJob, DoneStep, FailedJob } from "../../registry/follow-up-payloads.js";
 import type { JobMap } from "../../registry/job-definition.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { stepsOfError } from "../steps/step-errors.js";

@@ -90,6 +90,8 @@ export type DoneStep = {
  * that you pass here, and is null if it does not fit.
  *
  * @example
+ * import { cancelledJob } from "drizzle-queue";
+ *
  * const trip = z.object({ tripId: z.uuid() });
  * const jobs = defineJobs({
  *   book: defineJob({ payload: trip, whenCancelled: "undoBooking" }),
