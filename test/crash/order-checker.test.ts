@@ -19,6 +19,7 @@ const QUEUED: AuditedRow = {
   isBlocked: false,
   isInStepTime: false,
   limitKey: null,
+  round: 0,
 };
 const RUNNING: AuditedRow = { ...QUEUED, status: "running", version: 1, attempts: 1, leaseMs: 1 };
 const WAITING: AuditedRow = { ...QUEUED, isBlocked: true };

@@ -26,9 +26,13 @@ import { exitsAreOurs, logsAreClean, nobodyIsDeaf, nothingIsStranded } from "./i
 import {
   childrenAreHeard,
   effectsHaveTheirSteps,
+  handledErrorsStay,
+  roundsAreApart,
   stepsAreTheHoldersOwn,
   stepsNeverRunAgain,
   stepTimeIsKept,
+  triesAreCounted,
+  valuesAreWhole,
 } from "./invariants/steps.js";
 import {
   leasesAreRespected,
@@ -77,6 +81,10 @@ const INVARIANTS: readonly Invariant[] = [
   stepsNeverRunAgain,
   childrenAreHeard,
   stepTimeIsKept,
+  handledErrorsStay,
+  triesAreCounted,
+  valuesAreWhole,
+  roundsAreApart,
 ];
 
 /** Judges a run by its ledgers alone. */

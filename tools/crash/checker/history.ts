@@ -100,6 +100,10 @@ export const isRequeue = ({ old, new: now }: AuditEntry): boolean =>
   now.attempts === 0 &&
   !now.isUnwanted;
 
+/** Whether a row change gives a job the payload of its next round. */
+export const isRestart = ({ old, new: now }: AuditEntry): boolean =>
+  old !== null && now !== null && now.round !== old.round;
+
 /** Whether a row change lets a job run that waited for an earlier one of its ordering key, and does nothing else. */
 export const isFreeing = ({ old, new: now }: AuditEntry): boolean =>
   old?.status === "queued" &&

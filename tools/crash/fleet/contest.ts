@@ -65,4 +65,4 @@ export function contest(proxy: Proxy, all: readonly Slot[], leaseMs: number): vo
 const CONTESTED = /^select 'contested (\d+)'$/;
 
 /** Renewals, and whatever settles. */
-const WORDS = /^renew|^(journal_)?(complete|remove|discard|wait|end)(_|$)(?!waits)/;
+const WORDS = /^renew|^(journal_)?(complete|remove|discard|wait|restart|end)(_|$)(?!waits)/;

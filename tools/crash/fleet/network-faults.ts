@@ -122,7 +122,7 @@ const cutsNextStatement: Trap = (message, direction) =>
 const cutsNextSettlement: Trap = (message, direction, statement) =>
   direction === "toServer" &&
   isRequest(message) &&
-  /(^|_)(complete|remove|wait|end)(_|$)(?!waits)/.test(statement)
+  /(^|_)(complete|remove|wait|restart|end)(_|$)(?!waits)/.test(statement)
     ? "cut"
     : undefined;
 

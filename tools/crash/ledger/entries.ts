@@ -51,15 +51,19 @@ export type AttemptEntry =
       readonly what: "step";
       readonly who: string;
       readonly jobId: number;
+      readonly round: number;
       readonly version: number;
       readonly name: string;
       readonly key: string | undefined;
+      /** The number of the try, if the step has options. */
+      readonly attempt: number | undefined;
     }
   /** What a run of a handler was given by a step, or what it returns. */
   | {
       readonly what: "known";
       readonly who: string;
       readonly jobId: number;
+      readonly round: number;
       readonly version: number;
       readonly name: string;
       readonly value: unknown;
@@ -139,6 +143,8 @@ export interface AuditedRow {
   /** It has taken a step, a step has enqueued it, or it has a limit key: no worker of a version without these runs it. */
   readonly isInStepTime: boolean;
   readonly limitKey: string | null;
+  /** How often it has restarted, by its payload. */
+  readonly round: number;
 }
 
 /** How a job ended that a step has waited for, as its parent was told. */
@@ -152,9 +158,11 @@ export interface ChildEntry {
 /** A step as it was written: for the first time, or its end. The job is as it was then. */
 export interface StepEntry {
   readonly jobId: number;
+  readonly round: number;
   readonly kind: string;
   readonly name: string;
   readonly isEnded: boolean;
+  readonly value: unknown;
   readonly who: string;
   readonly xid: string;
   readonly statementMs: number;
@@ -166,6 +174,7 @@ export interface StepEntry {
 /** What a step has written in its transaction. */
 export interface StepEffectEntry {
   readonly jobId: number;
+  readonly round: number;
   readonly name: string;
   readonly version: number;
   readonly who: string;

@@ -26,14 +26,14 @@ export const effectsQuery = (table: string): string => `
 
 /** Reads which steps were written. */
 export const stepsQuery = `
-  select job_id as "jobId", kind, name, is_ended as "isEnded", who, xid::text as xid,
+  select job_id as "jobId", round, kind, name, is_ended as "isEnded", value, who, xid::text as xid,
     extract(epoch from statement_at)::float8 * 1000 as "statementMs", version, status,
     extract(epoch from lease_until)::float8 * 1000 as "leaseMs"
   from ledger.steps order by seq`;
 
 /** Reads what steps have written in their transactions. */
 export const stepEffectsQuery = `
-  select job_id as "jobId", name, version, who, xid::text as xid from ledger.step_effects order by job_id`;
+  select job_id as "jobId", round, name, version, who, xid::text as xid from ledger.step_effects order by job_id`;
 
 const jobs = `
   select id as "jobId", ledger.no_of(payload) as no, name, status, last_error as "lastError"

@@ -18,12 +18,12 @@ const TABLES = `
   create table ledger.outside (like ledger.effects including defaults);
   create index on ledger.outside (job_id);
   create table ledger.step_effects (
-    job_id bigint not null, name text not null, version int not null, who text not null,
+    job_id bigint not null, round int not null default 0, name text not null, version int not null, who text not null,
     xid xid8 not null default pg_current_xact_id());
   create table ledger.steps (
     seq bigint generated always as identity primary key, statement_at timestamptz not null, xid xid8 not null, who text not null,
-    job_id bigint not null, kind text not null, name text not null, is_ended boolean not null,
-    version int, status text, lease_until timestamptz);
+    job_id bigint not null, kind text not null, name text not null, is_ended boolean not null, value jsonb,
+    round int not null, version int, status text, lease_until timestamptz);
   create table ledger.accounts (id int primary key, side text not null, balance bigint not null);
   insert into ledger.accounts select id, 'a', 0 from generate_series(1, ${ACCOUNTS}) as id;
   insert into ledger.accounts select id + ${ACCOUNTS}, 'b', 0 from generate_series(1, ${ACCOUNTS}) as id;
@@ -31,6 +31,9 @@ const TABLES = `
     seq bigint generated always as identity primary key, at timestamptz not null, statement_at timestamptz not null,
     xid xid8 not null, who text not null, app text not null, op text not null,
     job_id bigint not null, no bigint not null, name text not null, old jsonb, new jsonb)`;
+
+/** SQL for how often `job` has restarted. */
+const ROUND = "coalesce((job.payload ->> 'round')::int, 0)";
 
 /** Keeps every version of every job's row, with the session that wrote it. */
 const AUDIT = `
@@ -40,7 +43,7 @@ const AUDIT = `
       'dueMs', extract(epoch from ${dueTime("job.")}) * 1000, 'leaseMs', extract(epoch from job.lease_until) * 1000,
       'lockedBy', job.locked_by, 'expired', job.expired_leases, 'isUnwanted', job.cancel_requested_at is not null,
       'isBlocked', job.blockers <> 0, 'isInStepTime', ${mayHaveSteps("job.")},
-      'limitKey', job.limit_key)
+      'limitKey', job.limit_key, 'round', ${ROUND})
   $$;
   -- A job that follows another one has that one's payload within its own.
   create function ledger.no_of(payload jsonb) returns bigint language sql immutable as $$
@@ -69,10 +72,11 @@ const AUDIT = `
 const STEPS = `
   create function ledger.watch_steps() returns trigger language plpgsql security definer set search_path = '' as $$
   begin
-    insert into ledger.steps (statement_at, xid, who, job_id, kind, name, is_ended, version, status, lease_until)
+    insert into ledger.steps (statement_at, xid, who, job_id, kind, name, is_ended, value, round, version, status, lease_until)
     select pg_catalog.statement_timestamp(), pg_catalog.pg_current_xact_id(),
       coalesce(pg_catalog.current_setting('crash.who', true), 'nobody'),
-      new.job_id, new.kind, new.name, new.ended_at is not null, job.lease_version, job.status, job.lease_until
+      new.job_id, new.kind, new.name, new.ended_at is not null, new.value, ${ROUND},
+      job.lease_version, job.status, job.lease_until
     from (select) as one left join public.queue_jobs as job on job.id = new.job_id;
     return null;
   end $$;

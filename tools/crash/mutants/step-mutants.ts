@@ -106,8 +106,8 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
       ],
       [
         "worker/steps/create-steps.ts",
-        "return run.wait(wait, await run.steps.write(wait), true);",
-        "const row = await run.steps.write(wait); return run.wait(wait, row, row.value !== null);",
+        "run.open(wait, await run.vital(run.steps.write(wait)), mayBeOver);",
+        "run.vital(run.steps.write(wait)).then((row) => run.open(wait, row, row.value !== null));",
       ],
     ],
     expects: ["I12"],
@@ -115,12 +115,54 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
   },
 ];
 
+/** Those that one kill after the record of a fallback shows. */
+export const STEP_POINT_MUTANTS: readonly Mutant[] = [
+  {
+    name: "a caught error is stored only when the function waits",
+    changes: [
+      [
+        "worker/steps/step-run.ts",
+        "(this.errors.hasUnstored || this.steps.hasRaced))",
+        "this.steps.hasRaced)",
+      ],
+    ],
+    expects: ["D6"],
+  },
+  {
+    name: "a restart forgets which messages were taken",
+    changes: [["queries/steps/taken-messages.ts", "coalesce((${taken}), '{}')", "'{}'::jsonb"]],
+    expects: ["D9"],
+  },
+];
+
 /** Those that concern a worker: a T0 run shows them. */
 export const STEP_MUTANTS: readonly Mutant[] = [
   {
+    name: "a caught error is not stored",
+    changes: [
+      [
+        "worker/steps/step-errors.ts",
+        "return this.#change(() => true, []);",
+        "return this.storeFinal().then(() => this.#unstored.clear());",
+      ],
+    ],
+    expects: ["D6"],
+  },
+  {
+    name: "a step that an abort has cut short is recorded",
+    changes: [
+      ["worker/steps/watched-signal.ts", "watchedSignal?.isUsedBy(step) === true", "false"],
+    ],
+    expects: ["D8"],
+  },
+  {
     name: "a step is handed over before one that ended earlier",
     changes: [
-      ["worker/steps/handover.ts", "[...beingWritten].some((at) => at < first.position)", "false"],
+      [
+        "worker/steps/value-order.ts",
+        "[...beingWritten].some((at) => at < first.position)",
+        "false",
+      ],
     ],
     expects: ["D3"],
   },

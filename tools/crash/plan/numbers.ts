@@ -6,3 +6,9 @@ export const echoOf = (no: number): number => no + 20_000_000;
 
 /** The number of a job that a step has enqueued: one of the ten of its parent. */
 export const leafOf = (no: number, place: number): number => 100_000_000 + no * 10 + place;
+
+/** How many tries the step "fetch" has. */
+export const FETCH_TRIES = 2;
+
+/** How many words the step "stream" counts if nothing aborts it. */
+export const STREAM_WORDS = 20;

@@ -48,13 +48,26 @@ const SETTLES_END = /(^|_)end(?!_waits)/;
 
 const IN_TURNS = /^limited_claim_in_turns/;
 
+/** The first such record of a job is one of its fallback, also if a run was lost before that. */
+export const FALLBACK_POINT: CrashPoint = {
+  name: "steps: next record",
+  by: "worker",
+  statement: /^write_next_step/,
+};
+
 /** What workers send for jobs that take steps, and apps that send messages. */
 const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: look for the table", by: "worker", statement: /^find_steps_table/ },
   { name: "steps: whether there are any", by: "worker", statement: /^steps_in_use/ },
   { name: "steps: load", by: "worker", statement: /^load_steps/ },
   { name: "steps: first record", by: "worker", statement: /^write_step/ },
-  { name: "steps: next record", by: "worker", statement: /^write_next_step/ },
+  FALLBACK_POINT,
+  { name: "steps: pause between two tries", by: "worker", statement: /^write_step$/, nth: 2 },
+  { name: "steps: record beside a wait", by: "worker", statement: /^write_step_beside_waits/ },
+  { name: "steps: store a caught error", by: "worker", statement: /^change_steps/ },
+  { name: "steps: store a final failure", by: "worker", statement: /^change_steps/, nth: 2 },
+  { name: "steps: end the loser of a race", by: "worker", statement: /^change_steps/, nth: 3 },
+  { name: "steps: restart", by: "worker", statement: /(^|_)restart(_|$)/ },
   { name: "steps: writes of a step", by: "worker", statement: /^insert into ledger\.step_effects/ },
   { name: "steps: record in a commit", by: "worker", statement: WRITES_STEP },
   { name: "steps: commit", by: "worker", statement: /^commit/, follows: WRITES_STEP },

@@ -31,6 +31,8 @@ export interface Payload {
   readonly workMs: number;
   readonly fails: number;
   readonly text: string;
+  /** How often a job with steps has restarted; left out at first. */
+  readonly round?: number | undefined;
 }
 
 /** What a handler of the fleet gets. */

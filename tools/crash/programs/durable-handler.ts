@@ -2,46 +2,126 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pauseFor } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
-import { JobFailedError } from "drizzle-queue";
+import { JobFailedError, StepFailedError } from "drizzle-queue";
 import type { ChildResult, Step } from "drizzle-queue/worker";
 import type { ChildEntry } from "../ledger/entries.js";
-import { leafOf } from "../plan/numbers.js";
-import type { Attempt } from "./attempt.js";
+import { FETCH_TRIES, leafOf, STREAM_WORDS } from "../plan/numbers.js";
+import { type Attempt, type Payload, PlannedError } from "./attempt.js";
 import type { CrashQueue } from "./jobs.js";
 
 type Tx = Parameters<Parameters<NodePgDatabase["transaction"]>[0]>[0];
 
 /** The steps of a job of the fleet. */
-export type CrashStep = Step<CrashQueue["jobs"], CrashQueue["messages"], Tx>;
+export type CrashStep = Step<CrashQueue["jobs"], CrashQueue["messages"], Tx, Payload>;
 
 /** How long such a job sleeps, in seconds. */
 const NAP_SECONDS = 0.2;
 
-/**
- * Takes a step of every kind. It writes down when a step's function begins, and what each run of the handler is given
- * by its steps.
- */
-export async function takeSteps(attempt: Attempt): Promise<void> {
-  const { payload, job, version, tools, step } = attempt;
-  const { no } = payload;
-  const facts = { who: tools.who, jobId: job.id, version };
-  const begins = (name: string, key?: string): void =>
-    tools.journal.write({ what: "step", ...facts, name, key });
-  const knows = (name: string, value: unknown): void =>
-    tools.journal.write({ what: "known", ...facts, name, value });
-  const write = (name: string) => async (tx: Tx) => {
-    begins(name);
-    await tx.execute(
-      sql`insert into ledger.step_effects (job_id, name, version, who) values (${job.id}, ${name}, ${version}, ${tools.who})`,
-    );
-    return name;
+/** Writes down when a step's function begins, and what each run of the handler is given by its steps. */
+function notesOf({ payload: { round = 0 }, job, version, tools }: Attempt) {
+  const facts = { who: tools.who, jobId: job.id, round, version };
+  return {
+    begins: (name: string, key?: string, attempt?: number): void =>
+      tools.journal.write({ what: "step", ...facts, name, key, attempt }),
+    knows: (name: string, value: unknown): void =>
+      tools.journal.write({ what: "known", ...facts, name, value }),
   };
+}
 
-  const dice = await step("dice", (key) => {
+/** Takes the first step of each round, which has the same name in both. */
+async function castDice(attempt: Attempt): Promise<void> {
+  const { begins, knows } = notesOf(attempt);
+  const dice = await attempt.step("dice", (key) => {
     begins("dice", key);
     return randomUUID();
   });
   knows("dice", dice);
+}
+
+/** Takes steps that error, end early or lose a race, and restarts. */
+export async function firstRound(attempt: Attempt): Promise<never> {
+  const { payload, step } = attempt;
+  const { knows } = notesOf(attempt);
+  const key = String(payload.no);
+  await castDice(attempt);
+  await pay(attempt);
+  const fetched = await fetchWithTries(attempt);
+  // From here on each step is recorded beside an open wait, which the restart has to delete.
+  void step.sleep("never over", { days: 1 });
+  await step("stream", () => stream(attempt));
+  // After a further step: until then a requeue gives a failed step new tries.
+  knows("fetched", fetched);
+
+  const early = await step.race([
+    step.waitFor("answer", key),
+    step.sleep("patience", { seconds: NAP_SECONDS }),
+  ]);
+  knows("race", early ?? "patience");
+  knows("answer", early ?? (await step.waitFor("answer", key, { as: "late" })));
+  // This wait may take the next message, which the function never gets. The second round has to hear it.
+  void step.waitFor("answer", key, { as: "unread" });
+  return step.restart({ ...payload, round: 1 });
+}
+
+/** The card is declined. If a later run forgot that, it would try the card after the invoice. */
+async function pay(attempt: Attempt): Promise<void> {
+  const { begins } = notesOf(attempt);
+  try {
+    await attempt.step("card", (key) => {
+      begins("card", key);
+      throw new PlannedError("declined");
+    });
+  } catch (error) {
+    if ((error as { readonly code?: unknown }).code !== "PLANNED") throw error;
+    await attempt.step("invoice", (key) => begins("invoice", key));
+    await attempt.step("reminder", (key) => begins("reminder", key));
+  }
+}
+
+/** The first try errors. For every other job the last one does too. */
+async function fetchWithTries(attempt: Attempt): Promise<string> {
+  const { begins } = notesOf(attempt);
+  try {
+    return await attempt.step(
+      "fetch",
+      (key, { attempt: nth }) => {
+        begins("fetch", key, nth);
+        if (nth === 1 || attempt.payload.no % 2 === 1) throw new PlannedError("unreachable");
+        return "fetched";
+      },
+      { maxAttempts: FETCH_TRIES, backoff: { seconds: NAP_SECONDS } },
+    );
+  } catch (error) {
+    if (!(error instanceof StepFailedError)) throw error;
+    return `failed after ${error.attempts} tries`;
+  }
+}
+
+/**
+ * Counts words, and ends quietly at an abort, as the clients of language models do. For every other job it takes
+ * long enough that stops and cancels meet it.
+ */
+async function stream({ payload, signal, tools }: Attempt): Promise<number> {
+  const wordMs = payload.no % 2 === 0 ? tools.leaseMs / STREAM_WORDS : 1;
+  let words = 0;
+  for (; words < STREAM_WORDS && !signal.aborted; words += 1) await pauseFor(wordMs);
+  return words;
+}
+
+/** Takes a step of every kind. */
+export async function secondRound(attempt: Attempt): Promise<void> {
+  const { payload, job, version, tools, step } = attempt;
+  const { no } = payload;
+  const { begins, knows } = notesOf(attempt);
+  const write = (name: string) => async (tx: Tx) => {
+    begins(name);
+    await tx.execute(
+      sql`insert into ledger.step_effects (job_id, round, name, version, who) values (${job.id}, 1, ${name}, ${version}, ${tools.who})`,
+    );
+    return name;
+  };
+
+  await castDice(attempt);
   // After a step: a report may be written when the run is over, and the checker allows that only to jobs with steps.
   attempt.progress({ note: "The dice are cast." });
   const quick = async (key: string): Promise<string> => {

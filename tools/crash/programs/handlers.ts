@@ -18,7 +18,7 @@ import {
   tellStart,
 } from "./attempt.js";
 import { batchHandler } from "./batch-handler.js";
-import { takeSteps } from "./durable-handler.js";
+import { firstRound, secondRound } from "./durable-handler.js";
 import { NASTY } from "./jobs.js";
 
 /** One handler for each kind of job; each tells the ledger when it starts and how it ends. */
@@ -85,12 +85,20 @@ export function createHandlers(tools: HandlerTools) {
       return { no: attempt.payload.no };
     }) as (context: unknown) => Promise<{ no: number }>,
     durable: tell(async (attempt) => {
-      await takeSteps(attempt);
+      if (attempt.payload.round === undefined) return firstRound(attempt);
+      await secondRound(attempt);
       await attempt.commit((tx) => effect(tx, attempt));
     }),
     leaf: tell(async ({ job, version }) => {
       const dice = randomUUID();
-      const told = { who: tools.who, jobId: job.id, version, name: "result", value: dice };
+      const told = {
+        who: tools.who,
+        jobId: job.id,
+        round: 0,
+        version,
+        name: "result",
+        value: dice,
+      };
       tools.journal.write({ what: "known", ...told });
       return { jobId: job.id, dice };
     }) as (context: unknown) => Promise<{ jobId: number; dice: string }>,

@@ -24,6 +24,7 @@ const payload = z.object({
   workMs: z.number(),
   fails: z.number(),
   text: z.string(),
+  round: z.number().optional(),
   marker: z.literal(MARKER).default(MARKER),
 });
 

@@ -1,3 +1,4 @@
+import { randomUUID } from "node:crypto";
 import { existsSync } from "node:fs";
 import { setTimeout as pauseFor } from "node:timers/promises";
 import { type Journal, openJournal, readJournal } from "../ledger/journal.js";
@@ -11,7 +12,7 @@ const LATEST_MS = 1_500;
 
 /** Sends the messages that jobs wait for. */
 export interface Messages {
-  /** Begins to send the message of a job whose enqueue is over. */
+  /** Begins to send the messages of a job whose enqueue is over. */
   send(no: number): void;
   /** Waits until the server has said of each that it is committed. */
   finish(): Promise<void>;
@@ -24,7 +25,7 @@ export interface MessagesOptions {
   readonly path: string;
 }
 
-/** Sends each message until it is known to be committed: so a job may hear the first of several. */
+/** Sends each job two messages, one for each round, until they are known to be committed. So it may be sent more. */
 export function createMessages({ db, queue, path }: MessagesOptions): Messages {
   const sent = new Set(
     existsSync(path) ? readJournal<{ no: number }>(path).map(({ no }) => no) : [],
@@ -35,13 +36,14 @@ export function createMessages({ db, queue, path }: MessagesOptions): Messages {
   const send = async (no: number): Promise<void> => {
     await pauseFor((no * 97) % LATEST_MS);
     const isolationLevel = ISOLATION[no % ISOLATION.length] ?? "read committed";
-    for (let tries = 1; !sent.has(no); tries += 1) {
+    while (!sent.has(no)) {
       try {
         await db.transaction(
-          (tx) => queue.send(tx, "answer", String(no), `try ${tries} to ${no}`),
-          {
-            isolationLevel,
+          async (tx) => {
+            await queue.send(tx, "answer", String(no), `first ${randomUUID()}`);
+            await queue.send(tx, "answer", String(no), `second ${randomUUID()}`);
           },
+          { isolationLevel },
         );
         sent.add(no);
         journal.write({ no });

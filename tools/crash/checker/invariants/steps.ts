@@ -1,13 +1,13 @@
 import type { AttemptEntry, ChildEntry, StepEntry } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
-import { leafOf } from "../../plan/numbers.js";
-import { groupBy, isClaim, isRequeue, type JobHistory } from "../history.js";
+import { FETCH_TRIES, leafOf, STREAM_WORDS } from "../../plan/numbers.js";
+import { groupBy, isClaim, isRequeue, isRestart, type JobHistory } from "../history.js";
 import { inquire, type Verdict } from "../verdict.js";
 
 type Histories = ReadonlyMap<number, JobHistory>;
 
-const stepOf = ({ jobId, name }: { readonly jobId: number; readonly name: string }): string =>
-  `step "${name}" of job ${jobId}`;
+const stepOf = ({ jobId, round, name }: Pick<StepEntry, "jobId" | "round" | "name">): string =>
+  `step "${name}" of job ${jobId} in round ${round}`;
 
 /** Functions that have run, as against waits. */
 const functionsOf = (steps: readonly StepEntry[]): readonly StepEntry[] =>
@@ -54,7 +54,8 @@ export function stepsAreTheHoldersOwn({ steps }: Ledger, histories: Histories): 
   for (const step of steps) {
     const { jobId, version, who, status, statementMs, leaseMs } = step;
     const holder = holders.get(`${jobId} ${version}`);
-    const isHeld = status === "running" && statementMs < leaseMs;
+    // A restart is an outcome, which counts until another attempt has begun.
+    const isHeld = step.kind === "start" || (status === "running" && statementMs < leaseMs);
     inquiry.look(
       (holder !== who && `${stepOf(step)}, held by ${holder}, was written by ${who}`) ||
         (!isHeld && `${stepOf(step)} was written by ${who}, whose lease had run out`),
@@ -151,5 +152,89 @@ export function stepTimeIsKept(_ledger: Ledger, histories: Histories): Verdict {
       inquiry.look(!entry.new.isInStepTime && `job ${jobId} fell out of its time ${how}`);
     }
   }
+  return inquiry.verdict();
+}
+
+/** D6: an error that the function has handled stays handled, through waits, crashes and requeues. */
+export function handledErrorsStay({ attempts }: Ledger): Verdict {
+  const inquiry = inquire("D6", "a step whose fallback has begun never runs again");
+  const begun = attempts.filter((entry): entry is Begun => entry.what === "step");
+  for (const [jobId, steps] of groupBy(begun, (entry) => entry.jobId)) {
+    const invoices = steps.filter(({ name }) => name === "invoice");
+    if (invoices.length === 0) continue;
+    const since = Math.min(...invoices.map(({ version }) => version));
+    const card = steps.find(({ name, version }) => name === "card" && version > since);
+    inquiry.look(
+      card && `job ${jobId} began its invoice at version ${since}, and its card at ${card.version}`,
+    );
+  }
+  return inquiry.verdict();
+}
+
+/** D7: a crash may repeat a try, but gives none back. Only a requeue does. */
+export function triesAreCounted({ attempts }: Ledger, histories: Histories): Verdict {
+  const inquiry = inquire(
+    "D7",
+    "the tries of a step with options are counted one by one, and no further than it allows",
+  );
+  const begun = attempts.filter(
+    (entry): entry is Begun => entry.what === "step" && entry.attempt !== undefined,
+  );
+  for (const [jobId, tries] of groupBy(begun, (entry) => entry.jobId)) {
+    const numbers = tries
+      .toSorted((a, b) => a.version - b.version)
+      .map(({ attempt = 0 }) => attempt);
+    const mayFall = histories.get(jobId)?.audit.some(isRequeue) === true;
+    const isWrong = numbers.some((nth, place) => {
+      const before = numbers[place - 1] ?? 0;
+      return nth > Math.min(before + 1, FETCH_TRIES) || (nth < before && !mayFall);
+    });
+    inquiry.look(isWrong && `job ${jobId} began the tries ${numbers.join(", ")}`);
+  }
+  return inquiry.verdict();
+}
+
+/** D8: what a step returns after its abort is not recorded. */
+export function valuesAreWhole({ steps }: Ledger): Verdict {
+  const inquiry = inquire(
+    "D8",
+    "no half value is recorded of a step that ends quietly at an abort",
+  );
+  for (const step of functionsOf(steps).filter(({ name }) => name === "stream"))
+    inquiry.look(
+      step.value !== STREAM_WORDS &&
+        `${stepOf(step)} is recorded with ${JSON.stringify(step.value)} of ${STREAM_WORDS} words`,
+    );
+  return inquiry.verdict();
+}
+
+/** D9: nothing of one round shows in the next. A message that a restart loses strands its job, which I12 sees. */
+export function roundsAreApart({ steps, attempts }: Ledger, histories: Histories): Verdict {
+  const inquiry = inquire(
+    "D9",
+    "a restart changes payload and steps at once; the next round has other keys, values and messages",
+  );
+  const starts = groupBy(
+    steps.filter(({ kind }) => kind === "start"),
+    ({ jobId }) => jobId,
+  );
+  for (const { jobId, kind, audit } of histories.values()) {
+    if (kind !== "durable") continue;
+    const restarted = audit.filter(isRestart).map(({ xid }) => xid);
+    const started = (starts.get(jobId) ?? []).map(({ xid }) => xid);
+    inquiry.look(
+      restarted.join() !== started.join() &&
+        `job ${jobId} got its payload by [${restarted.join()}], and its start by [${started.join()}]`,
+    );
+  }
+  const ofOneRound = attempts.filter(
+    (entry): entry is Begun | Known =>
+      (entry.what === "step" && entry.key !== undefined) ||
+      (entry.what === "known" && (entry.name === "dice" || entry.name === "answer")),
+  );
+  const givenOf = (entry: Begun | Known): string =>
+    `job ${entry.jobId} was given ${entry.what === "step" ? entry.key : String(entry.value)}`;
+  for (const [given, entries] of groupBy(ofOneRound, givenOf))
+    inquiry.look(new Set(entries.map(({ round }) => round)).size > 1 && `${given} in two rounds`);
   return inquiry.verdict();
 }

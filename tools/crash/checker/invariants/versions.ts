@@ -140,6 +140,7 @@ function isLegalForOperator(entry: AuditEntry): boolean {
 }
 
 function isLegalForWorker(old: AuditedRow, now: AuditedRow): boolean {
+  if (now.round !== old.round) return isLegalRestart(old, now);
   return now.version > old.version ? isLegalClaim(old, now) : isLegalEnd(old, now);
 }
 
@@ -161,6 +162,14 @@ function isLegalLoss(old: AuditedRow, now: AuditedRow): boolean {
   const isFailing = now.status === "failed" || now.status === "running";
   return isFailing && old.attempts === old.maxAttempts && !old.isUnwanted;
 }
+
+/** A restart ends the attempt, and gives the job all its attempts again. */
+const isLegalRestart = (old: AuditedRow, now: AuditedRow): boolean =>
+  old.status === "running" &&
+  now.status === (old.isUnwanted ? "cancelled" : "queued") &&
+  now.round === old.round + 1 &&
+  now.version === old.version &&
+  now.attempts === 0;
 
 /** A step gives a job all its attempts again. */
 const isProgress = (now: AuditedRow): boolean =>
