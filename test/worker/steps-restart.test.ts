@@ -166,6 +166,18 @@ test.each(Object.entries(UNREAD))(
   },
 );
 
+test("a message that has won a race is not heard again", async () => {
+  const id = await app.add();
+  await app.approve("first");
+  await app.approve("second");
+  await using _worker = await app.start(async ({ payload, step }) => {
+    const inner = step.race([step.waitFor("approved", "ada"), step.sleep("day", { days: 1 })]);
+    const heard = await step.race([inner, step.sleep("week", { days: 7 })]);
+    return payload === "ada" ? step.restart("ben") : heard;
+  });
+  expect(await app.result(id)).toBe("second");
+});
+
 test("children of the last round run on and are pruned; only one with a key answers the next round", async () => {
   const later = { delayMs: 3_600_000 };
   await using _worker = await app.start(async ({ payload, step }) => {

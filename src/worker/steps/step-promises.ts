@@ -126,16 +126,22 @@ export function raceSteps(own: Interest, given: unknown): Promise<unknown> {
         "step.race takes a list of steps and waits, each as it comes from step, or from its .then(). Put other work into a step, and pass the promise of an async function to Promise.race.",
       ),
     );
-  const listen = (): void => interests.forEach((each, at) => each.listen(own, steps[at] ?? own));
-  const leave = (): void => interests.forEach((each) => each.leave(own));
+  /** Once the race is decided, only its winner is in it. */
+  let entrants = interests;
+  const listen = (): void =>
+    entrants.forEach((each) => each.listen(own, steps[interests.indexOf(each)] ?? own));
+  const leave = (): void => entrants.forEach((each) => each.leave(own));
   own.onChange = () => (own.isLost ? leave() : listen());
   listen();
   return new Promise((resolve, reject) => {
-    const decide = (settle: (end: unknown) => void) => (end: unknown) => {
-      own.onChange = undefined;
-      leave();
-      settle(end);
-    };
-    for (const step of steps) watch(step, decide(resolve), decide(reject));
+    const decide =
+      (winner: Interest | undefined, settle: (end: unknown) => void) => (end: unknown) => {
+        if (entrants !== interests) return;
+        entrants = interests.filter((each) => each === winner);
+        for (const each of interests) if (each !== winner) each.leave(own);
+        settle(end);
+      };
+    for (const [at, step] of steps.entries())
+      watch(step, decide(interests[at], resolve), decide(interests[at], reject));
   });
 }
