@@ -124,9 +124,13 @@ test("a fallback of the last attempt holds after a wait, and later steps have th
 
 test("a function that never asks keeps the attempts that a step after its error brings", async () => {
   let runs = 0;
-  const end = await order((_context, { ship, act }) => {
+  const end = await order(async (_context, { ship, act }) => {
     runs += 1;
-    return ship().finally(() => runs === 3 && act("note"));
+    try {
+      await ship();
+    } finally {
+      if (runs === 3) await act("note");
+    }
   });
   expect(end).toEqual({ status: "done", effects: ["note", "ship"] });
 });

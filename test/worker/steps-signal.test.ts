@@ -15,7 +15,7 @@ const queue = createQueue({
   jobs: defineJobs({
     /** Its lease is renewed often, so it soon hears of a request to cancel. */
     flow: defineJob({ ...settings, leaseMs: 1_500 }),
-    hurried: defineJob({ ...settings, timeoutMs: 500 }),
+    hurried: defineJob({ ...settings, timeoutMs: 60_000, leaseMs: 3_600_000 }),
   }),
 });
 type Flow = HandlerFor<typeof queue, "flow" | "hurried", Room["db"]>;
@@ -24,7 +24,10 @@ let room: Room;
 beforeAll(async () => {
   room = await openRoom();
 });
-afterEach(() => room.clear());
+afterEach(async () => {
+  vi.restoreAllMocks();
+  await room.clear();
+});
 afterAll(() => room.close());
 
 const HOUR_MS = 3_600_000;
@@ -178,6 +181,8 @@ describe("a worker records the call that has completed, and not the half answer 
 
   test.each(["nothing", "a wait"] as const)("at timeoutMs, beside %s", async (beside) => {
     await using _running = await run("hurried", beside);
+    const now = performance.now.bind(performance);
+    vi.spyOn(performance, "now").mockImplementation(() => now() + 60_000);
     expect((await room.spy.next("attempt.errored")).error.code).toBe("ATTEMPT_TIMED_OUT");
     expect(await recorded()).toEqual([{ name: "charge" }]);
   });
