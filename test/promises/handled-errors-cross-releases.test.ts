@@ -58,7 +58,11 @@ async function runUntil(release: Release, type: "job.waits" | "job.failed" | "jo
     },
   });
   await worker.start();
-  await spy.next(type, undefined, 30_000).finally(() => worker.stop());
+  try {
+    await spy.next(type, undefined, 30_000);
+  } finally {
+    await worker.stop();
+  }
 }
 
 async function goThrough(id: number, releases: readonly Release[]): Promise<unknown> {

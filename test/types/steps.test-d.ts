@@ -130,6 +130,8 @@ test("with options, the function of a step is told of its try", () => {
 test("a race gives what one of its steps gives", () => {
   const first = step.race([step("", gives<Date>()), step("", gives<1>())]);
   expectTypeOf(first).resolves.toEqualTypeOf<string | 1>();
+  const tagged = step.race([first.then(String), first.then(() => null)]);
+  expectTypeOf(tagged).resolves.toEqualTypeOf<string | null>();
 });
 
 test("`step.commit` keeps the type of what only looks like a driver's answer", () => {

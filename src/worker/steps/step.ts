@@ -13,6 +13,9 @@ import type { HeardInTime, MessageMap, MessageOutput } from "../../registry/mess
 import type { Kept } from "./kept.js";
 import type { MustBeStorable, StepValue } from "./step-value-types.js";
 
+/** Not `Promise<unknown>`: the compiler would take that for the result of each `then` in the list. */
+type AnyPromise = Pick<Promise<unknown>, typeof Symbol.toStringTag>;
+
 /** Another name for a step, where two of one name would be taken in one run: 1 to 1,024 bytes. */
 export interface StepName {
   readonly as?: string | undefined;
@@ -196,7 +199,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * @example
    * const approval = await step.race([step.waitFor("approved", userId), step.sleep("patience", { days: 7 })]);
    */
-  race<const P extends readonly Promise<unknown>[]>(steps: P): Promise<Awaited<P[number]>>;
+  race<const T extends readonly AnyPromise[]>(steps: T): Promise<Awaited<T[number]>>;
 
   /**
    * Ends this round of the function, and begins the next one with this payload and without steps. So a function can go

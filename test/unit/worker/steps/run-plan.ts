@@ -32,6 +32,8 @@ const about = (days: number, path: string) => ({
   days,
   seconds: createHash("md5").update(path).digest().readUInt16BE(),
 });
+const isLeaf = (plan: Plan): plan is Leaf =>
+  !["of", "runners", "between", "body"].some((parts) => parts in plan);
 const NEVER = { days: 3_000 };
 
 /**
@@ -153,7 +155,9 @@ export async function runPlan(whole: Plan, context: Context, world: World): Prom
         return both(path);
       case "reminders":
         return reminders(leaf.rounds, path);
-      default:
+      case "step":
+      case "stream":
+      case "error":
         return call(leaf, path);
     }
   };
@@ -163,6 +167,7 @@ export async function runPlan(whole: Plan, context: Context, world: World): Prom
     `${String(error).replace(/Job \d+/, "Job")} (${(error as { code?: string }).code})`;
 
   const runPart = async (plan: Plan, path: string): Promise<string> => {
+    if (isLeaf(plan)) return runLeaf(plan, path);
     const inner = (of: Plan, at: number | string) => part(of, `${path}.${at}`);
     switch (plan.is) {
       case "sequence": {
@@ -194,8 +199,6 @@ export async function runPlan(whole: Plan, context: Context, world: World): Prom
         } finally {
           await inner(plan.last, "last");
         }
-      default:
-        return runLeaf(plan, path);
     }
   };
 
