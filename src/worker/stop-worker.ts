@@ -62,7 +62,7 @@ export async function stopRun(options: StopOptions): Promise<StopReport> {
   const cleanedUp = stuck.map(holdings.abandon);
   // Handlers of several attempts of one job may be stuck.
   const abandoned = [
-    ...new Set(stuck.filter(({ outcome }) => outcome === undefined).map(({ job }) => job.id)),
+    ...new Set(stuck.filter(({ hasRunEnded }) => !hasRunEnded).map(({ job }) => job.id)),
   ];
   const reported = options.reports.finish();
   loops.finish();

@@ -95,8 +95,7 @@ describe("deferred functions", () => {
       ...parts(async ({ defer, step }) => {
         defer(async () => {
           ending.open();
-          await turn();
-          await turn();
+          for (let count = 0; count < 20; count += 1) await turn();
         });
         await Promise.race([step.sleep("nap", { days: 1 }), ending.opened]);
       }),

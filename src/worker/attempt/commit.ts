@@ -57,7 +57,7 @@ function refuseWhenOver(held: HeldJob): void {
     );
   }
   refuseWhenAborted(held);
-  if (held.phase !== "running" || held.outcome !== undefined)
+  if (held.phase !== "running" || held.hasRunEnded)
     throw attemptError(held, "LEASE_LOST", "commit was called after the attempt had ended.");
 }
 

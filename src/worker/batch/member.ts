@@ -47,9 +47,9 @@ export class Member {
 
 /** Whether a commit may still complete the job: neither the app nor anybody else has ended it. */
 export function isOpen(member: Member): boolean {
-  const { abortReason, phase, outcome } = Member.heldOf(member);
+  const { abortReason, phase, hasRunEnded } = Member.heldOf(member);
   const isAborted = abortReason !== undefined && abortReason.code !== "WORKER_STOPPING";
-  const isRunning = phase === "running" && outcome === undefined;
+  const isRunning = phase === "running" && !hasRunEnded;
   return isRunning && !isAborted && Member.rejectionOf(member) === undefined;
 }
 

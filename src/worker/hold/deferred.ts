@@ -4,10 +4,15 @@ import { QueueError } from "../../errors.js";
 import { attemptEventError } from "../../instrumentation/event-error.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { invalidOption } from "../../options/option-checks.js";
+import { monotonicMs } from "../../time/clock.js";
+import type { Outcome } from "../attempt/outcome.js";
 import { type Deferred, eventAttempt, type HeldJob } from "./held-job.js";
 
 /** The list to which the deferred function belongs that is being called. */
 const calling = new AsyncLocalStorage<Deferred>();
+
+/** The outcomes that wait for deferred functions, and since when. */
+const waiting = new WeakMap<HeldJob, { readonly outcome: Outcome; readonly sinceMs: number }>();
 
 /**
  * Takes a function that is called when the run of these jobs ends, in the present async context.
@@ -33,7 +38,25 @@ export function defer(
       emit?.({ type: "defer.errored", ...eventAttempt(first), error: attemptEventError(error) });
     }
   });
-  if (first.outcome !== undefined) void deferred.run();
+  if (first.hasRunEnded) void deferred.run();
+}
+
+/**
+ * Calls the deferred functions of a run whose handler has ended or waits.
+ *
+ * @returns The outcome to write. The first one counts, since a handler that waits may return meanwhile.
+ */
+export async function runDeferred(held: HeldJob, outcome: Outcome): Promise<Outcome> {
+  if (!waiting.has(held)) waiting.set(held, { outcome, sinceMs: monotonicMs() });
+  await held.deferred?.run();
+  return waitingOutcome(held) ?? outcome;
+}
+
+/** The outcome that waits for deferred functions, as it is to be written now: their time is part of a sleep. */
+export function waitingOutcome(held: HeldJob): Outcome | undefined {
+  const { outcome, sinceMs = 0 } = waiting.get(held) ?? {};
+  if (outcome?.kind !== "wait") return outcome;
+  return { ...outcome, dueInMs: Math.max(0, outcome.dueInMs - (monotonicMs() - sinceMs)) };
 }
 
 /** Nobody waits for the handler of this job any longer. Resolves when the functions that were left have ended. */

@@ -1,6 +1,6 @@
 import { monotonicMs } from "../../time/clock.js";
 import { type Outcome, outcomeOf } from "../attempt/outcome.js";
-import { giveUpDeferred } from "./deferred.js";
+import { giveUpDeferred, waitingOutcome } from "./deferred.js";
 import type { HeldJob } from "./held-job.js";
 
 /** Ends attempts whose handlers go on: they take too long, were cancelled, or ignore their abort. */
@@ -76,7 +76,7 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
 
   /** If its commit comes through after all, the server lets one of the two win. A deferred function that hangs changes no outcome. */
   const endNow = (held: HeldJob): void =>
-    end(held, held.outcome ?? outcomeOf(held.abortReason, held));
+    end(held, waitingOutcome(held) ?? outcomeOf(held.abortReason, held));
 
   const giveUp = (held: HeldJob): void => {
     void giveUpDeferred(held);
@@ -97,7 +97,8 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
     },
     giveUp,
     abandon(held) {
-      if (held.outcome !== undefined) end(held, held.outcome);
+      const outcome = waitingOutcome(held);
+      if (outcome !== undefined) end(held, outcome);
       return giveUpDeferred(held);
     },
     goOn() {

@@ -3,8 +3,6 @@ import type { EventAttempt } from "../../instrumentation/instrumentation.js";
 import type { ClaimedJob } from "../../queries/claim/claimed-row.js";
 import type { JobDefinition } from "../../registry/job-definition.js";
 import type { StoredProgress } from "../../tables/progress.js";
-import { monotonicMs } from "../../time/clock.js";
-import type { Outcome } from "../attempt/outcome.js";
 
 /** `waiting` prefetched · `running` in its handler · `ending` on its way to be settled · `over` no longer ours. */
 export type Phase = "waiting" | "running" | "ending" | "over";
@@ -67,8 +65,8 @@ export class HeldJob {
   watchedSignal: WatchedSignal | undefined;
   /** Undefined until its handler calls `defer`, or is given up. */
   deferred: Deferred | undefined;
-  #outcome: Outcome | undefined;
-  #decidedAtMs = 0;
+  /** Whether its handler has ended or waits. Its phase is `running` until the deferred functions have ended too. */
+  hasRunEnded = false;
   #job: ClaimedJob;
   #phase: Phase = "waiting";
   #hasLostLease = false;
@@ -120,20 +118,6 @@ export class HeldJob {
     const tookMs = nowMs - this.startedAtMs;
     this.tookMs = Math.round(tookMs);
     return tookMs;
-  }
-
-  /** Its handler has ended or waits. The first outcome counts: a handler that waits may return afterwards. */
-  decide(outcome: Outcome): void {
-    if (this.#outcome !== undefined) return;
-    this.#outcome = outcome;
-    if (outcome.kind === "wait") this.#decidedAtMs = monotonicMs();
-  }
-
-  /** What was decided, as it is to be written now: the time that deferred functions take is part of a wait. */
-  get outcome(): Outcome | undefined {
-    if (this.#outcome?.kind !== "wait") return this.#outcome;
-    const dueInMs = Math.max(0, this.#outcome.dueInMs - (monotonicMs() - this.#decidedAtMs));
-    return { ...this.#outcome, dueInMs };
   }
 
   /** Its attempt has ended, and the outcome is to be written. Refused once the job is done. */

@@ -9,6 +9,7 @@ import { type ClaimRoom, NO_ROOM } from "../claim/claim-room.js";
 import { createOutcomes, type Outcomes } from "../settle/outcomes.js";
 import type { Batch } from "./batch.js";
 import { createBatchRoom } from "./batch-room.js";
+import { runDeferred } from "./deferred.js";
 import { createForcedEnds, type ForcedEnds } from "./forced-ends.js";
 import { eventAttempt, type HeldJob } from "./held-job.js";
 import { createHeldJobs, type HeldJobs } from "./held-jobs.js";
@@ -148,9 +149,9 @@ export function createHoldings(options: HoldingsOptions): Holdings {
 
   /** Ends a run whose handler has ended or waits, after its deferred functions. */
   const endRun = (held: HeldJob, outcome: Outcome): Promise<void> | undefined => {
-    held.decide(outcome);
+    held.hasRunEnded = true;
     if (held.deferred === undefined) return void end(held, outcome);
-    return held.deferred.run().then(() => end(held, held.outcome ?? outcome));
+    return runDeferred(held, outcome).then((first) => end(held, first));
   };
 
   // Not "async": that would keep a frame for each job, and these are many.
