@@ -150,8 +150,10 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   /** Ends a run whose handler has ended or waits, after its deferred functions. */
   const endRun = (held: HeldJob, outcome: Outcome): Promise<void> | undefined => {
     held.hasRunEnded = true;
-    if (held.deferred === undefined) return void end(held, outcome);
-    return runDeferred(held, outcome).then((first) => end(held, first));
+    if (held.deferred !== undefined)
+      return runDeferred(held, outcome).then((first) => end(held, first));
+    end(held, outcome);
+    return undefined;
   };
 
   // Not "async": that would keep a frame for each job, and these are many.
