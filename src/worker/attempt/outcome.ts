@@ -90,6 +90,7 @@ function reasonOf(thrown: unknown, held: HeldJob): AttemptError | undefined {
   return error.jobId === held.job.id && error.attempt === held.job.attempts ? error : undefined;
 }
 
+// oxlint-disable-next-line complexity -- One case for each code.
 function outcomeOfReason(reason: AttemptError, held: HeldJob): Outcome {
   switch (reason.code) {
     case "LEASE_LOST":
@@ -104,7 +105,10 @@ function outcomeOfReason(reason: AttemptError, held: HeldJob): Outcome {
       return { kind: "done", result: null, by: "already_processed" };
     case "STORED_PAYLOAD_INVALID":
       return { kind: "release", error: reason };
-    default:
+    case "ATTEMPT_TIMED_OUT":
+    case "RUN_ENDED":
+    case "RESULT_INVALID":
+    case "COMMITTED_TWICE":
       return retryOrFail(reason, held);
   }
 }

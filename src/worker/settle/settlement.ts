@@ -48,6 +48,7 @@ export function settleItemOf(
 const mayFail = (outcome: Outcome): outcome is Extract<Outcome, { kind: "fail" | "release" }> =>
   outcome.kind === "fail" || (outcome.kind === "release" && outcome.error !== undefined);
 
+// oxlint-disable-next-line complexity -- One case for each kind.
 function settlementOf(
   held: HeldJob,
   outcome: Outcome,
@@ -62,16 +63,6 @@ function settlementOf(
       return failSettlement(held, outcome);
     case "cancel":
       return ended("cancelled", {});
-    default:
-      return queuedSettlement(held, outcome);
-  }
-}
-
-/** An outcome after which the job is queued again. */
-type Queued = Exclude<Outcome, { kind: "done" | "committed" | "fail" | "cancel" }>;
-
-function queuedSettlement(held: HeldJob, outcome: Queued): Settlement {
-  switch (outcome.kind) {
     case "retry":
       return retrySettlement(held, outcome);
     case "snooze":
@@ -142,6 +133,7 @@ function written(
 }
 
 /** The event that tells how an attempt ended, once it is settled. */
+// oxlint-disable-next-line complexity -- One case for each kind.
 export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
   const attempt = eventAttempt(held);
   switch (outcome.kind) {
@@ -152,14 +144,6 @@ export function settledEvent(held: HeldJob, outcome: Outcome): QueueEvent {
       return { type: "job.failed", ...attempt, error: eventErrorOf(held, outcome.error) };
     case "cancel":
       return { type: "job.cancelled", ...attempt, ...lastError(held, outcome.error) };
-    default:
-      return queuedEvent(held, outcome);
-  }
-}
-
-function queuedEvent(held: HeldJob, outcome: Queued): QueueEvent {
-  const attempt = eventAttempt(held);
-  switch (outcome.kind) {
     case "retry":
       return {
         type: "attempt.errored",

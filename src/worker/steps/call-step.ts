@@ -77,9 +77,9 @@ export class Try {
    * @param isWaitedFor Whether to wait for its end all the same. A function that still uses a transaction after its
    * rollback would write outside of it.
    */
-  async inTime<T>(call: () => T, isWaitedFor: boolean): Promise<Awaited<T>> {
+  async inTime(call: () => unknown, isWaitedFor: boolean): Promise<unknown> {
     const { timeoutMs } = this;
-    if (timeoutMs === undefined) return await call();
+    if (timeoutMs === undefined) return call();
     const { signal } = this.#timeout;
     const endMs = monotonicMs() + timeoutMs;
     const end = (): void =>
@@ -98,7 +98,7 @@ export class Try {
     });
     callOff();
     signal.throwIfAborted();
-    return await called;
+    return called;
   }
 }
 

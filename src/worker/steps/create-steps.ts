@@ -124,7 +124,10 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     const begin = async (): Promise<void> =>
       open({ kind, name, position: null, message, key, ...timeoutOf(message, options) }, true);
     const { value } = await run.wait({ kind, name, shown }, interest, begin);
-    if (value === undefined) return void run.errors.noteFailure();
+    if (value === undefined) {
+      run.errors.noteFailure();
+      return undefined;
+    }
     const read = readStored(schema, value);
     if (read.ok) return hasNoValue(schema) && mayHaveTime(options) ? true : read.output;
     throw new QueueError(

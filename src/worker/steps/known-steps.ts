@@ -245,7 +245,7 @@ export class KnownSteps {
       : write(executor));
     if (written === undefined) throw this.#lost();
     if (written.isCancelled) this.#held.abort("JOB_CANCELLED", "it was cancelled.");
-    if (written.isCancelled && executor !== undefined) throw this.#held.abortReason;
+    if (written.isCancelled && executor !== undefined) this.#held.signal.throwIfAborted();
     return written;
   }
 
