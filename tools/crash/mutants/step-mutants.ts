@@ -154,6 +154,7 @@ export const STEP_MUTANTS: readonly Mutant[] = [
       ["worker/steps/watched-signal.ts", "watchedSignal?.isUsedBy(step) === true", "false"],
     ],
     expects: ["D8"],
+    faults: ["term", "cancel"],
   },
   {
     name: "a step is handed over before one that ended earlier",
