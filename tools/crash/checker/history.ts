@@ -100,6 +100,12 @@ export const isRequeue = ({ old, new: now }: AuditEntry): boolean =>
   now.attempts === 0 &&
   !now.isUnwanted;
 
+/** Whether a row change blocks a job again that waits for its start, and does nothing else. */
+export const isBlocking = ({ old, new: now }: AuditEntry): boolean =>
+  old?.status === "queued" &&
+  !old.isBlocked &&
+  JSON.stringify({ ...old, isBlocked: true }) === JSON.stringify(now);
+
 /** Whether a row change gives a job the payload of its next round. */
 export const isRestart = ({ old, new: now }: AuditEntry): boolean =>
   old !== null && now !== null && now.round !== old.round;

@@ -1,6 +1,7 @@
 import type { AuditEntry, AuditedRow } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
 import {
+  isBlocking,
   isCancelAtOnce,
   isClaim,
   isFreeing,
@@ -93,11 +94,14 @@ export function ownJobsAreKept(_ledger: Ledger, histories: Histories): Verdict {
 }
 
 /** I9: jobs go only the ways that are drawn in the state machine. */
-export function transitionsAreLegal(_ledger: Ledger, histories: Histories): Verdict {
+export function transitionsAreLegal(ledger: Ledger, histories: Histories): Verdict {
   const inquiry = inquire(
     "I9",
     "only legal transitions, and none out of a final state but by a requeue",
   );
+  const requeues = new Set(ledger.audit.filter(isRequeue).map(({ xid }) => xid));
+  // A requeued job takes its old place in its ordering key, before the head.
+  const makesWay = (entry: AuditEntry): boolean => isBlocking(entry) && requeues.has(entry.xid);
   for (const { jobId, audit } of histories.values()) {
     let before: AuditedRow | null = null;
     for (const entry of audit) {
@@ -106,7 +110,9 @@ export function transitionsAreLegal(_ledger: Ledger, histories: Histories): Verd
       inquiry.look(
         (isTorn &&
           `job ${jobId}: a version between ${before?.version} and ${old?.version} is missing`) ||
-          (!isLegal(entry) && `job ${jobId}: ${describe(old)} became ${describe(now)}`),
+          (!isLegal(entry) &&
+            !makesWay(entry) &&
+            `job ${jobId}: ${describe(old)} became ${describe(now)}`),
       );
       before = now;
     }
