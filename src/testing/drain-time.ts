@@ -8,6 +8,7 @@ import { passTime } from "../queries/steps/pass-time.js";
 import { stepsInUse } from "../queries/steps/steps-in-use.js";
 import type { TableNames } from "../tables/table-names.js";
 import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
+import type { Workload } from "../worker/workload.js";
 import { createTestClock, type TestClock } from "./test-clock.js";
 
 /**
@@ -20,8 +21,8 @@ export interface DrainTime {
   showTo(handlers: CheckedHandlers): CheckedHandlers;
   /** Notes the jobs that wait for their time. Call it before the worker starts. */
   begin(database: TimedDatabase): Promise<void>;
-  /** Jumps to what is due next. Call it while nothing runs. Answers false if there is nothing to jump to. */
-  jump(database: TimedDatabase): Promise<boolean>;
+  /** Jumps to what is due next, unless the worker has found work meanwhile. Answers false if nothing is left to wait for. */
+  jump(database: TimedDatabase, workload: Pick<Workload, "whileIdle">): Promise<boolean>;
 }
 
 /** Where the jobs are, and which of them the worker serves. */
@@ -151,9 +152,11 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
       const withoutTime = jobs.filter(({ dueInMs }) => dueInMs > FAR_MS);
       await makeDue(database.tables)(database.executor, withoutTime);
     },
-    async jump(database) {
+    async jump(database, workload) {
       const { executor, tables } = database;
-      const jobs = await look(database);
+      const jobs = await workload.whileIdle(() => look(database));
+      // A short delay has ended by itself. Its job runs, so the look has missed it.
+      if (jobs === undefined) return true;
       const stops = chooseStops(jobs.flatMap(stopsOf).sort((a, b) => a.inMs - b.inMs));
       const last = stops.at(-1);
       if (last === undefined) return false;

@@ -8,7 +8,7 @@ import type { Alarm } from "../time/alarm.js";
 import { pause } from "../time/clock.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { WorkerQueue } from "../worker/worker-options.js";
-import { hasDueWork } from "../worker/workload.js";
+import { hasDueWork, type Workload } from "../worker/workload.js";
 import type { DrainLog } from "./drain-log.js";
 import type { DrainTime } from "./drain-time.js";
 import { timedOut } from "./timed-out.js";
@@ -58,10 +58,8 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
   const jobsLeft = () => find(executor, { ...served, workerId: worker.id, limit: NAMED });
 
   /** Waits until nothing is due. */
-  const settle = async (): Promise<void> => {
-    const workload = parts.workload();
-    if (workload === undefined) return;
-    await untilDrained({
+  const settle = (workload: Workload): Promise<void> =>
+    untilDrained({
       hasWork: workload.hasWork,
       whatIsLeft: () => workload.whatIsLeft(() => findDue(executor, "full")),
       goesOn: hasDueWork,
@@ -69,7 +67,6 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
       isOver: () => isOver,
       alarm,
     });
-  };
 
   return {
     async run() {
@@ -78,8 +75,10 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
       // The pool may have given its connection only after the call had ended.
       if (isOver) return;
       await worker.start();
-      await settle();
-      while (!isOver && (await time.jump(parts))) await settle();
+      const workload = parts.workload();
+      if (workload === undefined) return;
+      await settle(workload);
+      while (!isOver && (await time.jump(parts, workload))) await settle(workload);
     },
     end() {
       isOver = true;

@@ -12,10 +12,12 @@ import type { RunOptions } from "./run-options.js";
 export interface Workload extends Pick<Holdings, "releaseHandedOver"> {
   /** Whether it has work in this process: a job, an outcome to write, or a duty. */
   hasWork(): boolean;
+  /** Gives what `look` has found in the database. Undefined if the worker has had work meanwhile, which outdates that. */
+  whileIdle<Found>(look: () => Promise<Found>): Promise<Found | undefined>;
   /**
    * Asks the database what is left, and sets the worker to whatever is due.
    *
-   * @returns What `look` has found. Undefined if the worker has had work meanwhile, which outdates that.
+   * @returns The same as `whileIdle`.
    */
   whatIsLeft(look: () => Promise<NextDue>): Promise<NextDue | undefined>;
   /** Has all duties do at once what they otherwise do by their timers. */
@@ -36,14 +38,19 @@ export interface WorkloadParts {
 export function createWorkload({ holdings, loops, duties, poll }: WorkloadParts): Workload {
   const hasWork = (): boolean =>
     holdings.hasWork() || loops.hasUnansweredClaims() || duties.hasWork();
+  const whileIdle: Workload["whileIdle"] = async (look) => {
+    const before = loops.claimed().jobs;
+    const found = await look();
+    // The look has taken the jobs of a claim under way for those of another worker.
+    await loops.claimsHeld();
+    return loops.claimed().jobs !== before || hasWork() ? undefined : found;
+  };
   return {
     hasWork,
+    whileIdle,
     async whatIsLeft(look) {
-      const before = loops.claimed().jobs;
-      const found = await look();
-      // The look has taken the jobs of a claim under way for those of another worker.
-      await loops.claimsHeld();
-      if (loops.claimed().jobs !== before || hasWork()) return undefined;
+      const found = await whileIdle(look);
+      if (found === undefined) return undefined;
       if (found.duties.length > 0) duties.hurry(found.duties);
       else if (hasDueWork(found)) poll();
       return found;

@@ -1,3 +1,5 @@
+import { EventEmitter, once } from "node:events";
+import { setTimeout as pause } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
@@ -111,4 +113,29 @@ test("a job that was claimed since it errored is not made due as a retry", async
   const { leaseVersion = 0 } = (await room.job(id)) ?? {};
   expect(await retry(leaseVersion - 1)).toBe(0);
   expect(await retry(leaseVersion)).toBe(1);
+});
+
+test("a retry that the worker claims while the call looks for the next time runs to its end", async () => {
+  const { id } = await queue.enqueueNow(room.db, "error", {});
+  const events = new EventEmitter();
+  const [retried, looked] = [once(events, "retried"), once(events, "looked")];
+  const pool = new pg.Pool({ connectionString: room.url });
+  const query = pool.query.bind(pool) as (...given: unknown[]) => Promise<unknown>;
+  Reflect.set(pool, "query", async (...given: unknown[]) => {
+    if (ran.length !== 1 || !JSON.stringify(given[0]).includes("waitInMs")) return query(...given);
+    await room.rows("update queue_jobs set available_at = now()");
+    await retried;
+    return query(...given).finally(() => events.emit("looked"));
+  });
+  const error: typeof handlers.error = async ({ job, signal }) => {
+    ran.push(`error ${job.attempt}`);
+    if (job.attempt === 1) throw new Error("Not yet.");
+    events.emit("retried");
+    await looked;
+    // A call that ends now aborts this work.
+    await pause(200, undefined, { signal });
+  };
+  await drain(drizzle(pool), { handlers: { ...handlers, error } });
+  await pool.end();
+  expect((await room.job(id))?.status).toBe("done");
 });

@@ -31,6 +31,7 @@ function quietParts() {
       },
       workload: () => ({
         hasWork: () => false,
+        whileIdle: <Found>(look: () => Promise<Found>) => look(),
         whatIsLeft: (look: () => Promise<NextDue>) => look(),
         hurry: () => undefined,
         releaseHandedOver: () => undefined,
