@@ -24,9 +24,11 @@ export interface StoredChild {
   readonly dueAtMs: number;
   readonly end: ChildEnd | undefined;
   readonly endedAtMs: number;
+  readonly turn: End["turn"];
 }
 
 interface StoredMessage {
+  /** It is also its turn. */
   readonly id: number;
   readonly name: string;
   readonly key: string;
@@ -37,6 +39,8 @@ interface StoredMessage {
 /** How a wait ends. */
 interface End extends Pick<StoredStep, "value"> {
   readonly atMs: number;
+  /** Orders what happens in one millisecond. Messages and ends of jobs are counted together, from 1. */
+  readonly turn: number;
   readonly messageId?: number;
 }
 
@@ -87,6 +91,7 @@ export function createStepStore(admission: Admission): StepStore {
   let lastId = 0;
   let lastIdBeforeRun = 0;
   let startId = 0;
+  let lastTurn = 0;
   /** The messages that earlier rounds have taken. */
   const takenBefore = new Set<number | null>();
   const clock = createTestClock();
@@ -122,7 +127,7 @@ export function createStepStore(admission: Admission): StepStore {
     );
     // A worker would have ended the wait at its time-out, before that message came.
     if (first && first.atMs > openedAtMs && first.atMs >= (dueAtMs ?? Infinity)) return undefined;
-    return first && { value: first.value, atMs: first.atMs, messageId: first.id };
+    return first && { value: first.value, atMs: first.atMs, turn: first.id, messageId: first.id };
   };
 
   const answered = ({ jobs }: StoredStep): End | undefined => {
@@ -131,25 +136,28 @@ export function createStepStore(admission: Admission): StepStore {
     return {
       value: JSON.stringify(withinLimit(awaited.flatMap(({ end }) => end ?? []))),
       atMs: Math.max(...awaited.map(({ endedAtMs }) => endedAtMs)),
+      turn: Math.max(0, ...awaited.map(({ turn }) => turn)),
     };
   };
 
-  const timedOut = ({ kind, value, dueAtMs }: StoredStep): End | undefined =>
-    dueAtMs !== null && dueAtMs <= nowMs()
-      ? { value: kind === "retry" ? value : null, atMs: dueAtMs }
-      : undefined;
+  const timedOut = ({ kind, value, openedAtMs, dueAtMs }: StoredStep): End | undefined => {
+    if (dueAtMs === null || dueAtMs > nowMs()) return undefined;
+    // A wait that is over at once comes after what was there already.
+    const turn = dueAtMs > openedAtMs ? 0 : lastTurn + 1;
+    return { value: kind === "retry" ? value : null, atMs: dueAtMs, turn };
+  };
 
   /** The waits that are over, in the order of their ends; each message is taken by one of them. */
   const endOpen = (): readonly StoredStep[] => {
-    const over: { readonly id: number; readonly atMs: number }[] = [];
+    const over: { readonly id: number; readonly atMs: number; readonly turn: number }[] = [];
     for (const step of steps.filter(isOpen)) {
       const end = heard(step) ?? answered(step) ?? timedOut(step);
       if (end === undefined) continue;
-      const { atMs, ...to } = end;
+      const { atMs, turn, ...to } = end;
       change(step.id, to);
-      over.push({ id: step.id, atMs });
+      over.push({ id: step.id, atMs, turn });
     }
-    over.sort((a, b) => a.atMs - b.atMs || a.id - b.id);
+    over.sort((a, b) => a.atMs - b.atMs || a.turn - b.turn || a.id - b.id);
     return over.flatMap(({ id }) => steps.find((step) => step.id === id) ?? []);
   };
 
@@ -267,6 +275,7 @@ export function createStepStore(admission: Admission): StepStore {
             dueAtMs: dueAtMsOf(job, nowMs()),
             end: undefined,
             endedAtMs: 0,
+            turn: 0,
           },
       );
       const places = placeOf.slice(before);
@@ -308,13 +317,17 @@ export function createStepStore(admission: Admission): StepStore {
     children: () => children,
     endChild(id, end) {
       clock.passUntil(children[id - firstChild()]?.dueAtMs ?? 0);
+      lastTurn += 1;
       children = children.map((child) =>
-        child.id === id ? { ...child, end: { ...end, id }, endedAtMs: nowMs() } : child,
+        child.id === id
+          ? { ...child, end: { ...end, id }, endedAtMs: nowMs(), turn: lastTurn }
+          : child,
       );
     },
     send(name, key, value) {
+      lastTurn += 1;
       const sent = {
-        id: messages.length + 1,
+        id: lastTurn,
         name,
         key,
         value: inJsonbOrder(value),

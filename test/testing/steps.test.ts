@@ -247,3 +247,21 @@ test("a handler without steps may copy its context under fake timers", async () 
   const end = await run((context) => ({ ...context }).payload.userId).finally(vi.useRealTimers);
   expect(end).toMatchObject({ result: "ada" });
 });
+
+test("a race is won by what came first, also within one millisecond", async ({
+  onTestFinished,
+}) => {
+  vi.setSystemTime(Date.now());
+  onTestFinished(() => void vi.useRealTimers());
+  const onboard: Onboard = async ({ step }) =>
+    step.race([
+      step.job("charge", payload).then(() => "charge"),
+      step.waitFor("approved", "later").then(() => "later"),
+      step.waitFor("approved", "first").then(() => "first"),
+    ]);
+  await run(onboard);
+  steps.send("approved", "first", { by: "bob" });
+  steps.send("approved", "later", { by: "bob" });
+  steps.endJob("charge", { receipt: "r1" });
+  expect(await run(onboard)).toMatchObject({ kind: "done", result: "first" });
+});
