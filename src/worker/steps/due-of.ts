@@ -15,6 +15,7 @@ type Due = { readonly dueInMs: number } | { readonly dueAt: string };
 export function dueOf(time: Duration | Date): Due {
   const of = "step.sleep()";
   if (time instanceof Date) return dueAt(of, time);
+  refuseText(of, time, "new Date(text)");
   const dueInMs = timeLeftMs(of, time, []);
   if (dueInMs !== undefined) return { dueInMs };
   throw invalidOption(of, "a Date, or a time such as { days: 14 }", time);
@@ -30,12 +31,22 @@ export function timeoutOf(message: string, time: WaitTime = {}): Due | undefined
   // A `Date` has no parts, so the job would wait for ever.
   if (time instanceof Date)
     throw invalidOption(`${of}: time`, "an object such as { until: date }", time);
+  refuseText(`${of}: time`, time, "{ until: new Date(text) }");
   const dueInMs = timeLeftMs(of, time, ["until", "as"]);
   if (time.until === undefined) return dueInMs === undefined ? undefined : { dueInMs };
+  refuseText(`${of}.until`, time.until, "new Date(text)");
   if (dueInMs === undefined) return dueAt(`${of}.until`, time.until);
   throw new QueueError(
     "INVALID_OPTION",
     `${of} has both until and a length of time. Give one of them.`,
+  );
+}
+
+function refuseText(of: string, time: unknown, remedy: string): void {
+  if (typeof time !== "string") return;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${of} cannot be a string. A Date comes back from a step as a string: write ${remedy}. Give a length of time as an object such as { days: 14 }.`,
   );
 }
 

@@ -4,7 +4,7 @@ import { z } from "zod";
 import { durationMs } from "../../../../src/options/duration.js";
 import { defineJob } from "../../../../src/registry/define-job.js";
 import { childResult, resultOfOne } from "../../../../src/worker/steps/child-result.js";
-import { dueOf } from "../../../../src/worker/steps/due-of.js";
+import { dueOf, timeoutOf } from "../../../../src/worker/steps/due-of.js";
 import { stepKey } from "../../../../src/worker/steps/step-key.js";
 
 describe("a step's key", () => {
@@ -48,6 +48,12 @@ describe("a duration", () => {
     expect(dueOf(new Date(0))).toEqual({ dueAt: "1970-01-01T00:00:00.000Z" });
     expect(dueOf({ seconds: 1 })).toEqual({ dueInMs: 1_000 });
     expect(() => dueOf(new Date(Number.NaN))).toThrow("step.sleep() must be a valid Date");
+    const text = "2030-01-01T00:00:00.000Z" as never;
+    expect(() => dueOf(text)).toThrow(/A Date comes back.*write new Date\(text\)/);
+    expect(() => timeoutOf("paid", { until: text })).toThrow(
+      /until cannot.*write new Date\(text\)/,
+    );
+    expect(() => timeoutOf("paid", text)).toThrow("{ until: new Date(text) }");
     expect(() => dueOf({})).toThrow("step.sleep() must be a Date, or a time such as { days: 14 }");
   });
 });
