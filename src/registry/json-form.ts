@@ -1,5 +1,5 @@
 import { isObject, type Properties, textFault } from "../options/option-checks.js";
-import { type Convert, JsonFault, type Path } from "./json-value.js";
+import { type Convert, JsonFault, type JsonValue, type Path, toJson } from "./json-value.js";
 
 /**
  * Converts what a step or a handler has returned, where a payload would be refused. Their effect
@@ -9,19 +9,118 @@ import { type Convert, JsonFault, type Path } from "./json-value.js";
  * What JSON holds as it is, and what has a `toJSON`, is never changed: earlier versions have
  * stored it so.
  *
+ * @param around The objects within which the value stands.
+ * @param onInstance Called with each part that has a class of its own.
  * @returns A conversion for one value.
  */
-export function jsonForm(): Convert {
+export function jsonForm(
+  around: readonly unknown[] = [],
+  onInstance?: (instance: Instance) => void,
+): Convert {
   const parents: unknown[] = [];
   return (given, path) => {
     if (!isObject(given)) return formOf(given, path);
     parents.length = path.length;
-    if (parents.includes(given)) throw new JsonFault([...path], "contains itself");
+    if (parents.includes(given) || around.includes(given))
+      throw new JsonFault([...path], "contains itself");
     parents[path.length] = given;
     const toJSON = given["toJSON"];
-    const value = typeof toJSON === "function" ? toJSON.call(given, `${path.at(-1) ?? ""}`) : given;
-    return formOf(value instanceof Date ? value.toJSON() : value, path);
+    if (typeof toJSON === "function")
+      return formOfGiven(toJSON.call(given, `${path.at(-1) ?? ""}`), path);
+    const form = formOfGiven(given, path);
+    if (isRecord(form) && hasClass(given))
+      onInstance?.({ given, path: [...path], around: [...around, ...parents] });
+    return form;
   };
+}
+
+const formOfGiven = (value: unknown, path: Path): unknown =>
+  formOf(value instanceof Date ? value.toJSON() : value, path);
+
+/** An object of a class, and where it stands in a value. */
+interface Instance {
+  readonly given: Properties;
+  readonly path: Path;
+  /** The objects within which it stands, and itself. */
+  readonly around: readonly unknown[];
+}
+
+/** How many getters are followed in a row. A getter may make a new object of its own class each time. */
+const GETTERS_IN_A_ROW = 3;
+
+/**
+ * Gives the JSON text of a step's value, with what the getters of its classes give, since its type has them as fields.
+ *
+ * A getter never fails a value: earlier versions have stored it without them. It is left out if it throws, if what it
+ * gives has no JSON form or leads back, or if no room is left. The outer ones get their room first.
+ *
+ * @throws {JsonFault} as `toJson` does, for the value without its getters.
+ */
+export function textWithGetters(value: unknown, maxBytes: number): string {
+  const convert = (given: unknown, most: number, around: readonly unknown[]) => {
+    const found: Instance[] = [];
+    const rules = { convert: jsonForm(around, (one) => found.push(one)), option: "maxStepBytes" };
+    const json = toJson(given, most, rules);
+    const instances = found.map((one) => ({ ...one, copy: partAt(json.value, one.path) }));
+    return { ...json, instances };
+  };
+  const whole = convert(value, maxBytes, []);
+  if (whole.instances.length === 0) return whole.text;
+  let left = maxBytes - Buffer.byteLength(whole.text);
+  /** Many getters may give the same large object. It is tried once. */
+  const refused = new Set<unknown>();
+  const add = ({ given, around, copy }: (typeof whole.instances)[number], key: string) => {
+    const got = readGetter(given, key);
+    if (got === undefined || around.includes(got) || refused.has(got)) return [];
+    const keyBytes = Buffer.byteLength(`,${JSON.stringify(key)}:`);
+    try {
+      const part = convert(got, left - keyBytes, around);
+      copy[key] = part.value;
+      left -= keyBytes + Buffer.byteLength(part.text);
+      return part.instances;
+    } catch {
+      if (isObject(got)) refused.add(got);
+      return [];
+    }
+  };
+  let { instances } = whole;
+  for (let nth = 0; nth < GETTERS_IN_A_ROW; nth += 1)
+    instances = instances.flatMap((one) => gettersOf(one.given).flatMap((key) => add(one, key)));
+  return JSON.stringify(whole.value);
+}
+
+const partAt = (whole: JsonValue | undefined, path: Path): Record<string, unknown> =>
+  path.reduce((part, key) => part[key], Object(whole));
+
+const isRecord = (value: unknown): boolean => isObject(value) && !Array.isArray(value);
+
+/** `Object.prototype` is known by having no prototype, since a test runner may have another one than Node. */
+function hasClass(value: object): boolean {
+  const prototype = Object.getPrototypeOf(value);
+  return prototype !== null && Object.getPrototypeOf(prototype) !== null;
+}
+
+/** The names of the getters that an object has from its classes. */
+function gettersOf(instance: object): readonly string[] {
+  const keys = new Set<string>();
+  for (let of = instance; hasClass(of); ) {
+    of = Object.getPrototypeOf(of);
+    for (const [key, { get }] of Object.entries(Object.getOwnPropertyDescriptors(of)))
+      if (get !== undefined && !Object.hasOwn(instance, key)) keys.add(key);
+  }
+  return [...keys].filter((key) => textFault(key) === undefined);
+}
+
+/** Gives undefined if the getter throws, or if an error would get an object. */
+function readGetter(instance: Properties, key: string): unknown {
+  try {
+    const got = instance[key];
+    // Nobody else has this promise, so its rejection would end the process.
+    if (got instanceof Promise) got.catch(() => undefined);
+    return instance instanceof Error && isObject(got) ? undefined : got;
+  } catch {
+    return undefined;
+  }
 }
 
 function formOf(value: unknown, path: Path): unknown {
@@ -59,7 +158,8 @@ const formOfView = (view: ArrayBufferView, tag: string): unknown =>
     : Array.from(view as Float64Array);
 
 const hasContentInFields = (value: object): boolean =>
-  Object.keys(value).length > 0 && !(Symbol.iterator in value || "then" in value);
+  Object.keys(value).length > 0 &&
+  !(Symbol.iterator in value || Symbol.asyncIterator in value || "then" in value);
 
 const ownFields = (value: object): Properties => Object.fromEntries(Object.entries(value));
 

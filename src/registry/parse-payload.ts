@@ -3,7 +3,7 @@ import { type Issue, QueueError } from "../errors.js";
 import { isObject, type Properties } from "../options/option-checks.js";
 import { withTimesInUtc } from "./database-times.js";
 import type { JobDefinition } from "./job-definition.js";
-import { jsonForm } from "./json-form.js";
+import { jsonForm, textWithGetters } from "./json-form.js";
 import { type Json, JsonFault, type JsonRules, toJson } from "./json-value.js";
 import { earlierShapeOf, type StoredPayload } from "./stored-payload.js";
 
@@ -61,7 +61,7 @@ export function parseResult(
  * @throws {QueueError} `INVALID_PAYLOAD` when it has no JSON form, or is too large.
  */
 export const storedText = (what: string, value: unknown, maxBytes: number): string =>
-  jsonOf(what, value, maxBytes, { convert: jsonForm(), option: "maxStepBytes" }).text;
+  refusingFaults(what, () => textWithGetters(value, maxBytes));
 
 /**
  * Checks the value of a message, and gives the JSON text that is stored.
@@ -172,9 +172,12 @@ function canonical(schema: $ZodType, output: unknown, input: string, maxBytes: n
   }
 }
 
-function jsonOf(what: string, given: unknown, maxBytes: number, rules?: JsonRules): Json {
+const jsonOf = (what: string, given: unknown, maxBytes: number, rules?: JsonRules): Json =>
+  refusingFaults(what, () => toJson(given, maxBytes, rules));
+
+function refusingFaults<T>(what: string, convert: () => T): T {
   try {
-    return toJson(given, maxBytes, rules);
+    return convert();
   } catch (error) {
     // Any other error comes from a getter or a `toJSON` of the payload.
     throw error instanceof JsonFault

@@ -9,10 +9,14 @@ import type { DriverAnswer } from "./kept.js";
  * | a `Date`, a `URL`, a `Buffer`, anything with `toJSON` | what `toJSON` gives: a string for the first two |
  * | a `bigint` | a string of its digits |
  * | `undefined` in an array, `NaN`, `Infinity`, an invalid `Date` | `null` |
+ * | an object of a class | its fields, and what its getters give |
  * | an `Error` | its `name`, `message` and `code`, and its other fields that are no objects |
  * | a `Uint8Array` that is no `Buffer`, an `ArrayBuffer` | a string in base64 |
  * | another typed array | an array |
  * | NUL or half an emoji in a text | U+FFFD, since PostgreSQL cannot store them |
+ *
+ * A getter is left out if it throws, leads back to its object, stands behind three other getters, or finds no room
+ * within `maxStepBytes`.
  *
  * @example
  * import type { StepValue } from "drizzle-queue/worker";

@@ -1,4 +1,6 @@
 import { runInNewContext } from "node:vm";
+import { generateText, streamText } from "ai";
+import { MockLanguageModelV3 } from "ai/test";
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { toJson } from "../../../src/registry/json-value.js";
@@ -107,5 +109,83 @@ test("any value is stored as JSON that jsonb holds, and unchanged if it needs no
       expect(strictText({ value }) ?? strictText(JSON.parse(text))).toBe(text);
     }),
     { numRuns: 1_000 },
+  );
+});
+
+class Person {
+  readonly #name = "Ada";
+  readonly friends: Person[] = [];
+  get name(): string {
+    return this.#name;
+  }
+}
+
+test("what the getters of a class give is stored, also those of its base and of what they give", () => {
+  class Author extends Person {
+    get since(): Date {
+      return new Date(0);
+    }
+    get editor(): Person {
+      return new Person();
+    }
+  }
+  class Refusal extends Error {
+    get status(): number {
+      return 429;
+    }
+    get request(): object {
+      return { token: "secret" };
+    }
+  }
+  const ada = { name: "Ada", friends: [] };
+  expect(stored([new Author(), new Refusal("No.")])).toEqual([
+    { ...ada, since: "1970-01-01T00:00:00.000Z", editor: ada },
+    { name: "Error", message: "No.", status: 429 },
+  ]);
+});
+
+test.each<[string, (self: object) => unknown]>([
+  ["throws", () => JSON.parse("")],
+  ["rejects", () => Promise.reject(new Error("Nobody awaits it."))],
+  ["gives a stream", () => new ReadableStream()],
+  ["gives a function", () => stored],
+  ["gives its object", (self) => self],
+  ["leads back to its object", (self) => ({ all: [self] })],
+  ["gives a ring", () => ring],
+  ["gives more than may be stored", () => "x".repeat(LIMIT - 20)],
+])("a getter that %s is left out", (_, get) => {
+  class Odd extends Person {
+    get odd(): unknown {
+      return get(this);
+    }
+  }
+  expect(stored(new Odd())).toEqual({ name: "Ada", friends: [] });
+});
+
+test("getters that make new objects for ever are followed three times", () => {
+  class Counter {
+    get next(): Counter {
+      return new Counter();
+    }
+  }
+  expect(stored(new Counter())).toEqual({ next: { next: { next: {} } } });
+});
+
+test("the answer of a model has its text, and its stream is refused", async () => {
+  const answer = {
+    content: [{ type: "text", text: "Hello" }],
+    finishReason: { unified: "stop" },
+    usage: { inputTokens: {}, outputTokens: {} },
+    warnings: [],
+  };
+  const model = new MockLanguageModelV3({
+    doGenerate: answer as never,
+    doStream: { stream: new ReadableStream() },
+  });
+  const fields = { text: "Hello", toolCalls: [], finishReason: "stop" };
+  const value = await generateText({ model, prompt: "Hi" });
+  expect(stored(value)).toMatchObject({ ...fields, steps: [fields] });
+  expect(() => stored(streamText({ model, prompt: "Hi" }))).toThrow(
+    /is a \w+, which cannot be stored. Return only the data/,
   );
 });
