@@ -15,8 +15,18 @@ export type MessageInput<S> = S extends $ZodType ? input<S> : never;
 /** What a job hears: the schema's output. */
 export type MessageOutput<S> = S extends $ZodType ? output<S> : never;
 
-/** What a wait with a time hears. A message without a value is `true`, since undefined means that the time is over. */
-export type HeardInTime<S> = S extends $ZodVoid | $ZodUndefined ? true : MessageOutput<S>;
+/**
+ * What a wait with a time hears. A message without a value is `true`, since undefined means that the time is over.
+ *
+ * `Wanted` is what the caller takes it for. If that is `void`, the value is ignored, as in programs for 0.2.0.
+ */
+export type HeardInTime<S, Wanted> = S extends $ZodVoid | $ZodUndefined
+  ? unknown extends Wanted
+    ? true
+    : void extends Wanted
+      ? Wanted
+      : true
+  : MessageOutput<S>;
 
 /** Whether a message has no value, as {@link HeardInTime} tells it. */
 export const hasNoValue = ({ _zod: { def } }: $ZodType): boolean =>

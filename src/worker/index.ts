@@ -7,6 +7,7 @@ export type { HandlerJob } from "./attempt/handler-job.js";
 export {
   type AnyHandlers,
   type Commit,
+  type DefinedHandlers,
   defineHandlers,
   type Handler,
   type HandlerContext,

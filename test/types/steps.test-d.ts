@@ -1,5 +1,14 @@
-import type { Step, StepTry, StepValue } from "drizzle-queue/worker";
+import type { generateText, streamText } from "ai";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import {
+  defineHandlers,
+  type HandlerContext,
+  type Step,
+  type StepTry,
+  type StepValue,
+} from "drizzle-queue/worker";
 import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
 
 declare const step: Step<Record<never, never>, Record<never, never>, unknown>;
 
@@ -138,4 +147,45 @@ test("`step.commit` keeps the type of what only looks like a driver's answer", (
   const table = { rows: [1], fields: ["id"], statement: "May", columns: 1 };
   expectTypeOf(step.commit("table", async () => table)).resolves.toEqualTypeOf<typeof table>();
   expectTypeOf(step.commit("parsed", () => [JSON.parse("1")])).resolves.items.toBeAny();
+});
+
+test("a step may return the answer of a model, but not its stream", async () => {
+  const answer = await step("", gives<Awaited<ReturnType<typeof generateText>>>());
+  expectTypeOf(answer.text).toEqualTypeOf<string>();
+  // @ts-expect-error: JSON holds no stream.
+  await step("", gives<ReturnType<typeof streamText>>());
+});
+
+const queue = createQueue({
+  jobs: defineJobs({ a: defineJob({ payload: z.void() }), b: defineJob({ payload: z.void() }) }),
+  messages: { stop: z.void() },
+});
+
+test("a timed wait for a message without a value gives true, which may be ignored as void", () => {
+  defineHandlers(queue, {
+    a: (context) => context.step.waitFor("stop", "k", { days: 1 }),
+    async b({ step: { waitFor, race } }) {
+      const ignored = (): Promise<void> => waitFor("stop", "k", { days: 1 });
+      await ignored();
+      const heard = await waitFor("stop", "k", { days: 1 });
+      expectTypeOf(heard).toEqualTypeOf<true | undefined>();
+      const first = await race([waitFor("stop", "k", { days: 1 })]);
+      expectTypeOf(first).toEqualTypeOf<true | undefined>();
+      const [one] = await Promise.all([waitFor("stop", "k", { days: 1 }), ignored()]);
+      expectTypeOf(one).toEqualTypeOf<true | undefined>();
+      const flag: boolean | undefined = await waitFor("stop", "k", { days: 1 });
+      // @ts-expect-error: it may be true.
+      const nothing: undefined = await waitFor("stop", "k", { days: 1 });
+      void [flag, nothing];
+      return waitFor("stop", "k", { days: 1 });
+    },
+  });
+});
+
+test("a test may call a defined handler with a context that has no `defer`", () => {
+  const handlers = defineHandlers(queue, { a: ({ defer }) => defer(() => {}), b() {} });
+  type Before = Omit<HandlerContext<typeof queue.jobs.b, "b", never>, "defer" | "step" | "commit">;
+  expectTypeOf<Before & { step: never; commit: never }>().toExtend<
+    Parameters<typeof handlers.b>[0]
+  >();
 });

@@ -100,7 +100,17 @@ export type Handlers<
   readonly [K in N]: Handler<M[K], K, Tx, M, S>;
 };
 
-/** The same, where a job may have a batch handler in place of a function. */
+/** The same as {@link defineHandlers} gives them. A test may call them without `defer`, which 0.2.0 did not have. */
+export type DefinedHandlers<M extends JobMap, Tx, S extends MessageMap = NoMessages> = {
+  readonly [K in keyof M & string]: (
+    context: DeferOptional<HandlerContext<M[K], K, Tx, M, S>>,
+  ) => ReturnType<Handler<M[K], K, Tx, M, S>>;
+};
+
+type DeferOptional<Context extends { readonly defer: unknown }> = Omit<Context, "defer"> &
+  Partial<Pick<Context, "defer">>;
+
+/** {@link Handlers}, where a job may have a batch handler in place of a function. */
 export type AnyHandlers<
   M extends JobMap,
   Tx,
@@ -150,11 +160,11 @@ export function defineHandlers<
   db: DB,
   // `NoInfer`: otherwise a result such as "pdf" would become `string`.
   handlers: NoInfer<AnyHandlers<M, TxOf<DB>, keyof M & string, S>>,
-): Handlers<M, TxOf<DB>, keyof M & string, S>;
+): DefinedHandlers<M, TxOf<DB>, S>;
 export function defineHandlers<M extends JobMap, S extends MessageMap = NoMessages>(
   queue: { readonly jobs: M; readonly messages?: S },
   handlers: NoInfer<AnyHandlers<M, PgTransaction, keyof M & string, S>>,
-): Handlers<M, PgTransaction, keyof M & string, S>;
+): DefinedHandlers<M, PgTransaction, S>;
 export function defineHandlers(
   queue: { readonly jobs: JobMap },
   dbOrHandlers: object,

@@ -161,11 +161,11 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
     key: JobKey,
     options?: StepName,
   ): Promise<MessageOutput<S[N]>>;
-  waitFor<N extends keyof S & string>(
+  waitFor<N extends keyof S & string, Wanted = true>(
     message: N,
     key: JobKey,
     time: WaitTime & StepName,
-  ): Promise<HeardInTime<S[N]> | undefined>;
+  ): Promise<HeardInTime<S[N], Wanted> | undefined>;
 
   /**
    * Enqueues another job and waits for its result. The step has the name of the job, unless `as` gives it another one.
