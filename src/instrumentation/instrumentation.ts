@@ -150,6 +150,12 @@ export type QueueEvent =
       readonly advice: string;
     })
   | (EventAttempt & {
+      /** A step whose error the handler had caught will not run again, although the handler's own error may stand for it too. */
+      readonly type: "step.not_repeated";
+      readonly step: string;
+      readonly advice: string;
+    })
+  | (EventAttempt & {
       /** A step's error is stored, and its copy will not have its class. Told once for each class. */
       readonly type: "step.error_class_unlisted";
       readonly step: string;

@@ -34,6 +34,7 @@ export const LEVELS: Readonly<Record<QueueEvent["type"], Level>> = {
   "step.done": "debug",
   "step.errored": "info",
   "step.repeated": "warn",
+  "step.not_repeated": "warn",
   "step.error_class_unlisted": "warn",
   "step.ignored": "warn",
   "job.released": "info",

@@ -23,6 +23,9 @@ import {
   type Text,
 } from "./portable-columns.js";
 
+/** The type of `kind` as 0.2.0 has released it, so that programs keep compiling. Rows of the other two kinds are the worker's own. */
+type ReleasedKind = Exclude<StepKind, "retry" | "error">;
+
 /** The columns of the steps table, in terms of the app's own drizzle-orm. */
 export type QueueStepsColumns = {
   id: PrimaryKey<Identity<BigInt53>>;
@@ -33,7 +36,7 @@ export type QueueStepsColumns = {
   messageId: BigInt53;
   position: Int;
   hasFailed: HasDefault<NotNull<ReturnType<typeof boolean>>>;
-  kind: NotNull<Text<StepKind>>;
+  kind: NotNull<Text<ReleasedKind>>;
   name: NotNull<Text>;
   message: Text;
   key: Text;
@@ -72,7 +75,7 @@ export function defineStepsTable<Name extends string>(
     position: integer("position"),
     // A wait that timed out, children that did not all succeed, or a step's last try: a requeue forgets it.
     hasFailed: boolean("has_failed").notNull().default(false),
-    kind: text("kind").$type<StepKind>().notNull(),
+    kind: text("kind").$type<ReleasedKind>().notNull(),
     name: text("name").notNull(),
     // What a wait is for: a message of this name and key, or the end of these jobs.
     message: text("message"),

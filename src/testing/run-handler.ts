@@ -15,6 +15,7 @@ import type { Outcome } from "../worker/attempt/outcome.js";
 import type { WorkerQueue } from "../worker/worker-options.js";
 import { checkJobId, checkParts, trapAbort } from "./check-parts.js";
 import { claimedInTest } from "./claimed-in-test.js";
+import type { StepWarning } from "./drain-log.js";
 import { type HandlerEnd, type HandlerWait, handlerEnd } from "./handler-end.js";
 import { type AbortCode, type AttemptEnd, runAttempt } from "./run-attempt.js";
 import { createStepStore, dueAtMsOf, type StepStore } from "./step-store.js";
@@ -118,6 +119,14 @@ export async function runHandler(options: Options): Promise<HandlerEnd | Handler
   trapAbort(options?.abort);
   refuseUnknownOptions("runHandler()", options, OPTIONS);
   checkParts("runHandler()", options);
+  return runOnce(options, []);
+}
+
+/** @param warned The warnings of earlier runs of this attempt. */
+async function runOnce(
+  options: Options,
+  warned: readonly StepWarning[],
+): Promise<HandlerEnd | HandlerWait> {
   const { queue, name, steps, db, abort } = options;
   const definition = definitionOf(queue.jobs, name);
   const store = steps === undefined ? createStepStore(queue) : storeOf(steps);
@@ -140,12 +149,15 @@ export async function runHandler(options: Options): Promise<HandlerEnd | Handler
   if (end === undefined) throw new TypeError("An attempt ended without a word.");
   noteEnd(store, job, end);
   const { outcome } = end;
+  const warnings = [...warned, ...end.warnings];
+  // A worker takes the job again at once, as the same attempt.
+  if (outcome.kind === "release" && outcome.isRerun) return runOnce(options, warnings);
   if ((outcome.kind === "wait" || outcome.kind === "restart") && steps === undefined)
     throw new QueueError(
       "INVALID_OPTION",
       `runHandler(): the handler ${outcome.kind === "wait" ? "waits in a step" : "restarts"}, so steps must be given: createTestSteps(queue).`,
     );
-  return handlerEnd(name, definition, { ...end, outcome: onClock(outcome, store) });
+  return handlerEnd(name, definition, { ...end, warnings, outcome: onClock(outcome, store) });
 }
 
 type Options = RunHandlerOptions<JobMap, string, PgDatabase | undefined, MessageMap>;

@@ -1,6 +1,8 @@
+import { setTimeout as pause } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import { FailJob, SnoozeJob, StepFailedError } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
+import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import pLimit from "p-limit";
 import { beforeEach, describe, expect, test, vi } from "vitest";
 import { type Flow, queue, useFlows } from "./flow.js";
@@ -40,7 +42,7 @@ async function run(flow: Flow): Promise<unknown> {
 }
 
 describe("a handled error stays handled", () => {
-  const ways: Record<string, readonly [Flow, calls: string]> = {
+  const ways: Record<string, readonly [Flow, calls: string, warned?: string[]]> = {
     "through a wait": [
       async (context) => [await cardOrInvoice(context), await nap(context)],
       "card invoice",
@@ -69,6 +71,30 @@ describe("a handled error stays handled", () => {
         return mail;
       },
       "mail card invoice mail",
+      ["mail"],
+    ],
+    "through one accident outside of steps": [
+      async (context) => [await cardOrInvoice(context), await nap(context), call("query", 1)()],
+      "card invoice query query",
+    ],
+    "if it comes after the winner of `Promise.any` was returned": [
+      ({ step }) =>
+        Promise.any([
+          step("fast", call("fast")),
+          step("slow", () => pause(100).then(call("slow", 1))),
+        ]),
+      "fast slow",
+    ],
+    "if a parallel branch begins a step while `catch` awaits something else": [
+      async (context) => {
+        const pay = take(context, "card", 1).catch(async (error) => {
+          if (error instanceof Error && log.includes("invoice"))
+            await vi.waitUntil(() => log.includes("mail"));
+          return take(context, "invoice");
+        });
+        return Promise.all([pay, context.step.job("child", "x").then(() => take(context, "mail"))]);
+      },
+      "card invoice mail",
     ],
     "through a failed commit": [
       async (context) => [await cardOrInvoice(context), await context.commit(call("commit", 1))],
@@ -101,9 +127,9 @@ describe("a handled error stays handled", () => {
     ],
   };
 
-  test.for(Object.entries(ways))("%s", async ([, [flow, calls]]) => {
+  test.for(Object.entries(ways))("%s", async ([, [flow, calls, warned = []]]) => {
     await run(async (context) => JSON.stringify(await flow(context)) ?? "");
-    expect([log.join(" "), repeated()]).toEqual([calls, []]);
+    expect([log.join(" "), repeated()]).toEqual([calls, warned]);
   });
 
   test.for([
@@ -122,6 +148,20 @@ describe("a handled error stays handled", () => {
     isMended = true;
     await admin.requeue(app.room.db, id);
     expect([await app.result(id), log]).toEqual(["invoice", ["card", "invoice"]]);
+  });
+
+  test("if a deploy adds a step to `catch`", async () => {
+    let isDeployed = false;
+    await run(async (context) => {
+      await take(context, "card", 1).catch(async () => {
+        if (isDeployed) await take(context, "audit");
+        await take(context, "invoice");
+      });
+      isDeployed = true;
+      await nap(context);
+      return null;
+    });
+    expect([log.join(" "), repeated()]).toEqual(["card invoice audit", []]);
   });
 
   test("a statement's error keeps its SQLSTATE", async () => {
@@ -145,22 +185,25 @@ describe("a handled error stays handled", () => {
   });
 });
 
-describe("an error that ends the attempt is tried again", () => {
+describe("an error that ends the attempt is tried again, with a warning if the function had gone on", () => {
   const ways: Record<
     string,
     readonly [(context: Context, error: unknown) => Promise<unknown>, warned: string[]]
   > = {
-    "after a step that logs it": [(context, error) => take(context, "log").then(() => error), []],
-    "after a wait": [(context, error) => nap(context).then(() => error), []],
+    "after a step that logs it": [
+      (context, error) => take(context, "log").then(() => error),
+      ["card"],
+    ],
+    "after a wait": [(context, error) => nap(context).then(() => error), ["card"]],
     "as the cause of another": [
       (context, cause) => take(context, "log").then(() => new Error("Unpaid.", { cause })),
-      [],
+      ["card"],
     ],
-    "with a warning, if the function throws its own": [
+    "if the function throws its own": [
       (context) => take(context, "log").then(() => new Error("Unpaid.")),
       ["card"],
     ],
-    "with a warning, if it snoozes": [
+    "if it snoozes": [
       (context) => take(context, "log").then(() => new SnoozeJob({ delayMs: 0 })),
       ["card"],
     ],
@@ -190,6 +233,37 @@ describe("an error that ends the attempt is tried again", () => {
       return null;
     });
     expect(log.join(" ")).toBe("a b report a b");
+  });
+
+  test("steps that keep failing by turns use up the attempts", async () => {
+    await using _worker = await app.start(async (context) => {
+      const errors: unknown[] = [];
+      for (const name of ["a", "b", "c"])
+        await take(context, name, 99).catch((error) => errors.push(error));
+      throw errors[0];
+    });
+    expect(await app.error(await app.add("ada", "retried"))).toMatchObject({ step: "a" });
+  });
+
+  test("if only the last of several can be meant, a warning names the others", async () => {
+    await using _worker = await app.start(async (context) => {
+      for (const name of ["a", "b"]) await take(context, name, 1).catch(String);
+      throw new Error("Some have failed.");
+    });
+    await app.error(await app.add());
+    expect(app.room.spy.all("step.not_repeated")).toMatchObject([{ step: "a" }]);
+  });
+
+  test("in the test kit, the next run calls the step, as on a worker", async () => {
+    const steps = createTestSteps(queue);
+    const retried: Flow = (context) =>
+      take(context, "card", 1).catch(() =>
+        take(context, "log").then(() => Promise.reject(new Error("Unpaid."))),
+      );
+    const job = { queue, db: app.room.db, name: "retried", payload: "ada", steps } as const;
+    const runOnce = () => runHandler({ ...job, handlers: { retried: retried as never } });
+    expect(await runOnce()).toMatchObject({ kind: "retry" });
+    expect(await runOnce()).toMatchObject({ kind: "done", warnings: [{ type: "step.repeated" }] });
   });
 
   test("the job fails in the end, and names the step", async () => {
@@ -295,6 +369,17 @@ describe("a step with options", () => {
     expect(log).toHaveLength(2);
     await admin.requeue(app.room.db, id);
     expect([await app.result(id), log.length]).toEqual(["card", 4]);
+  });
+
+  test("knows its last try by `job.isLastAttempt`", async () => {
+    const seen: boolean[] = [];
+    await run(({ step, job }) =>
+      step("card", () => seen.push(job.isLastAttempt) && call("card", 1)(), {
+        maxAttempts: 2,
+        backoff,
+      }),
+    );
+    expect(seen).toEqual([false, true]);
   });
 
   test("asks retryIf with the real error", async () => {

@@ -1,6 +1,8 @@
+import process from "node:process";
 import { setTimeout as pause } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import { createAdmin } from "drizzle-queue/admin";
+import { runHandler } from "drizzle-queue/testing";
 import { describe, expect, test, vi } from "vitest";
 import { type Flow, queue, useFlows } from "./flow.js";
 import { createGate } from "./room.js";
@@ -113,6 +115,56 @@ describe("step.race", () => {
     expect([first, fails.mock.calls.length, await openWaits()]).toEqual(["limit", 2, []]);
   });
 
+  test("has the same winner if its steps are over before it begins", async () => {
+    const winners = new Set<string>();
+    await run(async ({ step }) => {
+      const gate = createGate();
+      const slow = step("slow", () => gate.opened.then(() => "slow"));
+      const fast = step("fast", () => "fast");
+      // Only in the second run have both ended by then.
+      await pause(100);
+      winners.add(await step.race([slow, fast.then(String)]));
+      gate.open();
+      await step.sleep("nap", SOON);
+      return null;
+    });
+    expect([...winners]).toEqual(["fast"]);
+  });
+
+  test("a loser that was over before the race began gives its message back", async () => {
+    const heard = await run(async ({ step }) => {
+      const waits = [step.waitFor("approved", "b"), step.waitFor("approved", "a")];
+      await step("send", () =>
+        send("a", "first")
+          .then(() => send("b", "second"))
+          .then(() => null),
+      );
+      return [
+        await step.race(waits),
+        await step.waitFor("approved", "b", { as: "again", ...SOON }),
+      ];
+    });
+    expect(heard).toEqual(["first", "second"]);
+  });
+
+  test("a step gets no further try if it has lost during its pause", async () => {
+    const charge = vi.fn<() => Promise<string>>(() => Promise.reject(new Error("No.")));
+    const flow: Flow = ({ step }) =>
+      step.race([
+        step("charge", charge, { maxAttempts: 3, backoff: { days: 1 } }),
+        step.waitFor("approved", "ada"),
+      ]);
+    const id = await app.add();
+    {
+      await using _worker = await app.start(flow);
+      await app.room.spy.next("job.waits");
+    }
+    await app.approve();
+    await admin.runNow(app.room.db, id);
+    await using _worker = await app.start(flow);
+    expect([await app.result(id), charge.mock.calls.length]).toEqual(["yes", 1]);
+  });
+
   test("a wait that has lost opens again if new code awaits it by itself", async () => {
     const id = await app.add();
     {
@@ -132,6 +184,38 @@ describe("step.race", () => {
     await using _worker = await app.start(({ step }) => step.race(given as never));
     expect(await app.error(await app.add())).toMatchObject({ code: "STEP_MISUSED" });
   });
+});
+
+test("a step in `finally` is taken before a restart", async () => {
+  const log: string[] = [];
+  await run(async ({ step, payload }) => {
+    try {
+      return payload === "ada" ? step.restart("ben") : null;
+    } finally {
+      await step("unlock", () => log.push(payload));
+    }
+  });
+  expect(log).toEqual(["ada", "ben"]);
+});
+
+test("a step that a stop has cut short ends no process, though nobody awaits its caller yet", async () => {
+  const unhandled = vi.fn<() => void>();
+  process.on("unhandledRejection", unhandled);
+  const flow: Flow = async ({ step, signal }) => {
+    const summarize = async () =>
+      `${await step("summary", () => vi.waitUntil(() => signal.aborted))}`;
+    const summary = summarize();
+    await step("upload", () => pause(100));
+    return summary;
+  };
+  const job = { queue, db: app.room.db, name: "flow", payload: "ada" } as const;
+  const end = await runHandler({
+    ...job,
+    handlers: { flow },
+    abort: pause(20, "WORKER_STOPPING" as const),
+  });
+  process.off("unhandledRejection", unhandled);
+  expect([end.kind, unhandled.mock.calls]).toEqual(["release", []]);
 });
 
 describe("the next step knows", () => {

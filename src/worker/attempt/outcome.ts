@@ -38,9 +38,14 @@ export type Outcome =
   | ({ readonly kind: "restart" } & Restart)
   /**
    * Given back. With an error if this worker cannot read the payload, which a worker with another
-   * version may.
+   * version may. `isRerun`: the run had only the copy of a step's error, and the next one calls that step.
    */
-  | { readonly kind: "release"; readonly error?: unknown; readonly handOver?: HandOver }
+  | {
+      readonly kind: "release";
+      readonly error?: unknown;
+      readonly handOver?: HandOver;
+      readonly isRerun?: true;
+    }
   /** With an error if the attempt ended before it got the request to cancel. */
   | { readonly kind: "cancel"; readonly error?: unknown }
   /**

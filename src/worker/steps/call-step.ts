@@ -1,11 +1,5 @@
 import { isSequenceBehind } from "../../drizzle/sql-errors.js";
-import {
-  errorKind,
-  isAttemptError,
-  isQueueError,
-  MAX_DELAY_MS,
-  StepFailedError,
-} from "../../errors.js";
+import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../errors.js";
 import { followed } from "../../instrumentation/emitter.js";
 import { attemptEventError, eventError } from "../../instrumentation/event-error.js";
 import { type Duration, durationMs } from "../../options/duration.js";
@@ -125,6 +119,7 @@ export function callStep(
     try {
       return await run.first(() => {
         startedAtMs = monotonicMs();
+        if (tries !== undefined) run.attempts.noteTry(name, attempt >= tries.maxAttempts);
         return record(tries && new Try(held, name, attempt, tries.timeoutMs));
       }, "function");
     } catch (error) {
@@ -154,7 +149,12 @@ export function callStep(
     if (retryInMs !== null)
       return pause({ error: copyError(error, errorClasses), attempts: attempt }, retryInMs);
     if (tries !== undefined) steps.drop(pauseId);
-    return errors.add(name, error, { takenAfter, startedAtMs, attempts: tries && attempt });
+    return errors.add(
+      name,
+      error,
+      { takenAfter, startedAtMs, attempts: tries && attempt },
+      interest,
+    );
   };
 
   /** After an error, the next run looks again. */
@@ -219,26 +219,32 @@ export function callStep(
   };
 
   /** Gives the step's end in its turn, or nothing if it pauses. */
-  const goOn = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
+  const goOn = async (
+    tries: Tries | undefined,
+    hasPaused: boolean,
+  ): Promise<EndedStep | undefined> => {
     await run.load();
-    const replayed = errors.replay(name, takenAfter);
+    const replayed = errors.replay(name, takenAfter, interest);
     if (replayed !== undefined) return replayed;
-    const pauses = steps.hasWait(pauseId) && steps.ended(pauseId) === undefined;
+    // The end of a pause takes its turn too: the step may have lost a race before.
+    const pauses = steps.hasWait(pauseId) && !hasPaused;
     const ended = steps.ended(idOf("step", name)) ?? (pauses ? undefined : await tryOnce(tries));
     if (ended !== undefined) await run.order.turn(ended.position);
+    interest.position = ended?.position;
     return ended;
   };
 
   /** Nobody needs a step that has lost a race, and another attempt would not change a final failure. */
   const failsLateReturn = (error: unknown): boolean =>
-    !interest.isLost && !(error instanceof StepFailedError);
+    !interest.isLost && !interest.isOutrun && !errors.isFinal(error);
 
   return run.take({ kind: "step", name }, async () => {
     const tries = options === undefined ? undefined : triesOf(name, options, held);
-    for (;;) {
-      const ended = await run.work.add(() => goOn(tries), failsLateReturn);
+    for (let hasPaused = false; ; hasPaused = true) {
+      const ended = await run.work.add(() => goOn(tries, hasPaused), failsLateReturn);
       if (ended !== undefined) return ended.value;
       await run.waits.until(pauseId, interest);
+      interest.position = undefined;
     }
   });
 }

@@ -20,7 +20,7 @@ import { keptOf } from "./kept.js";
 import { idOf } from "./known-steps.js";
 import type { ChildOptions, Step, StepName, StepOptions, StepTry, WaitTime } from "./step.js";
 import { stepKey } from "./step-key.js";
-import { type Interest, raceSteps } from "./step-promises.js";
+import type { Interest } from "./step-promises.js";
 import { inside, stepValueText } from "./step-rules.js";
 import { StepRun, type StepRunParts } from "./step-run.js";
 
@@ -184,10 +184,13 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
     return ends.map((end) => childResult(name, definition, end));
   };
 
-  const restart = async (_interest: Interest, payload: unknown): Promise<void> => {
+  const restart = async (interest: Interest, payload: unknown): Promise<void> => {
     const { definition } = held;
     const name = definition.presentName ?? held.job.name;
-    await run.restart(parsePayload(name, definition, payload, parts.maxResultBytes).stored);
+    await run.restart(
+      parsePayload(name, definition, payload, parts.maxResultBytes).stored,
+      interest,
+    );
   };
 
   const track =
@@ -196,7 +199,7 @@ export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
       refuseInDeferred(held, "A step was taken");
       return run.promises.track((interest) => take(interest, ...given));
     };
-  const functions = { commit, sleep, waitFor, job, jobs: all, race: raceSteps, restart };
+  const functions = { commit, sleep, waitFor, job, jobs: all, race: run.race.bind(run), restart };
   const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
   return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };
 }

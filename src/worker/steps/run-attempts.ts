@@ -18,6 +18,8 @@ export class RunAttempts {
   readonly #errors: StepErrors;
   readonly #isGivenBack: () => boolean;
   #wasToldOfLast = false;
+  /** For each step with options: whether its present try is the last. */
+  readonly #tries = new Map<string | undefined, boolean>();
 
   /** @param isGivenBack Whether a later run goes on from here, whatever the handler throws. */
   constructor(held: HeldJob, errors: StepErrors, isGivenBack: () => boolean) {
@@ -33,6 +35,11 @@ export class RunAttempts {
     Reflect.defineProperty(job, INSPECT, { value: () => ({ ...job }) });
   }
 
+  /** Inside of a step with options, `isLastAttempt` is about the step's own tries. */
+  noteTry(step: string, isLast: boolean): void {
+    this.#tries.set(step, isLast);
+  }
+
   /** Whether the job fails if the attempt ends with this error, though steps may have given the attempts back. */
   isLastFor(error: unknown): boolean {
     return this.#wasToldOfLast && this.#errors.isOfLastAttempt(error);
@@ -46,6 +53,8 @@ export class RunAttempts {
   }
 
   #isLast(): boolean {
+    const isLastTry = this.#tries.get(stepAtHand(this.#held));
+    if (isLastTry !== undefined) return isLastTry;
     const isLast =
       !this.#isGivenBack() && (isLastAttempt(this.#held.job) || this.#handlesLastError());
     this.#wasToldOfLast ||= isLast;

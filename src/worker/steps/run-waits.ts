@@ -35,6 +35,9 @@ interface Waiter {
 /** How often a run checks whether the time of a wait is over, in milliseconds. */
 const DUE_CHECK_MS = 100;
 
+const MESSAGE = idOf("message", "");
+const isForMessage = (id: string): boolean => id.startsWith(MESSAGE);
+
 /** Creates them for one run. */
 export function createRunWaits(
   held: HeldJob,
@@ -45,6 +48,8 @@ export function createRunWaits(
   const waiting = new Map<string, Waiter>();
   /** The waits whose ends were handed over. */
   const told = new Map<string, Waiter>();
+  /** Those for messages among them that nobody awaited by then. If one loses a later race, it still gives its message back. */
+  const unread = new Map<string, Interest>();
   let dueCheck: NodeJS.Timeout | undefined;
   let isStopped = false;
 
@@ -61,6 +66,8 @@ export function createRunWaits(
       if (waiter.interest.isLost || steps.ended(id) !== ended) return tellIfOver(id);
       waiting.delete(id);
       told.set(id, waiter);
+      if (isForMessage(id) && !waiter.interest.isAwaited) unread.set(id, waiter.interest);
+      waiter.interest.position = ended.position;
       waiter.tell(ended);
     });
   };
@@ -86,7 +93,7 @@ export function createRunWaits(
   };
 
   const follow = (id: string): void => {
-    const interest = waiting.get(id)?.interest;
+    const interest = waiting.get(id)?.interest ?? unread.get(id);
     if (interest === undefined) return;
     // A message that a loser gives back may be for another wait.
     if (steps.noteRaces(id, interest) && (!interest.isLost || steps.awaitsMessage)) lookBeside();
@@ -115,12 +122,11 @@ export function createRunWaits(
       return lost.length > 0;
     },
     received() {
-      const kind = idOf("message", "");
       return Object.fromEntries(
         [...waiting, ...told]
-          .filter(([id]) => id.startsWith(kind))
+          .filter(([id]) => isForMessage(id))
           .map(([id, { interest }]) => [
-            id.slice(kind.length),
+            id.slice(MESSAGE.length),
             told.has(id) && interest.isAwaited && !interest.isLost,
           ]),
       );

@@ -1,4 +1,4 @@
-import { StepFailedError } from "../../errors.js";
+import { errorKind, StepFailedError } from "../../errors.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { NewError, StepName } from "../../queries/steps/change-steps.js";
 import type { StoredError } from "../../tables/stored-error.js";
@@ -13,6 +13,7 @@ import {
   unlistedClassOf,
 } from "./error-copy.js";
 import { idOf, type KnownSteps } from "./known-steps.js";
+import type { Interest } from "./step-promises.js";
 import type { ValueOrder } from "./value-order.js";
 
 export interface StepErrorsParts {
@@ -62,12 +63,18 @@ const MOST_ERRORS = 10_000;
 const REMEDY = "Give the step maxAttempts: then its failure is final.";
 const WHY_REPEATED = {
   ownError: `The function had caught this step's error and gone on, and then threw an error of its own. So the step runs again when the job does. ${REMEDY}`,
+  rethrown: `The function took other steps after this step's error, and then threw it on. So the step runs again when the job does, even if those steps have undone earlier ones. ${REMEDY}`,
   laterError: `The function had caught this step's error and gone on, and then threw the error of an earlier step. So both run again when the job does. ${REMEDY}`,
   otherWay: `The function treats the stored copy of this step's error differently from the error itself, so the step runs again. Tell errors apart by name or code, or list the class in createQueue({ errorClasses }). Or: ${REMEDY}`,
   tooMany: `The job has stored ${MOST_ERRORS} errors, which is the most. So this step runs again in the next run. ${REMEDY}`,
 } as const;
+const WHY_KEPT = `The function threw an error of its own right after that of a later step, so only that step runs again. If this one should too, throw an AggregateError of both errors. ${REMEDY}`;
 
 const isFinal = ({ attempts }: Thrown): boolean => attempts !== undefined;
+
+/** Whether the function took another step after the error. */
+const wentOn = ({ step, next }: Thrown): boolean =>
+  next !== undefined && next !== idOf("step", step);
 
 /** Those of the attempts that are being settled. */
 const ofAttempts = new WeakMap<HeldJob, StepErrors>();
@@ -101,8 +108,8 @@ export class StepErrors {
   /** Those of them that are to be stored, and those after which it has taken no step yet. */
   readonly #unstored = new Set<Thrown>();
   #latest: Thrown[] = [];
-  /** The copies that were asked for something that they have lost, by their rows. */
-  readonly #missed = new Set<string>();
+  /** The copies that were asked for something that they have lost, by their rows, and what the function did then. */
+  readonly #missed = new Map<string, AfterMiss>();
   /** The ids of all steps that this run has taken. */
   readonly #taken = new Set<string>();
   /** What the function was told that no further try would change, or that is no step's fault: a failed child or commit. */
@@ -139,14 +146,26 @@ export class StepErrors {
     return (meant ?? this.#inHand)?.isOfLastAttempt === true;
   }
 
+  /** Whether it is the final failure of a step. `instanceof` would count as the function's question for a copy's class. */
+  isFinal(error: unknown): boolean {
+    return this.#thrown.some((each) => each.error === error && isFinal(each));
+  }
+
   /** Notes that the function takes a step, new or recorded. */
   noteStep(id: string): void {
     if (this.#inHand !== undefined && id === idOf("step", this.#inHand.step))
       this.#inHand = undefined;
     this.#taken.add(id);
+    this.#afterMiss("took a step");
     this.#hasJustFailed = false;
     for (const thrown of this.#latest) thrown.next = id;
     this.#latest = [];
+  }
+
+  /** Notes that the function is told of a step's end. */
+  noteEnd(failure: { readonly error: unknown } | undefined): void {
+    this.#afterMiss("awaited other things");
+    if (failure !== undefined) this.noteFailure(failure.error);
   }
 
   /** Notes that the function is told of a failure: of any step or `commit`, or without an error of a wait's time-out. */
@@ -160,17 +179,17 @@ export class StepErrors {
   }
 
   /** Rejects with the error that this step had at this place in an earlier run. Undefined if there was none. */
-  replay(step: string, takenAfter: number): Promise<never> | undefined {
+  replay(step: string, takenAfter: number, interest: Interest): Promise<never> | undefined {
     const row = this.#nextRow(step);
     const stored = this.#steps.ended(idOf("error", row));
     if (stored === undefined) return undefined;
     const { error: copy, attempts, next, isOfLastAttempt = false } = stored.value as StoredFailure;
     const error =
       attempts === undefined
-        ? errorOf(copy, this.#parts.errorClasses, () => this.#missed.add(row))
+        ? errorOf(copy, this.#parts.errorClasses, () => this.#noteMiss(row))
         : this.#finalError(step, attempts, copy);
     const { position } = stored;
-    return this.#give({
+    return this.#give(interest, {
       step,
       row,
       position,
@@ -195,11 +214,12 @@ export class StepErrors {
     step: string,
     thrown: unknown,
     { takenAfter, startedAtMs, attempts }: FailedTry,
+    interest: Interest,
   ): Promise<never> {
     const { errorClasses } = this.#parts;
     const copy = copyError(thrown, errorClasses);
     const error = attempts === undefined ? thrown : this.#finalError(step, attempts, copy);
-    return this.#give({
+    return this.#give(interest, {
       step,
       row: this.#nextRow(step),
       position: this.#order.ofError(),
@@ -228,10 +248,15 @@ export class StepErrors {
   /**
    * A step whose copy the function has asked for what that has lost, such as its class, and after which it has not taken the
    * step that it took after the error itself. It needs the real error, so the step has to run again.
+   *
+   * @param isAtEnd Before the function's end, only a step that it took right after asking shows another way. Any later one
+   * may be of a parallel branch.
    */
-  misread(): Thrown | undefined {
-    if (this.#missed.size === 0) return undefined;
-    return this.#thrown.find((each) => this.#missed.has(each.row) && this.#wentOtherWay(each));
+  misread(isAtEnd: boolean): Thrown | undefined {
+    const suspects = [...this.#missed].filter(([, since]) => isAtEnd || since === "took a step");
+    const rows = new Set(suspects.map(([row]) => row));
+    if (rows.size === 0) return undefined;
+    return this.#thrown.find((each) => rows.has(each.row) && this.#wentOtherWay(each));
   }
 
   /** Forgets the error that `misread` gave. */
@@ -241,47 +266,68 @@ export class StepErrors {
   }
 
   /**
-   * Forgets what the next attempt is to try again, since this one ends with `error`:
+   * Tells which stored errors may be behind the error that ends this attempt:
    *
-   * - If that is a step's error, or is caused by one: that step, and steps that were taken after its error.
-   * - If it is the function's own: all steps. It may stand for any of them, as in `if (failures > 0) throw`.
+   * - If that is a step's error, or is caused by one: those of that step, and of steps that were taken after it.
+   * - If it is the function's own: all. It may stand for any of them, as in `if (failures > 0) throw`.
    * - If it is another failure, or follows one at once: none.
-   *
-   * @returns Whether the error is only a copy. Then this attempt has tried nothing, and does not count.
    */
-  async forgetFor(error: unknown): Promise<boolean> {
+  blame(error: unknown): Blame {
     const chain = chainOf(error);
     const meant = this.#thrown.filter((each) => chain.has(each.error) && !isFinal(each));
     // A step that has succeeded since would not run again, and the function would miss its errors.
-    const failed = this.#thrown.filter(({ step }) => !this.#steps.ended(idOf("step", step)));
+    const handled = this.#thrown.filter(
+      (each) => each.isStored && !isFinal(each) && !this.#steps.ended(idOf("step", each.step)),
+    );
+    const hasTriedNothing = this.#thrown.every(({ ranMs }) => ranMs === undefined);
+    const none: Blame = { mayBeAccident: false, isOwedTry: false, forget: () => this.storeFinal() };
     if (meant.length > 0) {
-      const steps = new Set(meant.map(({ step }) => step));
-      const first = this.#thrown.indexOf(meant[0] as Thrown);
-      const later = failed.filter((each) => each.takenAfter > first && !steps.has(each.step));
-      this.#warnOfAll(later, WHY_REPEATED.laterError);
-      this.#warnOfAll(
-        meant.filter((each) => this.#wentOtherWay(each)),
-        WHY_REPEATED.otherWay,
-      );
-      await this.#forget([...this.#thrown.filter(({ step }) => steps.has(step)), ...later]);
-      return meant.every(({ ranMs }) => ranMs === undefined);
+      const forget = (): Promise<void> => this.#forget(this.#behind(meant, handled));
+      return { ...none, isOwedTry: hasTriedNothing, forget };
     }
-    const isOther =
-      this.#hasJustFailed || this.hasUnstored || [...chain].some((each) => this.#others.has(each));
-    if (!isOther) this.#warnOfAll(failed, WHY_REPEATED.ownError);
-    await this.#forget(isOther ? [] : failed);
-    return false;
+    const isOther = this.#hasJustFailed || [...chain].some((each) => this.#others.has(each));
+    if (isOther || handled.length === 0) return none;
+    if (this.hasUnstored) {
+      this.#warnOfAll(handled, WHY_KEPT, "step.not_repeated");
+      return none;
+    }
+    // `FailJob` and `SnoozeJob` are thrown on purpose.
+    const mayBeAccident = errorKind(error) === undefined;
+    const forget = (): Promise<void> =>
+      this.#forget(this.#warnOfAll(handled, WHY_REPEATED.ownError));
+    return { mayBeAccident, isOwedTry: mayBeAccident && hasTriedNothing, forget };
+  }
+
+  /** The errors that go with those that the function has thrown on. */
+  #behind(meant: readonly Thrown[], handled: readonly Thrown[]): readonly Thrown[] {
+    const steps = new Set(meant.map(({ step }) => step));
+    const first = this.#thrown.indexOf(meant[0] as Thrown);
+    const later = handled.filter((each) => each.takenAfter > first && !steps.has(each.step));
+    for (const thrown of meant.filter((each) => each.isStored && wentOn(each)))
+      this.#warn(thrown.step, WHY_REPEATED[this.#wentOtherWay(thrown) ? "otherWay" : "rethrown"]);
+    return [
+      ...this.#thrown.filter(({ step }) => steps.has(step)),
+      ...this.#warnOfAll(later, WHY_REPEATED.laterError),
+    ];
   }
 
   /** See {@link stepsOfError}. */
   stepsOf(error: unknown): Pick<StoredError, "step" | "afterStep"> {
     const chain = chainOf(error);
-    const wentOn = ({ step, next }: Thrown): boolean =>
-      next !== undefined && next !== idOf("step", step);
     return {
       step: this.#thrown.findLast((each) => chain.has(each.error))?.step,
       afterStep: this.#thrown.findLast((each) => !each.isStored && wentOn(each))?.step,
     };
+  }
+
+  #noteMiss(row: string): void {
+    if (this.#missed.has(row)) return;
+    this.#missed.set(row, "just asked");
+    setImmediate(() => this.#afterMiss("awaited other things"));
+  }
+
+  #afterMiss(did: AfterMiss): void {
+    for (const [row, since] of this.#missed) if (since === "just asked") this.#missed.set(row, did);
   }
 
   #nextRow(step: string): string {
@@ -292,10 +338,11 @@ export class StepErrors {
     return new StepFailedError(step, attempts, errorOf(copy, this.#parts.errorClasses));
   }
 
-  async #give(thrown: Thrown): Promise<never> {
+  async #give(interest: Interest, thrown: Thrown): Promise<never> {
     const { step, position, isStored, unlistedClass } = thrown;
     this.#counts.set(step, (this.#counts.get(step) ?? 0) + 1);
     await this.#order.turn(position, true);
+    interest.position = position - 0.5;
     ofAttempts.set(this.#held, this);
     this.#thrown.push(thrown);
     this.#inHand = thrown;
@@ -351,14 +398,27 @@ export class StepErrors {
     emit?.({ type: "step.error_class_unlisted", ...attempt, step, errorClass, advice });
   }
 
-  #warnOfAll(some: readonly Thrown[], advice: string): void {
-    const handled = some.filter((each) => each.isStored && !isFinal(each));
-    for (const step of new Set(handled.map((each) => each.step))) this.#warn(step, advice);
+  #warnOfAll(some: readonly Thrown[], advice: string, type?: Warning): readonly Thrown[] {
+    for (const step of new Set(some.map((each) => each.step))) this.#warn(step, advice, type);
+    return some;
   }
 
-  #warn(step: string, advice: string): void {
-    this.#parts.emit?.({ type: "step.repeated", ...eventAttempt(this.#held), step, advice });
+  #warn(step: string, advice: string, type: Warning = "step.repeated"): void {
+    this.#parts.emit?.({ type, ...eventAttempt(this.#held), step, advice });
   }
+}
+
+type AfterMiss = "just asked" | "took a step" | "awaited other things";
+type Warning = "step.repeated" | "step.not_repeated";
+
+/** What the error that ends an attempt has to do with the errors of its steps. */
+export interface Blame {
+  /** Whether it is the function's own, and may have nothing to do with the errors that it had handled. */
+  readonly mayBeAccident: boolean;
+  /** Whether it comes of mere copies. Then this attempt has tried nothing, and does not count. */
+  readonly isOwedTry: boolean;
+  /** Forgets the errors that are to blame, so that their steps run again. */
+  forget(): Promise<void>;
 }
 
 /** A try of a step whose function has thrown. */

@@ -12,6 +12,11 @@ export class Interest {
   losses = 0;
   /** Whether the handler has looked at the step's promise. */
   isAwaited = false;
+  /** Whether the handler has come to its end with another step that it took together with this one, as by `Promise.any`. */
+  isOutrun = false;
+  /** Where its end stands in the order of all ends, once that was handed over. */
+  position: number | undefined;
+  onAwait: (() => void) | undefined;
   /** Called when `isLost` has changed. */
   onChange: (() => void) | undefined;
   readonly #listeners = new Set<object>();
@@ -19,6 +24,7 @@ export class Interest {
   /** @param instead The promise that the listener is derived from. That one does not count by itself any more. */
   listen(listener: object, instead: object): void {
     this.isAwaited = true;
+    this.onAwait?.();
     this.#listeners.delete(instead);
     this.#listeners.add(listener);
     if (!this.isLost) return;
@@ -63,12 +69,18 @@ class StepPromise extends Promise<unknown> {
 /** Listens to a promise without counting as its listener. */
 const watch = (
   promise: Promise<unknown>,
-  onValue: ((value: unknown) => void) | undefined,
+  onValue: (value: unknown) => void,
   onError: (error: unknown) => void,
 ): void => void Promise.prototype.then.call(promise, onValue, onError);
 
 interface Failure {
   readonly error: unknown;
+}
+
+interface Tracked {
+  readonly interest: Interest;
+  readonly group: { hasEnd: boolean };
+  failure?: Failure;
 }
 
 /**
@@ -78,26 +90,43 @@ interface Failure {
  * let the job go on without the step.
  */
 export class StepPromises {
-  readonly #onError: (error: unknown) => void;
-  readonly #steps: { readonly interest: Interest; failure?: Failure }[] = [];
+  readonly #onEnd: (failure?: Failure) => void;
+  readonly #steps: Tracked[] = [];
+  /** The steps that the handler is taking in one go. */
+  #group: Tracked["group"] | undefined;
 
-  /** @param onError Hears of each error before the handler does. */
-  constructor(onError: (error: unknown) => void) {
-    this.#onError = onError;
+  /** @param onEnd Hears of the end of each step before the handler does. */
+  constructor(onEnd: (failure?: Failure) => void) {
+    this.#onEnd = onEnd;
   }
 
   /** Gives the promise of a step as the handler gets it. */
   track(take: (interest: Interest) => Promise<unknown>): Promise<unknown> {
-    const step: { readonly interest: Interest; failure?: Failure } = { interest: new Interest() };
+    if (this.#group === undefined) queueMicrotask(() => (this.#group = undefined));
+    const group = (this.#group ??= { hasEnd: false });
+    const step: Tracked = { interest: new Interest(), group };
     const promise = StepPromise.of(take(step.interest), step.interest);
-    watch(promise, undefined, (error) => {
-      this.#onError(error);
-      // The failure of a child stands in its own row, so it is not lost.
-      if (errorKind(error) !== "JobFailedError" && !isAttemptError(error, "RUN_ENDED"))
-        step.failure = { error };
-    });
+    const noteEnd = (failure?: Failure): void => {
+      group.hasEnd = true;
+      this.#onEnd(failure);
+    };
+    watch(
+      promise,
+      () => noteEnd(),
+      (error) => {
+        noteEnd({ error });
+        // The failure of a child stands in its own row, so it is not lost.
+        if (errorKind(error) !== "JobFailedError" && !isAttemptError(error, "RUN_ENDED"))
+          step.failure = { error };
+      },
+    );
     this.#steps.push(step);
     return promise;
+  }
+
+  /** The handler is at its end. */
+  noteOutrun(): void {
+    for (const { interest, group } of this.#steps) interest.isOutrun = group.hasEnd;
   }
 
   /** Whether the handler has not looked at one of its steps so far. */
@@ -115,9 +144,14 @@ export class StepPromises {
  * Settles as the first of these steps does, and tells the others that they have lost. They also lose while the race
  * itself has lost another one.
  *
+ * @param turn Resolves once the handler has got all that ended before a position.
  * @throws {QueueError} `STEP_MISUSED` when one of them is no step: nobody could end the waits inside of it.
  */
-export function raceSteps(own: Interest, given: unknown): Promise<unknown> {
+export function raceSteps(
+  own: Interest,
+  given: unknown,
+  turn: (position: number) => Promise<void>,
+): Promise<unknown> {
   const steps: readonly Promise<unknown>[] = Array.isArray(given) ? [...given] : [];
   const interests = steps.flatMap((step) => StepPromise.interestIn(step) ?? []);
   if (steps.length === 0 || interests.length < steps.length)
@@ -133,15 +167,25 @@ export function raceSteps(own: Interest, given: unknown): Promise<unknown> {
   const leave = (): void => entrants.forEach((each) => each.leave(own));
   own.onChange = () => (own.isLost ? leave() : listen());
   listen();
+  const wasOver = interests.map(({ position }) => position !== undefined);
   return new Promise((resolve, reject) => {
-    const decide =
-      (winner: Interest | undefined, settle: (end: unknown) => void) => (end: unknown) => {
-        if (entrants !== interests) return;
-        entrants = interests.filter((each) => each === winner);
-        for (const each of interests) if (each !== winner) each.leave(own);
-        settle(end);
-      };
-    for (const [at, step] of steps.entries())
-      watch(step, decide(interests[at], resolve), decide(interests[at], reject));
+    const ends: { readonly winner: Interest; readonly settle: () => void }[] = [];
+    const decide = (): void => {
+      const [{ winner, settle }] = ends.sort(
+        (a, b) => (a.winner.position ?? 0) - (b.winner.position ?? 0),
+      ) as [(typeof ends)[number]];
+      own.position = winner.position;
+      entrants = [winner];
+      for (const each of interests) if (each !== winner) each.leave(own);
+      settle();
+    };
+    const note = (at: number, settle: (end: unknown) => void) => (end: unknown) => {
+      const winner = interests[at] as Interest;
+      if (ends.push({ winner, settle: () => settle(end) }) > 1) return;
+      // If it was over before the race began, another one may have been over even earlier. That one has won in the first run.
+      if (wasOver[at]) void turn(winner.position ?? 0).then(decide);
+      else decide();
+    };
+    for (const [at, step] of steps.entries()) watch(step, note(at, resolve), note(at, reject));
   });
 }

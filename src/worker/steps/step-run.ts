@@ -1,3 +1,4 @@
+import { errorKind } from "../../errors.js";
 import type { QueueWork } from "../../instrumentation/listener.js";
 import type { EndedStep } from "../../queries/steps/load-steps.js";
 import type { NewStep, WrittenStep } from "../../queries/steps/write-step.js";
@@ -12,7 +13,7 @@ import { RunAttempts } from "./run-attempts.js";
 import { createRunWaits, type RunWaits } from "./run-waits.js";
 import { createRunWork } from "./run-work.js";
 import { StepErrors, type StepErrorsParts } from "./step-errors.js";
-import { type Interest, StepPromises } from "./step-promises.js";
+import { type Interest, raceSteps, StepPromises } from "./step-promises.js";
 import {
   checkStepName,
   IGNORED_ADVICE,
@@ -41,6 +42,9 @@ export interface NamedStep {
   readonly shown?: string;
 }
 
+/** Tells what an error means for an attempt. */
+type Judge = (error: unknown) => Outcome | Promise<Outcome>;
+
 type HandlerEnd = "returned" | "threw";
 
 /** How a run ends whatever its handler still does: with an outcome, or as if the handler had thrown an error. */
@@ -52,6 +56,13 @@ const MOST_REFUSALS = 20_000;
 const UNWIND_MS = { usually: 5_000, afterAbort: 500, checkEvery: 100 };
 
 const RELEASE: Outcome = { kind: "release" };
+const RERUN: Outcome = { kind: "release", isRerun: true };
+
+const succeeds = (statement: Promise<void>): Promise<boolean> =>
+  statement.then(
+    () => true,
+    () => false,
+  );
 
 /**
  * One run of a handler, as far as its steps go. It ends in one of three ways:
@@ -68,7 +79,7 @@ const RELEASE: Outcome = { kind: "release" };
 export class StepRun {
   readonly order = createValueOrder();
   readonly work = createRunWork(() => this.#leaveIfWaiting());
-  readonly promises = new StepPromises((error) => this.errors.noteFailure(error));
+  readonly promises = new StepPromises((failure) => this.errors.noteEnd(failure));
   readonly steps: KnownSteps;
   readonly errors: StepErrors;
   readonly waits: RunWaits;
@@ -82,6 +93,7 @@ export class StepRun {
   #commits = 0;
   /** The call of `step.restart`, while it waits for the steps at work and after that. Never rejects. */
   #restart: Promise<unknown> | undefined;
+  #beginRestart: (() => void) | undefined;
   #handlerEnd: HandlerEnd | undefined;
   #ending: Ending | undefined;
   #unwinding: NodeJS.Timeout | undefined;
@@ -135,6 +147,11 @@ export class StepRun {
     });
   }
 
+  /** Races steps and waits. */
+  race(interest: Interest, steps: unknown): Promise<unknown> {
+    return raceSteps(interest, steps, (position) => this.work.add(() => this.order.turn(position)));
+  }
+
   /** Reads what earlier runs have written. */
   load(): Promise<void> {
     return this.vital(this.steps.load());
@@ -146,7 +163,7 @@ export class StepRun {
    * @param begins If there is no time for a function, the job is handed over. A wait needs none.
    */
   async first<T>(begin: () => Promise<T>, begins: "function" | "wait"): Promise<T> {
-    await this.#checkWay();
+    await this.#checkWay(false);
     if (!this.#isOver() && (this.errors.hasUnstored || this.steps.hasRaced))
       await this.vital(this.errors.store());
     if (begins === "function" && !this.#isOver()) this.#handOverIfLate();
@@ -177,6 +194,7 @@ export class StepRun {
     const hasSteps = this.#hasSteps || this.promises.hasUnawaited();
     if (this.#left === "waits") this.#tellIgnored("commit");
     if (hasSteps) refuseInside(this.#held, "commit was called");
+    this.#beginRestart?.();
     this.#commits += 1;
     try {
       if (this.#restart !== undefined) await this.#refuse();
@@ -193,10 +211,25 @@ export class StepRun {
     }
   }
 
-  /** Ends the run with a restart once the steps at work have ended. If one of them throws, so does this. */
-  restart(payload: string): Promise<void> {
+  /**
+   * Ends the run with a restart once the steps at work have ended. If one of them throws, so does this.
+   *
+   * It begins when the handler awaits it or returns. So a `finally` around `return step.restart()` may still take steps.
+   */
+  restart(payload: string, interest: Interest): Promise<void> {
+    refuseInside(this.#held, "step.restart was called");
     // A message that comes from now on cannot have gone into the payload.
     const outcome: Outcome = { kind: "restart", payload, received: this.waits.received() };
+    return new Promise((resolve) => {
+      this.#beginRestart = () => {
+        this.#beginRestart = undefined;
+        resolve(this.#restartWith(outcome));
+      };
+      interest.onAwait = () => this.#beginRestart?.();
+    });
+  }
+
+  #restartWith(outcome: Outcome): Promise<void> {
     const restart = async (): Promise<void> => {
       await Promise.all([this.allRecorded(), this.load()]);
       if (this.#isOver()) return this.#refuse();
@@ -221,6 +254,7 @@ export class StepRun {
 
   /** Ends the run as if the handler had thrown this error, whether or not it catches it. */
   breakOff(error: unknown): void {
+    if (errorKind(error) !== undefined) harmless(error as Error);
     this.#end({ error });
   }
 
@@ -247,6 +281,7 @@ export class StepRun {
   async finish(end: HandlerEnd): Promise<void> {
     if (this.#left === "waits" && this.#handlerEnd === undefined && this.#refusals === 0)
       this.#tellIgnored("return");
+    if (end === "returned") this.#beginRestart?.();
     this.#handlerEnd = end;
     this.waits.stop();
     clearInterval(this.#unwinding);
@@ -261,35 +296,45 @@ export class StepRun {
    */
   async allRecorded(): Promise<void> {
     if (this.#held.commit === "committed") return;
+    this.promises.noteOutrun();
     await this.work.ended();
     // A step that is refused at once is no work, and its error takes some turns to come out.
     if (this.promises.hasUnawaited()) await new Promise(setImmediate);
     const failure = this.promises.unawaitedFailure();
     if (failure !== undefined) throw failure.error;
-    await this.#checkWay();
+    await this.#checkWay(true);
     if (this.#ending === undefined && this.#held.commit === "none") await this.#storeTheEnd();
     if (this.#ending !== undefined) return this.#refuse();
   }
 
-  /**
-   * Decides how the attempt ends after the handler or `finish` has thrown.
-   *
-   * @param judge Tells what an error means for an attempt.
-   */
-  async endOfThrown(
-    error: unknown,
-    judge: (error: unknown) => Outcome | Promise<Outcome>,
-  ): Promise<Outcome> {
+  /** Decides how the attempt ends after the handler or `finish` has thrown. */
+  async endOfThrown(error: unknown, judge: Judge): Promise<Outcome> {
     const { abortReason, commit } = this.#held;
     const ending = this.#ending;
     if (commit === "committed") return judge(error);
     if (ending !== undefined) return "error" in ending ? judge(ending.error) : ending.outcome;
     if (abortReason !== undefined) return judge(error);
+    return this.#endOfHandlerError(error, judge);
+  }
+
+  /**
+   * Decides whether the steps behind an error run again. If the statement for that errors, the next attempt gets the same copies.
+   *
+   * An error of the function's own may be an accident, such as a lost connection days after a fallback. So the job is first
+   * retried as it is. Only if the function throws again are its handled errors to blame.
+   */
+  async #endOfHandlerError(error: unknown, judge: Judge): Promise<Outcome> {
+    const blame = this.errors.blame(error);
+    const isFirst = this.#held.job.attempts === 1;
     const isLast = this.attempts.isLastFor(error);
-    // If that errors, the next attempt gets the same copies, and forgets them then.
-    const isCopy = await this.errors.forgetFor(error).catch(() => false);
     if (isLast) this.#held.useUpAttempts();
-    return isCopy && !isLast ? RELEASE : judge(error);
+    if (blame.mayBeAccident && isFirst) {
+      const outcome = await judge(error);
+      await succeeds(outcome.kind === "fail" ? blame.forget() : this.errors.storeFinal());
+      return outcome;
+    }
+    const isForgotten = await succeeds(blame.forget());
+    return isForgotten && blame.isOwedTry && !isLast ? RERUN : judge(error);
   }
 
   #handOverIfLate(): void {
@@ -314,10 +359,10 @@ export class StepRun {
   }
 
   /** If `instanceof` has sent the function another way than before, it needs the real error. */
-  async #checkWay(): Promise<void> {
-    const misread = this.#ending === undefined ? this.errors.misread() : undefined;
+  async #checkWay(isAtEnd: boolean): Promise<void> {
+    const misread = this.#ending === undefined ? this.errors.misread(isAtEnd) : undefined;
     if (misread === undefined) return;
-    this.endWith(RELEASE);
+    this.endWith(RERUN);
     await this.vital(this.errors.forgetMisread(misread));
   }
 
@@ -328,9 +373,9 @@ export class StepRun {
     return this.#ending !== undefined || phase !== "running";
   }
 
-  /** Whether the handler goes on beside its waits, or after its return. */
+  /** Whether the handler goes on beside its waits, or after its return or restart. */
   #isTooLate(): boolean {
-    return this.#left === "waits" || this.#handlerEnd === "returned";
+    return this.#left === "waits" || this.#handlerEnd === "returned" || this.#restart !== undefined;
   }
 
   #tellIgnored(step: string): void {

@@ -52,6 +52,8 @@ class Game {
   /** Steps after whose error the function has begun another step, or has waited. */
   readonly #handled = new Set<string>();
   readonly #sent = new Set<string>();
+  /** Those of them that ran again without a warning. */
+  #ranAgain: string[] = [];
   #limit = pLimit(2);
 
   constructor(plan: Plan, disturbance: Partial<Disturbance> = {}) {
@@ -67,7 +69,13 @@ class Game {
       if (end?.kind === "wait") this.#endWait();
       if (end?.kind !== "done") continue;
       const { faults, ends, effects, steps } = this;
-      return { result: end.result, faults, ends, effects, open: steps.waits };
+      return {
+        result: end.result,
+        faults: [...faults, ...this.#ranAgain],
+        ends,
+        effects,
+        open: steps.waits,
+      };
     }
     throw new Error(`It does not end. Waits: ${JSON.stringify(this.steps.waits)}`);
   }
@@ -172,7 +180,9 @@ class Game {
 
   /** The named exception: after an error of the function's own, steps that it had handled run again. */
   #warned({ type, step }: { type: string; step: string }, trouble: Trouble | undefined): void {
-    if (type !== "step.repeated" || trouble !== "own error") this.faults.push(`${type} ${step}`);
+    if (!type.endsWith("repeated") || trouble !== "own error") this.faults.push(`${type} ${step}`);
+    if (type !== "step.repeated") return;
+    this.#ranAgain = this.#ranAgain.filter((name) => name.split("#")[0] !== step);
     this.isWarned = true;
     this.ends.clear();
     for (const name of this.#handled) if (name.split("#")[0] === step) this.#handled.delete(name);
@@ -180,7 +190,8 @@ class Game {
 
   #called(name: string, caughtBefore: readonly string[]): void {
     const isRecorded = this.steps.taken.some((step) => step.name === name && step.kind === "step");
-    if (isRecorded || this.#handled.has(name)) this.faults.push(`${name} ran again`);
+    if (isRecorded) this.faults.push(`${name} ran again after its record`);
+    if (this.#handled.has(name)) this.#ranAgain.push(name);
     for (const earlier of caughtBefore) this.#handled.add(earlier);
     this.effects.add(name);
   }
