@@ -2,7 +2,7 @@ import { createQueueTables, type QueueTables } from "./create-queue-tables.js";
 
 export type { JobOutcome, JobState } from "../tables/job-states.js";
 export type { Progress, StoredProgress } from "../tables/progress.js";
-export type { StepChildren, StepKind } from "../tables/step-kinds.js";
+export type { StepChildren } from "../tables/step-kinds.js";
 export type { StoredCause, StoredError } from "../tables/stored-error.js";
 export type { TablePlace } from "../tables/table-names.js";
 export type { QueueActivityTable } from "./activity.js";
@@ -15,7 +15,7 @@ export type { QueueMessagesTable } from "./messages.js";
 export type { QueueProcessedKeysTable } from "./processed-keys.js";
 export { queueExtrasSql } from "./queue-extras-sql.js";
 export type { QueueSchedulesTable } from "./schedules.js";
-export type { QueueStepsTable } from "./steps.js";
+export type { QueueStepsTable, ReleasedKind as StepKind } from "./steps.js";
 export type { QueueUserSchedulesTable } from "./user-schedules.js";
 export { withoutQueueTables } from "./without-queue-tables.js";
 export type { QueueWorkersTable } from "./workers.js";

@@ -24,7 +24,7 @@ import {
 } from "./portable-columns.js";
 
 /** The type of `kind` as 0.2.0 has released it, so that programs keep compiling. Rows of the other two kinds are the worker's own. */
-type ReleasedKind = Exclude<StepKind, "retry" | "error">;
+export type ReleasedKind = Exclude<StepKind, "retry" | "error">;
 
 /** The columns of the steps table, in terms of the app's own drizzle-orm. */
 export type QueueStepsColumns = {
