@@ -62,7 +62,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   },
   {
     name: "run-now",
-    summary: "make jobs due that wait for their time",
+    summary: "make jobs due that wait for their time, or in a wait that is gone from the code",
     load: async () => (await import("./commands/run-now.js")).runNow,
   },
   {

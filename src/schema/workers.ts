@@ -19,6 +19,7 @@ export type QueueWorkersColumns = {
   pollIntervalMs: NotNull<Int>;
   startedAt: HasDefault<NotNull<Instant>>;
   seenAt: HasDefault<NotNull<Instant>>;
+  cancelNames: TextList;
 };
 
 /** The workers table. */
@@ -46,6 +47,8 @@ export function defineWorkersTable<Name extends string>(
     startedAt: instant("started_at").notNull().defaultNow(),
     // When the worker last refreshed this row. A worker that was not seen lately is taken for dead.
     seenAt: instant("seen_at").notNull().defaultNow(),
+    // Those of its names that have `whenCancelled`. Only a cancel of such a job sends a notification.
+    cancelNames: text("cancel_names").array(),
   };
   return table(tableName, columns) as unknown as QueueWorkersTable<Name>;
 }

@@ -126,6 +126,46 @@ describe("a requeue", () => {
     expect(shop.effects).toEqual([]);
   });
 
+  test.each([
+    ["a requeue", {}],
+    ["a requeue from a later step", { from: "mail" }],
+  ])("does not try a step that has lost a race in its pause, after %s", async (_, options) => {
+    const shop = openShop(room, "card", "mail", "letter");
+    const id = await shop.run(async ({ step }) => {
+      // It fails before the race is decided, and runs again with its parent.
+      const letter = Promise.allSettled([step.job("effect", "letter")]);
+      await step.race([step("card", tried(shop, "card"), DAILY), step.waitFor("answer", "ada")]);
+      await step("mail", () => shop.act("mail"));
+      await letter;
+    });
+    await room.db.transaction((tx) => queue.send(tx, "answer", "ada", "by invoice"));
+    await shop.drain();
+    shop.down.clear();
+    expect(await admin.requeue(room.db, id, options)).toBe("requeued");
+    await shop.drain();
+    expect(shop.effects.filter((effect) => effect !== "letter")).toEqual(["try card", "mail"]);
+    expect((await admin.listSteps(room.db, id)).steps).toContainEqual(
+      expect.objectContaining({ name: "card", hasLost: true, attempts: 1 }),
+    );
+  });
+
+  test("goes on with a step that has lost a race in its pause, if the winner waits again", async () => {
+    const shop = openShop(room, "card");
+    const id = await shop.run(({ step }) =>
+      step.race([
+        step("card", tried(shop, "card"), DAILY),
+        step
+          .waitFor("answer", "ada", { hours: 1 })
+          .then(() => Promise.reject(new FailJob("Late."))),
+      ]),
+    );
+    await shop.drain(true);
+    expect(await shop.requeueAll()).toEqual([{ id, answer: "requeued" }]);
+    expect(shop.effects).toEqual(["try card"]);
+    const { steps } = await admin.listSteps(room.db, id);
+    expect(steps.find(({ name }) => name === "card")).toMatchObject({ endedAt: null });
+  });
+
   test("gives a race its time again if the winner runs again", async () => {
     const shop = openShop(room, "charge");
     const id = await shop.run(({ step }) =>

@@ -62,3 +62,13 @@ test("--anew names the children that would not run again, and a replaced child i
     output: expect.stringContaining("replaced"),
   });
 });
+
+test("run-now succeeds for a job whose wait is gone from its code", async () => {
+  const shop = openShop(room);
+  let hasWait = true;
+  const id = await shop.run(({ step }) => (hasWait ? step.waitFor("answer", "ada") : null));
+  hasWait = false;
+  const { code } = await runCommand(["run-now", String(id)], { databaseUrl: room.url });
+  await shop.drain();
+  expect([code, await shop.statusOf(id)]).toEqual([0, "done"]);
+});

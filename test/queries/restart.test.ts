@@ -102,12 +102,12 @@ test("an attempt that has lost its job restarts nothing", async () => {
   ]);
 });
 
-test("a job that was asked to end is cancelled, and has its new round before it", async () => {
+test("a job that was asked to end is cancelled, and keeps its steps and its payload", async () => {
   await hear();
   await rows("update queue_jobs set cancel_requested_at = now()");
   expect(await restart()).toBe("cancelled");
   expect(await rows("select status, payload, kind from queue_jobs, queue_steps")).toEqual([
-    { status: "cancelled", payload: 1, kind: "start" },
+    { status: "cancelled", payload: 0, kind: "message" },
   ]);
 });
 

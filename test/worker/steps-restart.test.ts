@@ -1,4 +1,11 @@
-import { createQueue, defineJob, defineJobs, type NoMessages, type TxOf } from "drizzle-queue";
+import {
+  createQueue,
+  defineJob,
+  defineJobs,
+  FailJob,
+  type NoMessages,
+  type TxOf,
+} from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
@@ -216,6 +223,25 @@ test("a cancel ends a job that restarts without a pause, and a requeue goes on w
   isEndless = false;
   await admin.requeue(app.room.db, id, { anew: true });
   expect(await app.result(id)).toBe("ben");
+});
+
+test("a function that has restarted hears its round's messages and the unread ones when it begins anew", async () => {
+  const shown: unknown[] = [];
+  let failures = 0;
+  const id = await app.add();
+  for (const value of ["1", "2", "3", "."]) await app.approve(value);
+  await using _worker = await app.start(async ({ step }) => {
+    const heard = await step.waitFor("approved", "ada");
+    if (heard === "2" && failures++ < 2) throw new FailJob("Not now.");
+    await step("show", () => shown.push(heard));
+    return heard === "." ? "end" : step.restart("ada");
+  });
+  for (const times of [1, 2]) {
+    await waitUntil("it has failed", () => app.room.spy.all("job.failed").length === times);
+    expect(await admin.requeue(app.room.db, id, { anew: true })).toBe("requeued");
+  }
+  expect(await app.result(id)).toBe("end");
+  expect(shown).toEqual(["1", "2", "3", "."]);
 });
 
 const payload = z.object({ n: z.int().default(0) });

@@ -15,6 +15,8 @@ import { createWorker, type defineHandlers, type WorkerSettings } from "drizzle-
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
+import type { Row, Statement } from "../../src/drizzle/executor.js";
+import { cancelFollowUps } from "../../src/queries/settle/cancel-follow-ups.js";
 import { runCommand } from "../cli/command-line.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -220,6 +222,18 @@ describe("the follow-up of a cancelled job", () => {
     ]);
   });
 
+  test("tells the last round of a function that is cancelled just before it restarts", async () => {
+    const id = await enqueue("restarts");
+    flows["restarts"] = async ({ step }) => {
+      await step("hotel", () => 7);
+      await admin.cancel(room.db, id);
+      return step.restart("next round");
+    };
+    await drain();
+    await drain();
+    expect(undone).toMatchObject([{ payload: "restarts", steps: [{ name: "hotel", value: 7 }] }]);
+  });
+
   test("leaves out the largest values beyond a mebibyte", async () => {
     const id = await cancelSleeper();
     await room.rows(
@@ -414,6 +428,58 @@ test("a drain enqueues the follow-up, although no job is due", async () => {
   await admin.cancel(room.db, id);
   expect(await run.now()).toMatchObject({ done: 1, nextDueAt: null });
   expect(undoneIds()).toEqual([id]);
+});
+
+test("a cancel notifies only if the job has the option", async () => {
+  const later = { delayMs: 86_400_000 };
+  const plain = await queue.enqueueNow(room.db, "plain", "later", later);
+  const trip = await queue.enqueueNow(room.db, "trip", "later", later);
+  await using _worker = await start();
+  await waitUntil(
+    "it has a row",
+    async () => (await room.rows("select from queue_workers")).length > 0,
+  );
+  const client = new pg.Client(room.url);
+  const heard: unknown[] = [];
+  client.on("notification", ({ payload: text }) => heard.push(text));
+  await client.connect();
+  await client.query(`listen ${pg.escapeIdentifier(queue.tables.channel)}`);
+  for (const { id } of [plain, trip]) {
+    await admin.cancel(room.db, id);
+    await client.query("select pg_notify($1, 'next')", [queue.tables.channel]);
+  }
+  await client.end();
+  expect(heard.filter((text) => text === "cancelled" || text === "next")).toEqual([
+    "next",
+    "cancelled",
+    "next",
+  ]);
+});
+
+test("the search for cancelled jobs reads none that needs no follow-up", async () => {
+  await drain();
+  await room.rows(
+    `insert into queue_jobs (queue, name, payload, status, outcome, finished_at, followed_up_at)
+      select 'default', name, '""', 'cancelled', 'cancelled', now(), followed_up_at
+      from generate_series(1, 5000), (values ('trip', now()), ('trip', now()), ('plain', null)) as job (name, followed_up_at);
+    analyze queue_jobs`,
+  );
+  const client = new pg.Client(room.url);
+  await client.connect();
+  await client.query(
+    "set enable_seqscan = off; set jit = off; set plan_cache_mode = force_generic_plan",
+  );
+  let plan = "";
+  const explain = async ({ text, values }: Statement): Promise<Row[]> => {
+    const list = values.map((value) => pg.escapeLiteral(String(value))).join(", ");
+    await client.query(`prepare search as ${text}`);
+    plan = JSON.stringify((await client.query(`explain analyze execute search(${list})`)).rows);
+    return [{ jobs: "[]" }];
+  };
+  await cancelFollowUps(queue.tables, ["trip", "quick"]).find({ run: explain }, 20, []);
+  await client.end();
+  expect(plan).toContain("queue_jobs_cancelled_idx");
+  expect(plan).not.toMatch(/Rows Removed by Filter: \d{3}/);
 });
 
 test("a cancel wakes a worker that rests", async () => {

@@ -63,19 +63,19 @@ type Members = ReadonlyMap<number, JobAction>;
 /**
  * Decides whether a job runs again, and what else has to change with it.
  *
- * @param restarted The jobs that begin anew, or go back to a step, by an earlier decision of the same call.
+ * @param forgetting The jobs that begin anew, or go back to a step, by an earlier decision of the same call.
  */
 export function decideRequeue(
   families: Families,
   root: FamilyJob,
   mode: RequeueMode,
-  restarted: ReadonlySet<number> = new Set(),
+  forgetting: ReadonlySet<number> = new Set(),
 ): Decision {
   if (root.isReplaced) return { answer: "replaced" };
   if (!isOver(root)) return { answer: isOpen(root) ? "open" : "done" };
   if (mode.from !== undefined && !stepNames(root).includes(mode.from))
     return { answer: "no_such_step" };
-  const members = membersOf(families, root, mode, restarted);
+  const members = membersOf(families, root, mode, forgetting);
   const objections = objectionsTo(families, members);
   const objection = objections.find((each) =>
     each.answer === "keys_taken" ? each.mayBeUndone && !mode.reuseResults : !mode.evenIfHandled,
@@ -111,14 +111,13 @@ const isOpen = ({ status }: FamilyJob): boolean => status === "queued" || status
 const goesOn = (action: JobAction | undefined): boolean =>
   action === "resume" || action === "rewind";
 
-const runsAgain = (action: JobAction | undefined): boolean =>
-  goesOn(action) || action === "restart";
+const runsAgain = (action: JobAction | undefined): boolean => goesOn(action) || action === "anew";
 
 /** Whether a step of the job no longer counts, since a new one takes its place. */
 const forgets = (action: JobAction | undefined, wait: FamilyWait | undefined): boolean =>
   action === "rewind"
     ? wait?.isRewound === true
-    : action === "restart" || action === "replace" || action === "repeat";
+    : action === "anew" || action === "replace" || action === "repeat";
 
 const forgottenWaits = (job: FamilyJob, members: Members): readonly FamilyWait[] =>
   job.waits.filter((wait) => forgets(members.get(job.id), wait));
@@ -177,13 +176,13 @@ function membersOf(
   families: Families,
   root: FamilyJob,
   { anew, from }: RequeueMode,
-  restarted: ReadonlySet<number>,
+  forgetting: ReadonlySet<number>,
 ): Members {
-  const ofRoot = anew ? "restart" : from === undefined ? "resume" : "rewind";
+  const ofRoot = anew ? "anew" : from === undefined ? "resume" : "rewind";
   const members = new Map<number, JobAction>([[root.id, ofRoot]]);
 
   /** What becomes of a child whose parent forgets the step that waits for it. */
-  const afterRestart = (child: FamilyJob): JobAction => {
+  const whenForgotten = (child: FamilyJob): JobAction => {
     if (child.status === "done") return "repeat";
     if (!child.hasIdempotencyKey) return "replace";
     // The new step finds it by its key. A second job of that key would be a second effect.
@@ -197,7 +196,7 @@ function membersOf(
 
   const add = (child: FamilyJob, action: JobAction): void => {
     if (!members.has(child.id) && !child.isReplaced)
-      members.set(child.id, restarted.has(child.id) ? "keep" : action);
+      members.set(child.id, forgetting.has(child.id) ? "keep" : action);
   };
 
   // The loop also visits the members that it adds.
@@ -207,7 +206,7 @@ function membersOf(
     for (const child of childrenOf(families, unhandledWaits(job, members)).filter(isOver))
       add(child, "resume");
     for (const child of childrenOf(families, forgottenWaits(job, members)))
-      add(child, afterRestart(child));
+      add(child, whenForgotten(child));
   }
   return members;
 }
@@ -362,9 +361,11 @@ function whenResumed(
     return action === undefined ? [] : [{ ...wait, action }];
   });
   // A race whose winner runs again is open again. A sleep or a time-out that has lost it would win at once.
+  // A pause stays lost until the function waits for it: otherwise its step would be tried before the race is decided.
   const sinceUs = Math.min(...changed.flatMap(({ endedAtUs }) => endedAtUs ?? []));
   const losers = job.waits.filter(
-    ({ kind, hasLost, endedAtUs }) => hasLost && kind !== "jobs" && Number(endedAtUs) >= sinceUs,
+    ({ kind, hasLost, endedAtUs }) =>
+      hasLost && (kind === "sleep" || kind === "message") && Number(endedAtUs) >= sinceUs,
   );
   return [
     ...changed.map(({ id, action }) => [id, action] as const),
@@ -374,15 +375,15 @@ function whenResumed(
 
 /**
  * A job that goes on forgets what has failed, or it would fail at the same place again. It also forgets the pauses of
- * steps, since these count the tries.
+ * steps, since these count the tries. A pause that has lost a race stays, since nothing else keeps its step from running.
  */
 function actionOfWait(
   job: FamilyJob,
   wait: FamilyWait,
   ofJob: JobAction | undefined,
 ): WaitAction | undefined {
-  const { kind, hasFailed, isOverdue, children } = wait;
-  if (kind === "retry" || forgets(ofJob, wait)) return "forget";
+  const { kind, hasFailed, hasLost, isOverdue, children } = wait;
+  if ((kind === "retry" && !hasLost) || forgets(ofJob, wait)) return "forget";
   if (!isUnhandled(job, wait, ofJob)) return undefined;
   if (kind === "error") return "forget";
   if (children !== null) return children.areGone ? "forget" : "begin";

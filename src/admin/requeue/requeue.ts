@@ -127,20 +127,20 @@ function decideFirst(
 ): { readonly plans: readonly RequeuePlan[]; readonly verdicts: ReadonlyMap<number, Verdict> } {
   const plans: RequeuePlan[] = [];
   const verdicts = new Map(awaiting.map((id) => [id, AWAITS_FOLLOW_UP]));
-  const restarted = new Set<number>();
+  const forgetting = new Set<number>();
   const isPlanned = (id: number): boolean => verdicts.get(id)?.planId !== undefined;
   let planned = 0;
   for (const id of ids.filter((each) => !verdicts.has(each))) {
     if (planned > MOST_PLANNED) break;
     const job = families.get(id);
     if (job === undefined || isPlanned(id)) continue;
-    const decision = decideRequeue(families, job, mode, restarted);
+    const decision = decideRequeue(families, job, mode, forgetting);
     verdicts.set(id, verdictOf(job, decision, mode));
     if (decision.answer !== "requeued") continue;
     plans.push(decision.plan);
     // A job without a family does not count: the jobs of an ordering key are written together, however many they are.
     planned += decision.plan.jobs.length - 1;
-    if (forgetsSteps(mode)) restarted.add(id);
+    if (forgetsSteps(mode)) forgetting.add(id);
     for (const member of decision.plan.jobs) {
       const answer = ANSWERS[member.action];
       if (answer !== undefined && !isPlanned(member.id))

@@ -6,7 +6,7 @@ import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
 import { BLOCKED, firstOf, keepsOutNewHeads } from "../ordering/ordering.js";
 import { tellOfCancels } from "../settle/cancel-follow-ups.js";
-import { messagesSince, withTaken } from "../steps/taken-messages.js";
+import { hasRestarted, messagesSince, startValue, withTaken } from "../steps/taken-messages.js";
 import { type Template, template } from "../template.js";
 import { CANCEL } from "./cancel-jobs.js";
 import { lockedItems } from "./change-jobs.js";
@@ -54,7 +54,8 @@ export type RequeueAnswer =
  * What a requeue does to a job:
  *
  * - `resume`: queues it again, with its steps.
- * - `restart`: queues it again, without its steps. The new ones get other keys, and hear no earlier message.
+ * - `anew`: queues it again, without its steps. The new ones get other keys. They hear no earlier message, unless the
+ *   function has restarted: then they hear all that earlier rounds have not taken.
  * - `rewind`: queues it again, with the steps that the plan does not forget. The new ones get other keys.
  * - `replace`: cancels it for good, and takes its idempotency key. A new step would find it by that, and fail again.
  * - `keep`: takes it from its parent, whose new step finds it by its idempotency key.
@@ -64,7 +65,7 @@ export type RequeueAnswer =
  */
 export type JobAction =
   | "resume"
-  | "restart"
+  | "anew"
   | "rewind"
   | "replace"
   | "keep"
@@ -101,7 +102,7 @@ export interface RequeuePlan {
 }
 
 /** The actions that queue a job again. */
-const RUN_AGAIN = "'resume', 'restart', 'rewind'";
+const RUN_AGAIN = "'resume', 'anew', 'rewind'";
 
 /** The jobs of the plans, and those of them that are locked and `unchanged`. */
 const planned = `
@@ -204,14 +205,15 @@ const stepChanges = `
     select id, action from jsonb_to_recordset($waits::text::jsonb) as wait(root bigint, id bigint, action text)
     where (root in (select root from possible)) is true
   ),
-  restarted as materialized (
-    select distinct id, action = 'rewind' as is_rewound from chosen where action in ('restart', 'rewind')
+  forgetting as materialized (
+    select distinct id, action = 'rewind' as is_rewound, ${hasRestarted("chosen.id")} as has_restarted
+    from chosen where action in ('anew', 'rewind')
   ),
   forgotten as materialized (
     select id from wait where action = 'forget'
     union
-    select step.id from restarted cross join lateral (
-      select id from {steps} where job_id = restarted.id and (kind = 'start' or not is_rewound) offset 0
+    select step.id from forgetting cross join lateral (
+      select id from {steps} where job_id = forgetting.id and (kind = 'start' or not is_rewound) offset 0
     ) as step
   ),
   deleted as (
@@ -234,11 +236,13 @@ const stepChanges = `
   started as (
     insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
     -- The name differs from that of an earlier start, whose row may not be deleted yet.
-    select id, (select created_at from {jobs} where id = restarted.id limit 1), 'start', statement_timestamp()::text,
+    select id, (select created_at from {jobs} where id = forgetting.id limit 1), 'start', statement_timestamp()::text,
       -- A job that goes back to a step hears the messages that it would have heard, except those that it has taken.
-      case when is_rewound then ${messagesSince("restarted.id")} else statement_timestamp() end, statement_timestamp(),
-      case when is_rewound then ${withTaken("restarted.id", "select id from forgotten")} end
-    from restarted
+      -- A function that has restarted may have unread messages. So it keeps what its earlier rounds have noted.
+      case when is_rewound or has_restarted then ${messagesSince("forgetting.id")} else statement_timestamp() end, statement_timestamp(),
+      case when is_rewound then ${withTaken("forgetting.id", "select id from forgotten")}
+        when has_restarted then ${startValue("forgetting.id")} end
+    from forgetting
   )`;
 
 const changedLines = `

@@ -13,6 +13,7 @@ const ADDED: readonly (readonly [table: keyof TableNames, column: string])[] = [
   ["steps", "after_position"],
   ["journal", "reused_id"],
   ["limits", "pending_starts"],
+  ["workers", "cancel_names"],
 ];
 
 /** Asks the catalog, since a worker without steps or a journal may have no privilege on their tables. */

@@ -11,6 +11,8 @@ export interface WorkerRegistration {
   /** The queues for whose new jobs the worker wants a notification. */
   readonly queues: readonly string[];
   readonly names: readonly string[];
+  /** Those of its names that have `whenCancelled`. */
+  readonly cancelNames: readonly string[];
   readonly pollIntervalMs: number;
   /** Whether the worker is idle and wants to be notified. */
   readonly isWaiting: boolean;
@@ -25,9 +27,9 @@ export interface Registered {
 }
 
 const registerText = `
-  insert into {workers} as worker (id, queues, names, poll_interval_ms, waiting, started_at, seen_at)
-  values ($worker, $queues::text::text[], $names::text::text[], $poll_interval_ms::int, $waiting::boolean,
-    statement_timestamp(), statement_timestamp())
+  insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
+  values ($worker, $queues::text::text[], $names::text::text[], $cancel_names::text::text[], $poll_interval_ms::int,
+    $waiting::boolean, statement_timestamp(), statement_timestamp())
   on conflict (id) do update set queues = excluded.queues, waiting = excluded.waiting, seen_at = excluded.seen_at
   returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
     (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($served::text::text[])) as paused`;
@@ -62,6 +64,7 @@ export function workerRow(tables: TableNames): {
           served: textList(registration.served),
           queues: textList(registration.queues),
           names: textList(registration.names),
+          cancel_names: textList(registration.cancelNames),
           poll_interval_ms: registration.pollIntervalMs,
           waiting: registration.isWaiting,
           channel: tables.channel,

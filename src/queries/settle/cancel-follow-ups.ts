@@ -31,10 +31,10 @@ import { wakeForSettled } from "./wake-for-settled.js";
 /** The payload of a notification for all workers: a job was cancelled. */
 export const CANCELLED = "cancelled";
 
-/** SQL that notifies the workers, if one of them serves one of these jobs. `names` is a query. */
+/** SQL that notifies the workers, if one of them follows up the cancels of one of these names. `names` is a query. */
 export const tellOfCancels = (names: string): string => `(
   select count(pg_notify('{channel}', '${CANCELLED}'))
-  from (select from {workers} where ${IS_ALIVE} and names && array(${names}) limit 1) as worker
+  from (select from {workers} where ${IS_ALIVE} and cancel_names && array(${names}) limit 1) as worker
 )`;
 
 /** A registration expires so long after the last worker that had the option. Workers renew it once a day. */
@@ -90,12 +90,17 @@ export async function findAwaiting(
 
 const NAMES = "unnest($cancel_names::text::text[]) as given (name)";
 
-/** The jobs that await their follow-up, the oldest of each name first. */
+/**
+ * The jobs that await their follow-up, the oldest of each name first.
+ *
+ * The name is compared as a range, so that only the index of such jobs has this order. With `=`, the planner may take
+ * the index of all ended jobs, and read each cancelled one.
+ */
 const awaiting = (columns: string, fits: string, limit: string): string => `
   select found.* from ${NAMES} cross join lateral (
     select ${columns} from {jobs} as job
-    where job.name = given.name and ${awaitsFollowUp("job", "given.name")} and ${fits}
-    order by job.finished_at limit ${limit}
+    where job.name >= given.name and job.name <= given.name and ${awaitsFollowUp("job", "given.name")} and ${fits}
+    order by job.name, job.finished_at limit ${limit}
   ) as found
   limit ${limit}`;
 

@@ -183,9 +183,11 @@ const writes = ({
       attempts = greatest(attempts - 1, 0), lease_until = null, locked_by = null${withProgress(keepsProgress)}
     where ${locked("wait")}`,
   // It goes behind the due jobs. Its keys and the hash of its input stay those of the enqueue.
+  // A cancelled job keeps the payload of the round that has run.
   restart: `
     update only {jobs} as job
-    set ${queuedOrCancelled}, payload = ${own("payload")}, payload_version = default,
+    set ${queuedOrCancelled},
+      payload = case when cancel_requested_at is null then ${own("payload")} else payload end, payload_version = default,
       available_at = ${inTimeWithSteps("", "statement_timestamp()")},
       attempts = 0, expired_leases = 0, lease_until = null, locked_by = null${withProgress(keepsProgress)}
     where ${locked("restart")}`,

@@ -52,7 +52,7 @@ export interface StoredStep {
   readonly error?: Pick<StoredCause, "name" | "message" | "code">;
   /** How often a step with options was tried: before this pause, or before it failed for good. */
   readonly attempts?: number;
-  /** True if the wait has lost a `step.race`. Its jobs run on. */
+  /** True if the wait or the pause has lost a `step.race`. Its jobs run on. */
   readonly hasLost?: boolean;
   /** True if the wait was closed because the function no longer reaches it. */
   readonly isUnreached?: boolean;
@@ -107,9 +107,9 @@ const childList = (children: string): string => `(
 export const STEP_NAME =
   "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";
 
-/** SQL for whether a row is a wait that has lost a race, or is no longer reached. */
+/** SQL for whether a row is a wait or a pause that has lost a race, or is no longer reached. */
 export const HAS_LOST =
-  "(kind in ('sleep', 'message', 'jobs') and ended_at is not null and position is null)";
+  "(kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)";
 
 /** So much is listed of an error's message: a job may have thousands. */
 const MESSAGE_LENGTH = 500;
@@ -118,7 +118,7 @@ const MESSAGE_LENGTH = 500;
 const extras = `json_strip_nulls(case
   when kind in ('error', 'retry') then json_build_object('attempts', value -> 'attempts', 'error', json_build_object(
     'name', value #> '{error,name}', 'message', left(value #>> '{error,message}', ${MESSAGE_LENGTH}), 'code', value #> '{error,code}'
-  ))
+  ), 'hasLost', nullif(${HAS_LOST}, false))
   when ${HAS_LOST} and races_lost is null then json_build_object('isUnreached', true)
   when ${HAS_LOST} then json_build_object('hasLost', true)
 end)`;
@@ -126,14 +126,14 @@ end)`;
 const HAS_VALUE = "kind in ('step', 'message')";
 
 /**
- * The rows that are listed. A pause counts until it is over. An error is open only after a requeue of 0.2.0, which has
- * taken it back. A wait that has lost comes behind what had ended by then.
+ * The rows that are listed. A pause counts unless its time has ended it. An error is open only after a requeue of 0.2.0,
+ * which has taken it back. A wait that has lost comes behind what had ended by then.
  */
 const listed = `
   select *, coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
   from {steps} as step
   where job_id = $job_id::bigint and ${isOwnStep("step")} and (ended_at is null or not $only_open::boolean)
-    and case kind when 'start' then false when 'retry' then ended_at is null when 'error' then ended_at is not null else true end`;
+    and case kind when 'start' then false when 'retry' then position is null when 'error' then ended_at is not null else true end`;
 
 const text = `
   select json_build_object(

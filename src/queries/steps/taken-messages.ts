@@ -31,6 +31,13 @@ export const messagesSince = (jobId: string): string => `greatest(
   (select started_at from {steps} where job_id = ${jobId} and kind = 'start')
 )`;
 
+/** SQL for the `value` of a job's `start` row. */
+export const startValue = (jobId: string): string =>
+  `(select value from {steps} where job_id = ${jobId} and kind = 'start')`;
+
+/** SQL for whether a job's function has restarted. Only a restart makes a mark, and each requeue keeps it. */
+export const hasRestarted = (jobId: string): string => `(${startValue(jobId)} ? 'mark') is true`;
+
 /**
  * SQL for the `value` of a job's next `start` row, if a requeue deletes some of its steps: the present value, and the
  * messages that these have taken.
@@ -45,10 +52,10 @@ export const withTaken = (jobId: string, stepIds: string): string => `(
       where job_id = ${jobId} and message_id is not null and id in (${stepIds}) group by 1
     ) as deleted
   ))
-  from (select coalesce((select value from {steps} where job_id = ${jobId} and kind = 'start'), '{}') as value) as present
+  from (select coalesce(${startValue(jobId)}, '{}') as value) as present
 )`;
 
-/** The `start` rows so far. Without a mark that has passed, no id is final. */
+/** The `start` rows so far, of the jobs that are not cancelled. Without a mark that has passed, no id is final. */
 const earlier = `
   restart_earlier as materialized (
     select job.id as job_id, job.created_at, job.received, start.started_at, start.value,
@@ -59,6 +66,7 @@ const earlier = `
     left join lateral (
       select started_at, value from {steps} where job_id = job.id and kind = 'start' limit 1
     ) as start on true
+    where job.status = 'queued'
   )`;
 
 /** The entries that have ids, from earlier rounds or from this one. */
@@ -109,14 +117,16 @@ const mark = `
 
 /**
  * The parts that replace the steps of each job of the part `restart_job` by a `start` row. That part has `id`,
- * `created_at`, `started_at`, and `received` as in `Restart`.
+ * `status`, `created_at`, `started_at`, and `received` as in `Restart`.
+ *
+ * A job that ends as cancelled keeps its steps, since its follow-up may have to undo them.
  */
 export const restartParts = `
   ${earlier}, ${listed}, ${raised},
   restart_deleted as (
     delete from {steps} where id = any(array(
-      select step.id from restart_job as job
-      cross join lateral (select id from {steps} where job_id = job.id offset 0) as step
+      select step.id from restart_earlier as job
+      cross join lateral (select id from {steps} where job_id = job.job_id offset 0) as step
     ))
   ),
   restart_started as (

@@ -1,12 +1,13 @@
 import { announceRest } from "../../queries/server/announce-rest.js";
 import { workerRow } from "../../queries/server/register-worker.js";
+import { namesWithWhenCancelled } from "../attempt/follow-up.js";
 import type { RunOptions } from "../run-options.js";
 import type { Arrivals } from "./arrivals.js";
 import type { PausedQueues } from "./paused-queues.js";
 import { createWakeUp, type WakeUp, type WakeUpOptions } from "./wake-up.js";
 
 export interface WorkerWakeUpOptions
-  extends Pick<RunOptions, "workerId" | "tables" | "names" | "settings">,
+  extends Pick<RunOptions, "workerId" | "tables" | "jobs" | "names" | "settings">,
     Pick<
       WakeUpOptions,
       | "connection"
@@ -36,6 +37,7 @@ export function createWorkerWakeUp(options: WorkerWakeUpOptions): WakeUp | undef
       workerId,
       served: settings.queues,
       names,
+      cancelNames: namesWithWhenCancelled(options.jobs, names),
       // Enqueues of jobs that are due before its next poll notify a worker.
       pollIntervalMs: settings.databaseSleepMs ?? settings.pollIntervalMs,
     },

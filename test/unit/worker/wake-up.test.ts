@@ -22,7 +22,13 @@ const options: WakeUpOptions = {
   channel: "channel",
   openQueues: () => ["default"],
   onPaused: () => undefined,
-  registration: { workerId: "w", served: ["default"], names: ["note"], pollIntervalMs: 60_000 },
+  registration: {
+    workerId: "w",
+    served: ["default"],
+    names: ["note"],
+    cancelNames: [],
+    pollIntervalMs: 60_000,
+  },
   register: async () => ({ isListening: true, paused: [] }),
   unregister: async () => undefined,
   announceRest: async () => true,
@@ -103,7 +109,13 @@ test("hears which job was enqueued, and in which queue, where one was", async ()
       },
     },
     openQueues: () => ["two words"],
-    registration: { workerId: "w", served: ["two words"], names: [], pollIntervalMs: 60_000 },
+    registration: {
+      workerId: "w",
+      served: ["two words"],
+      names: [],
+      cancelNames: [],
+      pollIntervalMs: 60_000,
+    },
     onWake: (job) => void told.push(job),
   });
   wakeUp.start();
@@ -135,6 +147,7 @@ test("leaves a paused queue out of its row, puts it back, and polls closely then
       workerId: "w",
       served: ["mails", "reports"],
       names: [],
+      cancelNames: [],
       pollIntervalMs: 60_000,
     },
     async register(_, { queues }) {
