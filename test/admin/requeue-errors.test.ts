@@ -159,7 +159,12 @@ describe("a requeue", () => {
           .then(() => Promise.reject(new FailJob("Late."))),
       ]),
     );
-    await shop.drain(true);
+    // The hour is over. The wait keeps its length, with which it begins again.
+    await room.rows(
+      "update queue_steps set started_at = now() - interval '1 hour', due_at = now() where kind = 'message'",
+    );
+    await room.rows("update queue_jobs set available_at = now()");
+    await shop.drain();
     expect(await shop.requeueAll()).toEqual([{ id, answer: "requeued" }]);
     expect(shop.effects).toEqual(["try card"]);
     const { steps } = await admin.listSteps(room.db, id);
