@@ -34,6 +34,13 @@ const take = ({ step }: Context, name: string, failures = 0) => step(name, call(
 const nap = ({ step }: Context, name = "nap") => step.sleep(name, { seconds: 0.001 });
 const cardOrInvoice = (context: Context) =>
   take(context, "card", 1).catch(() => take(context, "invoice"));
+async function withLast(first: Promise<unknown>, last: () => Promise<unknown>): Promise<unknown> {
+  try {
+    return await first;
+  } finally {
+    await last();
+  }
+}
 const repeated = () => app.room.spy.all("step.repeated").map(({ step }) => step);
 
 async function run(flow: Flow): Promise<unknown> {
@@ -220,7 +227,7 @@ describe("an error that ends the attempt is tried again, with a warning if the f
 
   test("its copy costs no attempt", async () => {
     await using _worker = await app.start((context) =>
-      take(context, "card", 1).finally(() => nap(context)),
+      withLast(take(context, "card", 1), () => nap(context)),
     );
     expect(await app.result(await app.add())).toBe("card");
   });
@@ -268,7 +275,7 @@ describe("an error that ends the attempt is tried again, with a warning if the f
 
   test("the job fails in the end, and names the step", async () => {
     await using _worker = await app.start((context) =>
-      take(context, "card", 99).finally(() => take(context, "log")),
+      withLast(take(context, "card", 99), () => take(context, "log")),
     );
     expect(await app.error(await app.add("ada", "retried"))).toMatchObject({ step: "card" });
     expect(log.join(" ")).toBe("card log card card");

@@ -115,6 +115,29 @@ describe("step.race", () => {
     expect([first, fails.mock.calls.length, await openWaits()]).toEqual(["limit", 2, []]);
   });
 
+  test.for([[undefined], [{ maxAttempts: 1 }]])(
+    "a loser that fails during the fallback is not tried by a requeue, with options %j",
+    async ([options]) => {
+      const gate = createGate();
+      const card = vi.fn<() => Promise<never>>(() =>
+        gate.opened.then(() => Promise.reject(new Error("No."))),
+      );
+      await using _worker = await app.start(async ({ step }) => {
+        await step.race([step("card", card, options as never), step.sleep("limit", SOON)]);
+        return step("invoice", async () => {
+          if (app.room.spy.all("job.failed").length > 0) return "invoice";
+          gate.open();
+          await app.room.spy.next("step.errored").then(() => pause(10));
+          throw new Error("Not now.");
+        });
+      });
+      const id = await app.add();
+      await app.error(id);
+      await admin.requeue(app.room.db, id);
+      expect([await app.result(id), card.mock.calls.length]).toEqual(["invoice", 1]);
+    },
+  );
+
   test("has the same winner if its steps are over before it begins", async () => {
     const winners = new Set<string>();
     await run(async ({ step }) => {
@@ -190,6 +213,7 @@ test("a step in `finally` is taken before a restart", async () => {
   const log: string[] = [];
   await run(async ({ step, payload }) => {
     try {
+      // oxlint-disable-next-line typescript/return-await -- With `await`, the restart would come before `finally`.
       return payload === "ada" ? step.restart("ben") : null;
     } finally {
       await step("unlock", () => log.push(payload));
@@ -242,7 +266,10 @@ describe("the next step knows", () => {
 
   test("of a child's end", async () => {
     const gate = createGate();
-    const endChild = () => Promise.all([gate.open(), app.room.spy.next("job.done")]);
+    const endChild = () => {
+      gate.open();
+      return app.room.spy.next("job.done");
+    };
     const flow = untilStopped(({ step }) => step.job("child", "x"), endChild);
     expect(await run(flow, () => gate.opened.then(() => null))).toBe(3);
   });

@@ -18,7 +18,7 @@ export interface NewError {
   /** The highest position that the function had got when it took the step. */
   readonly afterPosition?: number | undefined;
   readonly value: unknown;
-  /** Whether it is the last failure of a step with options. */
+  /** Whether it is the last failure of a step with options, to which a requeue may give new tries. */
   readonly isFinal: boolean;
   /** How long ago the step's function began and threw, in milliseconds. */
   readonly startedAgoMs: number;

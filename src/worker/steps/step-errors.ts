@@ -38,6 +38,7 @@ export interface StoredFailure {
 /** An error of a step, as this run has met it. */
 interface Thrown {
   readonly step: string;
+  readonly interest: Interest;
   /** The name of its row. A loop may take one step again and again, so each error has its number. */
   readonly row: string;
   readonly position: number;
@@ -71,6 +72,9 @@ const WHY_REPEATED = {
 const WHY_KEPT = `The function threw an error of its own right after that of a later step, so only that step runs again. If this one should too, throw an AggregateError of both errors. ${REMEDY}`;
 
 const isFinal = ({ attempts }: Thrown): boolean => attempts !== undefined;
+
+/** Whether an error is stored even if no step follows it. Nobody wants another try of a step that has lost a race. */
+const stays = (thrown: Thrown): boolean => isFinal(thrown) || thrown.interest.isLost;
 
 /** Whether the function took another step after the error. */
 const wentOn = ({ step, next }: Thrown): boolean =>
@@ -189,7 +193,8 @@ export class StepErrors {
         ? errorOf(copy, this.#parts.errorClasses, () => this.#noteMiss(row))
         : this.#finalError(step, attempts, copy);
     const { position } = stored;
-    return this.#give(interest, {
+    return this.#give({
+      interest,
       step,
       row,
       position,
@@ -219,7 +224,8 @@ export class StepErrors {
     const { errorClasses } = this.#parts;
     const copy = copyError(thrown, errorClasses);
     const error = attempts === undefined ? thrown : this.#finalError(step, attempts, copy);
-    return this.#give(interest, {
+    return this.#give({
+      interest,
       step,
       row: this.#nextRow(step),
       position: this.#order.ofError(),
@@ -240,9 +246,9 @@ export class StepErrors {
     return this.#change(() => true, []);
   }
 
-  /** Stores only final failures, since the function is at its end. If its result or its commit is refused, the other steps get their retry. */
+  /** Stores only final failures and those of losers, since the function is at its end. If its result or its commit is refused, the other steps get their retry. */
   storeFinal(): Promise<void> {
-    return this.#change(isFinal, []);
+    return this.#change(stays, []);
   }
 
   /**
@@ -277,7 +283,7 @@ export class StepErrors {
     const meant = this.#thrown.filter((each) => chain.has(each.error) && !isFinal(each));
     // A step that has succeeded since would not run again, and the function would miss its errors.
     const handled = this.#thrown.filter(
-      (each) => each.isStored && !isFinal(each) && !this.#steps.ended(idOf("step", each.step)),
+      (each) => each.isStored && !stays(each) && !this.#steps.ended(idOf("step", each.step)),
     );
     const hasTriedNothing = this.#thrown.every(({ ranMs }) => ranMs === undefined);
     const none: Blame = { mayBeAccident: false, isOwedTry: false, forget: () => this.storeFinal() };
@@ -338,11 +344,11 @@ export class StepErrors {
     return new StepFailedError(step, attempts, errorOf(copy, this.#parts.errorClasses));
   }
 
-  async #give(interest: Interest, thrown: Thrown): Promise<never> {
+  async #give(thrown: Thrown): Promise<never> {
     const { step, position, isStored, unlistedClass } = thrown;
     this.#counts.set(step, (this.#counts.get(step) ?? 0) + 1);
     await this.#order.turn(position, true);
-    interest.position = position - 0.5;
+    thrown.interest.position = position - 0.5;
     ofAttempts.set(this.#held, this);
     this.#thrown.push(thrown);
     this.#inHand = thrown;
@@ -360,7 +366,7 @@ export class StepErrors {
 
   #forget(some: readonly Thrown[]): Promise<void> {
     const forgotten = some.filter((each) => !isFinal(each));
-    return this.#change(isFinal, forgotten);
+    return this.#change(stays, forgotten);
   }
 
   /** A final failure takes the place of its step's pause. */
@@ -443,5 +449,5 @@ function rowOf(thrown: Thrown): NewError {
   };
   const nowMs = monotonicMs();
   const times = { startedAgoMs: nowMs - from, endedAgoMs: nowMs - until };
-  return { name, position, value, isFinal: isFinal(thrown), ...times };
+  return { name, position, value, isFinal: isFinal(thrown) && !thrown.interest.isLost, ...times };
 }

@@ -23,6 +23,9 @@ export const mostValueBytes = (maxPayloadBytes: number): number =>
 export const IGNORED_ADVICE =
   "The run had ended before this. While a wait is open, even one that has lost a race, await only steps and commit.";
 
+export const AFTER_RESTART_ADVICE =
+  "The restart had ended the run before this. For steps in finally, write return step.restart(…) without await.";
+
 /** A mistake in the use of steps. It fails the job at once, since each further attempt would repeat it. */
 export const misused = (message: string): QueueError => new QueueError("STEP_MISUSED", message);
 

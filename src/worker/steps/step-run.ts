@@ -15,6 +15,7 @@ import { createRunWork } from "./run-work.js";
 import { StepErrors, type StepErrorsParts } from "./step-errors.js";
 import { type Interest, raceSteps, StepPromises } from "./step-promises.js";
 import {
+  AFTER_RESTART_ADVICE,
   checkStepName,
   IGNORED_ADVICE,
   inside,
@@ -380,8 +381,9 @@ export class StepRun {
 
   #tellIgnored(step: string): void {
     const attempt = eventAttempt(this.#held);
+    const advice = this.#restart === undefined ? IGNORED_ADVICE : AFTER_RESTART_ADVICE;
     if (this.#refusals === 0)
-      this.#parts.emit?.({ type: "step.ignored", ...attempt, step, advice: IGNORED_ADVICE });
+      this.#parts.emit?.({ type: "step.ignored", ...attempt, step, advice });
   }
 
   /** Tells the caller of a step that it does not begin. The turn of the event loop lets others run beside a loop that catches this. */
