@@ -324,6 +324,17 @@ test("an error leaves no `finally` out, and no limiter full", async () => {
   expect([left, limit.activeCount, log.length]).toEqual([20, 0, 11]);
 });
 
+test("no warning comes of a step that a limiter begins while an error is on its way out", async () => {
+  const limit = pLimit(1);
+  await run(async (context) => {
+    const all = Promise.all(
+      ["a", "b"].map((name) => limit(() => take(context, name, name === "a" ? 1 : 0))),
+    );
+    return all.catch((error) => Promise.resolve().then(() => Promise.reject(error)));
+  });
+  expect([log.join(" "), repeated()]).toEqual(["a b a", []]);
+});
+
 describe("a step with options", () => {
   const backoff = { seconds: 0.001 };
 

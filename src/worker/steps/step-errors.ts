@@ -277,8 +277,10 @@ export class StepErrors {
    * - If that is a step's error, or is caused by one: those of that step, and of steps that were taken after it.
    * - If it is the function's own: all. It may stand for any of them, as in `if (failures > 0) throw`.
    * - If it is another failure, or follows one at once: none.
+   *
+   * @param lastGiven The position of the last value that the function had got when it threw.
    */
-  blame(error: unknown): Blame {
+  blame(error: unknown, lastGiven: number): Blame {
     const chain = chainOf(error);
     const meant = this.#thrown.filter((each) => chain.has(each.error) && !isFinal(each));
     // A step that has succeeded since would not run again, and the function would miss its errors.
@@ -288,7 +290,7 @@ export class StepErrors {
     const hasTriedNothing = this.#thrown.every(({ ranMs }) => ranMs === undefined);
     const none: Blame = { mayBeAccident: false, isOwedTry: false, forget: () => this.storeFinal() };
     if (meant.length > 0) {
-      const forget = (): Promise<void> => this.#forget(this.#behind(meant, handled));
+      const forget = (): Promise<void> => this.#forget(this.#behind(meant, handled, lastGiven));
       return { ...none, isOwedTry: hasTriedNothing, forget };
     }
     const isOther = this.#hasJustFailed || [...chain].some((each) => this.#others.has(each));
@@ -305,12 +307,19 @@ export class StepErrors {
   }
 
   /** The errors that go with those that the function has thrown on. */
-  #behind(meant: readonly Thrown[], handled: readonly Thrown[]): readonly Thrown[] {
+  #behind(
+    meant: readonly Thrown[],
+    handled: readonly Thrown[],
+    lastGiven: number,
+  ): readonly Thrown[] {
     const steps = new Set(meant.map(({ step }) => step));
     const first = this.#thrown.indexOf(meant[0] as Thrown);
     const later = handled.filter((each) => each.takenAfter > first && !steps.has(each.step));
-    for (const thrown of meant.filter((each) => each.isStored && wentOn(each)))
-      this.#warn(thrown.step, WHY_REPEATED[this.#wentOtherWay(thrown) ? "otherWay" : "rethrown"]);
+    for (const thrown of meant.filter((each) => each.isStored && wentOn(each))) {
+      if (this.#wentOtherWay(thrown)) this.#warn(thrown.step, WHY_REPEATED.otherWay);
+      // A limiter begins its next step while the error is on its way out. The function has not gone on by that.
+      else if (thrown.position < lastGiven) this.#warn(thrown.step, WHY_REPEATED.rethrown);
+    }
     return [
       ...this.#thrown.filter(({ step }) => steps.has(step)),
       ...this.#warnOfAll(later, WHY_REPEATED.laterError),

@@ -96,6 +96,7 @@ export class StepRun {
   #restart: Promise<unknown> | undefined;
   #beginRestart: (() => void) | undefined;
   #handlerEnd: HandlerEnd | undefined;
+  #lastGivenAtEnd: number | undefined;
   #ending: Ending | undefined;
   #unwinding: NodeJS.Timeout | undefined;
   #refusals = 0;
@@ -284,6 +285,7 @@ export class StepRun {
       this.#tellIgnored("return");
     if (end === "returned") this.#beginRestart?.();
     this.#handlerEnd = end;
+    this.#lastGivenAtEnd ??= this.order.lastGiven();
     this.waits.stop();
     clearInterval(this.#unwinding);
     if (this.#restart !== undefined) await this.#restart;
@@ -325,7 +327,7 @@ export class StepRun {
    * retried as it is. Only if the function throws again are its handled errors to blame.
    */
   async #endOfHandlerError(error: unknown, judge: Judge): Promise<Outcome> {
-    const blame = this.errors.blame(error);
+    const blame = this.errors.blame(error, this.#lastGivenAtEnd ?? this.order.lastGiven());
     const isFirst = this.#held.job.attempts === 1;
     const isLast = this.attempts.isLastFor(error);
     if (isLast) this.#held.useUpAttempts();
