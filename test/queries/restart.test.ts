@@ -98,17 +98,17 @@ test("an attempt that has lost its job restarts nothing", async () => {
   await hear();
   expect(await restart({}, "1", stale)).toBe("lost");
   expect(await rows("select payload, kind from queue_jobs, queue_steps")).toEqual([
-    { payload: 0, kind: "message" },
+    { payload: 0, attempts: 1, kind: "message" },
   ]);
 });
 
-test("a job that was asked to end is cancelled, and keeps its steps and its payload", async () => {
+test("a job that was asked to end is cancelled, and keeps its steps, its payload and its attempts", async () => {
   await hear();
   await rows("update queue_jobs set cancel_requested_at = now()");
   expect(await restart()).toBe("cancelled");
-  expect(await rows("select status, payload, kind from queue_jobs, queue_steps")).toEqual([
-    { status: "cancelled", payload: 0, kind: "message" },
-  ]);
+  expect(await rows("select status, payload, attempts, kind from queue_jobs, queue_steps")).toEqual(
+    [{ status: "cancelled", payload: 0, kind: "message" }],
+  );
 });
 
 test("a message that a wait had taken and the function never got is heard in the next round", async () => {

@@ -155,6 +155,10 @@ const queuedOrCancelled = `
   outcome = case when cancel_requested_at is not null then 'cancelled' end,
   finished_at = case when cancel_requested_at is not null then statement_timestamp() end`;
 
+/** A job that is cancelled in place of its restart stays as its last round has left it. */
+const unlessCancelled = (column: string, value: string): string =>
+  `${column} = case when cancel_requested_at is null then ${value} else ${column} end`;
+
 const writes = ({
   keepsJournal,
   keepsResults,
@@ -187,9 +191,10 @@ const writes = ({
   restart: `
     update only {jobs} as job
     set ${queuedOrCancelled},
-      payload = case when cancel_requested_at is null then ${own("payload")} else payload end, payload_version = default,
+      ${unlessCancelled("payload", own("payload"))}, ${unlessCancelled("payload_version", "1")},
+      ${unlessCancelled("attempts", "0")}, ${unlessCancelled("expired_leases", "0")},
       available_at = ${inTimeWithSteps("", "statement_timestamp()")},
-      attempts = 0, expired_leases = 0, lease_until = null, locked_by = null${withProgress(keepsProgress)}
+      lease_until = null, locked_by = null${withProgress(keepsProgress)}
     where ${locked("restart")}`,
   leave: `
     update only {jobs} as job

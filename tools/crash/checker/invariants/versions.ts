@@ -172,7 +172,8 @@ function isLegalLoss(old: AuditedRow, now: AuditedRow): boolean {
 /** A restart ends the attempt, and gives the job all its attempts again. */
 const isLegalRestart = (old: AuditedRow, now: AuditedRow): boolean =>
   old.status === "running" &&
-  now.status === (old.isUnwanted ? "cancelled" : "queued") &&
+  now.status === "queued" &&
+  !old.isUnwanted &&
   now.round === old.round + 1 &&
   now.version === old.version &&
   now.attempts === 0;
