@@ -98,7 +98,7 @@ test("an attempt that has lost its job restarts nothing", async () => {
   await hear();
   expect(await restart({}, "1", stale)).toBe("lost");
   expect(await rows("select payload, kind from queue_jobs, queue_steps")).toEqual([
-    { payload: 0, attempts: 1, kind: "message" },
+    { payload: 0, kind: "message" },
   ]);
 });
 
@@ -107,7 +107,7 @@ test("a job that was asked to end is cancelled, and keeps its steps, its payload
   await rows("update queue_jobs set cancel_requested_at = now()");
   expect(await restart()).toBe("cancelled");
   expect(await rows("select status, payload, attempts, kind from queue_jobs, queue_steps")).toEqual(
-    [{ status: "cancelled", payload: 0, kind: "message" }],
+    [{ status: "cancelled", payload: 0, attempts: 1, kind: "message" }],
   );
 });
 
