@@ -6,7 +6,7 @@ import { gatherChildEnds, valueText } from "./child-ends.js";
 import { childCount } from "./child-ids.js";
 import { type EndedStep, readEndedSteps } from "./load-steps.js";
 import { openChildOf } from "./open-children.js";
-import { UNHEARD_MESSAGES } from "./unheard-messages.js";
+import { UNHEARD_MESSAGES } from "./taken-messages.js";
 import { heldForStep } from "./write-step.js";
 
 /** The first message that each wait may take. If two wait for the same, the earlier wait takes the earlier message. */

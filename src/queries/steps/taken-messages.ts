@@ -13,17 +13,16 @@
 const entryName = (step: string): string => `jsonb_build_array(${step}.message, ${step}.key)::text`;
 
 /** SQL for the entry for the wait `step`; null if earlier rounds have taken no such message. */
-export const takenEntry = (jobId: string, step: string): string => `(
+const takenEntry = (jobId: string, step: string): string => `(
   select start.value -> 'taken' -> ${entryName(step)} from {steps} as start
   where start.job_id = ${jobId} and start.kind = 'start'
 )`;
 
 /** SQL for the id up to which the messages of an entry are dealt with. */
-export const takenUpTo = (entry: string): string => `coalesce((${entry} ->> 'upTo')::bigint, 0)`;
+const takenUpTo = (entry: string): string => `coalesce((${entry} ->> 'upTo')::bigint, 0)`;
 
 /** SQL for the later ids of an entry, as a set. */
-export const takenIds = (entry: string): string =>
-  `jsonb_array_elements_text(${entry} -> 'ids')::bigint`;
+const takenIds = (entry: string): string => `jsonb_array_elements_text(${entry} -> 'ids')::bigint`;
 
 /** SQL for the time since when messages count for a job. */
 export const messagesSince = (jobId: string): string => `greatest(
@@ -136,3 +135,16 @@ export const restartParts = `
       jsonb_build_object('taken', coalesce((${taken}), '{}'), 'mark', ${mark})
     from restart_earlier as job
   )`;
+
+/**
+ * SQL for the messages that `wait` of the job `$id` may take: those of its name and key that were sent in time, and that
+ * no other wait of the job has taken, in this round or in an earlier one.
+ */
+export const UNHEARD_MESSAGES = `
+  select id, value, sent_at from {messages} as message
+  where message.name = wait.message and message.key = wait.key and message.sent_at >= (select ${messagesSince("$id::bigint")})
+    and message.id > ${takenUpTo(takenEntry("$id::bigint", "wait"))}
+    and message.id not in (
+      select message_id from {steps} where job_id = $id::bigint and message_id is not null
+      union all select ${takenIds(takenEntry("$id::bigint", "wait"))}
+    )`;

@@ -6,7 +6,7 @@ import { mayHaveSteps } from "../key-time.js";
 import { inStepTime } from "../step-time.js";
 import { template } from "../template.js";
 import { openChildOf } from "./open-children.js";
-import { UNHEARD_MESSAGES } from "./unheard-messages.js";
+import { UNHEARD_MESSAGES } from "./taken-messages.js";
 
 /** What is written of a step: that it has ended, or that the job waits for it. */
 export interface NewStep {
