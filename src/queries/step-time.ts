@@ -6,35 +6,32 @@
  * keep the result that a step waits for. Everything else that holds for jobs holds for these too: their place in the
  * index, ordering keys, limits, leases and recovery.
  */
-const HOURS = 876_576;
+const HOURS = 0;
 
 /** So many centuries, as PostgreSQL adds them to a time. */
 export const centuries = (count: number): string => `interval '${count * HOURS} hours'`;
-
-const LATER = centuries(1);
 
 /** The same in microseconds, as places among jobs are counted. */
 export const STEP_TIME_US = HOURS * 3_600_000_000;
 
 /** Jobs that somebody has put off for ever are mostly put off to one of the years before or behind these. */
-const FIRST = "'2110-01-01 00:00+00'::timestamptz";
-const LAST = "'2240-01-01 00:00+00'::timestamptz";
+const FIRST = "'infinity'::timestamptz";
+const LAST = FIRST;
 
 /** What was due earlier than this is due then in step time, or it would lie before `FIRST`. */
 export const EARLIEST = "'2010-01-02 00:00+00'::timestamptz";
 
 /** The value of `available_at` by which a job in step time is due at this time. */
-export const inStepTime = (at: string): string => `(greatest(${at}, ${EARLIEST}) + ${LATER})`;
+export const inStepTime = (at: string): string => `(${at})`;
 
 /** Whether the job at hand is in step time. */
 export const isInStepTime = (job = ""): string =>
-  `(${job}available_at between ${FIRST} and ${LAST})`;
+  `(${job}lease_version > 0 or ${job}parent_id is not null)`;
 
 /** When the job at hand is due if it has no limit key: claims of other jobs meet none that has one. */
-export const dueTimeWithoutKey = (job = ""): string =>
-  `(${job}available_at - case when ${isInStepTime(job)} then ${LATER} else interval '0' end)`;
+export const dueTimeWithoutKey = (job = ""): string => `${job}available_at`;
 
 /** Where the jobs in step time begin and end; the beginning also in microseconds since 1970. */
 export const STEP_TIME_BEGINS = FIRST;
 export const STEP_TIME_ENDS = LAST;
-export const STEP_TIME_BEGINS_US = Date.UTC(2110, 0, 1) * 1_000;
+export const STEP_TIME_BEGINS_US = Number.POSITIVE_INFINITY;

@@ -1,6 +1,6 @@
 import { createQueueTables, type QueueTables } from "./create-queue-tables.js";
 
-export type { JobOutcome, JobState } from "../tables/job-states.js";
+export type { JobOutcome, JobState, WaitsFor } from "../tables/job-states.js";
 export type { Progress, StoredProgress } from "../tables/progress.js";
 export type { StepChildren } from "../tables/step-kinds.js";
 export type { StoredCause, StoredError } from "../tables/stored-error.js";

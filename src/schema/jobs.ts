@@ -10,7 +10,12 @@ import {
   text,
   uniqueIndex,
 } from "drizzle-orm/pg-core";
-import { JOB_OUTCOMES, type JobOutcome, type JobState } from "../tables/job-states.js";
+import {
+  JOB_OUTCOMES,
+  type JobOutcome,
+  type JobState,
+  type WaitsFor,
+} from "../tables/job-states.js";
 import type { StoredProgress } from "../tables/progress.js";
 import type { StoredError } from "../tables/stored-error.js";
 import {
@@ -53,6 +58,10 @@ export type QueueJobsColumns = {
   inputHash: Bytes;
   orderingKey: Text;
   limitKey: Text;
+  lineCheckedAt: Instant;
+  waitsFor: Text<WaitsFor>;
+  oldLimitKey: Text;
+  unshiftedAt: Instant;
   holdsKey: ReturnType<typeof boolean>;
   sequenceNumber: BigInt53;
   parentId: BigInt53;
@@ -118,12 +127,25 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_failed_idx`)
       .on(job.queue, job.name, job.finishedAt, job.id)
       .where(sql`outcome = 'failed'`),
-    // The line of each limit key. Jobs that are due later are not in it: see `available_at` of jobs
-    // with a limit key in docs/schema.md.
+    // The line of each limit key: its due jobs. Jobs without a key have a line of their own.
+    index(`${tableName}_in_line_idx`)
+      .on(job.queue, job.priority, sql`coalesce(fair_key, '')`, job.name, job.availableAt, job.id)
+      .where(sql`available_at <= line_checked_at and finished_at is null and blockers < 1`),
+    // The jobs that join their line when they are due.
+    index(`${tableName}_before_line_idx`)
+      .on(job.queue, job.priority, job.availableAt, job.id)
+      .where(sql`available_at > line_checked_at and finished_at is null and blockers < 1`),
+    // Workers of 0.2.0 claim by it.
     index(`${tableName}_line_idx`)
-      .on(job.queue, job.priority, job.limitKey, job.name, job.availableAt, job.id)
+      .on(job.queue, job.priority, job.oldLimitKey, job.name, job.availableAt, job.id)
       .where(
         sql`limit_key is not null and finished_at is null and blockers < 1 and available_at > '2500-01-01 00:00+00'`,
+      ),
+    // Finds the rows that 0.2.0 has written in its own format.
+    index(`${tableName}_old_rows_idx`)
+      .on(job.finishedAt, job.id)
+      .where(
+        sql`length(limit_key) > 0 or (available_at >= '2110-01-01 00:00+00' and available_at < '2640-01-01 00:00+00' and available_at is distinct from unshifted_at)`,
       ),
     // Finds the failed job that holds an ordering key.
     index(`${tableName}_holder_idx`)
@@ -200,8 +222,8 @@ function jobsColumns() {
     result: json("result"),
     // What the handler reports. Of the attempt with the lease version `run`, so no claim clears it.
     progress: json("progress").$type<StoredProgress>(),
-    // Only so many jobs of a queue and limit key run at once. Null if the queue has no such limit.
-    limitKey: text("limit_key"),
+    // Where 0.2.0 keeps the limit key.
+    oldLimitKey: text("limit_key"),
     // True if the job holds its ordering key once it has failed, otherwise null.
     holdsKey: boolean("holds_key"),
     // The producer's number, by which the jobs of an ordering key run.
@@ -210,6 +232,14 @@ function jobsColumns() {
     replacedAt: instant("replaced_at"),
     // When a worker enqueued its `whenCancelled` job.
     followedUpAt: instant("followed_up_at"),
+    // Only so many jobs of a queue and limit key run at once.
+    limitKey: text("fair_key"),
+    // In a queue with `perKey`: the job stands in the line of its key if it was due at this time.
+    lineCheckedAt: instant("line_checked_at"),
+    // Why a queued job is not due. Null: it waits for its own `runAt`.
+    waitsFor: text("waits_for").$type<WaitsFor>(),
+    // A copy of `available_at` in the years in which 0.2.0 hides jobs. It marks the time as true.
+    unshiftedAt: instant("unshifted_at"),
   };
 }
 

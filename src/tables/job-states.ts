@@ -9,3 +9,6 @@ export const JOB_OUTCOMES = ["done", "failed", "cancelled"] as const satisfies J
 
 /** How a job ended. The column `outcome` holds it. */
 export type JobOutcome = (typeof JOB_OUTCOMES)[number];
+
+/** Why a queued job is not due yet, unless that is its own `runAt`. The column `waits_for` holds it. */
+export type WaitsFor = "retry" | "snooze" | "sleep" | "message" | "children";

@@ -1,5 +1,5 @@
-import { aside, dueInLine, INTO_LINE, inLine, KEY_TIME_BEGINS, keyInLine } from "../key-time.js";
-import { clock, given, open } from "./claim-parts.js";
+import { aside, dueInLine, IS_BEFORE_LINE, inLine, keyInLine, LINE_KEY } from "../key-time.js";
+import { clock, given } from "./claim-parts.js";
 import { PAUSED } from "./claim-request.js";
 import { expiredLeases, isNotHeldHere, mayRunAgain, takenParts } from "./scan.js";
 
@@ -23,7 +23,7 @@ const dueAside = (order: "" | " desc", condition = ""): string => `
     select job.id
     from request cross join lateral (
       select id from {jobs}
-      where ${open("request")} and available_at >= ${KEY_TIME_BEGINS} and available_at <= request.now_at
+      where ${IS_BEFORE_LINE} and queue = request.queue and priority = request.priority and available_at <= request.now_at
       order by available_at${order}, id${order} limit ${MOST_LINED}
       for no key update skip locked
     ) as job
@@ -34,9 +34,9 @@ const dueAside = (order: "" | " desc", condition = ""): string => `
  * way over the dead entries before it.
  */
 const nextKey = (key: string): string => `
-        select limit_key, name, available_at, id from {jobs}
-        where ${inLine("level.queue", "level.priority")} and limit_key > ${key}
-        order by limit_key, name, available_at, id limit 1`;
+        select ${LINE_KEY}, name, available_at, id from {jobs}
+        where ${inLine("level.queue", "level.priority")} and ${LINE_KEY} > ${key}
+        order by ${LINE_KEY}, name, available_at, id limit 1`;
 
 const roomOf = (key: string): string =>
   `greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> ${key})::int, 0))`;
@@ -86,13 +86,13 @@ export const partsInTurns = `
   last_due as materialized (${dueAside(" desc", ` and (select count(*) from first_due) >= ${MOST_LINED}`)}),
   -- The next claim sees them there.
   lined as (
-    update {jobs} set available_at = ${INTO_LINE}
+    update {jobs} set line_checked_at = statement_timestamp()
     where id = any(array(select id from first_due union select id from last_due))
     returning id
   ),
   per_key as materialized (
-    select coalesce(jsonb_object_agg(limit_key, number), '{}') as numbers
-    from (select limit_key, count(*) as number from running where limit_key is not null group by limit_key) as key
+    select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
+    from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
   ),
   found_in_line as materialized (
     -- When they are due, by which the claim tells whom it has passed over.
@@ -144,7 +144,7 @@ export const TURNS_NOTED = `, max_per_key = $per_key::int,
 /** What the answer tells of the keys. */
 export const TURNS_TOLD = `,
       'hasFullKeys', exists (
-        select from (select limit_key from running where limit_key is not null union all select key from candidate) as started
-        group by limit_key having count(*) >= $per_key::int
+        select from (select fair_key from running where fair_key is not null union all select key from candidate) as started
+        group by fair_key having count(*) >= $per_key::int
       ),
       'hasMore', exists (select from lined) or (select count(*) from found_in_line) > (select count(*) from candidate)`;

@@ -25,7 +25,7 @@ export const open = (of: string): string =>
 export const isServed = `(name in (select unnest($names::text::text[]))) is true{notJustTried}`;
 
 /** What makes a row claimable at all. */
-export const claimable = (of: string): string => `${open(of)} and ${isServed}`;
+export const claimable = (of: string): string => `${open(of)} and ${isServed} and fair_key is null`;
 
 const taken = `
   lease_version = lease_version + 1, locked_by = $worker,

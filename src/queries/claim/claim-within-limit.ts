@@ -33,7 +33,7 @@ interface Further {
 const NOTHING: Further = { ofRow: "", ofRunning: "", noted: "", told: "" };
 const OF_TURNS: Further = {
   ofRow: ", turns",
-  ofRunning: ", limit_key",
+  ofRunning: ", fair_key",
   noted: TURNS_NOTED,
   told: TURNS_TOLD,
 };

@@ -52,7 +52,7 @@ const FIELDS: readonly Field[] = [
   { name: "idempotencyKey", column: "idempotency_key", type: "text", feature: "keyed" },
   { name: "holdsKey", column: "holds_key", type: "boolean", feature: "ruled" },
   { name: "sequenceNumber", column: "sequence_number", type: "bigint", feature: "ruled" },
-  { name: "limitKey", column: "limit_key", type: "text", feature: "limited" },
+  { name: "limitKey", column: "fair_key", type: "text", feature: "limited" },
   { name: "traceContext", column: "trace_context", type: "jsonb", feature: "traced" },
   { name: "parentId", column: "parent_id", type: "bigint", feature: "child" },
 ];
@@ -124,8 +124,11 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
   );
   const row: Readonly<Record<string, string>> = {
     ...given,
-    available_at: availableAt(shape, dueAt, given["limit_key"] ?? "null"),
+    available_at: availableAt(shape, dueAt, given["fair_key"] ?? "null"),
     created_at: CREATED_AT,
+    ...(shape.includes("limited") && {
+      line_checked_at: `case when ${given["fair_key"]} is not null then statement_timestamp() end`,
+    }),
     ...(isOrdered && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
     }),

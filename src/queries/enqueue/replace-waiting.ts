@@ -62,9 +62,9 @@ export function replacedPart(
     priority: "waiting.priority",
     max_attempts: "waiting.max_attempts",
     available_at: isLimited
-      ? `(select ${availableAt(shape, "due.at", "waiting.limit_key")} from (select ${due} as at) as due)`
+      ? `(select ${availableAt(shape, "due.at", "waiting.fair_key")} from (select ${due} as at) as due)`
       : due,
-    ...(isLimited && { limit_key: "waiting.limit_key" }),
+    ...(isLimited && { fair_key: "waiting.fair_key" }),
     trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
     ...more,
   };

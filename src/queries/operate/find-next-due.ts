@@ -98,10 +98,10 @@ const limits = `
     where queue not in (${PAUSED})
   ),
   full_keys as materialized (
-    select jsonb_object_agg(served.queue || ' ' || key.limit_key, key.opens_at) as opens_at
+    select jsonb_object_agg(served.queue || ' ' || key.fair_key, key.opens_at) as opens_at
     from served cross join lateral (
-      select limit_key, min(lease_until) as opens_at ${runningOf("served")} and limit_key is not null
-      group by limit_key having count(*) >= served.per_key
+      select fair_key, min(lease_until) as opens_at ${runningOf("served")} and fair_key is not null
+      group by fair_key having count(*) >= served.per_key
     ) as key
   )`;
 
@@ -123,7 +123,7 @@ const jobsOfLine = (from: string, to: string): string => `
   select ${dueTime()} as due_at, name = any($names::text::text[]) as is_served, greatest(
     ${dueTime()}, lease_until,
     case when ${isUnreadable} then ${dueTime()} + $stays_away_ms::int * interval '1 millisecond' end,
-    case when ${isInKeyTime()} then ((select opens_at from full_keys) ->> (queue || ' ' || limit_key))::timestamptz end
+    case when ${isInKeyTime()} then ((select opens_at from full_keys) ->> (queue || ' ' || fair_key))::timestamptz end
   ) as at
   from {jobs}
   where queue = line.queue and priority = line.priority and finished_at is null and blockers = 0

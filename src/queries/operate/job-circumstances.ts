@@ -116,7 +116,7 @@ const text = `
           ${dueBefore(inStepTime("place.at"), STEP_TIME_BEGINS)}
         ) as earlier limit ${MOST_AHEAD}
       ) as earlier) as ahead,
-      ${mayHaveSteps()} or parent_id is not null as may_have_steps, ${isInKeyTime()} as has_limit_key
+      ${mayHaveSteps()} or parent_id is not null as may_have_steps, ${isInKeyTime()} as has_fair_key
     from {jobs} as job where id = $id::bigint
   ) as found`;
 
@@ -134,7 +134,7 @@ interface CircumstancesJson {
   readonly unreadable: { readonly since: number; readonly workers: number } | null;
   readonly ahead: number;
   readonly may_have_steps: boolean;
-  readonly has_limit_key: boolean;
+  readonly has_fair_key: boolean;
 }
 
 const ONLY_WAITS: StepsRequest = { onlyOpen: true, maxValueBytes: 0 };
@@ -159,7 +159,7 @@ export function jobCircumstances(
       head: json.head,
       holderId: json.holder_id,
       limit: json.within && { ...json.within, nextStartAt: instantOrNull(json.within.nextStartAt) },
-      key: json.has_limit_key ? await stateOfKey(executor, id) : null,
+      key: json.has_fair_key ? await stateOfKey(executor, id) : null,
       unreadable: json.unreadable && {
         ...json.unreadable,
         since: instant(json.unreadable.since),

@@ -19,18 +19,18 @@ export const MOST_COUNTED = 10_000;
 
 /** The jobs of a queue's row that still run, with their keys. */
 const running = (limited: string): string => `
-  select id, limit_key from {jobs}
+  select id, fair_key from {jobs}
   where id = any(array(select jsonb_array_elements_text(${limited}.running)::bigint))
-    and lease_until > statement_timestamp() and limit_key is not null`;
+    and lease_until > statement_timestamp() and fair_key is not null`;
 
 const stateText = `
   select to_json(found)::text as state from (
-    select job.limit_key as key, limited.max_per_key as "maxRunning",
-      (select coalesce(json_agg(id order by id), '[]') from (${running("limited")}) as started where limit_key = job.limit_key) as running,
+    select job.fair_key as key, limited.max_per_key as "maxRunning",
+      (select coalesce(json_agg(id order by id), '[]') from (${running("limited")}) as started where fair_key = job.fair_key) as running,
       (select count(*) from (
         select from generate_series(0, job.priority) as level(priority) cross join lateral (
           select from {jobs} as earlier
-          where ${keyInLine("job.queue", "level.priority::smallint", "job.limit_key")} and lease_until is null
+          where ${keyInLine("job.queue", "level.priority::smallint", "job.fair_key")} and lease_until is null
             and (level.priority < job.priority or (available_at, id) < (${lineTime("job.")}, job.id))
           order by name limit ${MOST_COUNTED}
         ) as earlier limit ${MOST_COUNTED}
@@ -66,19 +66,19 @@ const knownText = `
 
 const fullText = `
   select to_json(full_key)::text as key from (
-    select queue, limit_key as key, started as running, max_per_key as "maxRunning", (
+    select queue, fair_key as key, started as running, max_per_key as "maxRunning", (
       select count(*) from (
         select from generate_series(0, 9) as level(priority) cross join lateral (
           select from {jobs}
-          where ${keyInLine("full_key.queue", "level.priority::smallint", "full_key.limit_key")} and lease_until is null
+          where ${keyInLine("full_key.queue", "level.priority::smallint", "full_key.fair_key")} and lease_until is null
           order by name limit ${MOST_COUNTED}
         ) as waiting limit ${MOST_COUNTED}
       ) as waiting
     ) as waiting
     from (
-      select limited.queue, limited.max_per_key, started.limit_key, count(*) as started
+      select limited.queue, limited.max_per_key, started.fair_key, count(*) as started
       from {limits} as limited cross join lateral (${running("limited")}) as started
-      group by limited.queue, limited.max_per_key, started.limit_key having count(*) >= limited.max_per_key
+      group by limited.queue, limited.max_per_key, started.fair_key having count(*) >= limited.max_per_key
     ) as full_key
   ) as full_key
   where waiting > 0 order by waiting desc, queue, key limit $limit::int`;

@@ -83,7 +83,7 @@ export const storedJobColumns = `
  * next migration, so it cannot be named.
  */
 export const storedJobDetails = `
-  to_jsonb(job) ->> 'limit_key' as limit_key,
+  to_jsonb(job) ->> 'fair_key' as fair_key,
   to_jsonb(job) -> 'sequence_number' as sequence_number,
   payload, result, ${mayHaveSteps()} or parent_id is not null as has_steps, case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
@@ -124,7 +124,7 @@ interface DetailsJson extends JobJson {
   readonly result: unknown;
   readonly errors: readonly unknown[] | null;
   readonly has_steps: boolean;
-  readonly limit_key: string | null;
+  readonly fair_key: string | null;
   readonly sequence_number: number | null;
 }
 
@@ -134,7 +134,7 @@ export const readStoredJob = (row: Row): StoredJob => jobOf(JSON.parse(String(ro
 /** The same with {@link storedJobDetails}. */
 export function readStoredJobDetails(row: Row): StoredJobDetails {
   const json: DetailsJson = JSON.parse(String(row["job"]));
-  const { payload, result, errors, has_steps: hasSteps, limit_key: limitKey } = json;
+  const { payload, result, errors, has_steps: hasSteps, fair_key: limitKey } = json;
   const details = { payload, result, limitKey, errors: (errors ?? []).map(errorOf), hasSteps };
   return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };
 }

@@ -8,6 +8,10 @@ import { template } from "../template.js";
 const ADDED: readonly (readonly [table: keyof TableNames, column: string])[] = [
   ["jobs", "replaced_at"],
   ["jobs", "followed_up_at"],
+  ["jobs", "fair_key"],
+  ["jobs", "line_checked_at"],
+  ["jobs", "waits_for"],
+  ["jobs", "unshifted_at"],
   ["steps", "job_created_at"],
   ["steps", "races_lost"],
   ["steps", "after_position"],

@@ -27,7 +27,7 @@ const textOfKeys = `
     order by queue
     on conflict (queue) do update set max_per_key = excluded.max_per_key
   )
-  select (select limit_key from {jobs} limit 0) as jobs, (select turns from {limits} limit 0) as limits`;
+  select (select fair_key from {jobs} limit 0) as jobs, (select turns from {limits} limit 0) as limits`;
 
 /**
  * Errors when the queue's tables do not exist, or lack a column that this version needs.
@@ -40,7 +40,7 @@ export function checkTables(
   limits: Readonly<Record<string, { readonly perKey?: { readonly running: number } | undefined }>>,
 ): (executor: Executor) => Promise<Readonly<Record<string, number>>> {
   const prepared = template("check_tables", text, tables);
-  const ofKeys = template("check_limit_keys", textOfKeys, tables);
+  const ofKeys = template("check_fair_keys", textOfKeys, tables);
   const keyed = Object.entries(limits).flatMap(([queue, { perKey }]) =>
     perKey === undefined ? [] : [{ queue, running: perKey.running }],
   );
