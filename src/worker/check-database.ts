@@ -1,8 +1,8 @@
 import type { Executor } from "../drizzle/executor.js";
+import { storeKeyLimits } from "../queries/claim/store-key-limits.js";
 import { checkJournal } from "../queries/journal/check-journal.js";
 import { checkOrder } from "../queries/ordering/check-order.js";
 import { checkMigration } from "../queries/server/check-migration.js";
-import { checkTables } from "../queries/server/check-tables.js";
 import { refuseHidden } from "../queries/server/hidden-rows.js";
 import { hasOrderRules } from "../registry/order-rules.js";
 import type { RunOptions } from "./run-options.js";
@@ -18,9 +18,8 @@ export async function checkDatabase(
   executor: Executor,
 ): Promise<Readonly<Record<string, number>>> {
   await refuseHidden(executor, tables, "jobs");
-  const perKey = await checkTables(tables, limits)(executor);
   await checkMigration(executor, tables);
   if (settings.retention.keepsJournal) await checkJournal(executor, tables, "write");
   if (hasOrderRules(jobs)) await checkOrder(tables)(executor, []);
-  return perKey;
+  return storeKeyLimits(tables, limits)(executor);
 }

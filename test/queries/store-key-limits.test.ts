@@ -1,6 +1,6 @@
 import type pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
-import { checkTables } from "../../src/queries/server/check-tables.js";
+import { storeKeyLimits } from "../../src/queries/claim/store-key-limits.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -11,7 +11,7 @@ let other: pg.PoolClient;
 
 /** What a worker sends when it starts. Its app names queue "b" first. */
 const start = (running: number) =>
-  checkTables(tableNames(), { b: { perKey: { running } }, a: { perKey: { running } } })({
+  storeKeyLimits(tableNames(), { b: { perKey: { running } }, a: { perKey: { running } } })({
     run: async ({ text, values }) => (await database.pool.query(text, [...values])).rows,
   });
 
