@@ -5,7 +5,7 @@ import { checkOrder } from "../queries/ordering/check-order.js";
 import { checkMigration } from "../queries/server/check-migration.js";
 import { refuseHidden } from "../queries/server/hidden-rows.js";
 import { hasOrderRules } from "../registry/order-rules.js";
-import type { RunOptions } from "./run-options.js";
+import type { WorkerSetup } from "./context.js";
 
 /**
  * Errors when a table or column is missing that this worker's jobs and options need, or when
@@ -14,7 +14,7 @@ import type { RunOptions } from "./run-options.js";
  * @returns How many jobs of each limit key may run, by queue, as far as other workers have stored it.
  */
 export async function checkDatabase(
-  { tables, limits, jobs, settings }: RunOptions,
+  { tables, limits, jobs, settings }: WorkerSetup,
   executor: Executor,
 ): Promise<Readonly<Record<string, number>>> {
   await refuseHidden(executor, tables, "jobs");

@@ -15,6 +15,7 @@ import { checkDatabase } from "./check-database.js";
 import { createClaimPlans } from "./claim/claim-plans.js";
 import { confirmingStarts } from "./claim/confirming-starts.js";
 import { createUnreadableJobs } from "./claim/unreadable-jobs.js";
+import type { WorkerContext, WorkerFeature, WorkerSetup } from "./context.js";
 import { createDuties } from "./duties.js";
 import { eventAttempt } from "./hold/held-job.js";
 import { createHoldings } from "./hold/holdings.js";
@@ -28,7 +29,6 @@ import { followUpCancelledJobs } from "./maintenance/cancelled-jobs.js";
 import { createMaintenance } from "./maintenance/maintenance.js";
 import { orderJobs } from "./maintenance/order-jobs.js";
 import { createWorkerRest } from "./rest/worker-rest.js";
-import type { RunOptions } from "./run-options.js";
 import { servedJobs } from "./served-jobs.js";
 import { createWorkerSteps } from "./steps/worker-steps.js";
 import { type StopReport, stopRun } from "./stop-worker.js";
@@ -43,7 +43,7 @@ export interface Run {
 }
 
 /** Wires the parts of a worker together. */
-export function createRun(options: RunOptions): Run {
+export function createRun(options: WorkerSetup): Run {
   const { workerId, tables, jobs, names, settings } = options;
   const { inContext } = options;
   // What happens within a run of a handler is told in the context of that run, all else in the worker's.
@@ -92,8 +92,11 @@ export function createRun(options: RunOptions): Run {
     plan.poll();
     loops.notice();
   };
+  const claims = { poll, scanFully, expect: (dueMs: number) => loops.expect(dueMs) };
+  const context: WorkerContext = { ...options, emit, connections, over, report, duties, claims };
+  const features: readonly WorkerFeature[] = [];
   const steps = createWorkerSteps({
-    ...options,
+    ...context,
     emit: emitInRun,
     transact,
     duties,
@@ -263,6 +266,8 @@ export function createRun(options: RunOptions): Run {
         if (isFatal(error)) throw error;
         report("check tables", error);
       });
+      for (const feature of features)
+        await feature.beforeStart?.().catch((error: unknown) => report("start", error));
       if (isStopping) return;
       plan.inherit(known ?? {});
       const forgotten = workerRow(tables).forgetDead(main);

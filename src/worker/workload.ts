@@ -3,10 +3,10 @@ import { STAYS_AWAY_MS } from "../queries/settle/unreadable-payloads.js";
 import { hasOrderRules } from "../registry/order-rules.js";
 import { namesWithWhenCancelled } from "./attempt/follow-up.js";
 import { claimLimits } from "./claim/claim-limits.js";
+import type { WorkerSetup } from "./context.js";
 import type { Duties } from "./duties.js";
 import type { Holdings } from "./hold/holdings.js";
 import type { JobLoops } from "./job-loops.js";
-import type { RunOptions } from "./run-options.js";
 
 /** Answers whether a worker has anything left to do. A drain, a rest and `drainJobs` all ask here. */
 export interface Workload extends Pick<Holdings, "releaseHandedOver"> {
@@ -67,7 +67,7 @@ export const hasDueWork = ({ jobsMs, nowMs }: NextDue): boolean =>
 
 /** What `findNextDue` has to know of a worker that serves these jobs of an app. */
 export const nextDueOptions = (
-  { jobs, limits, messages }: Pick<RunOptions, "jobs" | "limits" | "messages">,
+  { jobs, limits, messages }: Pick<WorkerSetup, "jobs" | "limits" | "messages">,
   { queues, names }: ServedJobs,
 ): NextDueOptions => ({
   queues,

@@ -2,8 +2,8 @@ import type { Executor } from "../../drizzle/executor.js";
 import { activityThere } from "../../queries/activity/activity-there.js";
 import { addActivity } from "../../queries/activity/add-activity.js";
 import { sumUpActivity } from "../../queries/activity/sum-up-activity.js";
+import type { WorkerSetup } from "../context.js";
 import type { Duties } from "../duties.js";
-import type { RunOptions } from "../run-options.js";
 import { type Activity, createActivity } from "./activity.js";
 
 /**
@@ -12,7 +12,7 @@ import { type Activity, createActivity } from "./activity.js";
  * @param connection Gives the one that no claim waits for at the moment.
  */
 export function workerActivity(
-  { tables, isAlone }: Pick<RunOptions, "tables" | "isAlone">,
+  { tables, isAlone }: Pick<WorkerSetup, "tables" | "isAlone">,
   duties: Duties,
   connection: () => Executor,
   report: (statement: string, error: unknown, retryInMs: number) => void,

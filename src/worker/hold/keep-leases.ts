@@ -1,10 +1,10 @@
 import type { Connection } from "../../postgres/connection.js";
 import { renewLeases } from "../../queries/claim/renew-leases.js";
-import type { RunOptions } from "../run-options.js";
+import type { WorkerSetup } from "../context.js";
 import type { Holdings } from "./holdings.js";
 import { createLeaseKeeper, type LeaseKeeper } from "./lease-keeper.js";
 
-export interface KeepLeasesOptions extends Pick<RunOptions, "tables" | "emit"> {
+export interface KeepLeasesOptions extends Pick<WorkerSetup, "tables" | "emit"> {
   readonly holdings: Holdings;
   readonly renewal: Connection;
   readonly report: (statement: string, error: unknown, retryInMs: number) => void;

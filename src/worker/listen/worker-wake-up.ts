@@ -1,13 +1,13 @@
 import { announceRest } from "../../queries/server/announce-rest.js";
 import { workerRow } from "../../queries/server/register-worker.js";
 import { namesWithWhenCancelled } from "../attempt/follow-up.js";
-import type { RunOptions } from "../run-options.js";
+import type { WorkerSetup } from "../context.js";
 import type { Arrivals } from "./arrivals.js";
 import type { PausedQueues } from "./paused-queues.js";
 import { createWakeUp, type WakeUp, type WakeUpOptions } from "./wake-up.js";
 
 export interface WorkerWakeUpOptions
-  extends Pick<RunOptions, "workerId" | "tables" | "jobs" | "names" | "settings">,
+  extends Pick<WorkerSetup, "workerId" | "tables" | "jobs" | "names" | "settings">,
     Pick<
       WakeUpOptions,
       | "connection"

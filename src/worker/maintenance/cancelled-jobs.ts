@@ -10,12 +10,12 @@ import {
   type FollowUpAdmission,
   namesWithWhenCancelled,
 } from "../attempt/follow-up.js";
+import type { WorkerSetup } from "../context.js";
 import type { Duties } from "../duties.js";
-import type { RunOptions } from "../run-options.js";
 
 export interface CancelledJobsOptions
   extends FollowUpAdmission,
-    Pick<RunOptions, "tables" | "names" | "settings"> {
+    Pick<WorkerSetup, "tables" | "names" | "settings"> {
   readonly duties: Pick<Duties, "add">;
   readonly connection: () => Executor;
   readonly onFollowUp: (followUp: FollowUp) => void;

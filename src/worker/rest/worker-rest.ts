@@ -1,8 +1,8 @@
 import { watchUse } from "../../drizzle/database-use.js";
 import { createAlarm } from "../../time/alarm.js";
+import type { WorkerSetup } from "../context.js";
 import type { Duties } from "../duties.js";
 import type { WakeUp } from "../listen/wake-up.js";
-import type { RunOptions } from "../run-options.js";
 import type { WorkerConnections } from "../worker-connections.js";
 import { nextDueOptions, type Workload } from "../workload.js";
 import { createPrepareRest } from "./prepare-rest.js";
@@ -16,7 +16,7 @@ interface RestParts {
   readonly wakeUp: WakeUp | undefined;
 }
 
-export interface WorkerRestOptions extends RunOptions {
+export interface WorkerRestOptions extends WorkerSetup {
   readonly connections: Pick<WorkerConnections, "main" | "listen" | "renewal" | "access">;
   /** They are made later than the rest. */
   readonly parts: () => RestParts;
