@@ -1,11 +1,13 @@
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import { drizzle } from "drizzle-orm/node-postgres";
 import * as library from "drizzle-queue";
 import { createScheduler } from "drizzle-queue/scheduler";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { bundle } from "../../tools/crash/fleet/bundle.js";
-import { type Change, mutation, sourceOf } from "../../tools/crash/mutants/mutant.js";
+import { BACKLOG_MUTANTS } from "../../tools/crash/mutants/backlog-mutants.js";
+import { mutation } from "../../tools/crash/mutants/mutant.js";
 import { appWith, BACKLOG_CASES, fill, type Library, queued } from "../queries/backlog-cases.js";
 import { buildFolder } from "../support/build-folder.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
@@ -82,49 +84,12 @@ test("a schedule that was refused goes on when there is room", async () => {
   await room.spy.next("schedule.enqueued", undefined, 60_000);
 });
 
-const ESTIMATE = "enqueue/backlog/backlog-estimate.ts";
-const ROWS = "queries/enqueue/insert-rows.ts";
-const EVERY_KIND = "counts every kind of job, and refuses every kind in a transaction that goes on";
+const door = fileURLToPath(new URL("../../src/index.ts", import.meta.url));
 
-const FAULTS: readonly (readonly [name: string, Change, shownBy: keyof typeof BACKLOG_CASES])[] = [
-  ["a refused job is inserted", [ROWS, "${isOpen}`", "`"], EVERY_KIND],
-  ["blocked jobs do not count", ["queries/queued-jobs.ts", "part(BLOCKED)", "part(2)"], EVERY_KIND],
-  [
-    "running jobs count",
-    ["queries/queued-jobs.ts", " and status = 'queued'", ""],
-    "has room again when jobs run",
-  ],
-  [
-    "a refused batch replaces a debounced job",
-    [ROWS, "replacedPart(shape, isOpen)", "replacedPart(shape)"],
-    "writes nothing of a batch that does not fit",
-  ],
-  [
-    "a known key needs room",
-    [ROWS, 'parts("item where known_id is null")', 'parts("item where true")'],
-    "accepts what adds no job to a full backlog",
-  ],
-  [
-    "a process overlooks the others",
-    [ESTIMATE, "Math.max(latestId, highestId)", "0"],
-    "goes beyond the limit by at most one call of each other process",
-  ],
-  [
-    "calls under way reserve nothing",
-    [ESTIMATE, "plus(own, underWay)", "own"],
-    "holds for calls that are sent without waiting for each other",
-  ],
-  [
-    "a character is taken for a byte",
-    [ESTIMATE, "6 * payload.length", "payload.length"],
-    "limits bytes",
-  ],
-];
-
-test.each(FAULTS)("the tests of backlogs show that %s", async (name, change, shownBy) => {
+test.each(BACKLOG_MUTANTS)("the tests of backlogs show that $name", async (mutant) => {
+  const { name, shownBy } = mutant;
   const file = join(buildFolder("backlog"), `${name.replaceAll(" ", "-")}.mjs`);
-  const fault = mutation({ name, changes: [change], expects: [] });
-  const faulty: Library = await import(await bundle(sourceOf("index.ts"), file, [fault]));
+  const faulty: Library = await import(await bundle(door, file, [mutation(mutant)]));
   // A measurement that grows old on a slow machine would hide some of the faults.
   vi.useFakeTimers({ toFake: ["Date"] });
   onTestFinished(() => void vi.useRealTimers());

@@ -1,6 +1,7 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import { afterAll, describe, expect, test } from "vitest";
 import { bundle } from "../../tools/crash/fleet/bundle.js";
 import {
@@ -8,10 +9,13 @@ import {
   type Timing,
   waitAndMessage,
 } from "../../tools/crash/interleavings/worker-races.js";
-import { mutation, sourceOf } from "../../tools/crash/mutants/mutant.js";
+import { mutation } from "../../tools/crash/mutants/mutant.js";
 import { STEP_RACE_MUTANTS } from "../../tools/crash/mutants/step-mutants.js";
 import { createDatabase } from "../support/database.js";
 
+const program = fileURLToPath(
+  new URL("../../tools/crash/interleavings/worker-races.ts", import.meta.url),
+);
 const races = { lastTwoChildren, waitAndMessage };
 const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-races-"));
 afterAll(() => rmSync(folder, { recursive: true, force: true }));
@@ -31,7 +35,6 @@ describe.for(STEP_RACE_MUTANTS)("the race $race", (mutant) => {
   });
 
   test(`leaves it asleep if ${mutant.name}, which works otherwise`, async () => {
-    const program = sourceOf("interleavings/worker-races.ts");
     const path = await bundle(program, join(folder, `${mutant.race}.mjs`), [mutation(mutant)]);
     const faulty: typeof races = await import(path);
     expect(await isWoken(faulty[mutant.race], "one after the other")).toBe(true);

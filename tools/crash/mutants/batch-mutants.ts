@@ -1,10 +1,6 @@
 import type { OrderMutant } from "./step-mutants.js";
 
-const HOLD = "queries/settle/hold-batch.ts";
-const COMPLETE = "queries/settle/complete-batch.ts";
-const HELD = "and status = 'running'";
-const FENCE = ' and ${fenceOfList("batch")}';
-const IN_TIME = "      and lease_until > statement_timestamp()\n";
+const HELD = "«and status = 'running' and lease_until > statement_timestamp()»";
 const SCENARIO = "a batch of two jobs, and whoever takes over one of them";
 
 /** Faults at the statements of a batch, which the orders of statements show. */
@@ -12,11 +8,9 @@ export const BATCH_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a batch completes its jobs whatever has become of them",
     changes: [
-      [HOLD, FENCE, ""],
-      [HOLD, HELD, ""],
-      [HOLD, IN_TIME, ""],
-      [COMPLETE, HELD, ""],
-      [COMPLETE, IN_TIME, ""],
+      ['and ${fenceOfList("batch")}', ""],
+      [`select id from {jobs} where \${IN_BATCH} ${HELD}`, ""],
+      [`where \${IN_BATCH} ${HELD} returning`, ""],
     ],
     expects: ["F1", "I6", "I3"],
     scenario: SCENARIO,
@@ -24,8 +18,8 @@ export const BATCH_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a batch is committed although one of its jobs was lost",
     changes: [
-      [HOLD, "order by id for no key update", "order by id"],
-      [COMPLETE, 'isComplete: row?.["number"] === items.length', "isComplete: true"],
+      ["would be left out. order by id «for no key update»", ""],
+      ['isComplete: row?.["number"] === items.length', "isComplete: true"],
     ],
     expects: ["F1", "I6", "I3"],
     scenario: SCENARIO,

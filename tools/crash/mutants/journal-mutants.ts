@@ -1,20 +1,17 @@
 import type { Mutant } from "./mutant.js";
 
-const SETTLE = "queries/settle/settle-jobs.ts";
-
 /** Faults of the journal. A single run of a crash point shows each. */
 export const JOURNAL_MUTANTS: readonly Mutant[] = [
   {
     name: "a job that ends by commit is deleted without an entry",
-    changes: [
-      [SETTLE, "shape.keepsJournal && deletes(way)", 'shape.keepsJournal && way === "remove"'],
-    ],
+    changes: [["shape.keepsJournal && deletes(way)", 'shape.keepsJournal && way === "remove"']],
     expects: ["J1"],
   },
   {
     name: "jobs that stay get an entry too",
     changes: [
-      [SETTLE, "keepsJournal && deletes(way)", 'keepsJournal && (deletes(way) || way === "end")'],
+      ["if (keepsJournal && «deletes(way)»)", '(deletes(way) || way === "end")'],
+      ["shape.keepsJournal && «deletes(way)»", '(deletes(way) || way === "end")'],
     ],
     expects: ["J1"],
   },

@@ -1,6 +1,5 @@
 import type { OrderMutant } from "./step-mutants.js";
 
-const IN_TURNS = "queries/claim/claim-in-turns.ts";
 const TWO_CLAIMS = "two claims of one limit key";
 const PRIORITIES = "a retry of a job with a limit key";
 
@@ -8,25 +7,19 @@ const PRIORITIES = "a retry of a job with a limit key";
 export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a claim starts jobs though the queue's row has changed since it began",
-    changes: [
-      [
-        "queries/claim/claim-within-limit.ts",
-        " where place = (select ctid from {limits} where queue = $limited::text)",
-        "",
-      ],
-    ],
+    changes: [[" where place = (select ctid from {limits} where queue = $limited::text)", ""]],
     expects: ["K1"],
     scenario: TWO_CLAIMS,
   },
   {
     name: "the jobs of a key that run take no places",
-    changes: [[IN_TURNS, " - coalesce(((select numbers from per_key) ->> ${key})::int, 0)", ""]],
+    changes: [[" - coalesce(((select numbers from per_key) ->> ${key})::int, 0)", ""]],
     expects: ["K1"],
     scenario: PRIORITIES,
   },
   {
     name: "a key has its places anew for each priority",
-    changes: [[IN_TURNS, 'where nth_of_key <= ${roomOf("key")}', "where true"]],
+    changes: [['where nth_of_key <= ${roomOf("key")}', "where true"]],
     expects: ["K1"],
     scenario: PRIORITIES,
   },
@@ -34,7 +27,6 @@ export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
     name: "a claim in turns leaves alone what others have lost",
     changes: [
       [
-        IN_TURNS,
         "(lease_until is null or (lease_until <= statement_timestamp() and ${isNotHeldHere}))",
         "lease_until is null",
       ],
@@ -44,7 +36,9 @@ export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
   },
   {
     name: "a job with a limit key that is due later never gets into line",
-    changes: [[IN_TURNS, "set available_at = ${INTO_LINE}", "set available_at = available_at"]],
+    changes: [
+      ["set line_checked_at = statement_timestamp()", "set line_checked_at = line_checked_at"],
+    ],
     expects: ["I12"],
     scenario: PRIORITIES,
   },

@@ -6,12 +6,11 @@ import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
 import { STEP_MUTANTS } from "./step-mutants.js";
 import { type MutantResult, mutantReport, tryMutant } from "./try-mutants.js";
 
-const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--jobs n] [--part i/n] [--no-orders] [--out file]
+const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--jobs n] [--part i/n] [--out file]
   --only   the mutants whose name holds this text
   --seeds  how many seeds are tried until a mutant is seen (3)
   --jobs   how many ordinary jobs a run has (2000)
   --part   every n-th mutant from the i-th on, for runs on several machines
-  --no-orders  do not count the orders of statements that show a mutant
   --out    write the table to this file too, in Markdown`;
 
 /** Tries the harness itself. */
@@ -21,7 +20,6 @@ const { values } = parseArgs({
     seeds: { type: "string", default: "3" },
     jobs: { type: "string", default: "2000" },
     part: { type: "string", default: "1/1" },
-    "no-orders": { type: "boolean", default: false },
     out: { type: "string" },
     help: { type: "boolean", default: false },
   },
@@ -48,7 +46,6 @@ async function main(): Promise<number> {
     const result = await tryMutant(mutant, {
       seeds: Number(values.seeds),
       jobs: Number(values.jobs),
-      countsOrders: !values["no-orders"],
     });
     results.push(result);
     const seen = result.seed === null ? "NOT SEEN" : `seed ${result.seed}, ${result.example}`;

@@ -1,10 +1,5 @@
 import type { Mutant } from "./mutant.js";
 
-const CLAIM = "queries/claim/claim-parts.ts";
-const SCAN = "queries/claim/scan.ts";
-const CLAIM_REQUEST = "queries/claim/claim-request.ts";
-const TRANSACTION = "worker/attempt/guarded-transaction.ts";
-
 /** The processed key is written by a statement of its own, a second before the transaction ends. */
 const KEY_FIRST = `
   if (held.job?.idempotencyKey) await own.run({ name: "mutant_key", values: [held.job.id], text:
@@ -17,27 +12,19 @@ const KEY_FIRST = `
 export const FENCE_MUTANTS: readonly Mutant[] = [
   {
     name: "a commit completes its job whatever the version",
-    changes: [["queries/settle/guard-job.ts", "and ${FENCE} and status", "and status"]],
+    changes: [["${values} where id = $id::bigint «and ${FENCE}»", ""]],
     expects: ["F1", "I6", "I3"],
   },
   {
     name: "the worker settles jobs whatever the version",
-    changes: [["queries/settle/settle-jobs.ts", "and ${fenceOfList(way)}", ""]],
+    changes: [["and ${fenceOfList(way)}", ""]],
     expects: ["F1", "I3", "I6"],
   },
   {
     name: "a lease is renewed whatever the version",
     changes: [
-      [
-        "queries/claim/renew-leases.ts",
-        'and ${fenceOf("item.version", "item.claimed_us")} and status',
-        "and status",
-      ],
-      [
-        "queries/claim/renew-leases.ts",
-        'and ${fenceOf("lease.version", "lease.claimed_us")} and job.status',
-        "and job.status",
-      ],
+      ['and ${fenceOf("item.version", "item.claimed_us")} and status', "and status"],
+      ['and ${fenceOf("lease.version", "lease.claimed_us")} and job.status', "and job.status"],
     ],
     expects: ["F1"],
   },
@@ -45,7 +32,6 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
     name: "a scan takes running jobs whose lease is valid",
     changes: [
       [
-        SCAN,
         "((select is_on from scan) and lease_until <= statement_timestamp() and ${isNotHeldHere})",
         "true",
       ],
@@ -56,8 +42,7 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
     name: "effect and completion are two transactions",
     changes: [
       [
-        TRANSACTION,
-        "work.guard?.(executor, result, closeWith)",
+        "asFirstRole(tx, link); await «work.guard?.(executor, result, closeWith)»",
         "work.guard?.(own, result, undefined)",
       ],
     ],
@@ -70,37 +55,30 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   {
     name: "the processed key is recorded outside of the transaction",
     changes: [
-      [TRANSACTION, "await work.guard?.(", `${KEY_FIRST}\n        await work.guard?.(`],
-      [
-        "queries/settle/guard-job.ts",
-        "idempotency_key is null or exists (select from recorded)",
-        "true",
-      ],
+      ["asFirstRole(tx, link); «await» work.guard?.(", `${KEY_FIRST} await`],
+      ["idempotency_key is null or exists (select from recorded)", "true"],
     ],
     expects: ["I3", "I11"],
   },
   {
     name: "a commit is accepted after its lease has run out",
-    changes: [["queries/settle/guard-job.ts", "and lease_until > statement_timestamp()", ""]],
+    changes: [["«and lease_until > statement_timestamp()»`; const complete =", ""]],
     expects: ["F1"],
   },
   {
     name: "a lease that has run out is renewed",
-    changes: [
-      ["queries/claim/renew-leases.ts", "        and lease_until > statement_timestamp()\n", ""],
-    ],
+    changes: [["«and lease_until > statement_timestamp()» for no key update skip locked", ""]],
     expects: ["F1"],
   },
   {
     name: "a worker takes its own jobs for lost once their lease has run out",
-    changes: [[SCAN, "id <> all($held::text::bigint[])", "$held::text is not null"]],
+    changes: [["id <> all($held::text::bigint[])", "$held::text is not null"]],
     expects: ["F3"],
   },
   {
     name: "recovery keeps the version",
     changes: [
       [
-        SCAN,
         "lease_version = lease_version + 1, locked_by = $worker, started_at = statement_timestamp(),\n      ${leaseError}",
         "locked_by = $worker, started_at = statement_timestamp(),\n      ${leaseError}",
       ],
@@ -110,19 +88,18 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   {
     name: "attempts are counted at the failure, not at the claim",
     changes: [
-      [CLAIM, "attempts = attempts + 1, lease_until", "lease_until"],
-      [SCAN, "attempts = attempts + (${mayRunAgain})::int", "attempts = attempts"],
+      ["attempts = attempts + 1, lease_until", "lease_until"],
+      ["attempts = attempts + (${mayRunAgain})::int", "attempts = attempts"],
     ],
     expects: ["I9", "I5"],
   },
   {
     name: "an exhausted job runs on",
     changes: [
-      [SCAN, "attempts < max_attempts and cancel_requested_at", "cancel_requested_at"],
+      ["attempts < max_attempts and cancel_requested_at", "cancel_requested_at"],
       // Jobs with a follow-up end in another way.
-      [SCAN, "attempts >= max_attempts and cancel_requested_at is null and name", "false and name"],
+      ["attempts >= max_attempts and cancel_requested_at is null and name", "false and name"],
       [
-        SCAN,
         "attempts = attempts + (${mayRunAgain})::int",
         "attempts = least(attempts + (${mayRunAgain})::int, max_attempts)",
       ],
@@ -133,118 +110,80 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "leases end by the client's clock",
     changes: [
       [
-        CLAIM,
-        "\n  statement_timestamp() + interval '1 millisecond'",
-        "\n  to_timestamp($client_ms::float8 / 1000) + interval '1 millisecond'",
+        "«statement_timestamp()» + interval '1 millisecond' * coalesce((${byName}",
+        "to_timestamp($client_ms::float8 / 1000)",
       ],
-      [
-        CLAIM_REQUEST,
-        "    worker: request.workerId,",
-        "    worker: request.workerId, client_ms: Date.now(),",
-      ],
+      ["    worker: request.workerId,", "    worker: request.workerId, client_ms: Date.now(),"],
     ],
     expects: ["I12", "F1", "F2"],
   },
   {
     name: "a renewal does not tell that somebody asks for the job's end",
-    changes: [
-      ["queries/claim/renew-leases.ts", "where cancel_requested_at is not null", "where false"],
-    ],
+    changes: [["where cancel_requested_at is not null", "where false"]],
     expects: ["C1"],
     faults: ["cancel"],
   },
   {
     name: "an errored attempt is followed by another, asked to end or not",
-    changes: [
-      [
-        "queries/settle/settle-jobs.ts",
-        "when job.cancel_requested_at is not null and",
-        "when job.id is null and",
-      ],
-    ],
+    changes: [["when job.cancel_requested_at is not null and", "when job.id is null and"]],
     expects: ["C1", "I9"],
   },
   {
     name: "what was held is not let go of",
-    changes: [
-      [
-        "worker/hold/held-jobs.ts",
-        "if (byId.get(held.job.id) === held) byId.delete(held.job.id);",
-        "",
-      ],
-    ],
+    changes: [["if (byId.get(held.job.id) === held) byId.delete(held.job.id);", ""]],
     // The held suspected crasher that it believes in keeps it from taking another.
     expects: ["I15", "I12"],
   },
   {
     name: "what was held is kept in a list besides",
     changes: [
-      [
-        "worker/hold/held-jobs.ts",
-        "const byId = new Map",
-        "const kept: HeldJob[] = []; const byId = new Map",
-      ],
-      [
-        "worker/hold/held-jobs.ts",
-        "byId.set(job.id, held);",
-        "byId.set(job.id, held); kept.push(held);",
-      ],
+      ["const byId = new Map", "const kept: HeldJob[] = []; const byId = new Map"],
+      ["byId.set(job.id, held);", "byId.set(job.id, held); kept.push(held);"],
     ],
     expects: ["I15"],
   },
   {
     name: "an idle worker polls as a busy one does",
-    changes: [
-      ["worker/claim/claim-plan.ts", ": jittered(options.pollIntervalMs);", ": jittered(10);"],
-    ],
+    changes: [[": jittered(options.pollIntervalMs);", ": jittered(10);"]],
     expects: ["I15"],
   },
   {
     name: "claims do not lock what they choose",
     changes: [
-      ["queries/claim/plain-claim.ts", "for no key update skip locked", ""],
-      [SCAN, "for no key update skip locked", ""],
+      ["wait for each other's rows. «for no key update skip locked»`", ""],
+      ["< 2 order by available_at, id limit $seen::int «for no key update skip locked»", ""],
+      [">= 2 order by available_at, id limit 1 «for no key update skip locked»", ""],
     ],
     expects: ["F2"],
   },
   {
     name: "an error given back uses no attempt",
-    changes: [
-      [
-        "worker/settle/settlement.ts",
-        "delayMs, isUncounted: isUncounted === true });",
-        "delayMs, isUncounted: true });",
-      ],
-    ],
+    changes: [["delayMs, isUncounted: isUncounted === true });", "delayMs, isUncounted: true });"]],
     expects: ["I12", "I5"],
   },
   {
     name: "a batch of outcomes is dropped on a transient error",
-    changes: [["worker/settle/outcomes.ts", "gathered.unshift(...batch);", ""]],
+    changes: [["gathered.unshift(...batch);", ""]],
     expects: ["I12"],
   },
   {
     name: "nobody listens to errors of the app pool's connections in use",
-    changes: [
-      ["postgres/drivers/app-pool.ts", 'client.on("error",', 'void (() => client).call("error",'],
-    ],
+    changes: [['known.add(client); «client.on("error",»', 'void (() => client).call("error",']],
     expects: ["I13", "I14"],
   },
   {
     name: "nobody listens to errors of the worker's own connections",
-    changes: [["postgres/drivers/node-postgres.ts", 'client.on("error", lose);', ""]],
+    changes: [['client.on("error", lose);', ""]],
     expects: ["I13", "I14"],
   },
   {
     name: "statements have no deadline",
     changes: [
       [
-        "time/deadline.ts",
         "return await Promise.race([promise, deadline]);",
         "deadline.catch(() => undefined); return await promise;",
       ],
       [
-        "postgres/lost-answer.ts",
         "return await Promise.race([answer, lost]);",
         "lost.catch(() => undefined); return await answer;",
       ],
@@ -254,34 +193,22 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "the claim loop ends at its first error",
-    changes: [
-      [
-        "worker/claim/claim-loop.ts",
-        'options.onError("claim",',
-        'isOver = true; options.onError("claim",',
-      ],
-    ],
+    changes: [['options.onError("claim",', 'isOver = true; options.onError("claim",']],
     expects: ["L1", "I12"],
   },
   {
     name: "a claim takes jobs that wait for others of their ordering key",
-    changes: [[CLAIM, "finished_at is null and blockers = 0`", "finished_at is null`"]],
+    changes: [["${of}.priority and finished_at is null «and blockers = 0»`", ""]],
     expects: ["I8", "I9"],
   },
   {
     name: "nobody frees the next job of an ordering key",
-    changes: [["worker/maintenance/ordering.ts", "options.duties.add({", "((_) => () => {})({"]],
+    changes: [['«options.duties.add({» name: "unblock"', "((_) => () => {})({"]],
     expects: ["I12"],
   },
   {
     name: "the next job of an ordering key is freed though another is free",
-    changes: [
-      [
-        "queries/ordering/unblock-heads.ts",
-        'where (${firstOf("given.queue", "given.key", 0)}) is null',
-        "",
-      ],
-    ],
+    changes: [['where (${firstOf("given.queue", "given.key", 0)}) is null', ""]],
     expects: ["I14", "I12"],
   },
 ];

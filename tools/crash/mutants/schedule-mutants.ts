@@ -1,6 +1,5 @@
 import type { Mutant } from "./mutant.js";
 
-const STORE = "queries/schedules/store-user-schedule.ts";
 const MOVE = "await rows.move(executor, outcomes);";
 const COMMIT = 'await executor.run({ name: "commit", text: "commit and chain", values: [] });';
 
@@ -8,27 +7,27 @@ const COMMIT = 'await executor.run({ name: "commit", text: "commit and chain", v
 export const SCHEDULE_MUTANTS: readonly Mutant[] = [
   {
     name: "jobs are committed before their user schedules move on",
-    changes: [["scheduler/users/user-schedule-runner.ts", MOVE, COMMIT + MOVE]],
+    changes: [[MOVE, COMMIT + MOVE]],
     expects: ["S2"],
   },
   {
     name: "a schedule that is stored again forgets what was due",
-    changes: [[STORE, "then stored.last_due_at", "then excluded.last_due_at"]],
+    changes: [["then stored.last_due_at", "then excluded.last_due_at"]],
     expects: ["S1"],
   },
   {
     name: "unschedule removes the schedules of all keys",
-    changes: [[STORE, "and key = $key::text", ""]],
+    changes: [["and key = $key::text", ""]],
     expects: ["S1"],
   },
   {
     name: "a schedule moves on to the first occurrence that it has made up for",
-    changes: [["scheduler/plan-due.ts", "times.at(-1)", "times.at(0)"]],
+    changes: [["times.at(-1)", "times.at(0)"]],
     expects: ["S2"],
   },
   {
     name: "missed occurrences have no bound",
-    changes: [["scheduler/plan-due.ts", "rules.mostDue", "Infinity"]],
+    changes: [["rules.mostDue", "Infinity"]],
     expects: ["S2"],
   },
 ];

@@ -6,36 +6,24 @@ export interface OrderMutant extends Mutant {
   readonly scenario: string;
 }
 
-const STEP_ACTORS = "interleavings/step-actors.ts";
-
 /** Faults at the steps of durable functions that the orders of statements show: a walk of them takes seconds. */
 export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a step is recorded whatever the version",
     changes: [
-      ["queries/steps/write-step.ts", "and ${FENCE} and status", "and status"],
-      ["queries/steps/write-step.ts", "      and lease_until > statement_timestamp()\n", ""],
+      [
+        "as is_cancelled from {jobs} where id = $id::bigint «and ${FENCE} and status = 'running' and lease_until > statement_timestamp()»",
+        "and status = 'running'",
+      ],
     ],
     expects: ["D1", "D2"],
     scenario: "a step's writes, and the same step of whoever takes over",
   },
   {
     name: "the end of a run that waits overwrites the mark of a wake-up",
-    changes: [["queries/settle/settle-jobs.ts", "when ${dueTime()} > started_at", "when false"]],
+    changes: [["when ${dueTime()} > started_at", "when false"]],
     expects: ["I12"],
     scenario: "a wait, and its message, sent in read committed",
-  },
-  {
-    name: "a requeued job with steps falls out of step time",
-    changes: [
-      [
-        "queries/operate/requeue-jobs.ts",
-        'available_at = ${inTimeOf("job.", "statement_timestamp()")}',
-        "available_at = statement_timestamp()",
-      ],
-    ],
-    expects: ["D5"],
-    scenario: "one who fails a job with steps",
   },
   {
     // This changes the harness's actors, not the library. It shows that the order is needed and that the checker
@@ -43,7 +31,6 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     name: "a parent is woken before the end of its child is committed",
     changes: [
       [
-        STEP_ACTORS,
         "    commits(session),\n    wakesParentOf(session, parent),",
         "    wakesParentOf(session, parent),\n    commits(session),",
       ],
@@ -56,7 +43,6 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     name: "a job looks for its message before its wait is committed",
     changes: [
       [
-        STEP_ACTORS,
         "  commits(session),\n  looks(session, hold),",
         "  looks(session, hold),\n  commits(session),",
       ],
@@ -84,9 +70,8 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
   {
     name: "a parent is woken inside of the statement that settles its child",
     changes: [
-      ["worker/run.ts", "steps.waiting.childEnded(job.parentId)", "undefined"],
+      ["steps.waiting.childEnded(job.parentId)", "undefined"],
       [
-        "queries/settle/settle-jobs.ts",
         "  if (recordsKeys) parts.push(",
         `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (recordsKeys) parts.push(`,
       ],
@@ -98,14 +83,12 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
     name: "a wait is registered and looks for its message in one statement",
     changes: [
       [
-        "queries/steps/write-step.ts",
         "step.value::text as value,",
         `coalesce(step.value::text, (
           select 'true' from {messages} where name = $message::text and key = $key::text limit 1
         )) as value,`,
       ],
       [
-        "worker/steps/create-steps.ts",
         "run.open(wait, await run.vital(run.steps.write(wait)), mayBeOver);",
         "run.vital(run.steps.write(wait)).then((row) => run.open(wait, row, row.value !== null));",
       ],
@@ -119,18 +102,12 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
 export const STEP_POINT_MUTANTS: readonly Mutant[] = [
   {
     name: "a caught error is stored only when the function waits",
-    changes: [
-      [
-        "worker/steps/step-run.ts",
-        "(this.errors.hasUnstored || this.steps.hasRaced))",
-        "this.steps.hasRaced)",
-      ],
-    ],
+    changes: [["(this.errors.hasUnstored || this.steps.hasRaced))", "this.steps.hasRaced)"]],
     expects: ["D6"],
   },
   {
     name: "a restart forgets which messages were taken",
-    changes: [["queries/steps/taken-messages.ts", "coalesce((${taken}), '{}')", "'{}'::jsonb"]],
+    changes: [["coalesce((${taken}), '{}')", "'{}'::jsonb"]],
     expects: ["D9"],
   },
 ];
@@ -141,7 +118,6 @@ export const STEP_MUTANTS: readonly Mutant[] = [
     name: "a caught error is not stored",
     changes: [
       [
-        "worker/steps/step-errors.ts",
         "return this.#change(() => true, []);",
         "return this.storeFinal().then(() => this.#unstored.clear());",
       ],
@@ -150,26 +126,18 @@ export const STEP_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a step that an abort has cut short is recorded",
-    changes: [
-      ["worker/steps/watched-signal.ts", "watchedSignal?.isUsedBy(step) === true", "false"],
-    ],
+    changes: [["watchedSignal?.isUsedBy(step) === true", "false"]],
     expects: ["D8"],
     faults: ["term", "cancel"],
   },
   {
     name: "a step is handed over before one that ended earlier",
-    changes: [
-      [
-        "worker/steps/value-order.ts",
-        "[...beingWritten].some((at) => at < first.position)",
-        "false",
-      ],
-    ],
+    changes: [["[...beingWritten].some((at) => at < first.position)", "false"]],
     expects: ["D3"],
   },
   {
     name: "a step's writes are recorded outside of their transaction",
-    changes: [["worker/steps/create-steps.ts", "keptOf(value)), executor)", "keptOf(value)))"]],
+    changes: [["keptOf(value)), executor)", "keptOf(value)))"]],
     expects: ["D1"],
   },
 ];

@@ -1,5 +1,4 @@
 import { rmSync } from "node:fs";
-import { walkAll } from "../interleavings/walk-all.js";
 import { judgedRun } from "../judge.js";
 import { LEVELS } from "../plan/level.js";
 import { makePlan } from "../plan/make-plan.js";
@@ -15,8 +14,6 @@ export interface MutantResult {
   /** A violation, for the reader. */
   readonly example: string;
   readonly seconds: number;
-  /** In how many of how many orders of statements it was seen, if it concerns a statement. */
-  readonly orders: string;
 }
 
 /** How hard a mutant is looked for. */
@@ -24,19 +21,14 @@ export interface Effort {
   readonly seeds: number;
   /** In place of the level's. */
   readonly jobs: number;
-  readonly countsOrders: boolean;
 }
 
 /** Runs level T0 with seeds from 1 on, until the mutant is seen. */
-export async function tryMutant(
-  mutant: Mutant,
-  { seeds, jobs, countsOrders }: Effort,
-): Promise<MutantResult> {
+export async function tryMutant(mutant: Mutant, { seeds, jobs }: Effort): Promise<MutantResult> {
   // With less time to come to rest than a healthy fleet gets, a slow machine would pass for a fault.
   const t0 = LEVELS["T0"];
   if (t0 === undefined) throw new Error("There is no level T0.");
   const level = { ...t0, jobs };
-  const orders = countsOrders ? await inOrders(mutant) : "–";
   const startedMs = performance.now();
   for (let seed = 1; seed <= seeds; seed += 1) {
     const plan = makePlan(level, seed);
@@ -57,30 +49,18 @@ export async function tryMutant(
       violated: red.map(({ id, violations }) => `${id} ×${violations.length}`),
       example: `${expected.id}: ${expected.violations[0]}`,
       seconds: (performance.now() - startedMs) / 1_000,
-      orders,
     };
   }
   const seconds = (performance.now() - startedMs) / 1_000;
-  return { mutant, seed: null, violated: [], example: "", seconds, orders };
-}
-
-/** The orders of statements are walked without a worker: a mutant of one cannot show there. */
-async function inOrders(mutant: Mutant): Promise<string> {
-  if (!mutant.changes.some(([file]) => file.startsWith("queries/"))) return "–";
-  const { orders, violations } = await walkAll({
-    randomOrders: 30,
-    mutation: [mutation(mutant)],
-  });
-  return `${violations.length} of ${orders}`;
+  return { mutant, seed: null, violated: [], example: "", seconds };
 }
 
 /** The results as a section of tools/crash/crash-report.md. */
 export function mutantReport(results: readonly MutantResult[]): string {
-  const rows = results.map(({ mutant, seed, violated, example, seconds, orders }) => [
+  const rows = results.map(({ mutant, seed, violated, example, seconds }) => [
     mutant.name,
     seed === null ? "**not seen**" : String(seed),
     seconds.toFixed(0),
-    orders,
     violated.join(", "),
     example.slice(0, 120),
   ]);
@@ -88,17 +68,7 @@ export function mutantReport(results: readonly MutantResult[]): string {
   return [
     `## Seeded faults: ${seen} of ${results.length} seen at level T0`,
     `\`npm run crash-mutants\`, source ${sourceState()}`,
-    table(
-      [
-        "fault",
-        "first seed",
-        "seconds",
-        "orders of statements that show it",
-        "violated",
-        "for instance",
-      ],
-      rows,
-    ),
+    table(["fault", "first seed", "seconds", "violated", "for instance"], rows),
     "",
   ].join("\n\n");
 }
