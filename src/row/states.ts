@@ -1,0 +1,105 @@
+/**
+ * What the columns of a job's row mean: SQL conditions and expressions, by name. Statements ask with these, and never
+ * compare `status`, `outcome`, `finished_at`, `blockers` or `available_at` with a value themselves.
+ *
+ * `job` is the name of the table with its dot, as in `isOpen("parent.")`. Without it the nearest table is meant. The
+ * conditions of partial indexes have the words of `schema/jobs.ts`, or PostgreSQL would not use the index.
+ */
+import type { JobOutcome, JobState } from "../tables/job-states.js";
+
+const NOW = "statement_timestamp()";
+
+// Whether a job has ended, and how.
+
+/** The job is queued or running. */
+export const isOpen = (job = ""): string => `${job}finished_at is null`;
+
+/** The job is done, failed or cancelled. */
+export const hasEnded = (job = ""): string => `${job}finished_at is not null`;
+
+/** The job is in this state. No index has `status`, so this only filters rows that were found otherwise. */
+export const hasStatus = (status: JobState, job = ""): string => `${job}status = '${status}'`;
+
+/** The job has ended in this way. Together with {@link hasEnded} it fits the index of outcomes. */
+export const hasOutcome = (outcome: JobOutcome, job = ""): string => `${job}outcome = '${outcome}'`;
+
+// Whether an ordering key holds a job back.
+
+/** The value of `blockers` for a job that waits for an earlier job of its ordering key. Other open jobs have 0. */
+export const BLOCKED = 1;
+
+/** The job is open and not blocked: it runs, is due, or is due later. The index of ready jobs holds these. */
+export const isReady = (job = ""): string => `${isOpen(job)} and ${job}blockers = 0`;
+
+/** The job waits for an earlier job of its ordering key. The index of next jobs holds these. */
+export const isBlocked = (job = ""): string => `${isOpen(job)} and ${job}blockers = ${BLOCKED}`;
+
+/**
+ * The job has failed, and keeps the other jobs of its ordering key from starting. The index of holders has these. Only a
+ * head can fail, so no statement that fails a job has to know of this. A skip ends the hold by setting `blockers`.
+ */
+export const isHolder = (job = ""): string =>
+  `${job}holds_key and ${hasOutcome("failed", job)} and ${job}blockers = 0`;
+
+// When a job is due.
+
+/** The due time of a job that waits without a time-out, or was put off for good. */
+export const NEVER = "'infinity'::timestamptz";
+
+/** The job's time has come. It may be blocked, running or ended all the same. */
+export const isDue = (job = ""): string => `${job}available_at <= ${NOW}`;
+
+/** The job's time has not come. */
+export const isDueLater = (job = ""): string => `${job}available_at > ${NOW}`;
+
+/** No time makes the job due: only a message, the end of its children, or an operator. */
+export const waitsWithoutEnd = (job = ""): string => `${job}available_at = ${NEVER}`;
+
+/** What a queued job waits for. Null if that is its own `runAt`. Null too if it is due or not queued: the column then tells of an earlier wait. */
+export const waitsFor = (job = ""): string =>
+  `case when ${hasStatus("queued", job)} and ${isDueLater(job)} then ${job}waits_for end`;
+
+// Whether a worker has a job.
+
+/** No worker has claimed the job since it was queued. */
+export const hasNoLease = (job = ""): string => `${job}lease_until is null`;
+
+/** A worker holds the job, and its lease lasts. */
+export const hasLiveLease = (job = ""): string => `${job}lease_until > ${NOW}`;
+
+/** The job's worker was lost, and no other one has taken the job over. */
+export const hasLostLease = (job = ""): string => `${job}lease_until <= ${NOW}`;
+
+/** When a claim may take a ready job: at its due time, and not before its lease has run out. */
+export const claimableAt = (job = ""): string => `greatest(${job}available_at, ${job}lease_until)`;
+
+/** What a ready job is doing: `lost`, `running`, `due` or `scheduled`. */
+export const readyState = (job = ""): string => `
+  case when ${hasLostLease(job)} then 'lost' when ${hasLiveLease(job)} then 'running'
+    when ${isDue(job)} then 'due' else 'scheduled' end`;
+
+// Where a job comes from.
+
+/** The input hash of a debounced job. Such a job has no idempotency key, so it needs no real hash. */
+export const DEBOUNCED = "''::bytea";
+
+/** A later enqueue may replace the job's payload while it waits. */
+export const isDebounced = (job = ""): string => `${job}input_hash = ${DEBOUNCED}`;
+
+/** The `payload_version` of a job from SQL. No version of the app has accepted its payload. */
+export const NEVER_CHECKED = 0;
+
+/**
+ * The job's payload is still the one from SQL. A debounced enqueue that replaces the payload cannot change
+ * `payload_version`, which the role of an app may not write. It sets `trace_context` instead, without a tracer to JSON's null.
+ */
+export const isFromSql = (job = ""): string =>
+  `${job}payload_version = ${NEVER_CHECKED} and ${job}trace_context is null`;
+
+// What operators are shown. Each statement that shows a due time or a limit key reads it here.
+
+/** The job's due time. */
+export const shownDueAt = (job = ""): string => `${job}available_at`;
+
+/** The job's limit key. Null if it has none. */
+export const shownLimitKey = (job = ""): string => `${job}fair_key`;
