@@ -5,6 +5,7 @@ import { createAlarm } from "../time/alarm.js";
 import { monotonicMs } from "../time/clock.js";
 import { withDeadline } from "../time/deadline.js";
 import { createRetryPause } from "../time/retry-pause.js";
+import { timing } from "../time/timing.js";
 import { FollowedJob, type Follower, SHORTEST_MS } from "./followed-job.js";
 
 /** Jobs that somebody follows. They share one statement, and nothing is sent for none. */
@@ -22,7 +23,6 @@ export interface FollowedJobsOptions {
 
 /** The most jobs of one statement. The others have their turn in the next one. */
 const MOST = 10_000;
-const DEADLINE_MS = 10_000;
 
 /** Starts with none. */
 export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOptions): FollowedJobs {
@@ -42,7 +42,7 @@ export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOpti
   const lookAt = async (asked: readonly FollowedJob[]): Promise<void> => {
     nextMs = monotonicMs() + SHORTEST_MS;
     const answer = look(asked.map((job) => job.question));
-    const { found, writers } = await withDeadline(DEADLINE_MS, "looking at jobs", answer);
+    const { found, writers } = await withDeadline(timing.answerMs, "looking at jobs", answer);
     pause.succeeded();
     for (const job of asked) {
       const seen = found.get(job.id);

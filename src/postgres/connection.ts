@@ -5,15 +5,10 @@ import { isReadOnlyRefusal, ReadOnlyError } from "../queries/server/read-only-se
 import { terminateBackend } from "../queries/server/terminate-backend.js";
 import { monotonicMs } from "../time/clock.js";
 import { DeadlineError, withDeadline } from "../time/deadline.js";
+import { timing } from "../time/timing.js";
 import { answerOf } from "./lost-answer.js";
 import { createOneAtATime } from "./one-at-a-time.js";
-import {
-  CONNECT_TIMEOUT_MS,
-  openSession,
-  type Session,
-  type SessionOptions,
-  WAKE_UP_MS,
-} from "./open-session.js";
+import { openSession, type Session, type SessionOptions, WAKE_UP_MS } from "./open-session.js";
 import { runThroughPooler } from "./run-through-pooler.js";
 import type { WriteAccess } from "./write-access.js";
 
@@ -107,7 +102,7 @@ export function createConnection(options: ConnectionOptions): Connection {
     // At the start and after a rest, the database may be asleep. After a loss, a new try may find the next primary.
     // Leases are renewed only while the database is awake.
     const mayBeAsleep = lostAt === undefined && role !== "renewal";
-    const timeoutMs = mayBeAsleep ? WAKE_UP_MS : CONNECT_TIMEOUT_MS;
+    const timeoutMs = mayBeAsleep ? WAKE_UP_MS : timing.answerMs;
     const session = await openSession(options, timeoutMs, onLost).catch((error: unknown) => {
       onLost(error);
       throw error;

@@ -1,12 +1,11 @@
 import type { ConnectionRole } from "../instrumentation/instrumentation.js";
 import { serverSession } from "../queries/server/shared-sessions.js";
 import { withDeadline } from "../time/deadline.js";
+import { timing } from "../time/timing.js";
 import { type Driver, type DriverConnection, unpreparedOn } from "./drivers/driver.js";
 import type { SessionCheck } from "./session-check.js";
 import { sessionScript } from "./session-settings.js";
 
-/** How long connecting may take, in milliseconds. */
-export const CONNECT_TIMEOUT_MS = 10_000;
 /** The same if the database may be asleep. Aurora holds a connection for about 15 s while it wakes up. */
 export const WAKE_UP_MS = 30_000;
 
@@ -93,7 +92,7 @@ async function setUp(
   const isDirect = session.pid === link.toldPid && session.applicationName === applicationName;
   if (!isDirect && !(await sessions.isOurs(link))) return shared;
   if (link.setUpAsApp !== undefined)
-    await withDeadline(CONNECT_TIMEOUT_MS, "what the pool does on connect", link.setUpAsApp());
+    await withDeadline(timing.answerMs, "what the pool does on connect", link.setUpAsApp());
   const settings = link.script(sessionScript(applicationName, deadlineMs));
   await withDeadline(deadlineMs, "session settings", settings);
   return { link, pid: session.pid, isShared: false };

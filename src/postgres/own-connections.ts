@@ -2,6 +2,7 @@ import { captureContext, type InContext } from "../context/capture-context.js";
 import { explained } from "../drizzle/statement-error.js";
 import type { ConnectionRole, QueueEvent } from "../instrumentation/instrumentation.js";
 import { readOnlyReason } from "../queries/server/read-only-server.js";
+import { timing } from "../time/timing.js";
 import { type Connection, createConnection } from "./connection.js";
 import type { Driver } from "./drivers/driver.js";
 import { createSessionCheck } from "./session-check.js";
@@ -17,12 +18,6 @@ export interface OwnConnections {
   readonly listen: Connection;
   readonly access: WriteAccess;
 }
-
-/**
- * How long a statement may take, in milliseconds. It may have to wait for locks, or step over many
- * dead index entries.
- */
-const STATEMENT_DEADLINE_MS = 10_000;
 
 const REMEDY =
   "The worker finds new jobs by polling. Give it a direct connection and they start at once, or keep it so and set throughPooler: true.";
@@ -56,7 +51,7 @@ export function createOwnConnections(options: {
   const create = (
     role: Exclude<ConnectionRole, "app">,
     peer: () => Connection,
-    deadlineMs = STATEMENT_DEADLINE_MS,
+    deadlineMs = timing.answerMs,
   ): Connection => {
     const own = { role, driver, deadlineMs, sessions, peer, access, isResting, emit };
     const connection = createConnection(own);
@@ -85,7 +80,7 @@ export function createOwnConnections(options: {
   const main: Connection = create("main", () => listen);
   const listen: Connection = create("listen", () => main);
   // A renewal that is answered after the lease has run out would be useless.
-  const renewalMs = Math.min(STATEMENT_DEADLINE_MS, options.shortestLeaseMs / 2);
+  const renewalMs = Math.min(timing.answerMs, options.shortestLeaseMs / 2);
   const renewal = create("renewal", () => main, renewalMs);
   return { main, listen, renewal, access: { ...access, ask: () => inContext(access.ask) } };
 }

@@ -2,6 +2,7 @@ import { randomBytes } from "node:crypto";
 import { serverSession, shareSessions } from "../queries/server/shared-sessions.js";
 import { after } from "../time/clock.js";
 import { withDeadline } from "../time/deadline.js";
+import { timing } from "../time/timing.js";
 import { type Driver, type DriverConnection, unpreparedOn } from "./drivers/driver.js";
 
 /**
@@ -34,11 +35,6 @@ export interface SessionCheckOptions {
   readonly onShared: () => void;
 }
 
-/**
- * How long a check may take, in milliseconds. A pooler may have no session left for the second
- * connection.
- */
-const CHECK_MS = 10_000;
 /** How long a notification may travel, in milliseconds. */
 const NOTIFICATION_MS = 3_000;
 
@@ -52,7 +48,7 @@ export function createSessionCheck(options: SessionCheckOptions): SessionCheck {
     const isOurs = await proveOwn(driver, link, isVouchedFor).catch(async () => {
       // Mostly this means that there was no second connection to be had. If the first one is lost
       // too, there is no answer.
-      await withDeadline(CHECK_MS, "whose session it is", serverSession(unpreparedOn(link)));
+      await withDeadline(timing.answerMs, "whose session it is", serverSession(unpreparedOn(link)));
       return isVouchedFor;
     });
     if (!isOurs && !hasTold) {
@@ -84,12 +80,12 @@ async function proveOwn(
 ): Promise<boolean> {
   const connecting = driver.connect({
     applicationName: "drizzle-queue check",
-    timeoutMs: CHECK_MS,
+    timeoutMs: timing.answerMs,
     onLost: () => undefined,
   });
   try {
     return await withDeadline(
-      CHECK_MS,
+      timing.answerMs,
       "whose session it is",
       connecting.then(async (other) => {
         if (await shareSessions(unpreparedOn(link), unpreparedOn(other))) return false;

@@ -1,6 +1,7 @@
 import type { QueueEvent } from "../instrumentation/instrumentation.js";
 import { type ReadOnlyReason, readOnlyReason } from "../queries/server/read-only-server.js";
 import { after, jittered, monotonicMs } from "../time/clock.js";
+import { timing } from "../time/timing.js";
 import type { Driver } from "./drivers/driver.js";
 import { overNewConnection } from "./over-new-connection.js";
 
@@ -51,8 +52,6 @@ export interface WriteAccessOptions {
 
 /** How often a read-only server is asked again, in milliseconds. */
 const AGAIN_MS = 2_000;
-/** How often a server is asked although it has refused nothing, if sessions are shared. */
-const AT_TIMES_MS = 10_000;
 
 /** Creates the watch. It assumes a server that takes writes. */
 export function createWriteAccess(options: WriteAccessOptions): WriteAccess {
@@ -117,7 +116,7 @@ export function createWriteAccess(options: WriteAccessOptions): WriteAccess {
     ask,
     askAnew,
     askAtTimes() {
-      if (monotonicMs() - askedMs >= AT_TIMES_MS) void ask();
+      if (monotonicMs() - askedMs >= timing.checkEveryMs) void ask();
     },
     stop() {
       isStopped = true;
@@ -126,11 +125,10 @@ export function createWriteAccess(options: WriteAccessOptions): WriteAccess {
   };
 }
 
-/** How long the question may take, in milliseconds. */
-const ASK_MS = 10_000;
-
 /** Asks the server that new connections lead to. */
 export const readOnlyReasonNow = (driver: Driver): Promise<ReadOnlyReason | undefined> =>
-  overNewConnection(driver, { what: "whether the server takes writes", timeoutMs: ASK_MS }, (own) =>
-    readOnlyReason(own, !driver.hasOwnConnections),
+  overNewConnection(
+    driver,
+    { what: "whether the server takes writes", timeoutMs: timing.answerMs },
+    (own) => readOnlyReason(own, !driver.hasOwnConnections),
   );

@@ -3,28 +3,23 @@ import type { PgDatabase, PgTransaction } from "../drizzle/transaction.js";
 import type { WritingTransact } from "../postgres/writing-transact.js";
 import { after } from "../time/clock.js";
 import { DeadlineError } from "../time/deadline.js";
+import { timing } from "../time/timing.js";
 
 export interface BoundedTransactionOptions {
   readonly db: PgDatabase;
   readonly transact: WritingTransact;
   /** Whether the scheduler was stopped, so that no transaction may begin. */
   readonly isStopped: () => boolean;
-  /** How long to wait for a connection of the pool, in milliseconds. @default {@link TRANSACTION_LIMIT_MS} */
+  /** How long to wait for a connection of the pool, in milliseconds. @default `timing.answerMs` */
   readonly connectMs?: number | undefined;
 }
-
-/**
- * How long a transaction of a scheduler may take, in milliseconds, and how long it may be idle. If
- * a process is frozen in a transaction, it holds up its schedule for this time.
- */
-export const TRANSACTION_LIMIT_MS = 10_000;
 
 /**
  * Runs work in a transaction that begins and ends in time. Both the process and the server hold it
  * to the limit.
  */
 export async function inBoundedTransaction<T>(
-  { db, transact, isStopped, connectMs = TRANSACTION_LIMIT_MS }: BoundedTransactionOptions,
+  { db, transact, isStopped, connectMs = timing.answerMs }: BoundedTransactionOptions,
   work: (executor: Executor, tx: PgTransaction) => Promise<T>,
 ): Promise<T> {
   let result: { readonly value: T } | undefined;
@@ -36,14 +31,15 @@ export async function inBoundedTransaction<T>(
       reject(new DeadlineError(`No connection of the pool after ${connectMs} ms.`));
     });
   });
-  const limitMs = (): number => TRANSACTION_LIMIT_MS;
+  // A process that is frozen in the transaction holds up its schedule for so long.
+  const limitMs = (): number => timing.answerMs;
   const run = transact(db, limitMs, async (tx, { isLost, giveUp }) => {
     callOff();
     // The pool may give a connection long after the wait for it was given up.
     if (isTooLate || isStopped()) throw new Error("The scheduler has gone on, or was stopped.");
-    callOff = after(TRANSACTION_LIMIT_MS, () =>
+    callOff = after(timing.answerMs, () =>
       giveUp?.(
-        new DeadlineError(`No answer after ${TRANSACTION_LIMIT_MS} ms: a scheduler's transaction.`),
+        new DeadlineError(`No answer after ${timing.answerMs} ms: a scheduler's transaction.`),
       ),
     );
     // The enqueue of a job tells by itself that the queue is used.

@@ -9,7 +9,7 @@ import { createAlarm } from "../time/alarm.js";
 import { monotonicMs } from "../time/clock.js";
 import { withDeadline } from "../time/deadline.js";
 import { createRetryPause } from "../time/retry-pause.js";
-import { TRANSACTION_LIMIT_MS } from "./bounded-transaction.js";
+import { timing } from "../time/timing.js";
 import { createRows } from "./create-rows.js";
 import type { EnqueueDueOptions } from "./enqueue-due.js";
 import { readProgress } from "./read-progress.js";
@@ -169,7 +169,7 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
       access.stop();
       alarm.ring();
       if (running === undefined) return;
-      await withDeadline(TRANSACTION_LIMIT_MS, "stop", running).catch(() => undefined);
+      await withDeadline(timing.answerMs, "stop", running).catch(() => undefined);
     },
   };
 }

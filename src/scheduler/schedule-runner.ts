@@ -2,7 +2,7 @@ import { eventError } from "../instrumentation/event-error.js";
 import type { QueueEvent } from "../instrumentation/instrumentation.js";
 import { monotonicMs } from "../time/clock.js";
 import { createRetryPause } from "../time/retry-pause.js";
-import { TRANSACTION_LIMIT_MS } from "./bounded-transaction.js";
+import { timing } from "../time/timing.js";
 import { eventOf } from "./due-result.js";
 import { type EnqueueDueOptions, enqueueDue } from "./enqueue-due.js";
 import type { Progress } from "./read-progress.js";
@@ -15,8 +15,6 @@ export const ERROR_PAUSE = { firstMs: 1_000, maxMs: 60_000 };
  * the same occurrence.
  */
 const HELD_PAUSE = { firstMs: 250, maxMs: 1_000 };
-/** A row that is held for longer is reported, since no scheduler takes so long. */
-const HELD_LONG_MS = 2 * TRANSACTION_LIMIT_MS;
 /**
  * A row that is this far ahead of the clock is reported, since its schedule stands still. Clocks
  * may differ by less.
@@ -78,7 +76,8 @@ export function createScheduleRunner(
       heldSince = { lastDueMs, ms: monotonicMs() };
     }
     const retryInMs = held.errored();
-    const isLong = monotonicMs() - heldSince.ms > HELD_LONG_MS;
+    // A row that is held for so long is reported, since no scheduler takes so long.
+    const isLong = monotonicMs() - heldSince.ms > 2 * timing.answerMs;
     if (isLong && reportedMs !== lastDueMs) {
       reportedMs = lastDueMs;
       const error = new Error("A transaction holds the schedule's row, so nothing is enqueued.");

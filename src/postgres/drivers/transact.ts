@@ -4,6 +4,7 @@ import type { PgDatabase, PgTransaction } from "../../drizzle/transaction.js";
 import { plainText, type Sql } from "../../queries/without-parameters.js";
 import { after, pause } from "../../time/clock.js";
 import { DeadlineError } from "../../time/deadline.js";
+import { timing } from "../../time/timing.js";
 import type { Driver } from "./driver.js";
 import { firstRow } from "./first-row.js";
 import { type Client, type LentClient, lendClient, type Wire } from "./lent-client.js";
@@ -48,12 +49,6 @@ export type Transact = (
   opening: () => readonly Sql[],
   work: (tx: PgTransaction, link: TransactionLink) => Promise<void>,
 ) => Promise<void>;
-
-/**
- * How long BEGIN may take, in milliseconds. The wait for a free connection does not count: the
- * app's pool limits it.
- */
-const BEGIN_DEADLINE_MS = 10_000;
 
 const READ_COMMITTED = { isolationLevel: "read committed" };
 const SET_READ_COMMITTED = "set transaction isolation level read committed";
@@ -101,7 +96,7 @@ const throughLent =
   };
 
 const noAnswer = (): DeadlineError =>
-  new DeadlineError(`No answer after ${BEGIN_DEADLINE_MS} ms: begin.`);
+  new DeadlineError(`No answer after ${timing.answerMs} ms: begin.`);
 
 const transactOnPGlite: Transact = async (db, opening, work) => {
   const link = { isLost: () => false, giveUp: undefined, closeWith: undefined };
@@ -175,7 +170,8 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   const onConnected = (taken: PooledClient): object => {
     client = taken;
     lent = lendClient(taken, opening);
-    callOff = after(BEGIN_DEADLINE_MS, () => giveUp(noAnswer()));
+    // The wait for a free connection does not count: the app's pool limits it.
+    callOff = after(timing.answerMs, () => giveUp(noAnswer()));
     return lent.client;
   };
   try {
@@ -245,7 +241,7 @@ const transactOnPostgresJs =
     });
     const run = async (tx: PgTransaction): Promise<void> => {
       try {
-        callOff = after(BEGIN_DEADLINE_MS, () => giveUp(noAnswer()));
+        callOff = after(timing.answerMs, () => giveUp(noAnswer()));
         // Set here and not by Drizzle's option, whose error this try block would not catch.
         const texts = [SET_READ_COMMITTED, ...opening().map(plainText)];
         const opened = await open(tx, [texts.join("; ")]);

@@ -9,6 +9,7 @@ import {
   transactionStatus,
 } from "../../queries/settle/transaction-status.js";
 import { inBackground, jittered, monotonicMs } from "../../time/clock.js";
+import { timing } from "../../time/timing.js";
 import { type Leased, leaseEndMs, refuseWhenAborted } from "../hold/held-job.js";
 import { asFirstRole, type GuardSender } from "./as-first-role.js";
 
@@ -65,8 +66,6 @@ interface KnownTransaction<T> {
   complete?: { readonly result: T };
 }
 
-/** How often at most the server is asked whether a transaction is still there, in milliseconds. */
-const WATCH_MS = 10_000;
 const LOST = "The connection of commit was lost: the server has ended its transaction.";
 
 /** Creates the way to commit for all jobs of a worker. */
@@ -89,7 +88,7 @@ export function createGuardedTransaction({
         known.begun = link;
         if (giveUp !== undefined)
           unwatch = watchSilence({
-            everyMs: Math.min(WATCH_MS, leaseMs),
+            everyMs: Math.min(timing.checkEveryMs, leaseMs),
             isOver: () => isTransactionOver(own, known, leaseMs),
             giveUp: () => giveUp(new Error(LOST)),
           });

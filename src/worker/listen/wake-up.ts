@@ -9,6 +9,7 @@ import { CHILD_CANCELLED } from "../../queries/steps/wake-parents.js";
 import { after, monotonicMs } from "../../time/clock.js";
 import { withDeadline } from "../../time/deadline.js";
 import { createRetryPause } from "../../time/retry-pause.js";
+import { timing } from "../../time/timing.js";
 
 /** A new job that a notification names. */
 export interface NamedJob {
@@ -68,8 +69,6 @@ export interface WakeUpOptions {
 
 /** The flag changes at most this often: each change is a row version for every enqueue to step over. */
 const SECOND_MS = 1_000;
-/** How often the row and the connection are proved alive, in milliseconds. */
-const PING_MS = 10_000;
 /** How long after the flag went on a transaction that did not see it may still commit, in milliseconds: its enqueue may have relied on an earlier search. */
 const COMMIT_LAG_MS = 1_000 + 2 * LOOK_HOLDS_MS;
 /** Who was not seen for longer is about to be taken for dead, and not woken, in milliseconds. */
@@ -166,7 +165,7 @@ export function createWakeUp(options: WakeUpOptions): WakeUp {
     }
     const waits = options.wantsNotifications();
     const isTurned = isNew || isOther(waits);
-    const isDue = isTurned || monotonicMs() - lastPingMs >= PING_MS;
+    const isDue = isTurned || monotonicMs() - lastPingMs >= timing.checkEveryMs;
     const isNews = isDue && (await write(waits));
     // What was sent while nobody listened, or committed while no notification was asked for, is not told
     // again; and who is not notified any more is to poll closely from now on.
