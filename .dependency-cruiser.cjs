@@ -8,7 +8,8 @@ const rooms = {
   tables: { rooms: ["options"], npm: [] },
   schema: { rooms: ["tables"], npm: ["drizzle-orm"] },
   registry: { rooms: ["options"], npm: ["zod"] },
-  queries: { rooms: ["drizzle", "tables"], npm: [] },
+  row: { rooms: ["tables"], npm: [] },
+  queries: { rooms: ["row", "drizzle", "tables"], npm: [] },
   logging: { rooms: ["instrumentation", "options", "time"], npm: [] },
   enqueue: {
     rooms: ["queries", "registry", "drizzle", "tables", "instrumentation", "options"],
