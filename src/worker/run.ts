@@ -176,7 +176,6 @@ export function createRun(options: WorkerSetup): Run {
       workerId,
       hasOtherConnection: connections.hasTwo,
       held: holdings.ids,
-      usesSteps: steps.waiting.isInUse,
       pollsClosely: () => wakeUp?.pollsClosely() ?? arrivals.isFrequent(),
       arrivalGapMs: arrivals.gapMs,
       hasPausedQueues: () => pauses.open().length < settings.queues.length,
@@ -200,7 +199,6 @@ export function createRun(options: WorkerSetup): Run {
     completed: unreadable.avoid,
     onClaimed(answer, sentAtMs, request) {
       activity?.claimed(answer, sentAtMs);
-      if (answer.hasSteps) steps.waiting.use();
       if (answer.paused !== undefined)
         pauses.learn(answer.paused, sentAtMs, plan.queuesOf(request));
       // First: a handler that blocks the event loop at once is to be noticed too.

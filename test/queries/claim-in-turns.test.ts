@@ -122,10 +122,6 @@ describe("no other claim finds a job that has a limit key", () => {
   test.each<[string, Partial<ClaimRequest>]>([
     ["a plain claim", {}],
     ["a scan", { scan: far }],
-    [
-      "a scan of jobs with steps",
-      { scan: far, pairs: createScanPositions(["default"]).nextPairs(true) },
-    ],
     ["a claim by id", { ids: [1, 2], free: 2 }],
   ])("%s", async (_, request) => {
     await seed("a", { inS: -5 });

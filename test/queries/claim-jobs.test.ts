@@ -406,3 +406,33 @@ describe("a scan", () => {
     });
   });
 });
+
+test("due times of any year break no claim, and move no scan position beyond the present", async () => {
+  await database.pool.query(
+    `insert into queue_jobs (queue, name, payload, available_at)
+     select 'default', 'report', '{}', unnest($1::timestamptz[])`,
+    [
+      [
+        "-infinity",
+        "0001-01-01",
+        "1969-01-01",
+        "2020-01-01",
+        "2120-01-01",
+        "9999-01-01",
+        "infinity",
+      ],
+    ],
+  );
+  const positions = createScanPositions(["default"]);
+  let claimed = 0;
+  for (const scan of [undefined, near, far, far, far, undefined]) {
+    const pairs = positions.nextPairs();
+    const answer = await claim({ pairs, scan, free: 1 });
+    positions.learn(pairs, answer);
+    claimed += answer.jobs.length;
+    expect(answer.nextDueUs).toBeNull();
+    for (const { position } of positions.pairs())
+      expect(position?.atUs ?? 0).toBeLessThan(answer.nowUs);
+  }
+  expect(claimed).toBe(4);
+});

@@ -1,4 +1,4 @@
-import { aside, dueInLine, IS_BEFORE_LINE, inLine, keyInLine, LINE_KEY } from "../key-time.js";
+import { IS_BEFORE_LINE, inLine, keyInLine, LINE_KEY } from "../key-time.js";
 import { clock, given } from "./claim-parts.js";
 import { PAUSED } from "./claim-request.js";
 import { expiredLeases, isNotHeldHere, mayRunAgain, takenParts } from "./scan.js";
@@ -23,7 +23,7 @@ const dueAside = (order: "" | " desc", condition = ""): string => `
     select job.id
     from request cross join lateral (
       select id from {jobs}
-      where ${IS_BEFORE_LINE} and queue = request.queue and priority = request.priority and available_at <= request.now_at
+      where ${IS_BEFORE_LINE} and queue = request.queue and priority = request.priority and available_at <= statement_timestamp()
       order by available_at${order}, id${order} limit ${MOST_LINED}
       for no key update skip locked
     ) as job
@@ -76,7 +76,7 @@ const jobsOfKey = `
 /** The common table expressions of a claim from the line. `running` and `present` are those of the queue's limit. */
 export const partsInTurns = `
   asked as materialized (
-    select queue, priority, rank, ${aside("statement_timestamp()")} as now_at
+    select queue, priority, rank
     from unnest($queues::text::text[], $priorities::text::smallint[]) with ordinality as pair(queue, priority, rank)
   ),
   paused as materialized (${PAUSED}),
@@ -96,7 +96,7 @@ export const partsInTurns = `
   ),
   found_in_line as materialized (
     -- When they are due, by which the claim tells whom it has passed over.
-    select job.id{batchName}, ${dueInLine("job.")} as available_at, job.priority, may_wait, is_lost, is_over, is_suspected_crasher, turn.key
+    select job.id{batchName}, job.available_at, job.priority, may_wait, is_lost, is_over, is_suspected_crasher, turn.key
     from (
       select request.*, coalesce((select turns from present) ->> priority::text, '') as last_key from request order by rank
     ) as level

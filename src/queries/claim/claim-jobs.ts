@@ -1,11 +1,9 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { composer, type Piece } from "../compose.js";
-import { dueTime } from "../key-time.js";
 import { notJustTried } from "../settle/unreadable-payloads.js";
-import { dueTimeWithoutKey } from "../step-time.js";
 import { claimById } from "./claim-by-id.js";
-import { type ClaimKind, claimKind, claimParts, claimResults } from "./claim-kinds.js";
+import { claimKind, claimParts, claimResults } from "./claim-kinds.js";
 import { type ClaimRequest, claimValues } from "./claim-request.js";
 import { limitValues, partsWithinLimit } from "./claim-within-limit.js";
 import { type ClaimAnswer, readClaim } from "./claimed-row.js";
@@ -33,10 +31,6 @@ export function claimJobs(
 const endsLost = ({ scan, followed }: ClaimRequest): boolean =>
   scan !== undefined && followed !== undefined;
 
-/** When the jobs are due that such a claim finds. */
-const dueTimeIn = (kind: ClaimKind): string =>
-  kind === "claim_in_turns" ? dueTime() : dueTimeWithoutKey();
-
 /** The piece of a statement that claims. */
 export const claimPiece = (request: ClaimRequest, tables: TableNames): Piece => ({
   name: [
@@ -51,7 +45,7 @@ export const claimPiece = (request: ClaimRequest, tables: TableNames): Piece => 
     const parts = request.limit === undefined ? claimParts(kind) : partsWithinLimit(kind);
     return [parts, ...(endsLost(request) ? [failingPart] : [])]
       .join(", ")
-      .replaceAll("{notJustTried}", request.avoidsTried ? notJustTried(dueTimeIn(kind)) : "")
+      .replaceAll("{notJustTried}", request.avoidsTried ? notJustTried("available_at") : "")
       .replaceAll("{batchName}", request.batchSizes === undefined ? "" : ", name")
       .replaceAll("{isPrefetched}", request.batchSizes === undefined ? "" : isPrefetched)
       .replaceAll("{fitsBatch}", request.batchSizes === undefined ? "" : fitsBatch(kind))

@@ -1,5 +1,4 @@
 import { microsecondsOf } from "../fence.js";
-import { dueTimeWithoutKey } from "../step-time.js";
 import { pausedPairs } from "./claim-request.js";
 import { availableUs } from "./claimed-row.js";
 
@@ -51,15 +50,15 @@ const LATER = 100;
 
 const later = `
   select available_at, ${isServed} as is_served from {jobs}
-  where ${open("request")} and available_at > request.now_at
+  where ${open("request")} and available_at > statement_timestamp()
     -- Nobody sleeps for longer; and 'infinity', to which somebody may have put a job off, has no number.
-    and available_at < request.now_at + interval '1 day'
+    and available_at < statement_timestamp() + interval '1 day'
   order by available_at`;
 
 const nextDue = `
   -- Under a backlog the next claim follows at once, unless this one was the last of it.
   case when not $has_backlog::boolean or (select number from found) < $wanted::int then (
-    select round(date_part('epoch', min(statement_timestamp() + (next.available_at - request.now_at))) * 1000000)::bigint
+    select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
     from request cross join lateral (
       select available_at
       from (select *, row_number() over (rows unbounded preceding) as nth from (${later} limit ${LATER}) as later) as later
@@ -83,29 +82,21 @@ export const accountParts = (leftOver: string): string => `
   -- The first job that was passed over.
   passed as materialized (
     select available_at, id, priority, needs_scan from left_over
-    where ${dueTimeWithoutKey()} < statement_timestamp() - ${patience}
+    where available_at < statement_timestamp() - ${patience}
     limit 1
   )`;
-
-/**
- * Whether this role may read the steps table, and that is in use. Its size is asked for, not its rows: that is no error
- * before the migration that adds the table.
- */
-const hasSteps = `
-  case when has_table_privilege(to_regclass($steps_table::text), 'select')
-    then pg_relation_size(to_regclass($steps_table::text)) > 0 else false end`;
 
 /**
  * What a claim tells beside its jobs, as `claimed-row.ts` reads it.
  *
  * @param hasScanned Left out for a claim that is no scan.
  */
-export const clock = (hasScanned?: string): string => `
+export const clock = (hasScanned = "false"): string => `
   select concat_ws(',', '"clock"', json_build_object(
     -- Also the started_at of its jobs, which the fence compares.
     'nowUs', ${microsecondsOf("statement_timestamp()")},
     'nextDueUs', ${nextDue},
-    'hasScanned', ${hasScanned === undefined ? "false" : `${hasScanned}, 'hasSteps', ${hasSteps}`},
+    'hasScanned', ${hasScanned},
     -- By the server's clock: the network's share is no work of the server.
     'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
     'isFull', (select number from found) >= $wanted::int,

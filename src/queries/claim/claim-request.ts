@@ -1,13 +1,12 @@
 import type { Value } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList, textList } from "../list-literals.js";
-import { inStepTime, STEP_TIME_BEGINS } from "../step-time.js";
 
 /** One queue and priority to take jobs from, in the order of the list. */
 export interface ClaimPair {
   readonly queue: string;
   readonly priority: number;
-  /** Only rows after this place are read; null: from the beginning. A place in step time stands for the jobs there. */
+  /** Only rows after this place are read; null: from the beginning. */
   readonly position: Place | null;
 }
 
@@ -85,23 +84,15 @@ export interface ClaimRequest {
   readonly avoidsTried?: boolean;
   /** Those of the names whose jobs have a follow-up when they have failed; undefined where none has. */
   readonly followed?: readonly string[] | undefined;
-  /** Whether a scan is to tell if there are steps. That locks their table, so a worker asks only until it knows. */
-  readonly asksForSteps?: boolean;
   /** The limit of the one queue that it claims from, if that has one. */
   readonly limit?: ClaimLimit;
 }
 
-/** Each with the time at which jobs are due now, and the beginning: in step time both are others. */
 const asked = `
-  select queue, priority, rank, position_id, position_at,
-    case when position_at >= ${STEP_TIME_BEGINS} then ${inStepTime("statement_timestamp()")} else statement_timestamp() end as now_at,
-    case when position_at >= ${STEP_TIME_BEGINS} then ${STEP_TIME_BEGINS} else '-infinity' end as begins_at
-  from (
-    select queue, priority, rank, position_id,
-      coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
-    from unnest($queues::text::text[], $priorities::text::smallint[], $positions_us::text::bigint[], $position_ids::text::bigint[])
-      with ordinality as pair(queue, priority, position_us, position_id, rank)
-  ) as pair`;
+  select queue, priority, rank, position_id,
+    coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest($queues::text::text[], $priorities::text::smallint[], $positions_us::text::bigint[], $position_ids::text::bigint[])
+    with ordinality as pair(queue, priority, position_us, position_id, rank)`;
 
 /** The pairs to look at, each with the place it is looked at from. */
 export const requestedPairs = `request as materialized (${asked})`;
@@ -169,6 +160,5 @@ function scanValues(request: ClaimRequest, tables: TableNames): Record<string, V
     reach_ms: scan?.reachMs ?? null,
     held: integerList(request.held()),
     scan_lock: tables.sweepLock,
-    steps_table: request.asksForSteps ? tables.steps : null,
   };
 }

@@ -45,8 +45,6 @@ export interface ClaimAnswer {
   readonly nextDueUs: number | null;
   /** Whether a scan that was asked for took place. */
   readonly hasScanned: boolean;
-  /** Whether a job has taken a step, on whatever worker. Only scans tell that ask for it. */
-  readonly hasSteps?: boolean;
   /** Whether it looked at as many jobs as were wanted: there may be more. */
   readonly isFull: boolean;
   /** The first job that is overdue, needs a free slot, and got none. */

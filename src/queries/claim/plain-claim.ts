@@ -24,7 +24,7 @@ const afterPosition = `
       from only {jobs}
       where ${claimable("request")}
         and (available_at, id) > (request.position_at, request.position_id)
-        and available_at <= request.now_at
+        and available_at <= statement_timestamp()
         and lease_until is null
         and attempts < max_attempts
         and expired_leases < 2

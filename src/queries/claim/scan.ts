@@ -80,18 +80,18 @@ export const scanParts = `
     select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on
   ),
   reach as materialized (
-    select request.*, greatest(begins_at, coalesce(now_at - $reach_ms::bigint * interval '1 millisecond', '-infinity')) as from_at
+    select request.*, coalesce(statement_timestamp() - $reach_ms::bigint * interval '1 millisecond', '-infinity') as from_at
     from request cross join scan where is_on
   ),
   -- What lies before the scan positions comes first, for all queues of a priority: these jobs were to start before.
   -- So may those of queues that have none yet. Then what lies after them: a backlog may be older than the scan's reach.
   bound as materialized (
     select queue, priority, rank, true as is_before, true as is_early,
-      from_at, 0 as from_id, least(position_at, now_at) as to_at, position_id as to_id
+      from_at, 0 as from_id, least(position_at, statement_timestamp()) as to_at, position_id as to_id
     from reach where from_at < position_at
     union all
     -- Where another one scans, this is a plain claim, which takes the queues by their ranks.
-    select queue, priority, rank, false, position_at = begins_at and is_on, position_at, position_id, now_at, 9223372036854775807
+    select queue, priority, rank, false, position_at = '-infinity' and is_on, position_at, position_id, statement_timestamp(), 9223372036854775807
     from request cross join scan
   ),
   due as materialized (

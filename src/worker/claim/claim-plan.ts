@@ -53,8 +53,6 @@ export interface ClaimPlanOptions {
   readonly pollsClosely: () => boolean;
   /** The mean time between two jobs of this worker, in milliseconds. */
   readonly arrivalGapMs?: () => number;
-  /** Whether there are jobs in step time, as far as is known. */
-  readonly usesSteps?: () => boolean;
   /** The jobs that the worker holds, for scans. */
   readonly held: () => readonly number[];
   /** Whether one of the queues is paused, as far as is known: a claim by ids would not tell that it is not any more. */
@@ -69,17 +67,11 @@ const none = (): readonly number[] => [];
  */
 const OTHERS_FIRST_MS = 5_000;
 
-/**
- * How often a worker that knows of no steps looks for jobs in step time, in milliseconds: a child may outlive all steps. That
- * doubles what a full scan reads.
- */
-const STEPS_LOOK_MS = 60_000;
-
 const NEVER = Number.POSITIVE_INFINITY;
 
 /** Creates a plan that begins with a full scan. */
 export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
-  const positions = createScanPositions(options.queues, options.usesSteps);
+  const positions = createScanPositions(options.queues);
   const scans = createScanPlan({
     intervalMs: options.pollIntervalMs,
     hasOtherConnection: options.hasOtherConnection,
@@ -90,7 +82,6 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
   let isWoken = true;
   let hasBacklog = false;
   let nextPollMs = 0;
-  let nextStepsLookMs = 0;
   /** The earliest due time that no claim has seen which has left so far. */
   let expectedMs = NEVER;
   /** The priority of a job that was passed over, and that the next claim sees. */
@@ -132,12 +123,6 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
     !options.pollsClosely() &&
     !options.hasPausedQueues();
 
-  const looksForSteps = (nowMs: number): boolean => {
-    if (nowMs < nextStepsLookMs) return false;
-    nextStepsLookMs = nowMs + STEPS_LOOK_MS;
-    return true;
-  };
-
   const alike = claimOf(options);
 
   return {
@@ -156,7 +141,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
         // The other half is for the claims beside it.
         free: isSlow ? Math.ceil(room.free / 2) : room.free,
         prefetch: isSlow ? 0 : room.prefetch,
-        pairs: positions.nextPairs(scan?.reachMs === null && looksForSteps(nowMs)),
+        pairs: positions.nextPairs(),
         batchSizes: room.batchSizes,
         scan,
         held: scan === undefined ? none : options.held,

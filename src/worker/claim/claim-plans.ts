@@ -57,9 +57,7 @@ export function createClaimPlans(options: ClaimPlansOptions, limits: QueueLimits
         const plan = plans[next];
         next = (next + 1) % plans.length;
         const request = plan?.next(nowMs, room);
-        if (request === undefined) continue;
-        const asksForSteps = request.scan !== undefined && options.usesSteps?.() === false;
-        return asksForSteps ? { ...request, asksForSteps } : request;
+        if (request !== undefined) return request;
       }
       return undefined;
     },

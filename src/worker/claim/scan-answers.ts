@@ -4,7 +4,7 @@ import {
   type ClaimedJob,
   takenInOrder,
 } from "../../queries/claim/claimed-row.js";
-import { isAfter, isAtBeginning, keyOf, lineOf, lineOfJob } from "./scan-positions.js";
+import { isAfter } from "./scan-positions.js";
 
 /**
  * What the answer of a full scan tells of what it has not come to. It first takes what lies before the scan
@@ -14,10 +14,10 @@ import { isAfter, isAtBeginning, keyOf, lineOf, lineOfJob } from "./scan-positio
 
 /** Without a scan position yet, all that a queue holds may be older than what others have lost. */
 function isBeforePosition(pairs: readonly ClaimPair[], job: ClaimedJob): boolean {
-  const key = keyOf(lineOfJob(job), job.priority);
-  const pair = pairs.find((each) => keyOf(lineOf(each), each.priority) === key);
-  if (pair === undefined || isAtBeginning(pair)) return true;
-  return pair.position === null || !isAfter(job.place, pair.position);
+  const pair = pairs.find(
+    ({ queue, priority }) => queue === job.queue && priority === job.priority,
+  );
+  return !pair?.position || !isAfter(job.place, pair.position);
 }
 
 /** Whether it came back full of jobs that all lie before the scan positions: there may be more of them. */

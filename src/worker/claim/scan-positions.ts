@@ -5,7 +5,6 @@ import {
   type PassedOver,
   takenInOrder,
 } from "../../queries/claim/claimed-row.js";
-import { STEP_TIME_BEGINS_US, STEP_TIME_US } from "../../queries/step-time.js";
 
 /**
  * A scan position belongs to one queue and priority of a worker: up to there
@@ -29,77 +28,52 @@ export const PRIORITIES = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9] as const;
 
 /** The positions of all queues and priorities that a worker serves. */
 export interface ScanPositions {
-  /**
-   * The pairs of the next claim: by priority, queues of equal priority one after the other.
-   *
-   * @param looksForSteps Whether those in step time are among them, though nobody is known to use steps.
-   */
-  nextPairs(looksForSteps?: boolean): readonly ClaimPair[];
-  /** The same pairs, but for those in step time, always in the same order. */
+  /** The pairs of the next claim, by priority. The queues of a priority come first in rotation. */
+  nextPairs(): readonly ClaimPair[];
+  /** The same pairs, always in the same order. */
   pairs(): readonly ClaimPair[];
   /** Raises positions by what a claim of `pairs` found. */
   learn(pairs: readonly ClaimPair[], answer: ClaimAnswer): void;
 }
 
-/** The jobs of a queue, with or without steps. */
-interface Line {
-  readonly queue: string;
-  readonly isInStepTime: boolean;
-}
-
-/**
- * Creates positions that know nothing yet: the first claim looks at everything.
- *
- * @param usesSteps Whether there are jobs in step time, as far as is known.
- */
-export function createScanPositions(
-  queues: readonly string[],
-  usesSteps: () => boolean = () => false,
-): ScanPositions {
+/** Creates positions that know nothing yet: the first claim looks at everything. */
+export function createScanPositions(queues: readonly string[]): ScanPositions {
   const positions = new Map<string, Place>();
-  const plain: readonly Line[] = queues.map((queue) => ({ queue, isInStepTime: false }));
-  const all = plain.flatMap((line) => [line, { ...line, isInStepTime: true }]);
-  /** A full scan has found a job in step time. */
-  let hasFound = false;
   let first = 0;
-  const pairsOf = (lines: readonly Line[]): readonly ClaimPair[] =>
+  const pairsOf = (ordered: readonly string[]): readonly ClaimPair[] =>
     PRIORITIES.flatMap((priority) =>
-      lines.map((line) => {
-        const position = positions.get(keyOf(line, priority));
-        return { queue: line.queue, priority, position: position ?? beginningOf(line) };
+      ordered.map((queue) => {
+        const position = positions.get(pairId({ queue, priority })) ?? null;
+        return { queue, priority, position };
       }),
     );
-  const raise = (key: string, reached: Place): void => {
-    const position = positions.get(key);
-    if (position === undefined || isAfter(reached, position)) positions.set(key, reached);
+  const raise = (id: string, reached: Place): void => {
+    const position = positions.get(id);
+    if (position === undefined || isAfter(reached, position)) positions.set(id, reached);
   };
   return {
-    nextPairs(looksForSteps = false) {
-      const lines = looksForSteps || hasFound || usesSteps() ? all : plain;
-      first = (first + 1) % lines.length;
-      return pairsOf([...lines.slice(first), ...lines.slice(0, first)]);
+    nextPairs() {
+      first = (first + 1) % queues.length;
+      return pairsOf([...queues.slice(first), ...queues.slice(0, first)]);
     },
-    pairs: () => pairsOf(plain),
+    pairs: () => pairsOf(queues),
     learn(pairs, answer) {
       const taken = lastOfEachRun(takenInOrder(answer));
-      hasFound ||= taken.some(({ place }) => isInStepTime(place));
-      const giving = new Set(taken.map((job) => keyOf(lineOfJob(job), job.priority)));
-      const lastGiving = pairs.findLast((pair) => giving.has(keyOf(lineOf(pair), pair.priority)));
+      const giving = new Set(taken.map(pairId));
+      const lastGiving = pairs.findLast((pair) => giving.has(pairId(pair)));
       const tips = tipsOf(taken);
       const isSearched = isSearchedBefore(pairs, lastGiving, answer.hasScanned);
+      const present = lowest({ atUs: answer.nowUs - COMMIT_LAG_US, id: 0 }, answer.passedOver);
       for (const [index, pair] of pairs.entries()) {
-        const line = lineOf(pair);
-        const key = keyOf(line, pair.priority);
-        const nowUs = nowOf(line, answer);
-        if (pair.position !== null && pair.position.atUs > nowUs + LONGEST_US) {
-          positions.delete(key);
+        const id = pairId(pair);
+        if (pair.position !== null && pair.position.atUs > answer.nowUs + LONGEST_US) {
+          positions.delete(id);
           continue;
         }
-        const tip = tips.get(key);
+        const tip = tips.get(id);
         const isDone = !answer.isFull || isSearched(pair, index);
-        const present = lowest({ atUs: nowUs - COMMIT_LAG_US, id: 0 }, line, answer.passedOver);
         const reached = isDone ? present : tip === undefined ? undefined : lower(tip, present);
-        if (reached !== undefined) raise(key, reached);
+        if (reached !== undefined) raise(id, reached);
       }
     },
   };
@@ -114,39 +88,7 @@ const isOvertaken = (job: ClaimedJob, next: ClaimedJob | undefined): boolean =>
   !next.isRecovered &&
   next.queue === job.queue &&
   next.priority === job.priority &&
-  isInStepTime(next.place) === isInStepTime(job.place) &&
   isAfter(next.place, job.place);
-
-const nowOf = (line: Line, { nowUs }: ClaimAnswer): number =>
-  nowUs + (line.isInStepTime ? STEP_TIME_US : 0);
-
-/** Whether a place is one in step time. */
-const isInStepTime = ({ atUs }: Place): boolean => atUs >= STEP_TIME_BEGINS_US;
-
-/** The jobs that a pair stands for. */
-export const lineOf = ({ queue, position }: ClaimPair): Line => ({
-  queue,
-  isInStepTime: position !== null && isInStepTime(position),
-});
-
-/** The jobs among which a job is. */
-export const lineOfJob = ({ queue, place }: ClaimedJob): Line => ({
-  queue,
-  isInStepTime: isInStepTime(place),
-});
-
-const beginningOf = (line: Line): Place | null =>
-  line.isInStepTime ? { atUs: STEP_TIME_BEGINS_US, id: 0 } : null;
-
-/** The same pair, from the beginning. */
-export const fromBeginning = (pair: ClaimPair): ClaimPair => ({
-  ...pair,
-  position: beginningOf(lineOf(pair)),
-});
-
-/** Whether nothing is known yet of what a pair has. */
-export const isAtBeginning = ({ position }: ClaimPair): boolean =>
-  position === null || position.atUs === STEP_TIME_BEGINS_US;
 
 /**
  * Tells which pairs were searched to their end before the last one that gave a job. A scan looks
@@ -163,9 +105,9 @@ function isSearchedBefore(
   return (_, index) => index < end;
 }
 
-/** A separator that no queue name holds. */
-export const keyOf = ({ queue, isInStepTime: hasSteps }: Line, priority: number): string =>
-  `${queue}\0${priority}${hasSteps ? "+" : ""}`;
+/** Names a queue and priority. No queue name holds the separator. */
+const pairId = ({ queue, priority }: Omit<ClaimPair, "position">): string =>
+  `${queue}\0${priority}`;
 
 /**
  * The furthest places that were claimed. Where lost jobs were taken there are often more, which
@@ -175,16 +117,16 @@ function tipsOf(taken: readonly ClaimedJob[]): Map<string, Place> {
   const tips = new Map<string, Place>();
   for (const job of taken) {
     if (job.isRecovered) continue;
-    const key = keyOf(lineOfJob(job), job.priority);
-    const tip = tips.get(key);
-    if (tip === undefined || isAfter(job.place, tip)) tips.set(key, job.place);
+    const id = pairId(job);
+    const tip = tips.get(id);
+    if (tip === undefined || isAfter(job.place, tip)) tips.set(id, job.place);
   }
   return tips;
 }
 
 /** A job that was passed over is still to be seen by the next claim. */
-const lowest = (present: Place, line: Line, passedOver: PassedOver | undefined): Place =>
-  passedOver === undefined || isInStepTime(passedOver.place) !== line.isInStepTime
+const lowest = (present: Place, passedOver: PassedOver | undefined): Place =>
+  passedOver === undefined
     ? present
     : lower(present, { atUs: passedOver.place.atUs, id: passedOver.place.id - 1 });
 

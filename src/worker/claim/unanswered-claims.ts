@@ -4,7 +4,6 @@ import { createAlarm } from "../../time/alarm.js";
 import { monotonicMs } from "../../time/clock.js";
 import { createRetryPause } from "../../time/retry-pause.js";
 import { gaveUpAfterMs } from "./claim-errors.js";
-import { fromBeginning } from "./scan-positions.js";
 
 /**
  * Claims whose answers were lost. The server holds their jobs for this worker, which has never heard of
@@ -94,5 +93,5 @@ export function createUnansweredClaims(options: UnansweredClaimsOptions): Unansw
 /** Where the jobs of a claim may be: those of a scan also before the scan positions, and so those that a notification has named. */
 function placesOf({ pairs, scan, ids }: ClaimRequest): readonly ClaimPair[] {
   if (scan === undefined && ids.length === 0) return pairs;
-  return [...pairs, ...pairs.map(fromBeginning)];
+  return [...pairs, ...pairs.map((pair) => ({ ...pair, position: null }))];
 }

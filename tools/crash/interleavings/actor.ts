@@ -10,7 +10,6 @@ import { unblockHeads } from "../../../src/queries/ordering/unblock-heads.js";
 import { guardJob } from "../../../src/queries/settle/guard-job.js";
 import { settleJobs } from "../../../src/queries/settle/settle.js";
 import type { Settlement } from "../../../src/queries/settle/settle-jobs.js";
-import { STEP_TIME_US } from "../../../src/queries/step-time.js";
 import { tableNames } from "../../../src/tables/table-names.js";
 import { createScanPositions } from "../../../src/worker/claim/scan-positions.js";
 import { GIVEN_BACK } from "../../../src/worker/settle/settlement.js";
@@ -72,12 +71,9 @@ export const executorOf = ({ client }: Session): Executor => ({
  * for there only.
  */
 const pairsNow = () =>
-  createScanPositions(["default"], () => true)
+  createScanPositions(["default"])
     .nextPairs()
-    .map((pair) => {
-      const atUs = Date.now() * 1_000 + (pair.position === null ? 0 : STEP_TIME_US);
-      return { ...pair, position: { atUs, id: 0 } };
-    });
+    .map((pair) => ({ ...pair, position: { atUs: Date.now() * 1_000, id: 0 } }));
 
 /** Jobs are unblocked by the positions of those without steps. */
 const claimsNow = () => ({
