@@ -75,9 +75,8 @@ const pairsNow = () =>
     .nextPairs()
     .map((pair) => ({ ...pair, position: { atUs: Date.now() * 1_000, id: 0 } }));
 
-/** Jobs are unblocked by the positions of those without steps. */
 const claimsNow = () => ({
-  pairs: pairsNow().filter(({ position }) => position.atUs < STEP_TIME_US),
+  pairs: pairsNow(),
   names: ["ordered"],
   inFront: 2,
 });
