@@ -1,4 +1,5 @@
-import { BLOCKED } from "./ordering/ordering.js";
+import { hasStatus, isReady, isBlocked } from "../row/states.js";
+
 
 /**
  * SQL for the backlog of a queue: its queued jobs, due or not, up to `limit`.
@@ -7,11 +8,11 @@ import { BLOCKED } from "./ordering/ordering.js";
  * With `=`, the plan may be to read the whole table, with all jobs that have ended.
  */
 export function queuedJobs(queue: string, columns: string, limit: string): string {
-  const part = (blockers: number): string => `(
+  const part = (isInIndex: string): string => `(
     select ${columns} from {jobs}
-    where queue >= ${queue} and queue <= ${queue} and finished_at is null and blockers = ${blockers} and status = 'queued'
+    where queue >= ${queue} and queue <= ${queue} and ${isInIndex} and ${hasStatus("queued")}
     order by queue limit ${limit})`;
-  return `${part(0)} union all ${part(BLOCKED)} limit ${limit}`;
+  return `${part(isReady())} union all ${part(isBlocked())} limit ${limit}`;
 }
 
 /** What a payload takes in the table. PostgreSQL knows that without reading a large one. */

@@ -46,6 +46,9 @@ export const isHolder = (job = ""): string =>
 /** The due time of a job that waits without a time-out, or was put off for good. */
 export const NEVER = "'infinity'::timestamptz";
 
+/** The latest time that a `Date` can hold, in milliseconds since 1970. {@link NEVER} is read as this time. */
+export const MAX_DATE_MS = 8.64e15;
+
 /** The job's time has come. It may be blocked, running or ended all the same. */
 export const isDue = (job = ""): string => `${job}available_at <= ${NOW}`;
 
@@ -54,10 +57,6 @@ export const isDueLater = (job = ""): string => `${job}available_at > ${NOW}`;
 
 /** No time makes the job due: only a message, the end of its children, or an operator. */
 export const waitsWithoutEnd = (job = ""): string => `${job}available_at = ${NEVER}`;
-
-/** What a queued job waits for. Null if that is its own `runAt`. Null too if it is due or not queued: the column then tells of an earlier wait. */
-export const waitsFor = (job = ""): string =>
-  `case when ${hasStatus("queued", job)} and ${isDueLater(job)} then ${job}waits_for end`;
 
 // Whether a worker has a job.
 
@@ -72,11 +71,6 @@ export const hasLostLease = (job = ""): string => `${job}lease_until <= ${NOW}`;
 
 /** When a claim may take a ready job: at its due time, and not before its lease has run out. */
 export const claimableAt = (job = ""): string => `greatest(${job}available_at, ${job}lease_until)`;
-
-/** What a ready job is doing: `lost`, `running`, `due` or `scheduled`. */
-export const readyState = (job = ""): string => `
-  case when ${hasLostLease(job)} then 'lost' when ${hasLiveLease(job)} then 'running'
-    when ${isDue(job)} then 'due' else 'scheduled' end`;
 
 // Where a job comes from.
 
@@ -103,3 +97,15 @@ export const shownDueAt = (job = ""): string => `${job}available_at`;
 
 /** The job's limit key. Null if it has none. */
 export const shownLimitKey = (job = ""): string => `${job}fair_key`;
+
+/** The job's due time has come, as operators see it. */
+const isShownDue = (job: string): string => `${shownDueAt(job)} <= ${NOW}`;
+
+/** What a ready job is doing: `lost`, `running`, `due` or `scheduled`. */
+export const shownState = (job = ""): string => `
+  case when ${hasLostLease(job)} then 'lost' when ${hasLiveLease(job)} then 'running'
+    when ${isShownDue(job)} then 'due' else 'scheduled' end`;
+
+/** What the job waits for. Null unless it is queued and not due, since the column may tell of an earlier wait. */
+export const shownWaitsFor = (job = ""): string =>
+  `case when ${hasStatus("queued", job)} and not ${isShownDue(job)} then ${job}waits_for end`;

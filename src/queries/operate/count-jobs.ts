@@ -1,9 +1,7 @@
+import { hasEnded, isReady, isBlocked, shownDueAt, shownLimitKey, shownState } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { dueTime, isInKeyTime, KEY_TIME_BEGINS, LINE_BEGINS } from "../key-time.js";
-import { BLOCKED } from "../ordering/ordering.js";
 import { isUnreadable } from "../settle/unreadable-payloads.js";
-import { STEP_TIME_BEGINS } from "../step-time.js";
 import { template } from "../template.js";
 import { instantOrNull } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
@@ -43,33 +41,27 @@ export interface JobCounts {
   readonly limited: number;
   /**
    * Whether the real numbers may be higher. Counting stops after a number of rows for each
-   * priority, for the jobs with steps of each priority, for the blocked jobs of a queue, and for
-   * the failed jobs of all queues. A queue and name may be missing if only old failed jobs are left
-   * of it.
+   * priority, for the blocked jobs of a queue, and for the failed jobs of all queues. A queue and
+   * name may be missing if only old failed jobs are left of it.
    */
   readonly isAtLeast: boolean;
   /** Whether the queue is paused. */
   readonly isPaused: boolean;
 }
 
-/**
- * Counts the first jobs of a queue and priority in one part of the index. Jobs with steps or limit keys
- * stand behind all others, so they have parts of their own: a backlog does not hide them.
- */
-const firstJobs = (part: string): string => `
-      select name, kind, count(*) as jobs, sum(count(*)) over () as seen, min(coalesce(lease_until, due_at)) as oldest_at,
+/** Counts the first jobs of a queue and priority. */
+const firstJobs = `
+      select name, kind, count(*) as jobs, sum(count(*)) over () as seen, min(since) as oldest_at,
         count(*) filter (where is_unreadable) as unreadable, count(*) filter (where is_limited) as limited
       from (
-        select name, ${dueTime()} as due_at, lease_until, ${isInKeyTime()} as is_limited,
+        select name, ${shownState()} as kind, coalesce(lease_until, ${shownDueAt()}) as since,
+          ${shownLimitKey()} is not null as is_limited,
           -- A null does not end an "and": the rest would be worked out for each job without an error.
           last_error is not null and ${isUnreadable} as is_unreadable
         from {jobs}
-        where queue = pair.queue and priority = pair.priority and finished_at is null and blockers = 0 and ${part}
+        where queue = pair.queue and priority = pair.priority and ${isReady()}
         order by available_at, id limit $limit::int
-      ) as first cross join lateral (
-        select case when lease_until <= statement_timestamp() then 'lost' when lease_until is not null then 'running'
-          when due_at <= statement_timestamp() then 'due' else 'scheduled' end as kind
-      ) as state
+      ) as first
       group by name, kind`;
 
 /** Adds up a column over the parts, for jobs of one kind. */
@@ -82,43 +74,35 @@ const sumOf = (kind: string, column = "jobs"): string =>
  */
 const text = `
   with recursive pair as (
-    (select queue, priority from {jobs} where finished_at is null and blockers = 0 order by queue, priority limit 1)
+    (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
     union all
     select next.queue, next.priority
     from pair cross join lateral (
       select queue, priority from {jobs}
-      where finished_at is null and blockers = 0 and (queue, priority) > (pair.queue, pair.priority)
+      where ${isReady()} and (queue, priority) > (pair.queue, pair.priority)
       order by queue, priority limit 1
     ) as next
   ),
   blocked_queue as (
-    (select queue from {jobs} where finished_at is null and blockers = ${BLOCKED} order by queue, ordering_key, id limit 1)
+    (select queue from {jobs} where ${isBlocked()} order by queue, ordering_key, id limit 1)
     union all
     select next.queue
     from blocked_queue cross join lateral (
       select queue from {jobs}
-      where finished_at is null and blockers = ${BLOCKED} and queue > blocked_queue.queue
+      where ${isBlocked()} and queue > blocked_queue.queue
       order by queue, ordering_key, id limit 1
     ) as next
   ),
   counted as (
     select pair.queue, job.*
-    from pair cross join lateral (
-      ${firstJobs(`available_at < ${STEP_TIME_BEGINS}`)}
-      union all
-      ${firstJobs(`available_at >= ${STEP_TIME_BEGINS} and available_at < ${KEY_TIME_BEGINS}`)}
-      union all
-      ${firstJobs(`available_at >= ${KEY_TIME_BEGINS} and available_at < ${LINE_BEGINS}`)}
-      union all
-      ${firstJobs(`available_at >= ${LINE_BEGINS}`)}
-    ) as job
+    from pair cross join lateral (${firstJobs}) as job
     union all
     select blocked_queue.queue, job.name, 'blocked', job.jobs, job.seen, null, 0, 0
     from blocked_queue cross join lateral (
       select name, count(*) as jobs, sum(count(*)) over () as seen
       from (
         select name from {jobs}
-        where queue = blocked_queue.queue and finished_at is null and blockers = ${BLOCKED}
+        where queue = blocked_queue.queue and ${isBlocked()}
         order by ordering_key, id limit $limit::int
       ) as first group by name
     ) as job
@@ -126,7 +110,7 @@ const text = `
     select queue, name, 'failed', count(*), 0, null, 0, 0 from (
       select queue, name from {jobs}
       -- With a constant, the plan may be to read and sort the whole index of failed jobs.
-      where finished_at is not null and outcome = (select 'failed'::text) order by finished_at desc, id desc limit $failed_limit::int
+      where ${hasEnded()} and outcome = (select 'failed'::text) order by finished_at desc, id desc limit $failed_limit::int
     ) as latest group by queue, name
   )
   select to_json(counts)::text as counts
@@ -168,10 +152,7 @@ interface CountsJson {
 
 /** How many rows are counted at most. */
 export interface CountLimits {
-  /**
-   * For each queue and priority, once more for its jobs with steps and for those with limit keys, and
-   * for the blocked jobs of each queue.
-   */
+  /** For each queue and priority, and for the blocked jobs of each queue. */
   readonly limit: number;
   /** For the failed jobs of all queues, the latest first. */
   readonly failedLimit: number;

@@ -1,3 +1,4 @@
+import { hasEnded, hasOutcome } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
@@ -40,7 +41,7 @@ const text = `
         row_number() over (partition by queue, name order by finished_at desc, id desc) as nth
       from (
         select queue, name, id, finished_at, last_error from {jobs}
-        where finished_at is not null and outcome = 'failed' and finished_at > statement_timestamp() - interval '1 day'
+        where ${hasEnded()} and ${hasOutcome("failed")} and finished_at > statement_timestamp() - interval '1 day'
         order by finished_at desc, id desc limit ${FAILED}
       ) as day
     ) as numbered where nth <= ${LATEST}
@@ -64,7 +65,7 @@ const text = `
         case when count(*) >= ${REACH} then max(finished_at) end as until
       from (
         select queue, name, finished_at from {jobs}
-        where finished_at is not null and outcome = 'done' and finished_at >= named.since
+        where ${hasEnded()} and ${hasOutcome("done")} and finished_at >= named.since
         order by finished_at, id limit ${REACH}
       ) as ended
     ) as done

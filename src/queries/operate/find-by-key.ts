@@ -1,10 +1,8 @@
+import { hasEnded, hasOutcome, isReady, isBlocked, isHolder } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { readIntegers, textList } from "../list-literals.js";
-import { evenIfNotMigrated, IS_HOLDER } from "../ordering/order-rules.js";
-import { BLOCKED } from "../ordering/ordering.js";
-import { WITHOUT_PROGRESS } from "../progress/present-progress.js";
 import { type Template, template } from "../template.js";
 import { ownTransaction } from "./change-jobs.js";
 import {
@@ -44,24 +42,24 @@ export interface KeyFinder {
 const STATES = "any($states::text::text[])";
 const WITHIN = "any($within::text::text[])";
 
-const ofOrderingKey = (place: string): string => `
+const ofOrderingKey = (condition: string): string => `
   select id from {jobs}
-  where ${place} and queue = ${WITHIN} and ordering_key = $key::text and status = ${STATES}`;
+  where ${condition} and queue = ${WITHIN} and ordering_key = $key::text and status = ${STATES}`;
 
-const HOLDERS = evenIfNotMigrated(`
+const HOLDERS = `
   select id from {jobs}
-  where ${IS_HOLDER} and queue = ${WITHIN} and ordering_key = $key::text and 'holding' = ${STATES}`);
+  where ${isHolder()} and queue = ${WITHIN} and ordering_key = $key::text and 'holding' = ${STATES}`;
 
 const FOUND: Readonly<Record<KeyRequest["kind"], string>> = {
   idempotency: `
     select id from {jobs} where name = ${WITHIN} and idempotency_key = $key::text and status = ${STATES}`,
   // One part for each index. None has the keys of jobs that have ended, so all of their state are read.
   ordering: [
-    "finished_at is null and blockers = 0",
-    `finished_at is null and blockers = ${BLOCKED}`,
-    `finished_at is not null and outcome = 'failed' and 'failed' = ${STATES}`,
-    `finished_at is not null and outcome = 'cancelled' and 'cancelled' = ${STATES}`,
-    `finished_at is not null and outcome = 'done' and 'done' = ${STATES}`,
+    isReady(),
+    isBlocked(),
+    `${hasEnded()} and ${hasOutcome("failed")} and 'failed' = ${STATES}`,
+    `${hasEnded()} and ${hasOutcome("cancelled")} and 'cancelled' = ${STATES}`,
+    `${hasEnded()} and ${hasOutcome("done")} and 'done' = ${STATES}`,
   ]
     .map(ofOrderingKey)
     .concat(HOLDERS)
@@ -75,7 +73,7 @@ const jobsText = (found: string): string => `
   -- Materialized, or the order by id might lead through the whole table.
   with found as materialized (${found})
   select to_json(row)::text as job
-  from ${WITHOUT_PROGRESS} cross join lateral (
+  from (
     select ${storedJobColumns} from {jobs}
     where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
   ) as row

@@ -1,6 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { WITHOUT_PROGRESS } from "../progress/present-progress.js";
 import { template } from "../template.js";
 import {
   readStoredJobDetails,
@@ -12,8 +11,7 @@ import {
 
 const text = `
   select to_json(row)::text as job
-  from ${WITHOUT_PROGRESS}
-  cross join lateral (select ${storedJobColumns}, ${storedJobDetails} from {jobs} as job where id = $id::bigint) as row`;
+  from (select ${storedJobColumns}, ${storedJobDetails} from {jobs} as job where id = $id::bigint) as row`;
 
 /** Reads a job with everything that is stored about it. Locks nothing. */
 export function getJob(

@@ -1,25 +1,17 @@
+import { isReady, isBlocked, isHolder, hasNoLease, hasLiveLease, shownDueAt } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAUSED } from "../claim/claim-request.js";
 import { startsOf } from "../claim/pending-starts.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
-import { dueTime, isInKeyTime, mayHaveSteps } from "../key-time.js";
-import { holderOf, isHolder } from "../ordering/order-rules.js";
-import { BLOCKED, firstOf } from "../ordering/ordering.js";
-import { WITHOUT_PROGRESS } from "../progress/present-progress.js";
+import { holderOf } from "../ordering/order-rules.js";
+import {  firstOf } from "../ordering/ordering.js";
 import { isUnreadable, unreadableBy, unreadableSince } from "../settle/unreadable-payloads.js";
-import { inStepTime, STEP_TIME_BEGINS } from "../step-time.js";
 import { listSteps, NO_STEPS, type StepsRequest, type StoredSteps } from "../steps/list-steps.js";
 import { template } from "../template.js";
 import { type KeyState, keyState } from "./limit-keys.js";
-import {
-  instant,
-  instantOrNull,
-  readStoredJob,
-  type StoredJob,
-  storedJobColumns,
-} from "./stored-job.js";
+import { HAS_STEPS, instant, instantOrNull, readStoredJob, storedJobColumns, type StoredJob } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
 
 /** A job, and everything that decides whether it runs, as of one moment. */
@@ -46,7 +38,7 @@ export interface JobCircumstances {
   readonly key: KeyState | null;
   /** How many workers could not read its payload, and since when. Null if none is known. */
   readonly unreadable: { readonly since: Date; readonly workers: number } | null;
-  /** How many due jobs of its queue come before it. {@link MOST_AHEAD} means that many or more. */
+  /** How many due jobs of its queue without a limit key come before it. {@link MOST_AHEAD} means that many or more. */
   readonly ahead: number;
   /** The steps that it waits for, and the job whose step waits for it. */
   readonly waits: StoredSteps;
@@ -67,15 +59,8 @@ export interface LimitState {
 /** At most this many earlier jobs are counted. */
 export const MOST_AHEAD = 10_000;
 
-/** The jobs of a priority that come before a place and wait for a worker, in one part of their index. */
-const dueBefore = (at: string, from = "'-infinity'"): string => `
-          (select from {jobs}
-          where queue = job.queue and priority = level.priority and finished_at is null and blockers = 0
-            and available_at >= ${from} and (available_at, id) < (${at}, place.id) and lease_until is null
-          order by available_at, id limit ${MOST_AHEAD})`;
-
 const text = `
-  select to_json(found)::text as job from ${WITHOUT_PROGRESS} cross join lateral (
+  select to_json(found)::text as job from (
     select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step,
       date_part('epoch', statement_timestamp()) * 1000 as now,
       (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
@@ -86,15 +71,15 @@ const text = `
       ) as is_served,
       (select json_build_object('id', head.id, 'status', head.status)
         from (${firstOf("job.queue", "job.ordering_key", 0, "id, status")}) as head
-        where job.blockers = ${BLOCKED}) as head,
-      case when ${isHolder("job.id")} then id
+        where ${isBlocked("job.")}) as head,
+      case when ${isHolder()} then id
         when ordering_key is not null then (${holderOf("job.queue", "job.ordering_key")}) end as holder_id,
       (select json_build_object(
           'maxRunning', max_running, 'maxStarts', max_starts, 'perMs', per_ms,
           'running', (
             select count(*) from {jobs} as started
             where started.id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
-              and started.lease_until > statement_timestamp()
+              and ${hasLiveLease("started.")}
           ),
           'nextStartAt', (
             select counts_from / 1000 + per_ms from (${startsOf("limited")}) as start
@@ -107,16 +92,16 @@ const text = `
       (select count(*) from (
         select from generate_series(0, job.priority) as level(priority) cross join lateral (
           -- Of its own priority only those before it, of the others all that are due.
-          select least(statement_timestamp(), case when level.priority = job.priority then ${dueTime("job.")} end) as at,
+          select least(statement_timestamp(), case when level.priority = job.priority then ${shownDueAt("job.")} end) as at,
             case when level.priority = job.priority then job.id else 9223372036854775807 end as id
         ) as place cross join lateral (
-          ${dueBefore("place.at")}
-          union all
-          -- Jobs with steps: they stand behind the others of their priority in the index.
-          ${dueBefore(inStepTime("place.at"), STEP_TIME_BEGINS)}
+          select from {jobs}
+          where queue = job.queue and priority = level.priority and ${isReady()}
+            and (available_at, id) < (place.at, place.id) and ${hasNoLease()} and fair_key is null
+          order by available_at, id limit ${MOST_AHEAD}
         ) as earlier limit ${MOST_AHEAD}
       ) as earlier) as ahead,
-      ${mayHaveSteps()} or parent_id is not null as may_have_steps, ${isInKeyTime()} as has_fair_key
+      ${HAS_STEPS} as has_steps, fair_key is not null as has_fair_key
     from {jobs} as job where id = $id::bigint
   ) as found`;
 
@@ -133,7 +118,7 @@ interface CircumstancesJson {
     | null;
   readonly unreadable: { readonly since: number; readonly workers: number } | null;
   readonly ahead: number;
-  readonly may_have_steps: boolean;
+  readonly has_steps: boolean;
   readonly has_fair_key: boolean;
 }
 
@@ -165,7 +150,7 @@ export function jobCircumstances(
         since: instant(json.unreadable.since),
       },
       ahead: json.ahead,
-      waits: json.may_have_steps ? await steps(executor, id, ONLY_WAITS) : NO_STEPS,
+      waits: json.has_steps ? await steps(executor, id, ONLY_WAITS) : NO_STEPS,
     };
   };
 }

@@ -79,10 +79,10 @@ export function readPage(rows: readonly Row[], limit: number): JobsFound {
 /** The place of a row, as JSON. */
 interface PlaceJson extends Omit<JobPlace, "key"> {
   readonly ordering_key: string | null;
-  readonly blockers: number;
+  readonly is_blocked: boolean;
 }
 
 function placeOf(text: string): JobPlace {
-  const { id, at, queue, priority, ordering_key, blockers }: PlaceJson = JSON.parse(text);
-  return { id, at, queue, priority, key: blockers === 0 ? null : ordering_key };
+  const { id, at, queue, priority, ordering_key, is_blocked }: PlaceJson = JSON.parse(text);
+  return { id, at, queue, priority, key: is_blocked ? ordering_key : null };
 }

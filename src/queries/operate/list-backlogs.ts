@@ -1,6 +1,6 @@
+import { isReady, isBlocked } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { BLOCKED } from "../ordering/ordering.js";
 import { PAYLOAD_BYTES, queuedJobs } from "../queued-jobs.js";
 import { template } from "../template.js";
 import { withoutJit } from "./without-jit.js";
@@ -19,9 +19,9 @@ export interface Backlog {
 }
 
 /** Finds each queue by an index lookup. Grouping would read the whole table. */
-function queuesIn(part: string, blockers: number): string {
+function queuesIn(part: string, isInIndex: string): string {
   const first = (condition: string): string =>
-    `(select queue from {jobs} where finished_at is null and blockers = ${blockers} ${condition} order by queue limit 1)`;
+    `(select queue from {jobs} where ${isInIndex} ${condition} order by queue limit 1)`;
   return `${part} as (
     ${first("")} union all
     select next.queue from ${part} cross join lateral ${first(`and queue > ${part}.queue`)} as next
@@ -29,7 +29,7 @@ function queuesIn(part: string, blockers: number): string {
 }
 
 const text = `
-  with recursive ${queuesIn("free", 0)}, ${queuesIn("blocked", BLOCKED)}
+  with recursive ${queuesIn("free", isReady())}, ${queuesIn("blocked", isBlocked())}
   select json_build_object('queue', queue, 'jobs', jobs, 'bytes', bytes, 'isAtLeast', jobs >= $limit::int,
     'oldestAgeMs', greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000), 0))::text as backlog
   from (select queue from free union select queue from blocked) as named cross join lateral (

@@ -1,10 +1,9 @@
+import { isOpen, hasStatus } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAUSED } from "../claim/claim-request.js";
-import { dueTime } from "../key-time.js";
 import { textList } from "../list-literals.js";
 import { isOwnStep } from "../steps/left-over.js";
-import { stepsInUse } from "../steps/steps-in-use.js";
 import { template } from "../template.js";
 import type { ServedJobs } from "./find-next-due.js";
 import type { JobVersion } from "./make-due.js";
@@ -27,17 +26,17 @@ const firstWait = `(
   select min(due_at) from {steps} as step where job_id = job.id and ended_at is null and ${isOwnStep("step")}
 )`;
 
-const text = (waitAt: string): string => `
+const text = `
   select json_build_object(
     'id', id, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
     'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000) else 0 end,
-    'dueAtMs', ${inMs(dueTime())},
-    'dueInMs', ${inMs(dueTime())} - ${inMs("statement_timestamp()")},
-    'waitInMs', ${inMs(waitAt)} - ${inMs("statement_timestamp()")}
+    'dueAtMs', ${inMs("available_at")},
+    'dueInMs', ${inMs("available_at")} - ${inMs("statement_timestamp()")},
+    'waitInMs', ${inMs(firstWait)} - ${inMs("statement_timestamp()")}
   )::text as found
   from {jobs} as job
   -- 'infinity' means that the job was put off for good.
-  where finished_at is null and status = 'queued' and isfinite(available_at)
+  where ${isOpen()} and ${hasStatus("queued")} and isfinite(available_at)
     and queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[]))
     -- No worker runs the job before the pause ends, and then its own time would be lost.
     and queue not in (${PAUSED})
@@ -47,11 +46,8 @@ const text = (waitAt: string): string => `
 export function listDueTimes(
   tables: TableNames,
 ): (executor: Executor, served: ServedJobs) => Promise<readonly DueTime[]> {
-  const hasSteps = stepsInUse(tables);
-  const withSteps = template("list_due_times_with_steps", text(firstWait), tables);
-  const withoutSteps = template("list_due_times", text("null::timestamptz"), tables);
+  const prepared = template("list_due_times", text, tables);
   return async (executor, { queues, names }) => {
-    const prepared = (await hasSteps(executor)) ? withSteps : withoutSteps;
     const values = { queues: textList(queues), names: textList(names) };
     const rows = await executor.run(prepared.bind(values));
     return rows.map(({ found }) => JSON.parse(String(found)));

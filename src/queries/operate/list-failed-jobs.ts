@@ -1,8 +1,7 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { WITHOUT_PROGRESS } from "../progress/present-progress.js";
 import { template } from "../template.js";
-import { failedIndex, failedLines, IN_LINE, IS_INDEXED, LATEST_FIRST } from "./failed-lines.js";
+import { failureSources, OF_SOURCE, LATEST_FIRST } from "./failure-sources.js";
 import {
   type JobsFound,
   type JobsRequest,
@@ -13,35 +12,33 @@ import {
 } from "./job-place.js";
 import { storedJobColumns } from "./stored-job.js";
 
-/** Of more lines no page is put together: it is faster to search for its jobs among all. */
-const MOST_LINES = 100;
+/** Of more sources no page is put together: it is faster to search for its jobs among all. */
+const MOST_SOURCES = 100;
 
 const textOf = (isBehind: string): string => `
-  with recursive ${failedLines},
-  few as materialized (select * from line limit ${MOST_LINES} + 1),
+  with recursive ${failureSources},
+  few as materialized (select * from source limit ${MOST_SOURCES} + 1),
   page as materialized (
-    select job.* from ${WITHOUT_PROGRESS} cross join lateral (
-      select ${storedJobColumns}, ${micros("finished_at")} as at
-      from (
-        select job.*
-        from (select * from few where (select count(*) from few) <= ${MOST_LINES}) as line
-        cross join lateral (
-          select * from {jobs} where ${IN_LINE} ${isBehind} ${LATEST_FIRST} limit $limit::int
-        ) as job
-        ${LATEST_FIRST} limit $limit::int
-      ) as found
-    ) as job
+    select ${storedJobColumns}, ${micros("finished_at")} as at
+    from (
+      select job.*
+      from (select * from few where (select count(*) from few) <= ${MOST_SOURCES}) as source
+      cross join lateral (
+        select * from {jobs} where ${OF_SOURCE} ${isBehind} ${LATEST_FIRST} limit $limit::int
+      ) as job
+      ${LATEST_FIRST} limit $limit::int
+    ) as found
   )
   select to_json(page)::text as job, null as last, null as elsewhere from page
   union all
-  select null, null, (select count(*) from few) > ${MOST_LINES} or not ${IS_INDEXED}`;
+  select null, null, (select count(*) from few) > ${MOST_SOURCES}`;
 
 /**
  * Lists the failed jobs of a queue or a name, the latest first, page by page. Locks nothing.
  *
  * It finds five of them among any number by an index.
  *
- * @returns Undefined where the index is missing, or where the filter fits too many queues or names.
+ * @returns Undefined if the filter fits too many queues or names.
  */
 export function listFailedJobs(
   tables: TableNames,
@@ -53,9 +50,8 @@ export function listFailedJobs(
     tables,
   );
   return async (executor, { after: place, ...request }) => {
-    const values = { ...request, failed_index: failedIndex(tables) };
     const rows = await executor.run(
-      place === null ? first.bind(values) : further.bind({ ...values, ...placeValues(place) }),
+      place === null ? first.bind(request) : further.bind({ ...request, ...placeValues(place) }),
     );
     if (rows.some(({ elsewhere }) => elsewhere === true)) return undefined;
     return readPage(rows, request.limit);

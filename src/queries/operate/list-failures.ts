@@ -1,8 +1,9 @@
+import { hasEnded, hasOutcome } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";
-import { failedIndex, failedLines, IN_LINE, IS_INDEXED, LATEST_FIRST } from "./failed-lines.js";
+import { failureSources, OF_SOURCE, LATEST_FIRST } from "./failure-sources.js";
 import { instant } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
 
@@ -49,46 +50,36 @@ export interface FailuresRequest {
   readonly reach: number;
 }
 
-const columns = "queue, name, finished_at, last_error";
+/** Failed jobs of `source`. With an order and a limit it is planned to read the index, source by source. */
+const firstOfSource = (most: string): string => `
+        source cross join lateral (select id from {jobs} where ${OF_SOURCE} ${LATEST_FIRST} limit ${most}) as job`;
 
-/** Failed jobs of `line`. With an order and a limit it is planned to read the index, line by line. */
-const firstOfLine = (most: string): string => `
-        line cross join lateral (select id from {jobs} where ${IN_LINE} ${LATEST_FIRST} limit ${most}) as job`;
-
-const equalShare = "$reach::int / greatest(1, (select count(*) from line))";
+const equalShare = "$reach::int / greatest(1, (select count(*) from source))";
 
 /**
- * If more jobs have failed than are looked at, each line gets an equal share, and the large ones get
- * what the small ones leave. Without the index, the latest of all are looked at.
+ * If more jobs have failed than are looked at, each source gets an equal share, and the large ones get
+ * what the small ones leave.
  */
 const text = `
-  with recursive ${failedLines},
+  with recursive ${failureSources},
   size as materialized (
-    select count(*) as jobs from ${firstOfLine(`${equalShare} + 1`)} group by line.queue, line.name
+    select count(*) as jobs from ${firstOfSource(`${equalShare} + 1`)} group by source.queue, source.name
   ),
   share as materialized (
-    select ${IS_INDEXED} as is_indexed, larger.is_so as is_larger, case when not larger.is_so then $reach::int else (
+    select larger.is_so as is_larger, case when not larger.is_so then $reach::int else (
       select greatest(1, ${equalShare} + sum(greatest(0, ${equalShare} - jobs)) / greatest(1, count(*) filter (where jobs > ${equalShare})))
       from size
     ) end as most
     from (
       select count(*) > $reach::int as is_so
-      from (select from ${firstOfLine("$reach::int + 1")} limit $reach::int + 1) as job
+      from (select from ${firstOfSource("$reach::int + 1")} limit $reach::int + 1) as job
     ) as larger
   ),
   looked_at as (
-    select queue, name, finished_at, ${ERROR_KIND} as kind
-    from (
-      select job.*
-      from line cross join lateral (
-        select ${columns} from {jobs} where ${IN_LINE} ${LATEST_FIRST} limit (select most::int from share)
-      ) as job
-      union all
-      (select ${columns} from {jobs}
-        where not (select is_indexed from share) and finished_at is not null and outcome = 'failed'
-          and ($queue::text is null or queue = $queue::text) and ($name::text is null or name = $name::text)
-        ${LATEST_FIRST} limit $reach::int)
-    ) as failed
+    select job.queue, job.name, finished_at, ${ERROR_KIND} as kind
+    from source cross join lateral (
+      select queue, name, finished_at, last_error from {jobs} where ${OF_SOURCE} ${LATEST_FIRST} limit (select most::int from share)
+    ) as job
   ),
   part as materialized (
     select kind, queue, name, count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
@@ -101,14 +92,14 @@ const text = `
   )
   select json_build_object(
     'count', (select count(distinct kind) from part where $kind::bigint is null or kind = $kind::bigint),
-    'isCut', (select case when is_indexed then is_larger else (select sum(jobs) from part) >= $reach::int end from share) is true,
+    'isCut', (select is_larger from share),
     'groups', (select coalesce(json_agg(json_build_object(
       'error', to_hex(kind), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000,
       'of', (select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
         from part where part.kind = found.kind),
       'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000,
           'lastError', coalesce(last_error, ''))
-        from {jobs} where outcome = 'failed' and finished_at is not null and finished_at = found.last_at and ${ERROR_KIND} = found.kind
+        from {jobs} where ${hasOutcome("failed")} and ${hasEnded()} and finished_at = found.last_at and ${ERROR_KIND} = found.kind
         order by id desc limit 1)
     ) order by last_at desc, kind), '[]') from found)
   )::text as failures`;
@@ -135,7 +126,7 @@ export function listFailures(
   const prepared = template("list_failures", withoutJit(text, "failures"), tables);
   return async (executor, request) => {
     const [row] = await executor.run(
-      prepared.bind({ ...request, failed_index: failedIndex(tables) }),
+      prepared.bind({ ...request }),
     );
     const found: { count: number; isCut: boolean; groups: readonly GroupJson[] } = JSON.parse(
       String(row?.["failures"]),

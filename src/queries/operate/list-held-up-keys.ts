@@ -1,9 +1,9 @@
+import { hasStatus, BLOCKED, isBlocked, isHolder, hasNoLease, shownDueAt } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { dueTime } from "../key-time.js";
-import { evenIfNotMigrated, holderOf, IS_HOLDER } from "../ordering/order-rules.js";
-import { BLOCKED, firstOf, openOf } from "../ordering/ordering.js";
+import { holderOf } from "../ordering/order-rules.js";
+import {  firstOf, openOf } from "../ordering/ordering.js";
 import { template } from "../template.js";
 import { instant, instantOrNull } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
@@ -20,7 +20,7 @@ export interface HeldUpKey {
     readonly name: string;
     readonly status: JobState;
     readonly attempts: number;
-    /** When it is due, or was. A job that waits for no time is due in a hundred years. */
+    /** When it is due, or was. If it waits without a time-out, this is the latest time that a `Date` can hold. */
     readonly availableAt: Date;
     /** When its latest attempt began. */
     readonly startedAt: Date | null;
@@ -35,34 +35,34 @@ const MOST_WAITING = 1_000;
 const PATIENCE = "interval '1 minute'";
 
 const headColumns =
-  "id, name, status, attempts, started_at, available_at, last_error, lease_until, created_at";
+  `id, name, status, attempts, started_at, ${shownDueAt()} as due_at, last_error, lease_until, created_at`;
 
-const ORDER = "status <> 'failed', created_at, id";
+const ORDER = `${hasStatus("failed")} desc, created_at, id`;
 
 const text = `
   with recursive key as (
-    (select queue, ordering_key from {jobs} where finished_at is null and blockers = ${BLOCKED}
+    (select queue, ordering_key from {jobs} where ${isBlocked()}
       order by queue, ordering_key, id limit 1)
     union all
     select next.queue, next.ordering_key
     from key cross join lateral (
       select queue, ordering_key from {jobs}
-      where finished_at is null and blockers = ${BLOCKED} and (queue, ordering_key) > (key.queue, key.ordering_key)
+      where ${isBlocked()} and (queue, ordering_key) > (key.queue, key.ordering_key)
       order by queue, ordering_key, id limit 1
     ) as next
   ),
-  held as (${evenIfNotMigrated(`
-    select queue, ordering_key, ${headColumns}, ${dueTime()} as due_at from {jobs}
-    where ${IS_HOLDER} order by queue, ordering_key, id limit ${MOST_KEYS}`)}
+  held as (
+    select queue, ordering_key, ${headColumns} from {jobs}
+    where ${isHolder()} order by queue, ordering_key, id limit ${MOST_KEYS}
   ),
   late as (
     select key.*, head.*
     from (select * from key limit ${MOST_KEYS}) as key
-    cross join lateral (${firstOf("key.queue", "key.ordering_key", 0, `${headColumns}, ${dueTime()} as due_at`)}) as head
-    cross join lateral (${firstOf("key.queue", "key.ordering_key", BLOCKED, "available_at")}) as next
-    where ${dueTime("next.")} < statement_timestamp() - ${PATIENCE}
+    cross join lateral (${firstOf("key.queue", "key.ordering_key", 0, headColumns)}) as head
+    cross join lateral (${firstOf("key.queue", "key.ordering_key", BLOCKED, `${shownDueAt()} as next_due_at`)}) as next
+    where next_due_at < statement_timestamp() - ${PATIENCE}
       -- It waits for its time, or has run for long. One that is due waits for a worker, like all others.
-      and case when lease_until is null then due_at > statement_timestamp() else started_at < statement_timestamp() - ${PATIENCE} end
+      and case when ${hasNoLease()} then due_at > statement_timestamp() else started_at < statement_timestamp() - ${PATIENCE} end
       and (${holderOf("key.queue", "key.ordering_key")}) is null
   ),
   held_up as (
@@ -74,7 +74,7 @@ const text = `
       select id from ${openOf("key.queue", "key.ordering_key", BLOCKED)} order by queue, ordering_key, id limit ${MOST_WAITING}
     ) as waiting)
       -- A job that was enqueued for a held key may be its head, until a worker puts it back.
-      + (status = 'failed' and (${firstOf("key.queue", "key.ordering_key", 0)}) is not null)::int),
+      + (${hasStatus("failed")} and (${firstOf("key.queue", "key.ordering_key", 0)}) is not null)::int),
     'head', json_build_object('id', id, 'name', name, 'status', status, 'attempts', attempts, 'lastError', last_error,
       'availableAt', date_part('epoch', due_at) * 1000, 'startedAt', date_part('epoch', started_at) * 1000)
   )::text as found

@@ -1,8 +1,8 @@
+import { hasEnded, isReady, isBlocked } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { readIntegers } from "../list-literals.js";
-import { BLOCKED } from "../ordering/ordering.js";
 import { template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";
 
@@ -21,10 +21,10 @@ export interface JobIdsRequest {
  * key.
  */
 const OPEN = [
-  "finished_at is null and blockers = 0",
-  `finished_at is null and blockers = ${BLOCKED}`,
+  isReady(),
+  isBlocked(),
 ];
-const ENDED = ["finished_at is not null and outcome = $status::text"];
+const ENDED = ["${hasEnded()} and outcome = $status::text"];
 
 const text = (places: readonly string[], ofQueue = ""): string => `
   select string_agg(id::text, ',' order by id) as ids

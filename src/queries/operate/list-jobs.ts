@@ -1,7 +1,6 @@
+import { hasEnded, hasOutcome, isReady, isBlocked } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { BLOCKED } from "../ordering/ordering.js";
-import { WITHOUT_PROGRESS } from "../progress/present-progress.js";
 import { type Template, template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";
 import {
@@ -32,7 +31,7 @@ export interface Order {
 
 /** Jobs that may run, in the order in which workers claim them, queue by queue. */
 export const free: Order = {
-  where: "finished_at is null and blockers = 0",
+  where: isReady(),
   orderBy: "queue, priority, available_at, id",
   behind: `(queue, priority, available_at, id) > ($after_queue::text, $after_priority::smallint, ${placeTime}, $after_id::bigint)`,
   at: "available_at",
@@ -40,7 +39,7 @@ export const free: Order = {
 
 /** Blocked jobs, in the order in which they will run. */
 export const blocked: Order = {
-  where: `finished_at is null and blockers = ${BLOCKED}`,
+  where: isBlocked(),
   orderBy: "queue, ordering_key, id",
   behind: "(queue, ordering_key, id) > ($after_queue::text, $after_key::text, $after_id::bigint)",
   at: "available_at",
@@ -54,17 +53,17 @@ export const ofQueue = (order: Order): Order => ({
 
 /** Jobs that have ended, the latest first. */
 const ended: Order = {
-  where: "finished_at is not null and outcome = $status::text",
+  where: "${hasEnded()} and outcome = $status::text",
   orderBy: "finished_at desc, id desc",
   behind: `(finished_at, id) < (${placeTime}, $after_id::bigint)`,
   at: "finished_at",
 };
 
-/** The same for the failed jobs of one queue and name, which have an index of their own. Until its migration has run, all failed jobs may be read. */
+/** The same for the failed jobs of one queue and name, which have an index of their own. */
 const failedOfName: Order = {
   ...ended,
   where:
-    "finished_at is not null and outcome = 'failed' and queue = $queue::text and name = $name::text",
+    "${hasEnded()} and ${hasOutcome("failed")} and queue = $queue::text and name = $name::text",
 };
 
 const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string => {
@@ -73,13 +72,11 @@ const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string
     select * from {jobs} where ${where} ${isFirst ? "" : `and ${behind}`} order by ${orderBy}`;
   const text = `
     with page as materialized (
-      select job.* from ${WITHOUT_PROGRESS} cross join lateral (
-        select ${storedJobColumns}, ${micros(at)} as at from (${walked} limit ${REACH}) as walked
-        where status = $status::text and ($name::text is null or name = $name::text)
-          and ($queue::text is null or queue = $queue::text)
-          and ($kind::bigint is null or ${ERROR_KIND} = $kind::bigint)
-        limit $limit::int
-      ) as job
+      select ${storedJobColumns}, ${micros(at)} as at from (${walked} limit ${REACH}) as walked
+      where status = $status::text and ($name::text is null or name = $name::text)
+        and ($queue::text is null or queue = $queue::text)
+        and ($kind::bigint is null or ${ERROR_KIND} = $kind::bigint)
+      limit $limit::int
     )
     select to_json(page)::text as job, null as last from page
     union all
@@ -87,7 +84,7 @@ const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string
     select null, case when (select count(*) from page) < $limit::int then (
       select to_json(place)::text
       from (
-        select id, queue, priority, ordering_key, blockers, ${micros(at)} as at
+        select id, queue, priority, ordering_key, ${isBlocked()} as is_blocked, ${micros(at)} as at
         from (${walked} offset ${REACH} - 1 limit 1) as walked
       ) as place
     ) end`;

@@ -1,3 +1,4 @@
+import { isReady } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
@@ -31,7 +32,7 @@ const notifyAll = `(select count(pg_notify('{channel}', '${CONTROLS_CHANGED}')) 
  * that have ended.
  */
 const firstOpen = `
-  select id from {jobs} where queue = $queue::text and finished_at is null and blockers = 0
+  select id from {jobs} where queue = $queue::text and ${isReady()}
   order by priority, available_at, id limit 1`;
 
 const pauseText = `

@@ -1,9 +1,10 @@
+import { isBlocked, MAX_DATE_MS, shownDueAt, shownLimitKey, shownWaitsFor } from "../../row/states.js";
+import { isOwnStep } from "../steps/left-over.js";
 import type { Executor, Row } from "../../drizzle/executor.js";
-import type { JobState } from "../../tables/job-states.js";
+import type { JobState, WaitsFor } from "../../tables/job-states.js";
 import type { Progress } from "../../tables/progress.js";
 import type { StoredCause, StoredError } from "../../tables/stored-error.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { dueTime, mayHaveSteps } from "../key-time.js";
 import { countChildren, MAY_WAIT_FOR_CHILDREN } from "../progress/count-children.js";
 import { presentProgress, readProgress } from "../progress/present-progress.js";
 
@@ -25,8 +26,10 @@ export interface StoredJob {
   /** Whether it waits for an earlier job of its ordering key. */
   readonly isBlocked: boolean;
   readonly createdAt: Date;
-  /** When it is or was due. A job that waits for no time is due in a hundred years. */
+  /** When it is or was due. If it waits without a time-out, this is the latest time that a `Date` can hold. */
   readonly availableAt: Date;
+  /** Why it is queued and not due. Null if it is due, is not queued, or waits for its own `runAt`. */
+  readonly waitsFor: WaitsFor | null;
   /** When its latest attempt began. */
   readonly startedAt: Date | null;
   /** When it became done, failed or cancelled. */
@@ -63,29 +66,26 @@ export interface StoredJobDetails extends StoredJob {
   readonly sequenceNumber: number | null;
   /** The latest ten errors, the oldest first. Errors from before a requeue are among them. */
   readonly errors: readonly StoredError[];
-  /**
-   * Whether it may have taken steps, or a step of another job has enqueued it: `listSteps` tells. Always
-   * true for a job with a limit key.
-   */
+  /** Whether it has taken steps, or a step of another job has enqueued it. `listSteps` tells more. */
   readonly hasSteps: boolean;
 }
 
 const TIMES = ["created_at", "started_at", "finished_at", "lease_until", "cancel_requested_at"];
 
-/** The columns of a {@link StoredJob}, for a select list in a lateral query behind `WITHOUT_PROGRESS`. */
+/** The columns of a {@link StoredJob}, for a select list. */
 export const storedJobColumns = `
-  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, blockers, locked_by, last_error,
-  date_part('epoch', ${dueTime()}) * 1000 as available_at,
+  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, ${isBlocked()} as is_blocked, locked_by, last_error,
+  date_part('epoch', ${shownDueAt()}) * 1000 as available_at, ${shownWaitsFor()} as waits_for,
   ${TIMES.map((column) => `date_part('epoch', ${column}) * 1000 as ${column}`).join(", ")}`;
 
-/**
- * The further columns of {@link StoredJobDetails}, of one job: an app that upgrades adds the column of the limit key by its
- * next migration, so it cannot be named.
- */
+/** SQL for {@link StoredJobDetails.hasSteps} of the table `job`. */
+export const HAS_STEPS = `(parent_id is not null
+  or (select id from {steps} as step where job_id = job.id and ${isOwnStep("step")} limit 1) is not null)`;
+
+/** The further columns of {@link StoredJobDetails}, of the table `job`. */
 export const storedJobDetails = `
-  to_jsonb(job) ->> 'fair_key' as fair_key,
-  to_jsonb(job) -> 'sequence_number' as sequence_number,
-  payload, result, ${mayHaveSteps()} or parent_id is not null as has_steps, case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
+  ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
+  case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**
  * The row as JSON text. With separate columns, the app's driver might parse values in its own way,
@@ -102,7 +102,8 @@ interface JobJson {
   readonly expired_leases: number;
   readonly idempotency_key: string | null;
   readonly ordering_key: string | null;
-  readonly blockers: number;
+  readonly is_blocked: boolean;
+  readonly waits_for: WaitsFor | null;
   readonly locked_by: string | null;
   readonly last_error: string | null;
   /**
@@ -124,7 +125,7 @@ interface DetailsJson extends JobJson {
   readonly result: unknown;
   readonly errors: readonly unknown[] | null;
   readonly has_steps: boolean;
-  readonly fair_key: string | null;
+  readonly limit_key: string | null;
   readonly sequence_number: number | null;
 }
 
@@ -134,7 +135,7 @@ export const readStoredJob = (row: Row): StoredJob => jobOf(JSON.parse(String(ro
 /** The same with {@link storedJobDetails}. */
 export function readStoredJobDetails(row: Row): StoredJobDetails {
   const json: DetailsJson = JSON.parse(String(row["job"]));
-  const { payload, result, errors, has_steps: hasSteps, fair_key: limitKey } = json;
+  const { payload, result, errors, has_steps: hasSteps, limit_key: limitKey } = json;
   const details = { payload, result, limitKey, errors: (errors ?? []).map(errorOf), hasSteps };
   return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };
 }
@@ -148,8 +149,8 @@ export function withChildrenCounted(
     const jobs = rows.map(({ job }): JobJson | null => JSON.parse(String(job)));
     const parents = jobs.flatMap((job) => (job?.may_wait_for_children ? [jobOf(job)] : []));
     const counted = await count(executor, parents);
-    return rows.map((row, place) => {
-      const job = jobs[place];
+    return rows.map((row, nth) => {
+      const job = jobs[nth];
       const progress = job && counted.get(job.id);
       return progress ? { ...row, job: JSON.stringify({ ...job, progress }) } : row;
     });
@@ -208,9 +209,10 @@ function jobOf(json: JobJson): StoredJob {
     expiredLeases: json.expired_leases,
     idempotencyKey: json.idempotency_key,
     orderingKey: json.ordering_key,
-    isBlocked: json.blockers !== 0 && json.finished_at === null,
+    isBlocked: json.is_blocked,
     createdAt: instant(json.created_at),
     availableAt: instant(json.available_at),
+    waitsFor: json.waits_for,
     startedAt: instantOrNull(json.started_at),
     finishedAt: instantOrNull(json.finished_at),
     lockedBy: json.locked_by,
@@ -221,13 +223,7 @@ function jobOf(json: JobJson): StoredJob {
   };
 }
 
-/**
- * The latest time that a Date can hold, in milliseconds. PostgreSQL has later times, up to
- * infinity.
- */
-const MAX_DATE_MS = 8.64e15;
-
-/** Reads a time in milliseconds since 1970. */
+/** Reads a time in milliseconds since 1970. An infinite time becomes the latest or the earliest `Date`. */
 export const instant = (at: number | string): Date =>
   new Date(Math.max(-MAX_DATE_MS, Math.min(Number(at), MAX_DATE_MS)));
 

@@ -1,7 +1,7 @@
+import { hasStatus } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { Progress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { mayHaveSteps } from "../key-time.js";
 import { integerList } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
 import { childCount } from "../steps/child-ids.js";
@@ -9,11 +9,12 @@ import { openChildrenOf, openJobsOf } from "../steps/open-children.js";
 import { template } from "../template.js";
 
 /**
- * SQL for whether the job at hand may wait for children: its time allows for steps, and one of its runs has ended. The
- * children of other jobs are not counted, so jobs without steps cost no statement.
+ * SQL for whether the job at hand may wait for children: it is open, and one of its runs has ended. The children of other
+ * jobs are not counted, so a job costs no statement in its first run. `waits_for` would tell more, but a role that follows
+ * progress may not read it.
  */
-export const MAY_WAIT_FOR_CHILDREN = `(${mayHaveSteps()}
-  and case status when 'queued' then lease_version > 0 when 'running' then lease_version > 1 else false end)`;
+export const MAY_WAIT_FOR_CHILDREN = `
+  case when ${hasStatus("queued")} then lease_version > 0 when ${hasStatus("running")} then lease_version > 1 else false end`;
 
 const mayRead = (table: string, columns: readonly string[]): string =>
   columns

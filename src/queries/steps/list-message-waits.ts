@@ -1,11 +1,10 @@
+import { isOpen, NEVER, shownDueAt } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { dueTime } from "../key-time.js";
 import { textList } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
 import { template } from "../template.js";
 import { isOwnStep } from "./left-over.js";
-import { stepsTableThere } from "./steps-in-use.js";
 
 /** The jobs of one name that wait for one message, and for no time: nothing else wakes them. */
 export interface MessageWaits {
@@ -20,14 +19,14 @@ const text = `
   from {steps} as step
   cross join lateral (
     select name, queue from {jobs}
-    where id = step.job_id and finished_at is null and ${dueTime()} > statement_timestamp() + interval '50 years' limit 1
+    where id = step.job_id and ${isOpen()} and ${shownDueAt()} = ${NEVER} limit 1
   ) as job
   where message is not null and ended_at is null and ${isOwnStep("step")}
     and ($queues::text is null or job.queue = any($queues::text::text[]))
   group by job.name, message order by job.name, message`;
 
 /**
- * Lists the jobs that wait for a message without a time. Empty if this role may not read steps. Locks nothing.
+ * Lists the jobs that wait for a message without a time. Locks nothing.
  *
  * @param queues Undefined for all queues.
  */
@@ -36,7 +35,6 @@ export async function listMessageWaits(
   tables: TableNames,
   queues: readonly string[] | undefined,
 ): Promise<readonly MessageWaits[]> {
-  if (!(await stepsTableThere(tables)(executor))) return [];
   const statement = template("list_message_waits", withoutJit(text, "waits"), tables);
   const rows = await executor.run(statement.bind({ queues: queues ? textList(queues) : null }));
   return rows.map(({ waits }): MessageWaits => JSON.parse(String(waits)));

@@ -2,7 +2,6 @@ import { isAnswered } from "../../drizzle/sql-errors.js";
 import { mayHaveBeenSent } from "../../postgres/connection.js";
 import type { MinuteActivity } from "../../queries/activity/add-activity.js";
 import type { ClaimAnswer, ClaimedJob } from "../../queries/claim/claimed-row.js";
-import { dueUs } from "../../queries/key-time.js";
 import { bucketOf } from "../../tables/time-buckets.js";
 import { monotonicMs } from "../../time/clock.js";
 import { createServerClock } from "../../time/server-clock.js";
@@ -163,7 +162,7 @@ function countIn(counts: number[], ms: number): void {
 
 /** Since when a job could start. One that is enqueued for a time in the past begins to wait then. */
 const dueMs = ({ place, createdMs }: ClaimedJob): number =>
-  Math.max(createdMs, dueUs(place.atUs) / 1_000);
+  Math.max(createdMs, place.atUs / 1_000);
 
 function batchesOf(
   minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined,

@@ -5,7 +5,6 @@ import type {
   QueueEvent,
 } from "../../instrumentation/instrumentation.js";
 import type { QueueWork, TraceContext } from "../../instrumentation/listener.js";
-import { dueUs } from "../../queries/key-time.js";
 import { monotonicMs } from "../../time/clock.js";
 import type { Batch } from "../hold/batch.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
@@ -99,7 +98,7 @@ export function followAttempts(
           type: "attempt",
           ...eventAttempt(held),
           context: traceContext ?? undefined,
-          waitedMs: isRecovered ? undefined : Math.max(0, Date.now() - dueUs(place.atUs) / 1_000),
+          waitedMs: isRecovered ? undefined : Math.max(0, Date.now() - place.atUs / 1_000),
           ...(batch !== undefined && batch.jobs.length > 1 && { batch: contextsOf(batch) }),
           run: () => run().end,
         }),
