@@ -1,5 +1,4 @@
-import { hasStatus, isReady, isBlocked } from "../row/states.js";
-
+import { hasStatus, isBlocked, isReady } from "../row/states.js";
 
 /**
  * SQL for the backlog of a queue: its queued jobs, due or not, up to `limit`.

@@ -20,6 +20,9 @@ export const hasEnded = (job = ""): string => `${job}finished_at is not null`;
 /** The job is in this state. No index has `status`, so this only filters rows that were found otherwise. */
 export const hasStatus = (status: JobState, job = ""): string => `${job}status = '${status}'`;
 
+/** The same as {@link hasEnded}, for a role that may read only `status`. */
+export const hasFinalStatus = (job = ""): string => `${job}status not in ('queued', 'running')`;
+
 /** The job has ended in this way. Together with {@link hasEnded} it fits the index of outcomes. */
 export const hasOutcome = (outcome: JobOutcome, job = ""): string => `${job}outcome = '${outcome}'`;
 

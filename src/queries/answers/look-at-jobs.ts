@@ -1,5 +1,5 @@
-import { hasEnded, hasStatus } from "../../row/states.js";
 import type { Executor, Row, Value } from "../../drizzle/executor.js";
+import { hasFinalStatus, hasStatus } from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { Progress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
@@ -95,7 +95,7 @@ const text = (reads: Reads): string => `
   -- Each list is read once here. A cast from a text would be repeated for each row.
   with asked as materialized (select unnest($ids::text::bigint[]) as id),
   seen as materialized (
-    select id, ${hasEnded()} as has_ended from {jobs} as job where id = any(array(select id from asked)) and not (${isLaterJob})
+    select id, status from {jobs} as job where id = any(array(select id from asked)) and not (${isLaterJob})
   ),
   gone as materialized (
     select id, (select $known::text::jsonb) -> id::text as known from asked
@@ -105,7 +105,7 @@ const text = (reads: Reads): string => `
   found as materialized (
     -- The limits keep these lookups by index, whatever the planner thinks of the tables.
     select job.* from (
-      select id from seen where has_ended or id in (select unnest($wanted::text::bigint[]))
+      select id from seen where ${hasFinalStatus()} or id in (select unnest($wanted::text::bigint[]))
     ) as told
     cross join lateral (
       select id, status, name, idempotency_key as key, ${presentProgress} as progress,

@@ -1,6 +1,6 @@
+import { isHolder } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
-import { isHolder } from "../ordering/order-rules.js";
 import { wakeForKeysOf } from "../ordering/unblock-heads.js";
 import { tellOfCancels } from "../settle/cancel-follow-ups.js";
 import { CHILD_CANCELLED, wakeParents } from "../steps/wake-parents.js";
@@ -44,7 +44,7 @@ const tellOfChildren = `(
 )`;
 
 const text = `
-  with ${lockedItems(`(finished_at is null or ${isHolder("given.id")})`)},
+  with ${lockedItems(`(finished_at is null or ${isHolder()})`)},
   changed as (
     update {jobs} as job
     set ${CANCEL}
@@ -53,7 +53,7 @@ const text = `
   )
   select item.id::text as id, coalesce(
     case when ${isChanged("status = 'cancelled'")} then 'cancelled' when ${isChanged("status = 'running'")} then 'requested' end,
-    (select case when finished_at is null or ${isHolder("item.id")} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
+    (select case when finished_at is null or ${isHolder()} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as answer, ${wakeForKeysOf("select * from changed where status = 'cancelled'")} as woken,
     ${tellOfChildren} as told, ${tellOfCancels("select distinct name from changed where status = 'cancelled'")} as told_of_cancels,

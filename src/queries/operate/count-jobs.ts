@@ -1,5 +1,12 @@
-import { hasEnded, isReady, isBlocked, shownDueAt, shownLimitKey, shownState } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import {
+  hasEnded,
+  isBlocked,
+  isReady,
+  shownDueAt,
+  shownLimitKey,
+  shownState,
+} from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { isUnreadable } from "../settle/unreadable-payloads.js";
 import { template } from "../template.js";

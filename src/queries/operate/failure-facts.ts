@@ -1,5 +1,5 @@
-import { hasEnded, hasOutcome } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasEnded, hasOutcome } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";

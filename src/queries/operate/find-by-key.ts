@@ -1,5 +1,5 @@
-import { hasEnded, hasOutcome, isReady, isBlocked, isHolder } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasEnded, hasOutcome, isBlocked, isHolder, isReady } from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { readIntegers, textList } from "../list-literals.js";

@@ -1,17 +1,31 @@
-import { isReady, isBlocked, isHolder, hasNoLease, hasLiveLease, shownDueAt } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import {
+  hasLiveLease,
+  hasNoLease,
+  isBlocked,
+  isHolder,
+  isReady,
+  shownDueAt,
+} from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAUSED } from "../claim/claim-request.js";
 import { startsOf } from "../claim/pending-starts.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
 import { holderOf } from "../ordering/order-rules.js";
-import {  firstOf } from "../ordering/ordering.js";
+import { firstOf } from "../ordering/ordering.js";
 import { isUnreadable, unreadableBy, unreadableSince } from "../settle/unreadable-payloads.js";
 import { listSteps, NO_STEPS, type StepsRequest, type StoredSteps } from "../steps/list-steps.js";
 import { template } from "../template.js";
 import { type KeyState, keyState } from "./limit-keys.js";
-import { HAS_STEPS, instant, instantOrNull, readStoredJob, storedJobColumns, type StoredJob } from "./stored-job.js";
+import {
+  HAS_STEPS,
+  instant,
+  instantOrNull,
+  readStoredJob,
+  type StoredJob,
+  storedJobColumns,
+} from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
 
 /** A job, and everything that decides whether it runs, as of one moment. */

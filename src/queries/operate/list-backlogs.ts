@@ -1,5 +1,5 @@
-import { isReady, isBlocked } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { isBlocked, isReady } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAYLOAD_BYTES, queuedJobs } from "../queued-jobs.js";
 import { template } from "../template.js";

@@ -1,5 +1,5 @@
-import { isOpen, hasStatus } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasStatus, isOpen } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAUSED } from "../claim/claim-request.js";
 import { textList } from "../list-literals.js";

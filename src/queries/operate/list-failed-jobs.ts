@@ -1,7 +1,7 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
-import { failureSources, OF_SOURCE, LATEST_FIRST } from "./failure-sources.js";
+import { failureSources, LATEST_FIRST, OF_SOURCE } from "./failure-sources.js";
 import {
   type JobsFound,
   type JobsRequest,

@@ -1,9 +1,9 @@
-import { hasEnded, hasOutcome } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasEnded, hasOutcome } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";
-import { failureSources, OF_SOURCE, LATEST_FIRST } from "./failure-sources.js";
+import { failureSources, LATEST_FIRST, OF_SOURCE } from "./failure-sources.js";
 import { instant } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
 
@@ -125,9 +125,7 @@ export function listFailures(
 ): (executor: Executor, request: FailuresRequest) => Promise<FailureGroups> {
   const prepared = template("list_failures", withoutJit(text, "failures"), tables);
   return async (executor, request) => {
-    const [row] = await executor.run(
-      prepared.bind({ ...request }),
-    );
+    const [row] = await executor.run(prepared.bind({ ...request }));
     const found: { count: number; isCut: boolean; groups: readonly GroupJson[] } = JSON.parse(
       String(row?.["failures"]),
     );

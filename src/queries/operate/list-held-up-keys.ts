@@ -1,9 +1,16 @@
-import { hasStatus, BLOCKED, isBlocked, isHolder, hasNoLease, shownDueAt } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import {
+  BLOCKED,
+  hasNoLease,
+  hasStatus,
+  isBlocked,
+  isHolder,
+  shownDueAt,
+} from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { holderOf } from "../ordering/order-rules.js";
-import {  firstOf, openOf } from "../ordering/ordering.js";
+import { firstOf, openOf } from "../ordering/ordering.js";
 import { template } from "../template.js";
 import { instant, instantOrNull } from "./stored-job.js";
 import { withoutJit } from "./without-jit.js";
@@ -34,8 +41,7 @@ const MOST_WAITING = 1_000;
 /** Jobs that wait for less are not held up: the job before them may just run. */
 const PATIENCE = "interval '1 minute'";
 
-const headColumns =
-  `id, name, status, attempts, started_at, ${shownDueAt()} as due_at, last_error, lease_until, created_at`;
+const headColumns = `id, name, status, attempts, started_at, ${shownDueAt()} as due_at, last_error, lease_until, created_at`;
 
 const ORDER = `${hasStatus("failed")} desc, created_at, id`;
 

@@ -1,5 +1,5 @@
-import { hasEnded, isReady, isBlocked } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasEnded, isBlocked, isReady } from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { readIntegers } from "../list-literals.js";
@@ -20,11 +20,8 @@ export interface JobIdsRequest {
  * The two indexes of open jobs: jobs that may run, and jobs that wait for an earlier job of their
  * key.
  */
-const OPEN = [
-  isReady(),
-  isBlocked(),
-];
-const ENDED = ["${hasEnded()} and outcome = $status::text"];
+const OPEN = [isReady(), isBlocked()];
+const ENDED = [`${hasEnded()} and outcome = $status::text`];
 
 const text = (places: readonly string[], ofQueue = ""): string => `
   select string_agg(id::text, ',' order by id) as ids

@@ -1,5 +1,5 @@
-import { hasEnded, hasOutcome, isReady, isBlocked } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasEnded, hasOutcome, isBlocked, isReady } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Template, template } from "../template.js";
 import { ERROR_KIND } from "./error-kind.js";
@@ -53,7 +53,7 @@ export const ofQueue = (order: Order): Order => ({
 
 /** Jobs that have ended, the latest first. */
 const ended: Order = {
-  where: "${hasEnded()} and outcome = $status::text",
+  where: `${hasEnded()} and outcome = $status::text`,
   orderBy: "finished_at desc, id desc",
   behind: `(finished_at, id) < (${placeTime}, $after_id::bigint)`,
   at: "finished_at",
@@ -62,8 +62,7 @@ const ended: Order = {
 /** The same for the failed jobs of one queue and name, which have an index of their own. */
 const failedOfName: Order = {
   ...ended,
-  where:
-    "${hasEnded()} and ${hasOutcome("failed")} and queue = $queue::text and name = $name::text",
+  where: `${hasEnded()} and ${hasOutcome("failed")} and queue = $queue::text and name = $name::text`,
 };
 
 const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string => {

@@ -1,9 +1,9 @@
 import type { Executor, Value } from "../../drizzle/executor.js";
+import { isHolder } from "../../row/states.js";
 import type { JobOutcome } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { journaledColumns, writeJournal } from "../journal/write-journal.js";
 import { integerList } from "../list-literals.js";
-import { isHolder } from "../ordering/order-rules.js";
 import { awaitsFollowUp } from "../settle/cancel-follow-ups.js";
 import { template } from "../template.js";
 
@@ -93,7 +93,7 @@ const isLongAgo =
 const hasEndedLongAgo = `outcome = $outcome::text and ${isLongAgo}`;
 
 /** A job stays while it holds its ordering key, and until it has its follow-up. */
-const isNotNeeded = `not ${isHolder("old.id")} and (${awaitsFollowUp("candidate")}) is not true`;
+const isNotNeeded = `(${isHolder()}) is not true and (${awaitsFollowUp("candidate")}) is not true`;
 
 /** Jobs that ended with one outcome, longer ago than `olderThanMs`; not those that a step has enqueued. */
 export const oldJobs = (

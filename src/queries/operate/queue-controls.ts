@@ -1,5 +1,5 @@
-import { isReady } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { isReady } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
 import { template } from "../template.js";

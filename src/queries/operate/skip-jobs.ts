@@ -1,6 +1,5 @@
+import { BLOCKED, isHolder } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { isHolder } from "../ordering/order-rules.js";
-import { BLOCKED } from "../ordering/ordering.js";
 import { wakeForKeysOf } from "../ordering/unblock-heads.js";
 import {
   isChanged,
@@ -21,7 +20,7 @@ import {
 export type SkipAnswer = "skipped" | "not_holding" | "busy" | "missing";
 
 const text = `
-  with ${lockedItems(isHolder("given.id"))},
+  with ${lockedItems(isHolder())},
   changed as (
     -- holds_key stays: if the job is requeued and fails again, it holds its key again.
     update {jobs} set blockers = ${BLOCKED}
@@ -30,7 +29,7 @@ const text = `
   )
   select item.id::text as id, coalesce(
     case when ${isChanged()} then 'skipped' end,
-    (select case when ${isHolder("item.id")} then 'busy' else 'not_holding' end from {jobs} where id = item.id limit 1),
+    (select case when ${isHolder()} then 'busy' else 'not_holding' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as answer, ${wakeForKeysOf("select * from changed")} as woken,
     ${ownTransaction}

@@ -1,12 +1,18 @@
-import { isBlocked, MAX_DATE_MS, shownDueAt, shownLimitKey, shownWaitsFor } from "../../row/states.js";
-import { isOwnStep } from "../steps/left-over.js";
 import type { Executor, Row } from "../../drizzle/executor.js";
+import {
+  isBlocked,
+  MAX_DATE_MS,
+  shownDueAt,
+  shownLimitKey,
+  shownWaitsFor,
+} from "../../row/states.js";
 import type { JobState, WaitsFor } from "../../tables/job-states.js";
 import type { Progress } from "../../tables/progress.js";
 import type { StoredCause, StoredError } from "../../tables/stored-error.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { countChildren, MAY_WAIT_FOR_CHILDREN } from "../progress/count-children.js";
 import { presentProgress, readProgress } from "../progress/present-progress.js";
+import { isOwnStep } from "../steps/left-over.js";
 
 /** A job as it is stored, without its payload, result and errors, which may be large. */
 export interface StoredJob {

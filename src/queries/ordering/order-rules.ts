@@ -1,5 +1,5 @@
 import { BLOCKED, isHolder } from "../../row/states.js";
-import {  firstOf, openOf } from "./ordering.js";
+import { firstOf, openOf } from "./ordering.js";
 
 /**
  * A job may bring two *order rules* to its ordering key (ADR 0040):

@@ -1,5 +1,5 @@
-import { hasStatus } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { hasStatus } from "../../row/states.js";
 import type { Progress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList } from "../list-literals.js";

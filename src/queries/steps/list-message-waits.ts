@@ -1,5 +1,5 @@
-import { isOpen, NEVER, shownDueAt } from "../../row/states.js";
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen, NEVER, shownDueAt } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { textList } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";

@@ -1,4 +1,5 @@
 import type { Executor, Row } from "../../drizzle/executor.js";
+import { isHolder } from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { StoredError } from "../../tables/stored-error.js";
@@ -7,7 +8,6 @@ import { mayReadJournal } from "../journal/check-journal.js";
 import { integerList } from "../list-literals.js";
 import { ownTransaction } from "../operate/change-jobs.js";
 import { withoutJit } from "../operate/without-jit.js";
-import { IS_HOLDER } from "../ordering/order-rules.js";
 import { lacksFollowUp } from "../settle/cancel-follow-ups.js";
 import { type Template, template } from "../template.js";
 import { childEnds } from "./child-ends.js";
@@ -214,7 +214,7 @@ const text = (readsJournal: boolean): string => `
   with job as materialized (
     select found.* from unnest($ids::text::bigint[]) as given(id) cross join lateral (
       select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, ordering_key,
-        ${IS_REPLACED} as is_replaced, (${IS_HOLDER}) is true as is_holder,
+        ${IS_REPLACED} as is_replaced, (${isHolder()}) is true as is_holder,
         status = 'cancelled' and (${lacksFollowUp("listed")}) is not true as is_followed_up,
         case when status = 'failed' then error_history -> -1 end as error
       from {jobs} as listed where id = given.id limit 1

@@ -161,8 +161,7 @@ function countIn(counts: number[], ms: number): void {
 }
 
 /** Since when a job could start. One that is enqueued for a time in the past begins to wait then. */
-const dueMs = ({ place, createdMs }: ClaimedJob): number =>
-  Math.max(createdMs, place.atUs / 1_000);
+const dueMs = ({ place, createdMs }: ClaimedJob): number => Math.max(createdMs, place.atUs / 1_000);
 
 function batchesOf(
   minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined,
