@@ -11,6 +11,10 @@ import {
 } from "./consumer-project.js";
 
 const clean = { code: 0, output: "" };
+const publicTypes = readFileSync(
+  new URL("__snapshots__/public-types.txt", import.meta.url),
+  "utf8",
+);
 
 interface Manifest {
   readonly dependencies?: Readonly<Record<string, string>>;
@@ -120,15 +124,17 @@ describe.each(["drizzle-0.45", "drizzle-1.0"])(
       "drizzle-queue/admin",
       "drizzle-queue/otel",
       "drizzle-queue/dashboard",
+      "drizzle-queue/scheduler",
       "drizzle-queue/drain",
       "drizzle-queue/testing",
-    ])("%s exports what it always did, to require() as well", async (door) => {
+    ])("%s exports the values that its types declare, to require() as well", (door) => {
       const list = `console.log(Object.keys(require(${JSON.stringify(door)})).sort().join("\\n"))`;
       const flags = ["--no-warnings", "--input-type=commonjs", "--eval"];
       const { code, output } = consumer.node([...flags, list]);
       expect(code, output).toBe(0);
       // One snapshot for both majors of Drizzle: an app must not notice which it has.
-      await expect(output).toMatchFileSnapshot(`./__snapshots__/${door.replace("/", "-")}.txt`);
+      const declared = publicTypes.match(new RegExp(`(?<=^${door}: (\\w+ as )?)\\w+$`, "gm")) ?? [];
+      expect(output.trim().split("\n")).toEqual(declared.toSorted());
     });
   },
 );

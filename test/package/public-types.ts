@@ -1,0 +1,115 @@
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import ts from "typescript";
+
+/**
+ * Describes the public types of a checkout: what each entry point exports, and then each declaration that
+ * an export reaches, by name. Comments, the files of `src` and the order within them leave no trace.
+ */
+export function publicTypes(folder: string): string {
+  const entries = entryPoints(folder);
+  const program = declarationsOf(folder, [...entries.values()]);
+  const checker = program.getTypeChecker();
+  const reached = new Set<ts.Symbol>();
+
+  /** Follows imports to a declaration. If that is one of ours, it is noted, and its name is returned. */
+  const reach = (symbol: ts.Symbol | undefined): string | undefined => {
+    const origin =
+      symbol && symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol;
+    if (!origin?.declarations?.some(isOurStatement)) return undefined;
+    reached.add(origin);
+    return origin.name;
+  };
+
+  const exports = [...entries].flatMap(([entry, path]) => {
+    const file = program.getSourceFile(path);
+    const module = file && checker.getSymbolAtLocation(file);
+    if (module === undefined) throw new Error(`${entry} exports nothing.`);
+    const values = new Set(checker.getPropertiesOfType(checker.getTypeOfSymbol(module)));
+    return checker.getExportsOfModule(module).map((symbol) => {
+      const name = reach(symbol) ?? symbol.name;
+      const exported = name === symbol.name ? name : `${name} as ${symbol.name}`;
+      return `${entry}: ${values.has(symbol) ? "" : "type "}${exported}`;
+    });
+  });
+
+  const declarations: string[] = [];
+  // The set grows while its declarations are printed.
+  for (const { name, declarations: nodes = [] } of reached) {
+    const texts = nodes.map((node) =>
+      print(node, (used) => reach(checker.getSymbolAtLocation(used))),
+    );
+    declarations.push(`// ${name}\n${texts.join("\n")}`);
+  }
+  return `${[exports.toSorted().join("\n"), ...declarations.toSorted()].join("\n\n")}\n`;
+}
+
+/** The declaration file of each entry point in package.json, as if it stood beside its source. */
+function entryPoints(folder: string): ReadonlyMap<string, string> {
+  const { name, exports } = JSON.parse(readFileSync(join(folder, "package.json"), "utf8")) as {
+    readonly name: string;
+    readonly exports: Readonly<Record<string, { readonly types?: string }>>;
+  };
+  return new Map(
+    Object.entries(exports).flatMap(([path, { types }]) =>
+      types === undefined ? [] : [[join(name, path), join(folder, types.replace("dist", "src"))]],
+    ),
+  );
+}
+
+/** A program of the declaration files that the build would write. Only those that it imports are made. */
+function declarationsOf(folder: string, roots: readonly string[]): ts.Program {
+  const config: unknown = { extends: "./tsconfig.build.json" };
+  const { options } = ts.parseJsonConfigFileContent(config, ts.sys, folder);
+  const sourceOf = (path: string): string => path.replace(/\.d\.ts$/, ".ts");
+  const isOurs = (path: string): boolean => path.startsWith(join(folder, "src/"));
+  const sources = ts.createProgram(roots.map(sourceOf), options);
+  const host = ts.createCompilerHost(options);
+  return ts.createProgram(roots, options, {
+    ...host,
+    fileExists: (path) =>
+      isOurs(path)
+        ? path.endsWith(".d.ts") && host.fileExists(sourceOf(path))
+        : host.fileExists(path),
+    getSourceFile(path, version) {
+      if (!isOurs(path)) return sources.getSourceFile(path) ?? host.getSourceFile(path, version);
+      let text = "";
+      const keep = (_: string, emitted: string): void => void (text = emitted);
+      sources.emit(sources.getSourceFile(sourceOf(path)), keep, undefined, true);
+      return ts.createSourceFile(path, text, version, true);
+    },
+  });
+}
+
+function isOurStatement(node: ts.Declaration): boolean {
+  const statement = ts.isVariableDeclaration(node) ? node.parent.parent : node;
+  const file = node.getSourceFile();
+  return statement.parent === file && !file.fileName.includes("/node_modules/");
+}
+
+/** Prints a declaration without `export` and `declare`, and names each type as its own declaration does. */
+function print(
+  declaration: ts.Declaration,
+  ownName: (used: ts.Identifier) => string | undefined,
+): string {
+  const visit = (node: ts.Node): ts.Node | undefined => {
+    if (node.kind === ts.SyntaxKind.ExportKeyword || node.kind === ts.SyntaxKind.DeclareKeyword)
+      return undefined;
+    const name = ts.isIdentifier(node) ? ownName(node) : undefined;
+    if (name !== undefined) return ts.factory.createIdentifier(name);
+    const visited = ts.visitEachChild(node, visit, undefined);
+    // The compiler writes `import("./file.js").Name` where a file has not imported that name.
+    if (!ts.isImportTypeNode(visited) || visited.qualifier === undefined) return visited;
+    return visited.isTypeOf
+      ? ts.factory.createTypeQueryNode(visited.qualifier, visited.typeArguments)
+      : ts.factory.createTypeReferenceNode(visited.qualifier, visited.typeArguments);
+  };
+  const text = ts
+    .createPrinter({ removeComments: true })
+    .printNode(
+      ts.EmitHint.Unspecified,
+      visit(declaration) ?? declaration,
+      declaration.getSourceFile(),
+    );
+  return ts.isVariableDeclaration(declaration) ? `const ${text};` : text;
+}
