@@ -23,6 +23,31 @@ function quick(name: string, folders = [name]): TestProjectInlineConfiguration {
   };
 }
 
+/**
+ * The files that `.ci/release` runs in place of CI. They take minutes, and a change of the source
+ * seldom breaks them.
+ */
+const FOR_RELEASES = {
+  /** Whether the crash tests and the model find faults, and the frozen programs use all of their release. */
+  harness: [
+    "test/crash/{control,*-mutants}.test.ts",
+    "test/model/finds-faults.test.ts",
+    "test/promises/programs-use-all-of-each-release.test.ts",
+  ],
+  /** The package with programs that must be installed first: from git, in Next.js, in an image, beside RabbitMQ. */
+  installs: ["test/package/{from-git,next-app}.test.ts", "test/examples/{apps,relay}.test.ts"],
+};
+
+function releaseRoom(
+  name: keyof typeof FOR_RELEASES,
+  testTimeout: number,
+): TestProjectInlineConfiguration {
+  return {
+    extends: true,
+    test: { name: `release/${name}`, include: FOR_RELEASES[name], testTimeout },
+  };
+}
+
 /** A folder of test/ for `npm run test:slow`, which picks the projects whose names begin like this. */
 function slowRoom(
   name: string,
@@ -30,11 +55,16 @@ function slowRoom(
 ): TestProjectInlineConfiguration {
   return {
     extends: true,
-    test: { name: `slow/${name}`, include: [`test/${name}/**/*.test.ts`], ...settings },
+    test: {
+      name: `slow/${name}`,
+      include: [`test/${name}/**/*.test.ts`],
+      exclude: Object.values(FOR_RELEASES).flat(),
+      ...settings,
+    },
   };
 }
 
-/** For rooms that leave the machine mostly idle: they run after the others, more of them at once. */
+/** For rooms that spend much of their time waiting: they run after the others, more of them at once. */
 const MOSTLY_WAITING = { maxWorkers: 4, sequence: { groupOrder: 2 } };
 
 const types: TestProjectInlineConfiguration = {
@@ -52,13 +82,13 @@ const types: TestProjectInlineConfiguration = {
 };
 
 /** The programs of test/promises once more, on their own release: so what they expect is what that did. */
-function release(version: string): TestProjectInlineConfiguration {
+function frozenRelease(version: string): TestProjectInlineConfiguration {
   const installed = `drizzle-queue-${version}`;
   return {
     extends: true,
     resolve: { alias: [{ find: /^drizzle-queue(?=\/|$)/, replacement: installed }] },
     test: {
-      name: `slow/release-${version}`,
+      name: `release/${version}`,
       include: [`test/promises/programs/${version}/*.test.ts`],
       env: { COMMAND_LINE_PROGRAM: `node_modules/${installed}/dist/cli/main.js` },
       testTimeout: 30_000,
@@ -84,8 +114,11 @@ export default defineConfig({
   },
   test: {
     globalSetup: "test/support/global-setup.ts",
+    setupFiles: "test/support/seed.ts",
     // A test that needs a second try has found a fault.
     retry: 0,
+    // As patient as `waitUntil`: a time-out ends a test that hangs, and asserts nothing.
+    expect: { poll: { timeout: 10_000 } },
     hookTimeout: 60_000,
     // The server of the run and the processes that tests start want a share of the machine too.
     maxWorkers: 2,
@@ -105,7 +138,12 @@ export default defineConfig({
         "otel",
         "testing",
       ]),
-      slowRoom("drivers", { testTimeout: 30_000, isolate: false, execArgv: NO_OPTIMISER }),
+      slowRoom("drivers", {
+        testTimeout: 30_000,
+        isolate: false,
+        execArgv: NO_OPTIMISER,
+        ...MOSTLY_WAITING,
+      }),
       slowRoom("cli", { testTimeout: 60_000, isolate: false }),
       slowRoom("docs", { testTimeout: 120_000, isolate: false }),
       slowRoom("guarantees", { testTimeout: 60_000 }),
@@ -117,11 +155,13 @@ export default defineConfig({
       slowRoom("compile-errors", { testTimeout: 30_000 }),
       slowRoom("crash", { testTimeout: 600_000 }),
       slowRoom("migrations", { testTimeout: 120_000 }),
-      slowRoom("promises", { testTimeout: 120_000, isolate: false }),
-      release("0.1.0"),
-      release("0.2.0"),
+      slowRoom("promises", { testTimeout: 120_000, isolate: false, ...MOSTLY_WAITING }),
       slowRoom("examples", { testTimeout: 120_000 }),
       slowRoom("package", { testTimeout: 300_000 }),
+      releaseRoom("harness", 600_000),
+      releaseRoom("installs", 300_000),
+      frozenRelease("0.1.0"),
+      frozenRelease("0.2.0"),
     ],
   },
 });

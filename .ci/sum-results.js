@@ -1,12 +1,19 @@
 /**
- * Sums vitest's JSON reports of a folder. A failed step that is no test, or one
- * whose tests could not even be started, counts as one failure.
+ * Sums vitest's JSON reports of a folder, and names the slowest files. A failed step that is no test,
+ * or one whose tests could not even be started, counts as one failure.
  */
 import { readdirSync, readFileSync } from "node:fs";
 import { join, relative } from "node:path";
 import process from "node:process";
 
-const [folder, ...failedSteps] = process.argv.slice(2);
+const SLOWEST = 20;
+
+const [folder] = process.argv.slice(2);
+const read = (file) => readFileSync(join(folder, file), "utf8");
+const failedSteps = [...read("steps.txt").matchAll(/ FAILED +(.+)/g)].map(([, name]) => name);
+const reports = readdirSync(folder)
+  .filter((file) => file.endsWith(".json"))
+  .map((file) => ({ step: file.replace(/\.json$/, ""), report: JSON.parse(read(file)) }));
 let passed = 0;
 let failed = 0;
 let skipped = 0;
@@ -22,13 +29,29 @@ function printFailures({ name, status, message, assertionResults }) {
     console.log(`  ${test.fullName}\n  ${start(test.failureMessages.join("\n"))}`);
 }
 
-for (const file of readdirSync(folder)) {
-  const report = JSON.parse(readFileSync(join(folder, file), "utf8"));
+/** A file's time runs from the start of its first test to the end of its last one. */
+function printSlowest() {
+  const files = reports.flatMap(({ step, report }) =>
+    report.testResults.map(({ name, startTime, endTime }) => ({
+      seconds: Math.round((endTime - startTime) / 1_000),
+      title: `${relative(".", name)} (${step})`,
+    })),
+  );
+  console.log("\n=== Slowest files");
+  for (const { seconds, title } of files
+    .toSorted((a, b) => b.seconds - a.seconds)
+    .slice(0, SLOWEST))
+    console.log(`${String(seconds).padStart(5)} s  ${title}`);
+  console.log();
+}
+
+printSlowest();
+for (const { step, report } of reports) {
   report.testResults.forEach(printFailures);
   passed += report.numPassedTests;
   failed += report.numFailedTests;
   skipped += report.numPendingTests + report.numTodoTests;
-  if (report.numFailedTests > 0) explained.add(file.replace(".json", ""));
+  if (report.numFailedTests > 0) explained.add(step);
 }
 
 for (const step of failedSteps) {

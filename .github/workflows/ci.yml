@@ -10,17 +10,12 @@ permissions:
 
 jobs:
   check:
-    name: Node ${{ matrix.node }}
     runs-on: ubuntu-latest
-    timeout-minutes: 60
-    strategy:
-      fail-fast: false
-      matrix:
-        node: ["20.19", "24"]
+    timeout-minutes: 40
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-node@v4
         with:
-          node-version: ${{ matrix.node }}
+          node-version: "20.19"
           cache: npm
       - run: .ci/run

@@ -3,6 +3,7 @@ import { createScheduler } from "drizzle-queue/scheduler";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { at, openScheduleRoom, queue, type ScheduleRoom } from "../scheduler/scheduler-fixture.js";
+import { random } from "../support/seed.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
 
@@ -22,7 +23,7 @@ describe("a scheduler", () => {
     const proxy = await createTcpProxy(room.database.url);
     await room.create(tick, proxy.url).start();
     for (let time = 0; time < 20; time += 1) {
-      await new Promise((done) => setTimeout(done, 50 + Math.random() * 200));
+      await new Promise((done) => setTimeout(done, 50 + random() * 200));
       proxy.cut();
     }
     const count = (await room.jobs()).length;

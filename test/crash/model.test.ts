@@ -16,8 +16,8 @@ import { createRealQueue } from "../../tools/crash/model/real-queue.js";
 
 const migrationsFolder = fileURLToPath(new URL("../../drizzle", import.meta.url));
 
-/** `MODEL_RUNS=1000` for more of them, `MODEL_SEED` to repeat those of a failure. */
-const { MODEL_RUNS = "80", MODEL_SEED = String(Date.now() % 2 ** 31) } = process.env;
+/** `MODEL_RUNS=1000` for more of them. */
+const { MODEL_RUNS = "80" } = process.env;
 
 let server: PostgresServer;
 let client: pg.Client;
@@ -36,9 +36,8 @@ test("the statements do to the tables what a model in memory says, whatever the 
   const property = fc.asyncProperty(commandLists(60), (commands) => compare(real, commands));
   const { failed, counterexample, seed, errorInstance } = await fc.check(property, {
     numRuns: Number(MODEL_RUNS),
-    seed: Number(MODEL_SEED),
   });
   const commands = (counterexample?.[0] ?? []).map((command) => JSON.stringify(command));
-  const told = `MODEL_SEED=${seed} repeats it:\n${commands.join("\n")}\n${String(errorInstance)}`;
+  const told = `TEST_SEED=${seed} repeats it:\n${commands.join("\n")}\n${String(errorInstance)}`;
   expect(failed, told).toBe(false);
 });

@@ -1,40 +1,12 @@
-import { mkdtempSync, rmSync } from "node:fs";
-import { createRequire } from "node:module";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { fileURLToPath } from "node:url";
-import { afterAll, beforeAll, expect, test } from "vitest";
-import { bundle } from "../../tools/crash/fleet/bundle.js";
-import { mutation } from "../../tools/crash/mutants/mutant.js";
-import { SCHEDULE_MUTANTS } from "../../tools/crash/mutants/schedule-mutants.js";
+import { expect, onTestFinished, test } from "vitest";
 import { allStories } from "../../tools/crash/schedules/story.js";
-import { createDatabase, type TestDatabase } from "../support/database.js";
-
-const story = fileURLToPath(new URL("../../tools/crash/schedules/story.ts", import.meta.url));
-const folder = mkdtempSync(join(tmpdir(), "schedule-mutants-"));
-let database: TestDatabase;
-beforeAll(async () => {
-  database = await createDatabase();
-});
-afterAll(async () => {
-  rmSync(folder, { recursive: true });
-  await database.drop();
-});
+import { createDatabase } from "../support/database.js";
 
 test("each occurrence gets one job, at whichever statement a process dies", async () => {
+  const database = await createDatabase();
+  onTestFinished(() => database.drop());
   const ends = [];
   for await (const end of allStories(database.url)) ends.push(end);
   expect(ends.filter(({ violations }) => violations.length > 0)).toEqual([]);
   expect(ends.length).toBeGreaterThan(40);
-});
-
-test.each(SCHEDULE_MUTANTS)("the stories show it if $name", async (mutant) => {
-  const file = await bundle(story, join(folder, `${mutant.name}.mjs`), [mutation(mutant)]);
-  const faulty: { allStories: typeof allStories } = createRequire(import.meta.url)(file);
-  const seen = new Set<string>();
-  for await (const { violations } of faulty.allStories(database.url)) {
-    for (const violation of violations) seen.add(violation.slice(0, 2));
-    if (seen.size > 0) break;
-  }
-  expect([...seen]).toEqual(mutant.expects);
 });

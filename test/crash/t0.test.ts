@@ -3,10 +3,9 @@ import { countOurs, unfencedWrites, unqualifiedNames } from "../../tools/crash/g
 import { judgedRun } from "../../tools/crash/judge.js";
 import { LEVELS } from "../../tools/crash/plan/level.js";
 import { makePlan } from "../../tools/crash/plan/make-plan.js";
+import { SEED } from "../support/seed.js";
 
-/** `npm run crash-test -- --level T1 --seed 7` runs larger ones, and others. */
-const SEED = 1;
-
+/** `npm run crash-test -- --level T1` makes a larger run. */
 test("every invariant holds while processes, connections and the server break (T0)", async () => {
   const level = LEVELS["T0"];
   if (level === undefined) throw new Error("There is no level T0.");

@@ -1,43 +1,12 @@
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { fileURLToPath } from "node:url";
-import { afterAll, describe, expect, test } from "vitest";
-import { bundle } from "../../tools/crash/fleet/bundle.js";
-import {
-  lastTwoChildren,
-  type Timing,
-  waitAndMessage,
-} from "../../tools/crash/interleavings/worker-races.js";
-import { mutation } from "../../tools/crash/mutants/mutant.js";
-import { STEP_RACE_MUTANTS } from "../../tools/crash/mutants/step-mutants.js";
+import { expect, onTestFinished, test } from "vitest";
+import { lastTwoChildren, waitAndMessage } from "../../tools/crash/interleavings/worker-races.js";
 import { createDatabase } from "../support/database.js";
 
-const program = fileURLToPath(
-  new URL("../../tools/crash/interleavings/worker-races.ts", import.meta.url),
+test.each(Object.entries({ lastTwoChildren, waitAndMessage }))(
+  "the race %s wakes the job",
+  async (_, race) => {
+    const database = await createDatabase();
+    onTestFinished(() => database.drop());
+    expect(await race(database.url, "together")).toBe(true);
+  },
 );
-const races = { lastTwoChildren, waitAndMessage };
-const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-races-"));
-afterAll(() => rmSync(folder, { recursive: true, force: true }));
-
-async function isWoken(race: typeof lastTwoChildren, timing: Timing) {
-  const database = await createDatabase();
-  try {
-    return await race(database.url, timing);
-  } finally {
-    await database.drop();
-  }
-}
-
-describe.for(STEP_RACE_MUTANTS)("the race $race", (mutant) => {
-  test("wakes the job", async () => {
-    expect(await isWoken(races[mutant.race], "together")).toBe(true);
-  });
-
-  test(`leaves it asleep if ${mutant.name}, which works otherwise`, async () => {
-    const path = await bundle(program, join(folder, `${mutant.race}.mjs`), [mutation(mutant)]);
-    const faulty: typeof races = await import(path);
-    expect(await isWoken(faulty[mutant.race], "one after the other")).toBe(true);
-    expect(await isWoken(faulty[mutant.race], "together")).toBe(false);
-  });
-});

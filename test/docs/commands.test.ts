@@ -1,8 +1,8 @@
+import { execFileSync } from "node:child_process";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import process from "node:process";
 import { expect, test } from "vitest";
-import type { TestProjectInlineConfiguration } from "vitest/config";
-import config from "../../vitest.config.js";
 import { projectFolder, readPage } from "./pages.js";
 
 const read = (path: string): string => readFileSync(join(projectFolder, path), "utf8");
@@ -10,32 +10,32 @@ const { scripts } = JSON.parse(read("package.json")) as {
   readonly scripts: Readonly<Record<string, string>>;
 };
 
-const settings = (config.test?.projects ?? []).map(
-  (project) => (project as TestProjectInlineConfiguration).test,
-);
-const projects = settings.map((project) => project?.name as string);
-
-/** The projects that a script runs, by its one pattern. */
-function runBy(script: string): readonly string[] {
-  const [, not, start] = /--project "(!?)([^"*]+)\*"/.exec(scripts[script] ?? "") ?? [];
-  if (start === undefined) throw new Error(`The script ${script} names no projects.`);
-  return projects.filter((name) => name.startsWith(start) === (not === ""));
+/** Asks vitest for the files of the projects that the commands name. */
+function filesRunBy(...commands: readonly (string | undefined)[]): ReadonlySet<string> {
+  const projects = commands.flatMap((command = "") =>
+    [...command.matchAll(/--project "?([^" ]+)/g)].map(([, name]) => `--project=${name}`),
+  );
+  expect(projects.length).toBeGreaterThanOrEqual(commands.length);
+  const list = ["node_modules/vitest/vitest.mjs", "list", "--filesOnly", ...projects, "--json"];
+  const json = execFileSync(process.execPath, list, { cwd: projectFolder, encoding: "utf8" });
+  return new Set((JSON.parse(json) as { file: string }[]).map(({ file }) => file));
 }
 
-test("every folder of test/ belongs to a project, or supports them", () => {
-  const folders = readdirSync(join(projectFolder, "test"));
-  const rooms = settings
-    .flatMap((project) => project?.typecheck?.include ?? project?.include ?? [])
-    .map((pattern) => /^test\/([\w-]+)\/\*\*/.exec(pattern)?.[1]);
-  expect(folders.filter((folder) => !rooms.includes(folder))).toEqual(["support"]);
+test("every test file is run by CI or by the command for releases", () => {
+  expect(read(".ci/run")).toMatch(/^tests .* npm test --$/m);
+  expect(read(".ci/run")).toMatch(/^tests .* npm run test:slow --$/m);
+  const [forReleases] = /^tests .* npx vitest run --project \S+$/m.exec(read(".ci/release")) ?? [];
+  const run = filesRunBy(scripts["test"], scripts["test:slow"], forReleases);
+  const files = readdirSync(join(projectFolder, "test"), { recursive: true, encoding: "utf8" })
+    .filter((file) => /\.test(-d)?\.\w+$/.test(file))
+    .map((file) => join(projectFolder, "test", file));
+  expect(files.length).toBeGreaterThan(300);
+  expect(files.filter((file) => !run.has(file))).toEqual([]);
 });
 
-test("each project runs by one of two commands, and CI runs both", () => {
-  expect(runBy("test").length).toBeGreaterThan(0);
-  expect(runBy("test:slow").length).toBeGreaterThan(0);
-  expect([...runBy("test"), ...runBy("test:slow")].toSorted()).toEqual(projects.toSorted());
-  const steps = read(".ci/run");
-  expect(steps).toMatch(/^tests .* npm test --$/m);
-  expect(steps).toMatch(/^tests .* npm run test:slow --$/m);
+test("GitHub runs both commands, and the README names the quick one", () => {
+  expect(read(".github/workflows/ci.yml")).toContain("run: .ci/run");
+  expect(read(".github/workflows/release.yml")).toContain(".ci/release");
+  expect(scripts["test:release"]).toBe(".ci/release");
   expect(readPage("README.md").text).toMatch(/^npm test /m);
 });

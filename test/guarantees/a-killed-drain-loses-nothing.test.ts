@@ -6,6 +6,7 @@ import { createDrain } from "drizzle-queue/drain";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { expect, test } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
+import { random } from "../support/seed.js";
 import { waitUntil } from "../support/wait-until.js";
 import { spawnWorkerProcess } from "../support/worker-process.js";
 import { effectJobs } from "./processes/effect-jobs.js";
@@ -64,8 +65,8 @@ test("drains that are killed in their last five seconds lose nothing and commit 
   // Two at a time, as a platform runs them; one of them dies while it stops its worker.
   for (let n = 0; n < KILLS; n += 2)
     await Promise.all([
-      killAfter(MAX_DURATION_MS - 5_000 * Math.random()),
-      killAfter(MAX_DURATION_MS - 3_200 + 600 * Math.random()),
+      killAfter(MAX_DURATION_MS - 5_000 * random()),
+      killAfter(MAX_DURATION_MS - 3_200 + 600 * random()),
     ]);
   const { rows } = await database.pool.query(
     "select count(*)::int as left from queue_jobs where status <> 'done'",

@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { expect, test } from "vitest";
 import { createDatabase } from "../support/database.js";
+import { random } from "../support/seed.js";
 import { waitUntil } from "../support/wait-until.js";
 import { spawnWorkerProcess, type WorkerProcess } from "../support/worker-process.js";
 
@@ -34,7 +35,7 @@ test("each occurrence becomes at most one job, and most do, however schedulers a
   for (let round = 0; round < ROUNDS; round += 1) {
     const [victim, frozen, ...others] = running;
     // Anywhere in a second: turns are taken at its beginning.
-    await sleep(300 + Math.random() * 900);
+    await sleep(300 + random() * 900);
     frozen?.kill("SIGSTOP");
     if (round % 3 === 0) await cutAll();
     victim?.kill("SIGKILL");

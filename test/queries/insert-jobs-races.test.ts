@@ -1,5 +1,6 @@
 import { sql } from "drizzle-orm";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { random } from "../support/seed.js";
 import {
   countingStatements,
   type Fixture,
@@ -159,8 +160,7 @@ test("a job that is being deleted answers from the snapshot, without a wait", as
 
 test("eight producers of the same keys in any order do not deadlock, and make each job once", async () => {
   const keys = Array.from({ length: 300 }, (_, index) => `k${index}`);
-  const shuffled = () =>
-    keys.map((key) => ({ key, at: Math.random() })).sort((a, b) => a.at - b.at);
+  const shuffled = () => keys.map((key) => ({ key, at: random() })).sort((a, b) => a.at - b.at);
   const producers = Array.from({ length: 8 }, async (_, producer) => {
     const created: number[] = [];
     for (let round = 0; round < 4; round += 1) {

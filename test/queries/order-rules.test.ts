@@ -127,7 +127,7 @@ test.for(["holding", "numbered", "both"] as const)(
       },
     );
     const numRuns = Number(process.env["MODEL_RUNS"] ?? 6);
-    await expect(fc.assert(property, { seed: 40, numRuns })).resolves.toBeUndefined();
+    await expect(fc.assert(property, { numRuns })).resolves.toBeUndefined();
   },
 );
 

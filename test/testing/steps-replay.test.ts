@@ -130,6 +130,6 @@ test("in whatever order things come, a job ends, each race keeps its winner, and
     fc.asyncProperty(anyProgram(2), anyHistory, async (program, history) => {
       expect(await play(program, history)).toEqual([]);
     }),
-    { numRuns: 80, seed: 2 },
+    { numRuns: 80 },
   );
 });

@@ -49,7 +49,7 @@ test("a backlog exceeds its limit by at most a hundredth and a call of each proc
       expect(highest).toBeLessThanOrEqual(300 + 3 + 3 * 10);
       expect(wrongRefusals).toBe(0);
     }),
-    { seed: 35, numRuns: 100 },
+    { numRuns: 100 },
   );
 });
 

@@ -27,7 +27,6 @@ test("each earlier shape is lifted through all that came after it", () => {
         expect(readStored(third, stored)).toMatchObject({ ok: true, output, lifted: {} });
       expect(readStored(third, output)).toEqual({ ok: true, output });
     }),
-    { seed: 1 },
   );
 });
 
@@ -39,7 +38,7 @@ test("a payload of a later version is not taken for an earlier one that lacks it
         issues: [{ path: ["format"], message: "invalid_value" }],
       });
     }),
-    { seed: 1, examples: [["markdown"]] },
+    { examples: [["markdown"]] },
   );
 });
 

@@ -31,7 +31,7 @@ test("a percentile is at most a tenth off, or a millisecond", () => {
       const told = percentileMs(countsOf(lengthsMs), percent) ?? Number.NaN;
       expect(Math.abs(told - exact)).toBeLessThanOrEqual(Math.max(1, exact / 10));
     }),
-    { seed: 32, numRuns: 2_000 },
+    { numRuns: 2_000 },
   );
 });
 
@@ -40,7 +40,6 @@ test("counts that are added say the same as if one worker had counted all", () =
     fc.property(lengths, lengths, (one, other) => {
       expect(sumOfCounts([countsOf(one), countsOf(other)])).toEqual(countsOf([...one, ...other]));
     }),
-    { seed: 32 },
   );
 });
 

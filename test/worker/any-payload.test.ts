@@ -20,8 +20,7 @@ beforeAll(async () => {
 afterAll(() => room.close());
 
 test("a handler gets what was enqueued, whatever JSON it is, by each way in", async () => {
-  const seed = Date.now() % 2 ** 31;
-  const payloads = fc.sample(jsonTree, { numRuns: 300, seed });
+  const payloads = fc.sample(jsonTree, 300);
   const got = new Map<number, unknown>();
   await using worker = createWorker({
     queue,
@@ -39,15 +38,11 @@ test("a handler gets what was enqueued, whatever JSON it is, by each way in", as
   });
   await worker.start();
   for (const _ of ids) await room.spy.next("job.done");
-  expect(
-    ids.map((id) => got.get(id)),
-    `fc.sample with seed ${seed}`,
-  ).toEqual(payloads);
+  expect(ids.map((id) => got.get(id))).toEqual(payloads);
 });
 
 test("what a handler returns is stored as it is, whatever JSON it is, beside the errors of others", async () => {
-  const seed = Date.now() % 2 ** 31;
-  const payloads = fc.sample(jsonTree, { numRuns: 300, seed });
+  const payloads = fc.sample(jsonTree, 300);
   await using worker = createWorker({
     queue,
     db: room.db,
@@ -72,5 +67,5 @@ test("what a handler returns is stored as it is, whatever JSON it is, beside the
     `select payload, result from queue_jobs
      where name = 'mirror' and result is distinct from payload`,
   );
-  expect(differ, `fc.sample with seed ${seed}`).toEqual([]);
+  expect(differ).toEqual([]);
 });

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "vitest";
+import { random } from "../support/seed.js";
 import { createLog, pause, queue, useOrderingRoom } from "./ordering-fixture.js";
 
 const at = useOrderingRoom();
@@ -152,7 +153,7 @@ describe("batches of several callers over the same keys", () => {
         });
         await expect(rolledBack).rejects.toThrow("savepoint");
         await queue.enqueue(tx, "move", alone);
-        await pause(Math.random() * 10);
+        await pause(random() * 10);
       });
     }
   }

@@ -1,5 +1,6 @@
 import { FailJob } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
+import { random } from "../support/seed.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createLog, pause, queue, useOrderingRoom } from "./ordering-fixture.js";
 import { createGate } from "./room.js";
@@ -57,7 +58,7 @@ describe("jobs of one ordering key", () => {
       for (let n = 0; n < 30; n += 1) {
         await at.room.db.transaction(async (tx) => {
           await queue.enqueue(tx, "move", { account, n: n * 100 + producer });
-          await pause(Math.random() < 0.1 ? 300 : Math.random() * 5);
+          await pause(random() < 0.1 ? 300 : random() * 5);
         });
         sent += 1;
       }

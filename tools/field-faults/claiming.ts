@@ -130,7 +130,7 @@ export const CLAIMING: readonly FieldFault[] = [
     seen: ["timgit/pg-boss#418", "riverqueue/river#222"],
     tests: [
       ...testsIn(
-        "load/idle-cost.test.ts",
+        "waits/idle-cost.test.ts",
         "an idle worker sends at most 70 statements a minute in all",
       ),
       ...testsIn(

@@ -17,7 +17,7 @@ const drain = createDrain({
   handlers: {
     effect: async ({ payload: { n }, commit, signal }) => {
       // Every other job ignores its abort.
-      await sleep(Math.random() * 1_000, undefined, n % 2 === 0 ? { signal } : {});
+      await sleep((n * 373) % 1_000, undefined, n % 2 === 0 ? { signal } : {});
       await commit(async (tx) => {
         await tx.execute(sql`insert into effects (n) values (${n})`);
       });

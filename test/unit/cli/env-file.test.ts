@@ -44,7 +44,7 @@ test("a file gives its variables, however it is written and saved", () => {
       );
     },
   );
-  fc.assert(property, { seed: 1, numRuns: 500 });
+  fc.assert(property, { numRuns: 500 });
 });
 
 test.each([

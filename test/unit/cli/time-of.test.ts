@@ -37,5 +37,5 @@ test("a time with an offset is the one that Date reads", () => {
     const text = at.toISOString().replace("Z", zone);
     expect(timeOf("--before", text)).toEqual(new Date(text));
   });
-  fc.assert(property, { seed: 1 });
+  fc.assert(property);
 });

@@ -475,7 +475,7 @@ describe("any pattern", { timeout: 60_000 }, () => {
             : { dueMs: inRange.at(-1), missed: Math.min(MAX_MISSED, inRange.length - 1) },
         );
       }),
-      { seed: 1, numRuns: 100 },
+      { numRuns: 100 },
     );
   });
 
@@ -503,7 +503,7 @@ describe("any pattern", { timeout: 60_000 }, () => {
         expect(occurrences.nextAfter(latest ?? since)).toBe(next);
         expect(latest === undefined || (latest > since && latest <= until)).toBe(true);
       }),
-      { seed: 1, numRuns: 60 },
+      { numRuns: 60 },
     );
   });
 });
@@ -524,5 +524,5 @@ test("the last occurrences of a range are those that a walk through it ends with
       );
     },
   );
-  fc.assert(property, { seed: 1, numRuns: 60 });
+  fc.assert(property, { numRuns: 60 });
 });

@@ -34,7 +34,7 @@ test("a held job only goes on, but for a commit that came through after the job 
       }
       expect(started).toBeLessThanOrEqual(1);
     }),
-    { seed: 20_261_221, numRuns: 300 },
+    { numRuns: 300 },
   );
 });
 

@@ -203,10 +203,9 @@ class Game {
   }
 }
 
-/** `PLAN_SEED=7 PLAN_TIMES=20` tries other functions, and twenty times as many. */
+/** `TEST_SEED=7 PLAN_TIMES=20` tries other functions, and twenty times as many. */
 const settings = (numRuns: number) => ({
   numRuns: numRuns * Number(process.env["PLAN_TIMES"] ?? 1),
-  seed: Number(process.env["PLAN_SEED"] ?? 1),
 });
 const TIMEOUT_MS = 120_000 * Number(process.env["PLAN_TIMES"] ?? 1);
 
