@@ -1,13 +1,12 @@
 import type { Executor } from "../drizzle/executor.js";
-import { QueueError } from "../errors.js";
 import { invalidOption, refuseUnknownOptions } from "../options/option-checks.js";
-import { activityThere } from "../queries/activity/activity-there.js";
 import { PERIODS } from "../queries/activity/periods.js";
 import {
   readActivity,
   type StoredActivity,
   type StoredCounts,
 } from "../queries/activity/read-activity.js";
+import { requireInstalled } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
 import { percentileMs, sumOfCounts } from "../tables/time-buckets.js";
 
@@ -70,14 +69,9 @@ export function checkPeriod(options: { readonly period: ActivityPeriod }): Activ
 export function activityIn(
   tables: TableNames,
 ): (executor: Executor, period: ActivityPeriod) => Promise<readonly JobActivity[]> {
-  const isThere = activityThere(tables, ["select"]);
   const read = readActivity(tables);
   return async (executor, period) => {
-    if (!(await isThere(executor)))
-      throw new QueueError(
-        "TABLES_MISSING",
-        `activity(): there is no table ${tables.activity}, or this role may not read it. Run npx drizzle-kit generate and npx drizzle-kit migrate with this version of drizzle-queue, and grant the table to the role.`,
-      );
+    await requireInstalled(executor, tables, ["read the activity"]);
     return (await read(executor, PERIODS[period])).map((stored) => activityOf(period, stored));
   };
 }

@@ -6,13 +6,13 @@ import {
   refuseUnknownOptions,
 } from "../options/option-checks.js";
 import { readOpenPayloads } from "../queries/operate/read-open-payloads.js";
-import { mayReadUserSchedules } from "../queries/schedules/list-user-schedules.js";
 import { readSchedulePayloads } from "../queries/schedules/read-schedule-payloads.js";
 import { listMessageWaits, type MessageWaits } from "../queries/steps/list-message-waits.js";
 import { presentNameOf } from "../registry/earlier-names.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap } from "../registry/messages.js";
 import type { QueueLimits } from "../registry/queue-limits.js";
+import { mayRead } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
 import { executorOf } from "./arguments.js";
 import { type CheckedName, createNameCheck, type NameCheck } from "./name-check.js";
@@ -140,7 +140,7 @@ async function checkUserSchedules(
   queues: Set<string>,
 ): Promise<JobsCheck["userSchedules"]> {
   const { jobs, tables } = options.queue;
-  if (!(await mayReadUserSchedules(executor, tables))) return null;
+  if (!(await mayRead(executor, tables, "userSchedules"))) return null;
   const checks = new Map<string, NameCheck>();
   const problemOf = createScheduleProblems(options.queue);
   for await (const schedule of readSchedulePayloads(executor, tables, limit)) {

@@ -7,7 +7,6 @@ import {
   MAX_INT32,
   refuseUnknownOptions,
 } from "../options/option-checks.js";
-import { checkJournal } from "../queries/journal/check-journal.js";
 import {
   type JournalPage,
   type JournalRequest,
@@ -15,6 +14,7 @@ import {
   readJournal,
 } from "../queries/journal/read-journal.js";
 import { allNamesOf, type JobNames } from "../registry/earlier-names.js";
+import { requireInstalled } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
 import { checkId, executorOf } from "./arguments.js";
 
@@ -44,7 +44,7 @@ export async function listJournal(
 ): Promise<JournalPage> {
   const request = checkFilter(filter, jobs);
   const executor = executorOf("listJournal", db);
-  await checkJournal(executor, tables, "read");
+  await requireInstalled(executor, tables, ["read the journal"]);
   return readJournal(executor, tables, request);
 }
 

@@ -12,6 +12,7 @@ import {
   type UserSchedulesRequest,
 } from "../queries/schedules/list-user-schedules.js";
 import { allNamesOf, type JobNames } from "../registry/earlier-names.js";
+import { requireInstalled } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
 import { executorOf } from "./arguments.js";
 import { OVERDUE_MS } from "./is-overdue.js";
@@ -43,12 +44,10 @@ const MAX_KEY_BYTES = 512;
 export function userSchedulesIn(tables: TableNames, jobs: JobNames): ListUserSchedules {
   const list = listUserSchedules(tables);
   return async (db, filter = {}) => {
-    const found = await list(executorOf("listUserSchedules", db), checkFilter(filter, jobs));
-    if (found !== undefined) return found;
-    throw new QueueError(
-      "TABLES_MISSING",
-      `${WHO}: there is no table ${tables.userSchedules}, or this role may not read it. Run npx drizzle-kit generate and npx drizzle-kit migrate with this version of drizzle-queue, and grant the table to the role.`,
-    );
+    const executor = executorOf("listUserSchedules", db);
+    const request = checkFilter(filter, jobs);
+    await requireInstalled(executor, tables, ["read user schedules"]);
+    return list(executor, request);
   };
 }
 

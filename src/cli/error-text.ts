@@ -12,12 +12,14 @@ const REMEDIES: Readonly<Record<string, string>> = {
   "28P01": "See user and password in --url or DATABASE_URL.",
   "28000": "See the user in --url or DATABASE_URL, and whether the server asks for TLS.",
   "3D000": "See the database's name in --url or DATABASE_URL.",
-  "42501": "This role may not do that: connect with another one.",
   "25006": "This server takes no writes: connect to the primary.",
   "57014":
     "It took too long and was ended. A lock may be in the way: try again, or see drizzle-queue doctor.",
   "53300": "All connections are taken: end some, or try again.",
 };
+
+/** Takes the place of the remedy for apps, since the command line sets no role. */
+const OTHER_ROLE = ". This role may not do that: connect with another one.";
 
 /**
  * Says what went wrong and what to do. Never shows a statement's values, nor the password in the
@@ -31,7 +33,7 @@ function textOf(error: unknown): string {
     return `${error.message}\nTables in another place: --schema and --prefix. Where they are: drizzle-queue doctor`;
   if (isQueueError(error)) return refusalText(error);
   if (isBug(error)) return `This is a bug of drizzle-queue, please report it. ${error.stack}`;
-  const text = rootMessage(error).replace(ROLE_REMEDY, "").replaceAll(/\s+/g, " ");
+  const text = rootMessage(error).replace(ROLE_REMEDY, OTHER_ROLE).replaceAll(/\s+/g, " ");
   const { code } = Object(rootOf(error)) as { readonly code?: unknown };
   const remedy = REMEDIES[String(code)];
   if (remedy !== undefined) return `${text}. ${remedy}`;

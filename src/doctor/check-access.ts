@@ -2,13 +2,10 @@ import type { Executor } from "../drizzle/executor.js";
 import { type Exposure, exposedObjects } from "../queries/server/exposed-objects.js";
 import { findHiddenRows } from "../queries/server/hidden-rows.js";
 import type { TableNames } from "../tables/table-names.js";
-import { type Finding, listText } from "./finding.js";
+import { type Examined, type Finding, listText } from "./finding.js";
 
 /** Checks that the connected role sees all rows of the queue, and that strangers reach none. */
-export async function checkAccess(
-  executor: Executor,
-  tables: TableNames,
-): Promise<readonly Finding[]> {
+export async function checkAccess({ executor, tables }: Examined): Promise<readonly Finding[]> {
   return [
     ...(await checkRowSecurity(executor, tables)),
     ...checkExposure(await exposedObjects(executor, tables), tables),

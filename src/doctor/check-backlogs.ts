@@ -1,13 +1,13 @@
 import { backlogText } from "../admin/backlog-text.js";
-import type { Backlog } from "../queries/operate/list-backlogs.js";
-import { type Finding, listText } from "./finding.js";
+import { type Examined, type Finding, listText } from "./finding.js";
 
 /** From here on a backlog is worth a hint. Its limit is in the app's code, which `doctor` does not read. */
 const MANY_JOBS = 10_000;
 const MANY_BYTES = 50_000_000;
 
 /** Tells of large backlogs. */
-export function checkBacklogs(backlogs: readonly Backlog[]): readonly Finding[] {
+export async function checkBacklogs({ admin, db }: Examined): Promise<readonly Finding[]> {
+  const backlogs = await admin.listBacklogs(db);
   const large = backlogs.filter(({ jobs, bytes }) => jobs >= MANY_JOBS || bytes >= MANY_BYTES);
   if (large.length === 0) return [];
   return [

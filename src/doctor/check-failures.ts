@@ -1,13 +1,13 @@
 import { shellWord } from "../admin/shell-word.js";
-import type { FailureFacts } from "../queries/operate/failure-facts.js";
-import type { Finding } from "./finding.js";
+import { type FailureFacts, failureFacts } from "../queries/operate/failure-facts.js";
+import type { Examined, Finding } from "./finding.js";
 
 /** A finding needs this many failed jobs of one name in a day. Fewer may be chance. */
-export const FEWEST_FAILED = 5;
+const FEWEST_FAILED = 5;
 
 /** Checks whether half or more of the latest jobs of a name have failed. */
-export function checkFailures(facts: readonly FailureFacts[]): readonly Finding[] {
-  return facts
+export async function checkFailures({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  return (await failureFacts(tables)(executor, FEWEST_FAILED))
     .filter(({ failed, done }) => failed >= FEWEST_FAILED && failed >= done)
     .map(failures);
 }

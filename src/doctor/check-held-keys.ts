@@ -1,9 +1,8 @@
-import type { HeldUpKey } from "../queries/operate/list-held-up-keys.js";
-import type { Finding } from "./finding.js";
+import type { Examined, Finding } from "./finding.js";
 
 /** Reports each ordering key that a failed job holds: it never goes on by itself. */
-export function checkHeldKeys(keys: readonly HeldUpKey[]): readonly Finding[] {
-  return keys
+export async function checkHeldKeys({ admin, db }: Examined): Promise<readonly Finding[]> {
+  return (await admin.listHeldUpKeys(db))
     .filter(({ head }) => head.status === "failed")
     .map(({ queue, orderingKey, waiting, head: { id, name } }) => ({
       level: "warning",

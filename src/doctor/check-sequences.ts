@@ -1,8 +1,9 @@
-import type { Sequences } from "../queries/server/sequences.js";
-import { type Finding, listText } from "./finding.js";
+import { findSequencesBehind } from "../queries/server/sequences.js";
+import { type Examined, type Finding, listText } from "./finding.js";
 
 /** Reports the sequences that are behind, with one statement that mends them all. */
-export function checkSequences({ behind, mend, unreadable }: Sequences): readonly Finding[] {
+export async function checkSequences({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  const { behind, mend, unreadable } = await findSequencesBehind(executor, tables);
   const findings: Finding[] = [];
   if (behind.length > 0) {
     const each = behind.map(

@@ -1,7 +1,5 @@
-import type { Admin } from "../admin/admin.js";
 import { noneWithoutTable } from "../admin/user-schedules.js";
-import type { PgExecutor } from "../drizzle/executor.js";
-import { type Finding, listText } from "./finding.js";
+import { type Examined, type Finding, listText } from "./finding.js";
 
 const KINDS = [
   {
@@ -18,10 +16,7 @@ const KINDS = [
 ] as const;
 
 /** Finds user schedules for which nothing is enqueued. */
-export async function checkUserSchedules(
-  admin: Admin,
-  db: PgExecutor,
-): Promise<readonly Finding[]> {
+export async function checkUserSchedules({ admin, db }: Examined): Promise<readonly Finding[]> {
   const stuck = await admin
     .listUserSchedules(db, { stuck: true, limit: 1_000 })
     .catch(noneWithoutTable);

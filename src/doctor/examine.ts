@@ -1,23 +1,21 @@
 import type { Admin } from "../admin/admin.js";
 import { drizzleExecutor, type PgExecutor } from "../drizzle/executor.js";
-import { failureFacts } from "../queries/operate/failure-facts.js";
-import { findQueueTables } from "../queries/server/find-queue-tables.js";
-import { findSequencesBehind } from "../queries/server/sequences.js";
 import { type ServerFacts, serverFacts } from "../queries/server/server-facts.js";
 import { tableFacts } from "../queries/server/table-facts.js";
+import { expectedTables, findMissing, grantsOf } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
 import { checkAccess } from "./check-access.js";
 import { checkBacklogs } from "./check-backlogs.js";
-import { checkFailures, FEWEST_FAILED } from "./check-failures.js";
+import { checkFailures } from "./check-failures.js";
+import { checkGrants, missingGrants } from "./check-grants.js";
 import { checkHeldKeys } from "./check-held-keys.js";
 import { checkSequences } from "./check-sequences.js";
 import { checkServer } from "./check-server.js";
-import { checkPresence, checkTables } from "./check-tables.js";
+import { checkIndexes, checkMigration } from "./check-tables.js";
 import { checkUserSchedules } from "./check-user-schedules.js";
 import { checkVacuum } from "./check-vacuum.js";
 import { checkWork } from "./check-work.js";
-import { expectedTables } from "./expected-tables.js";
-import type { Finding, FindingLevel } from "./finding.js";
+import type { Check, Finding, FindingLevel } from "./finding.js";
 
 /** What to examine. */
 export interface ExamineOptions {
@@ -33,6 +31,15 @@ export interface Examination {
   readonly findings: readonly Finding[];
 }
 
+const CHECKS: readonly Check[] = [
+  checkBacklogs,
+  checkFailures,
+  checkHeldKeys,
+  checkUserSchedules,
+  checkSequences,
+  checkAccess,
+];
+
 const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];
 
 /**
@@ -44,34 +51,34 @@ const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];
 export async function examine(db: PgExecutor, options: ExamineOptions): Promise<Examination> {
   const { admin, tables, isPooled } = options;
   const executor = drizzleExecutor(db);
-  const expected = expectedTables(tables);
+  const queue = { db, executor, admin, tables };
   const server = await serverFacts(executor);
-  const names = expected.map(({ name }) => name);
-  const found = await tableFacts(tables)(executor, names);
-  const elsewhere = found.length === 0 ? await findQueueTables(executor) : [];
-  const absent = checkPresence(expected, found, elsewhere);
   const ofServer = checkServer(server, isPooled);
-  const jobs = found.find(({ name }) => name === names[0]);
-  if (absent.length > 0 || jobs === undefined)
-    return { server, findings: inOrder([...absent, ...ofServer]) };
-  const work = {
-    now: server.now,
-    counts: await admin.countJobs(db),
-    workers: await admin.listWorkers(db),
-    schedules: await admin.listSchedules(db),
-  };
+  const missing = await findMissing(executor, tables, grantsOf(["examine the queue"]));
+  const unmigrated = await checkMigration(queue, missing);
+  if (unmigrated.length > 0) return { server, findings: inOrder([...unmigrated, ...ofServer]) };
+  const ofRoles = await checkGrants(queue);
+  const refused = missingGrants("error", missing, tables, ["examine the queue"]);
+  if (refused.length > 0)
+    return { server, findings: inOrder([...refused, ...ofRoles, ...ofServer]) };
   const findings = [
-    ...checkWork(work),
-    ...checkBacklogs(await admin.listBacklogs(db)),
-    ...checkFailures(await failureFacts(tables)(executor, FEWEST_FAILED)),
-    ...checkHeldKeys(await admin.listHeldUpKeys(db)),
-    ...(await checkUserSchedules(admin, db)),
-    ...checkTables(expected, found, tables),
-    ...checkSequences(await findSequencesBehind(executor, tables)),
-    ...(await checkAccess(executor, tables)),
-    ...checkVacuum(jobs, server, tables),
-    ...ofServer,
+    ...checkWork({
+      now: server.now,
+      counts: await admin.countJobs(db),
+      workers: await admin.listWorkers(db),
+      schedules: await admin.listSchedules(db),
+    }),
+    ...ofRoles,
   ];
+  for (const check of CHECKS) findings.push(...(await check(queue)));
+  const names = expectedTables(tables).map(({ name }) => name);
+  const found = await tableFacts(tables)(executor, names);
+  const jobs = found.find(({ name }) => name === names[0]);
+  findings.push(
+    ...checkIndexes(missing, found, tables),
+    ...(jobs === undefined ? [] : checkVacuum(jobs, server, tables)),
+    ...ofServer,
+  );
   return { server, findings: inOrder(findings) };
 }
 

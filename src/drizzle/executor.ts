@@ -64,7 +64,7 @@ export function drizzleExecutor(target: PgExecutor, isUse = true): Executor {
           Array.isArray(result) ? result : (result as { rows: unknown }).rows
         ) as readonly Row[];
       } catch (error) {
-        const refusal = explained(error, statement.name);
+        const refusal = explained(error, statement);
         if ("rollback" in target) repeatRefusal(target, refusal);
         throw refusal;
       }

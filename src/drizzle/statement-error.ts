@@ -1,3 +1,5 @@
+import { grantRemedy } from "../tables/grants.js";
+import { privilegesFor, type SentStatement } from "./refused-statement.js";
 import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
 import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
 import { sqlState } from "./sql-errors.js";
@@ -6,6 +8,8 @@ import { sqlState } from "./sql-errors.js";
 interface ServerError extends Error {
   /** The function or trigger that raised the error, if any. */
   readonly where?: string;
+  /** The function of the server that raised the error. */
+  readonly routine?: string;
 }
 
 /** Follows the server's words when it refuses the app's role one of the queue's tables. */
@@ -21,9 +25,10 @@ export const ROLE_REMEDY =
  * them any more.
  *
  * @returns {@link QueueError} `TABLES_MISSING` if the queue's tables do not exist, `SEQUENCE_BEHIND` if
- * a new row got an id that is taken, otherwise an error of the same class as before.
+ * a new row got an id that is taken, otherwise an error of the same class as before. If a grant is
+ * missing, its message ends with the GRANT to run.
  */
-export function explained(error: unknown, statement: string): unknown {
+export function explained(error: unknown, statement: SentStatement): unknown {
   // An error of ours says what to do already, and callers tell it by its code.
   if (!(error instanceof Error) || isQueueError(error)) return error;
   const met = (error.cause ?? error) as ServerError;
@@ -31,14 +36,29 @@ export function explained(error: unknown, statement: string): unknown {
   const code = (errorCode(met) ?? "") as string;
   printLess(met, code);
   // If the error comes from a trigger, the missing table is one of the app's.
-  if (!where && /^(42P01|42703|3F000)$/.test(code)) return tablesMissing(met);
+  if (!where && /^(42P01|42703|3F000)$/.test(code)) 
+    // Write the table's name as SQL does: "public"."queue_jobs".
+    return tablesMissing(met.message.replace(/"(\w+)\./, '"$1"."'), met);
   if (!where && code === "23505" && OF_SEQUENCE.test(met.message)) return sequenceBehind(met);
+  if (!where && code === "42501") addRemedies(met, statement, met !== error);
   if (met === error) return error;
-  // In the driver's message, since that is the one that a job stores and an event carries.
-  if (!where && code === "42501") met.message += ROLE_REMEDY;
   // The message of an app's function may hold values of the row.
   const reason = where ? code : met.message || code;
-  return new DrizzleQueryError(`${statement}: ${reason}`, ["not shown"], met);
+  return new DrizzleQueryError(`${statement.name}: ${reason}`, ["not shown"], met);
+}
+
+const remedied = new WeakSet<Error>();
+
+/** Adds the remedies to the driver's message, since that is the one that a job stores and an event carries. */
+function addRemedies(refusal: ServerError, statement: SentStatement, isOfApp: boolean): void {
+  if (remedied.has(refusal)) return;
+  remedied.add(refusal);
+  // No grant helps against a policy of row-level security.
+  const isPolicy = refusal.routine === "ExecWithCheckOptions";
+  const privileges = isPolicy ? [] : privilegesFor(statement, refusal.message);
+  // A worker's own connections set no role.
+  refusal.message += isOfApp ? ROLE_REMEDY : ".";
+  if (privileges.length > 0) refusal.message += ` ${grantRemedy(privileges, "<role>")}`;
 }
 
 /**
@@ -61,12 +81,12 @@ const sequenceBehind = (cause: Error): QueueError =>
     { cause },
   );
 
-const tablesMissing = (cause: Error): QueueError =>
+/** The error for tables or columns that are missing. `fact` names them. */
+export const tablesMissing = (fact: string, cause?: Error): QueueError =>
   new QueueError(
     "TABLES_MISSING",
-    // Write the table's name as SQL does: "public"."queue_jobs".
-    `${cause.message.replace(/"(\w+)\./, '"$1"."')}. The tables of the queue are not in this database, or are outdated. Export "drizzle-queue/schema", or what createQueueTables() gives, from the app's schema, run drizzle-kit generate and migrate, and check which database db is connected to.`,
-    { cause },
+    `${fact}. The tables of the queue are not in this database, or are outdated. Export "drizzle-queue/schema", or what createQueueTables() gives, from the app's schema, run drizzle-kit generate and migrate, and check which database db is connected to.`,
+    cause && { cause },
   );
 
 /**

@@ -33,7 +33,7 @@ export function liveExecutor(db: PgExecutor, driver: Driver): Executor {
       try {
         return await firstAnswer(db, driver, statement);
       } catch (error) {
-        throw explained(error, statement.name);
+        throw explained(error, statement);
       }
     },
   };

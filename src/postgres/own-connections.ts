@@ -61,7 +61,7 @@ export function createOwnConnections(options: {
         try {
           return await inContext(() => connection.run(statement));
         } catch (error) {
-          throw explained(error, statement.name);
+          throw explained(error, statement);
         }
       },
     };

@@ -162,6 +162,7 @@ export function createScheduler<const M extends JobMap>(
     const loop = createScheduleLoop({
       db,
       driver,
+      tables,
       rows,
       schedules,
       userSchedulesOf,

@@ -5,11 +5,14 @@ import { isFatal } from "../postgres/fatal-error.js";
 import { WAKE_UP_MS } from "../postgres/open-session.js";
 import { createWriteAccess, readOnlyReasonNow } from "../postgres/write-access.js";
 import { writingTransact } from "../postgres/writing-transact.js";
+import { requireInstalled } from "../row/installed.js";
+import type { TableNames } from "../tables/table-names.js";
 import { createAlarm } from "../time/alarm.js";
 import { monotonicMs } from "../time/clock.js";
 import { withDeadline } from "../time/deadline.js";
 import { createRetryPause } from "../time/retry-pause.js";
 import { timing } from "../time/timing.js";
+import { inBoundedTransaction } from "./bounded-transaction.js";
 import { createRows } from "./create-rows.js";
 import type { EnqueueDueOptions } from "./enqueue-due.js";
 import { readProgress } from "./read-progress.js";
@@ -32,6 +35,7 @@ export interface ScheduleLoop {
 
 export interface ScheduleLoopOptions extends Omit<EnqueueDueOptions, "isStopped" | "transact"> {
   readonly driver: Driver;
+  readonly tables: TableNames;
   readonly schedules: readonly CheckedSchedule[];
   /** Undefined if the scheduler runs no user schedules. */
   readonly userSchedulesOf: UserScheduleQueue | undefined;
@@ -144,6 +148,13 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
 
   /** The rows of new schedules are read at once, so that they say when each is due next. */
   const firstRounds = async (): Promise<number> => {
+    const uses = [
+      ...(runners.length > 0 ? (["run schedules"] as const) : []),
+      ...(hasUserSchedules ? (["run user schedules"] as const) : []),
+    ];
+    await inBoundedTransaction(options, (executor) =>
+      requireInstalled(executor, given.tables, uses),
+    );
     const nextAtMs = await round();
     return nextAtMs === 0 && !isStopped ? round() : nextAtMs;
   };

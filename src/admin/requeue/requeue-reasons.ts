@@ -1,7 +1,6 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { JobCircumstances } from "../../queries/operate/job-circumstances.js";
 import { readFamilies } from "../../queries/steps/read-families.js";
-import { stepsTableThere } from "../../queries/steps/steps-in-use.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { JobReason } from "../explain-job.js";
 import { objectionText } from "./objection-text.js";
@@ -23,10 +22,8 @@ export function requeueReasons(
   tables: TableNames,
 ): (executor: Executor, circumstances: JobCircumstances) => Promise<readonly JobReason[]> {
   const read = readFamilies(tables);
-  const mayReadSteps = stepsTableThere(tables);
   return async (executor, { job: { id, status } }) => {
-    if ((status !== "failed" && status !== "cancelled") || !(await mayReadSteps(executor)))
-      return [];
+    if (status !== "failed" && status !== "cancelled") return [];
     const { families } = await read(executor, { ids: [id], anew: false, isInTransaction: false });
     const job = families.get(id);
     if (job === undefined) return [];

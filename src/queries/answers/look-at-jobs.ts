@@ -63,7 +63,7 @@ const openWriters = `
   select coalesce(json_agg(distinct case when pid is null then '${PREPARED}' else virtualtransaction end), '[]')
   from pg_locks
   where locktype = 'relation' and mode = 'RowExclusiveLock' and granted
-    and relation = to_regclass($table::text)
+    and relation = $table::text::regclass
     and database = (select oid from pg_database where datname = current_database())`;
 
 /** A job whose row is gone. `$known` has the name of each job, and its key if that is known, by the id. */
@@ -125,7 +125,7 @@ const text = (reads: Reads): string => `
   select to_json(found)::text as job, null as writers, null as may_read_journal from found
   union all
   select null, case when not pg_is_in_recovery() then (${openWriters})::text end,
-    has_table_privilege(to_regclass($journal::text), 'select')
+    has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)`;
 
 /** A row of the answer as JSON. */

@@ -1,7 +1,7 @@
 import type { Executor, Value } from "../../drizzle/executor.js";
+import { mayRead } from "../../row/installed.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
-import { mayReadJournal } from "../journal/check-journal.js";
 import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
 import { BLOCKED, firstOf, keepsOutNewHeads } from "../ordering/ordering.js";
@@ -299,7 +299,7 @@ export function requeueJobs(
     // The first statement does not name the journal: a role that may requeue need not have a grant on it.
     const answers = new Map(await write(withoutJournal, plans));
     const unknown = plans.filter(({ id }) => answers.get(id) === "unknown");
-    if (unknown.length === 0 || !(await mayReadJournal(executor, tables))) return answers;
+    if (unknown.length === 0 || !(await mayRead(executor, tables, "journal"))) return answers;
     return new Map([...answers, ...(await write(withJournal, unknown))]);
   };
 }

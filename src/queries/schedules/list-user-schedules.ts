@@ -66,29 +66,13 @@ const text = (schedulesOfJob: string): string => `
   where $names::text is null or job.name = any($names::text::text[])
   order by job.name, key limit $limit::int`;
 
-const thereText = "select has_table_privilege(to_regclass($table::text), 'select') as there";
-
-/** Whether the table is there, and this role may read it. Asked first, since an error would end the caller's transaction. */
-export async function mayReadUserSchedules(
-  executor: Executor,
-  tables: TableNames,
-): Promise<boolean> {
-  const there = template("find_user_schedules_table", thereText, tables);
-  const [table] = await executor.run(there.bind({ table: tables.userSchedules }));
-  return table?.["there"] === true;
-}
-
-/** Lists user schedules by name and key. Answers undefined if there is no table that this role may read. */
+/** Lists user schedules by name and key. */
 export function listUserSchedules(
   tables: TableNames,
-): (
-  executor: Executor,
-  request: UserSchedulesRequest,
-) => Promise<readonly StoredUserSchedule[] | undefined> {
+): (executor: Executor, request: UserSchedulesRequest) => Promise<readonly StoredUserSchedule[]> {
   const all = template("list_user_schedules", text(ALL), tables);
   const stuck = template("list_stuck_user_schedules", text(STUCK), tables);
   return async (executor, request) => {
-    if (!(await mayReadUserSchedules(executor, tables))) return undefined;
     const names = request.names && textList(request.names);
     const list = request.overdueMs === null ? all : stuck;
     return (await executor.run(list.bind({ ...request, names }))).map(readSchedule);

@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { isPermissionDenied, sqlState } from "../../drizzle/sql-errors.js";
+import { isPermissionDenied } from "../../drizzle/sql-errors.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { textList } from "../list-literals.js";
 import { template } from "../template.js";
@@ -16,7 +16,7 @@ const text = (schedules: string): string => `
 /**
  * Tells in how many milliseconds the next schedule is due, as the last scheduler has calculated it; null: none is.
  *
- * User schedules count if they are for one of these jobs. If their table is missing, or this role may not read it,
+ * User schedules count if they are for one of these jobs. If this role may not read their table,
  * they are left out from then on.
  */
 export function nextOccurrence(
@@ -32,7 +32,7 @@ export function nextOccurrence(
   let statement = ofAll.bind({ names: textList(names) });
   return async (executor) => {
     const [row] = await executor.run(statement).catch((error: unknown) => {
-      if (!isPermissionDenied(error) && sqlState(error) !== "42P01") throw error;
+      if (!isPermissionDenied(error)) throw error;
       statement = inCode;
       return executor.run(statement);
     });

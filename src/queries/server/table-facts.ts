@@ -19,7 +19,6 @@ export interface IndexFacts {
 /** A table, as PostgreSQL's catalog and statistics describe it. */
 export interface TableFacts {
   readonly name: string;
-  readonly columns: readonly string[];
   readonly indexes: readonly IndexFacts[];
   /** Its storage parameters, as `name=value`. */
   readonly settings: readonly string[];
@@ -45,7 +44,6 @@ const indexes = `
 const text = `
   select to_json(facts)::text as facts from (
     select relation.relname as name, reloptions as settings,
-      (select json_agg(attname) from pg_attribute where attrelid = relation.oid and attnum > 0 and not attisdropped) as columns,
       (${indexes}) as indexes,
       n_tup_upd as updates, n_tup_hot_upd as hot_updates, n_live_tup as live_rows, n_dead_tup as dead_rows,
       date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000 as vacuumed_at
@@ -58,7 +56,6 @@ const text = `
 interface FactsJson {
   readonly name: string;
   readonly settings: readonly string[] | null;
-  readonly columns: readonly string[] | null;
   readonly indexes: readonly IndexFacts[] | null;
   readonly updates: number | null;
   readonly hot_updates: number | null;
@@ -81,7 +78,6 @@ export function tableFacts(
       const json: FactsJson = JSON.parse(String(row["facts"]));
       return {
         name: json.name,
-        columns: json.columns ?? [],
         indexes: json.indexes ?? [],
         settings: json.settings ?? [],
         updates: json.updates ?? 0,

@@ -1,4 +1,5 @@
 import type { Executor, Row } from "../../drizzle/executor.js";
+import { mayRead } from "../../row/installed.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { composer } from "../compose.js";
 import { IS_ALIVE, type NewJob } from "../enqueue/enqueue-parts.js";
@@ -66,8 +67,6 @@ export function awaitsFollowUp(job: string, name = `${job}.name`): string {
     and ${job}.finished_at >= ${since} - interval '1 hour' and (${job}.lease_version = 0 or ${job}.finished_at >= ${since})`;
 }
 
-const MAY_READ = "select has_table_privilege($keys_table::text, 'select') as is_granted";
-
 /** Only if a worker had the option in the last two days: the app may have removed it. */
 const awaitedText = `
   select job.id::text as id from unnest($ids::text::bigint[]) as given (id)
@@ -80,10 +79,7 @@ export async function findAwaiting(
   tables: TableNames,
   ids: readonly number[],
 ): Promise<readonly number[]> {
-  if (ids.length === 0) return [];
-  const mayRead = template("may_read_processed_keys", MAY_READ, tables);
-  const [row] = await executor.run(mayRead.bind({ keys_table: tables.processedKeys }));
-  if (row?.["is_granted"] !== true) return [];
+  if (ids.length === 0 || !(await mayRead(executor, tables, "processedKeys"))) return [];
   const find = template("find_awaiting_follow_up", awaitedText, tables);
   return (await executor.run(find.bind({ ids: integerList(ids) }))).map(({ id }) => Number(id));
 }

@@ -9,7 +9,6 @@ import { childEnds } from "./child-ends.js";
 import { childCount, childIds, isListedChild, listedChildren } from "./child-ids.js";
 import { isOwnStep } from "./left-over.js";
 import { openJobsOf } from "./open-children.js";
-import { stepsTableThere } from "./steps-in-use.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {
@@ -182,14 +181,12 @@ export interface StepsRequest {
   readonly maxValueBytes: number;
 }
 
-/** Reads the steps of a job. Without the steps table there are none. Locks nothing. */
+/** Reads the steps of a job. Locks nothing. */
 export function listSteps(
   tables: TableNames,
 ): (executor: Executor, jobId: number, request: StepsRequest) => Promise<StoredSteps> {
-  const isThere = stepsTableThere(tables);
   const prepared = template("list_steps", text, tables);
   return async (executor, jobId, { onlyOpen, maxValueBytes }) => {
-    if (!(await isThere(executor))) return NO_STEPS;
     const [row] = await executor.run(
       prepared.bind({ job_id: jobId, only_open: onlyOpen, value_bytes: maxValueBytes }),
     );

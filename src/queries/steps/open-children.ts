@@ -5,7 +5,6 @@ import { withoutJit } from "../operate/without-jit.js";
 import { template } from "../template.js";
 import { isListedChild, listedChildren } from "./child-ids.js";
 import { isOwnStep } from "./left-over.js";
-import { stepsInUse } from "./steps-in-use.js";
 
 /** SQL for the jobs that a step has enqueued and that have not ended, by their index. */
 export const openChildrenOf = (step: string): string => `
@@ -41,10 +40,8 @@ const text = `
 export function listOpenChildren(
   tables: TableNames,
 ): (executor: Executor, ids: readonly number[]) => Promise<readonly number[]> {
-  const inUse = stepsInUse(tables);
   const prepared = template("list_open_children", withoutJit(text, "ids"), tables);
   return async (executor, ids) => {
-    if (!(await inUse(executor))) return [];
     const [row] = await executor.run(prepared.bind({ ids: integerList(ids) }));
     return readIntegers(row?.["ids"]);
   };

@@ -1,10 +1,10 @@
 import type { Executor, Row } from "../../drizzle/executor.js";
+import { mayRead } from "../../row/installed.js";
 import { isHolder } from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { StoredError } from "../../tables/stored-error.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { mayReadJournal } from "../journal/check-journal.js";
 import { integerList } from "../list-literals.js";
 import { ownTransaction } from "../operate/change-jobs.js";
 import { withoutJit } from "../operate/without-jit.js";
@@ -293,7 +293,7 @@ export function readFamilies(
       transaction ??= (row?.["transaction"] as string | null | undefined) ?? null;
       let jobs = readJobs(row);
       // The first statement does not name the journal: a role that may requeue need not have a grant on it.
-      if (!anew && jobs.some(missesChildren) && (await mayReadJournal(executor, tables)))
+      if (!anew && jobs.some(missesChildren) && (await mayRead(executor, tables, "journal")))
         jobs = readJobs((await executor.run(withJournal.bind(values)))[0]);
       for (const job of jobs) families.set(job.id, job);
       return jobs;

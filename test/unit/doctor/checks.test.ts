@@ -30,7 +30,6 @@ const server: ServerFacts = {
 };
 const jobs: TableFacts = {
   name: "queue_jobs",
-  columns: [],
   indexes: [],
   settings: [
     "fillfactor=60",

@@ -57,7 +57,6 @@ export const FALLBACK_POINT: CrashPoint = {
 
 /** What workers send for jobs that take steps, and apps that send messages. */
 const STEP_POINTS: readonly CrashPoint[] = [
-  { name: "steps: look for the table", by: "worker", statement: /^find_steps_table/ },
   { name: "steps: whether there are any", by: "worker", statement: /^steps_in_use/ },
   { name: "steps: load", by: "worker", statement: /^load_steps/ },
   { name: "steps: first record", by: "worker", statement: /^write_step/ },
@@ -128,7 +127,6 @@ export const JOURNAL_POINTS: readonly CrashPoint[] = [
   { name: "journal: move a job", statement: /^journal_.*remove/ },
   { name: "journal: move a job after its commit", statement: /^journal_.*discard/ },
   { name: "journal: move old jobs", statement: /^prune_(jobs|children)_to_journal/ },
-  { name: "journal: look for the table", statement: /^check_journal/ },
   { name: "journal: look for old entries", statement: /^find_old_journal/ },
   { name: "journal: prune", statement: /^prune_journal/ },
 ].map((point) => ({ ...point, by: "worker", retention: "journal" }));
@@ -138,14 +136,13 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "session settings", by: "worker", statement: /^set / },
   { name: "number of the session", by: "worker", statement: /^select pg_catalog\.pg_backend_pid/ },
   { name: "look at row-level security", by: "worker", statement: /^find_hidden_rows/ },
-  { name: "check the migration", by: "worker", statement: /^check_migration/ },
-  { name: "check tables", by: "worker", statement: /^check_tables/ },
+  { name: "check the migration", by: "worker", statement: /^find_missing/ },
+  { name: "read the limits of keys", by: "worker", statement: /^read_key_limits/ },
   { name: "forget dead workers", by: "worker", statement: /^forget/ },
   { name: "look at the storage settings", by: "worker", statement: /^may_set_storage/ },
   { name: "storage settings", by: "worker", statement: /^set_storage/ },
   { name: "look for old jobs", by: "worker", statement: /^find_old_jobs/ },
   { name: "prune", by: "worker", statement: /^prune_processed_keys/ },
-  { name: "what ran: look for the table", by: "worker", statement: /^find_activity_table/ },
   // The second one is sent after one minute of five.
   { name: "what ran: write", by: "worker", statement: /^(add|sum_up)_activity/ },
   { name: "listen", by: "worker", statement: /^listen/ },

@@ -1,0 +1,204 @@
+/** The one place that asks whether the migration has run, and whether a role has its grants. */
+import { getTableConfig } from "drizzle-orm/pg-core";
+import type { Executor } from "../drizzle/executor.js";
+import { tablesMissing } from "../drizzle/statement-error.js";
+import { QueueError } from "../errors.js";
+import { textList } from "../queries/list-literals.js";
+import { template } from "../queries/template.js";
+import { createQueueTables } from "../schema/create-queue-tables.js";
+import { GRANTS, type Grant, grantRemedy, type Use } from "../tables/grants.js";
+import type { TableNames } from "../tables/table-names.js";
+
+/** The columns and indexes of a table. */
+export interface TableParts {
+  readonly name: string;
+  readonly columns: readonly string[];
+  readonly indexes: readonly string[];
+}
+
+/** What a database and a role lack. */
+export interface Missing {
+  readonly tables: readonly string[];
+  /** The missing parts of each table that exists. */
+  readonly parts: readonly TableParts[];
+  /** Those of the wanted grants that the role lacks, wholly or in part. */
+  readonly grants: readonly Grant[];
+  readonly lacksSchemaUsage: boolean;
+  /** The role, as SQL names it. */
+  readonly role: string;
+}
+
+const definitions = new WeakMap<TableNames, readonly TableParts[]>();
+
+/** Reads from the table definitions what this version needs. The jobs table comes first. */
+export function expectedTables(tables: TableNames): readonly TableParts[] {
+  const known = definitions.get(tables);
+  if (known !== undefined) return known;
+  const { schema, prefix } = tables;
+  const { queueSchema: _, ...defined } = createQueueTables({ schema, prefix });
+  const expected = Object.values(defined).map((table): TableParts => {
+    const { name, columns, indexes } = getTableConfig(table);
+    return {
+      name,
+      columns: columns.map((column) => column.name),
+      // PostgreSQL names the index of the primary key.
+      indexes: [`${name}_pkey`, ...indexes.flatMap(({ config }) => config.name ?? [])],
+    };
+  });
+  definitions.set(tables, expected);
+  return expected;
+}
+
+/** Reads only the catalog, and by oid, so that no missing table or grant aborts a transaction. */
+const text = `
+  with role as (select coalesce($role::text::name, current_user) as name),
+  namespace as (select oid from pg_namespace where nspname = $schema::text::name),
+  found as materialized (
+    select oid, relname from pg_class
+    where relnamespace = (select oid from namespace) and relname = any($names::text::name[])
+  )
+  select json_build_object(
+    'role', quote_ident(role.name),
+    'hasSchemaUsage', has_schema_privilege(role.name, (select oid from namespace), 'usage'),
+    'tables', array(
+      select json_build_object(
+        'name', relname,
+        'columns', array(select attname from pg_attribute where attrelid = found.oid and attnum > 0),
+        'indexes', array(select (select relname from pg_class where oid = indexrelid) from pg_index where indrelid = found.oid)
+      ) from found
+    ),
+    'refused', array(
+      select nth from json_to_recordset($wanted::text::json) as wanted (nth int, relname name, privilege text, attname name)
+      join found using (relname)
+      where not case when attname is null then has_table_privilege(role.name, oid, privilege) else has_column_privilege(
+        role.name, oid, (select attnum from pg_attribute where attrelid = found.oid and attname = wanted.attname), privilege
+      ) end
+    )
+  )::text as installed
+  from role`;
+
+/** The answer of that statement. */
+interface InstalledJson {
+  readonly role: string;
+  /** Null if there is no such schema. */
+  readonly hasSchemaUsage: boolean | null;
+  readonly tables: readonly TableParts[];
+  /** The positions of the grants that are missing. */
+  readonly refused: readonly number[];
+}
+
+/** Splits `insert, select (id, name)` into single privileges, on the table or on one column. */
+const singlePrivileges = (privileges: string): { privilege: unknown; attname: unknown }[] =>
+  [...privileges.matchAll(/(\w+)(?: \((.*?)\))?/g)].flatMap(([, privilege, columns]) =>
+    (columns?.split(", ") ?? [null]).map((attname) => ({ privilege, attname })),
+  );
+
+/**
+ * Asks in one statement which tables, columns and indexes of this version are missing, and which of these grants.
+ *
+ * @param role Null for the role of the session.
+ */
+export async function findMissing(
+  executor: Executor,
+  tables: TableNames,
+  grants: readonly Grant[],
+  role: string | null = null,
+): Promise<Missing> {
+  const expected = expectedTables(tables);
+  const wanted = grants.flatMap(([table, privileges], nth) =>
+    singlePrivileges(privileges).map((each) => ({ nth, relname: tables.prefix + table, ...each })),
+  );
+  const [row] = await executor.run(
+    template("find_missing", text, tables).bind({
+      role,
+      schema: tables.schema,
+      names: textList(expected.map(({ name }) => name)),
+      wanted: JSON.stringify(wanted),
+    }),
+  );
+  const installed: InstalledJson = JSON.parse(String(row?.["installed"]));
+  const found = new Map(installed.tables.map((table) => [table.name, table]));
+  return {
+    tables: expected.flatMap(({ name }) => (found.has(name) ? [] : [name])),
+    parts: expected.flatMap(({ name, columns, indexes }) => {
+      const table = found.get(name);
+      if (table === undefined) return [];
+      return {
+        name,
+        columns: columns.filter((column) => !table.columns.includes(column)),
+        indexes: indexes.filter((index) => !table.indexes.includes(index)),
+      };
+    }),
+    grants: grants.filter((_, nth) => installed.refused.includes(nth)),
+    lacksSchemaUsage: installed.hasSchemaUsage === false,
+    role: installed.role,
+  };
+}
+
+/** The grants of some uses, as {@link findMissing} takes them. */
+export const grantsOf = (uses: readonly Use[]): readonly Grant[] =>
+  uses.flatMap((use): readonly Grant[] => GRANTS[use]);
+
+/** Says which of these uses the role is refused, and ends with the GRANT statements. Undefined if it is refused none. */
+export function refusalOf(
+  { grants, lacksSchemaUsage, role }: Missing,
+  { schema, prefix }: TableNames,
+  uses: readonly Use[],
+): { readonly uses: string; readonly remedy: string } | undefined {
+  const lacking = (use: Use): readonly Grant[] =>
+    grantsOf([use]).filter((grant) => grants.includes(grant));
+  const refused = uses.filter((use) => lacksSchemaUsage || lacking(use).length > 0);
+  if (refused.length === 0) return undefined;
+  const privileges = [
+    ...(lacksSchemaUsage ? [`usage on schema "${schema}"`] : []),
+    ...refused
+      .flatMap(lacking)
+      .map(([table, what]) => `${what} on "${schema}"."${prefix}${table}"`),
+  ];
+  return { uses: refused.join(" or "), remedy: grantRemedy(privileges, role) };
+}
+
+/**
+ * Checks that the migration of this version has run, and that the session's role has the grants for these uses. A
+ * missing index is left to `doctor`: jobs run without it, and an operator may be building it anew.
+ *
+ * @throws {QueueError} `TABLES_MISSING` that names what is missing, and the remedy. If grants are missing, its cause
+ * has the code 42501, with which the server would refuse the statements.
+ */
+export async function requireInstalled(
+  executor: Executor,
+  tables: TableNames,
+  uses: readonly Use[],
+): Promise<void> {
+  const missing = await findMissing(executor, tables, grantsOf(uses));
+  const absent = [
+    ...missing.tables.map((name) => `"${tables.schema}"."${name}"`),
+    ...missing.parts.flatMap(({ name, columns }) =>
+      columns.length === 0 ? [] : [`"${tables.schema}"."${name}" (${columns.join(", ")})`],
+    ),
+  ];
+  if (absent.length > 0) throw tablesMissing(`This database lacks ${absent.join(", ")}`);
+  const refusal = refusalOf(missing, tables, uses);
+  if (refusal === undefined) return;
+  const message = `This role may not ${refusal.uses}. ${refusal.remedy}`;
+  const cause = Object.assign(new Error(message), { code: "42501" });
+  throw new QueueError("TABLES_MISSING", message, { cause });
+}
+
+/**
+ * Tells whether the session's role may read a table that only some apps grant to it. The server refuses a statement
+ * that names such a table even if it reads no row, and that would abort the caller's transaction.
+ */
+export async function mayRead(
+  executor: Executor,
+  tables: TableNames,
+  table: "journal" | "userSchedules" | "processedKeys",
+): Promise<boolean> {
+  const ask = template(
+    "may_read",
+    "select has_table_privilege($table::text, 'select') as may",
+    tables,
+  );
+  const [row] = await executor.run(ask.bind({ table: tables[table] }));
+  return row?.["may"] === true;
+}

@@ -1,0 +1,71 @@
+/** The grants that each use of the queue needs. docs/schema.md lists them for users. */
+
+/** A table, by its name without the prefix, and privileges on it as GRANT takes them. */
+export type Grant = readonly [table: string, privileges: string];
+
+const ALL = "select, insert, update, delete";
+
+/** What a role does with the queue. Each name completes the sentence "This role may not …". */
+export const GRANTS = {
+  "run jobs": [
+    ["jobs", ALL],
+    ["processed_keys", ALL],
+    ["workers", ALL],
+    ["controls", "select"],
+    ["limits", "select, insert, update"],
+    ["steps", ALL],
+    ["messages", ALL],
+    ["activity", ALL],
+  ],
+  "write the journal": [["journal", ALL]],
+  "read the journal": [["journal", "select"]],
+  "read the activity": [["activity", "select"]],
+  "run schedules": [
+    ["schedules", "select, insert, update"],
+    ["jobs", "select (id, finished_at)"],
+  ],
+  "run user schedules": [["user_schedules", "select, update"]],
+  "read user schedules": [["user_schedules", "select"]],
+  "examine the queue": [
+    ["jobs", "select"],
+    ["workers", "select"],
+    ["controls", "select"],
+    ["schedules", "select"],
+    ["limits", "select"],
+    ["steps", "select"],
+  ],
+  enqueue: [
+    [
+      "jobs",
+      "insert, select (id, queue, name, status, available_at, idempotency_key, input_hash, ordering_key, finished_at, blockers)",
+    ],
+    ["processed_keys", "select (name, idempotency_key, job_id, input_hash, expires_at)"],
+    ["workers", "select"],
+  ],
+  debounce: [
+    [
+      "jobs",
+      "select (created_at, lease_version, priority), update (payload, priority, max_attempts, available_at, trace_context, fair_key)",
+    ],
+  ],
+  "take back an enqueue batch": [["jobs", "delete"]],
+  "send messages": [["messages", "insert, select (id)"]],
+  "wait for jobs": [
+    [
+      "jobs",
+      "select (id, name, status, available_at, idempotency_key, started_at, lease_version, result, last_error, error_history, progress, created_at)",
+    ],
+    ["processed_keys", "select (name, idempotency_key, job_id, expires_at, result)"],
+  ],
+} as const satisfies Readonly<Record<string, readonly Grant[]>>;
+
+/** A use of the queue that needs grants of its own. */
+export type Use = keyof typeof GRANTS;
+
+/**
+ * The sentence that ends with the GRANT statements for a role.
+ *
+ * @param privileges Each as GRANT takes it: `select on "public"."queue_jobs"`.
+ */
+export const grantRemedy = (privileges: readonly string[], role: string): string =>
+  `Have the owner of the tables run: ${privileges.map((each) => `grant ${each} to ${role};`).join(" ")}`;
