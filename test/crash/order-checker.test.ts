@@ -17,7 +17,6 @@ const QUEUED: AuditedRow = {
   expired: 0,
   isUnwanted: false,
   isBlocked: false,
-  isInStepTime: false,
   limitKey: null,
   round: 0,
 };
@@ -43,6 +42,9 @@ function judge(steps: readonly Step[], apartMs = 1): readonly string[] {
       name: "ordered",
       old: from,
       new: to,
+      hasSteps: false,
+      hasLine: false,
+      isConverted: false,
     }),
   );
   const ledger = { audit, attempts: [], effects: [], outside: [] } as unknown as Ledger;

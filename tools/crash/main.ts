@@ -3,12 +3,13 @@ import process from "node:process";
 import { parseArgs } from "node:util";
 import { judgedRun } from "./judge.js";
 import type { FaultPlan } from "./plan/fault.js";
-import { LEVELS } from "./plan/level.js";
+import { besideOldRelease, LEVELS, type Level, OLD_RELEASE } from "./plan/level.js";
 import { makePlan } from "./plan/make-plan.js";
 import { createProgressLine } from "./report/progress-line.js";
 
-const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
+const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.2.0] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
   --level  how big the run is (T0)
+  --beside upgrade from this release, roll back to it and upgrade again, under the same faults
   --seed   which plan of faults and jobs (1)
   --plan   a plan.json that an earlier run has left, instead of making one
   --only   leave out faults of all other kinds
@@ -19,6 +20,7 @@ const { values } = parseArgs({
   options: {
     level: { type: "string", default: "T0" },
     seed: { type: "string", default: "1" },
+    beside: { type: "string" },
     plan: { type: "string" },
     only: { type: "string" },
     out: { type: "string" },
@@ -29,8 +31,14 @@ const { values } = parseArgs({
 
 const say = (text: string): void => void process.stdout.write(`${text}\n`);
 
-async function main(): Promise<number> {
+function chosenLevel(): Level | undefined {
   const level = LEVELS[values.level];
+  if (level === undefined || values.beside === undefined) return level;
+  return values.beside === OLD_RELEASE ? besideOldRelease(level) : undefined;
+}
+
+async function main(): Promise<number> {
+  const level = chosenLevel();
   const seed = Number(values.seed);
   if (values.help || level === undefined || !Number.isSafeInteger(seed)) {
     say(usage);

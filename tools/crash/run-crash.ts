@@ -2,6 +2,7 @@ import { createWriteStream, mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
+import { setTimeout as pauseFor } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
@@ -10,9 +11,10 @@ import {
   type PostgresServer,
   startPostgresServer,
 } from "../../examples/support/postgres-server.js";
-import { bundleFleet } from "./fleet/bundle.js";
+import { bundleFleet, bundleOldFleet } from "./fleet/bundle.js";
 import { contest } from "./fleet/contest.js";
 import { countJobs, type Progress, progress } from "./fleet/count-jobs.js";
+import { deployInPhases, enqueueFunctionOf } from "./fleet/deploys.js";
 import { createFleet, type Fleet } from "./fleet/fleet.js";
 import { createNemesis, type Nemesis } from "./fleet/nemesis.js";
 import { callRoll } from "./fleet/roll-call.js";
@@ -23,7 +25,7 @@ import type { FleetEntry } from "./ledger/entries.js";
 import { exportLedger } from "./ledger/export-ledger.js";
 import { openJournal } from "./ledger/journal.js";
 import { createLedger } from "./ledger/ledger-tables.js";
-import type { RunFacts } from "./ledger/read-ledger.js";
+import { type Ledger, type RunFacts, readLedger } from "./ledger/read-ledger.js";
 import type { FaultPlan } from "./plan/fault.js";
 import type { Level } from "./plan/level.js";
 import { slots } from "./plan/make-plan.js";
@@ -41,6 +43,8 @@ export interface RunOptions {
   readonly mutation?: Plugin[];
   /** Told about once a second how far the run is. */
   readonly onProgress?: (progress: Progress) => void;
+  /** Shown the ledgers every few seconds, as far as they are. If it answers true, the run is broken off and cannot be judged. */
+  readonly until?: (ledger: Ledger) => boolean;
 }
 
 /** What a run left behind, to be judged. */
@@ -61,6 +65,8 @@ interface Parts {
   readonly folder: string;
   readonly server: PostgresServer;
   readonly proxy: Proxy;
+  /** Aborted when the run is broken off, or over. */
+  readonly end: AbortController;
 }
 
 /** Carries out a plan against a fleet and a server of its own; judges nothing. */
@@ -74,8 +80,8 @@ export async function runCrash(options: RunOptions): Promise<RunLeft> {
   });
   const proxy = createProxy(server.url);
   try {
-    await prepare(server.url);
-    await conduct({ options, folder, server, proxy });
+    await prepare(server.url, options.level);
+    await conduct({ options, folder, server, proxy, end: new AbortController() });
     return { folder, statements: proxy.statements() };
   } finally {
     writeFileSync(join(folder, "proxy.log"), proxy.events().join("\n"));
@@ -95,17 +101,19 @@ const SETTINGS = {
   log_min_error_statement: "error",
 };
 
-async function prepare(url: string): Promise<void> {
+async function prepare(url: string, { beside }: Level): Promise<void> {
   const client = await connectDirectly(url);
   await migrate(drizzle(client), { migrationsFolder });
+  if (beside !== undefined) await client.query(enqueueFunctionOf(beside));
   await createLedger(client);
   await client.end();
 }
 
 async function conduct(parts: Parts): Promise<void> {
-  const { options, folder, server, proxy } = parts;
+  const { options, folder, server, proxy, end } = parts;
   const { level, plan, seed } = options;
   const bundle = await bundleFleet(folder, options.mutation);
+  const oldBundle = level.beside && (await bundleOldFleet(folder, level.beside));
   const journal = openJournal<FleetEntry>(join(folder, "fleet.jsonl"));
   const startedAtMs = Date.now();
   const startedOnClock = performance.now();
@@ -114,6 +122,7 @@ async function conduct(parts: Parts): Promise<void> {
     seed,
     folder,
     bundle,
+    oldBundle,
     startedAtMs: machineMs(),
     urlFor: proxy.urlFor,
     journal,
@@ -127,37 +136,75 @@ async function conduct(parts: Parts): Promise<void> {
     server,
     startedOnClock,
     untilMs: level.chaosMs + 3_000,
+    signal: end.signal,
   });
   const unguard = endWithProcess(fleet);
+  const begun: RunFacts = {
+    level,
+    seed,
+    startedAtMs,
+    healedAtMs: startedAtMs,
+    drainedAtMs: null,
+    struck: nemesis.log(),
+    restartedAtMs: nemesis.restarted(),
+    rollCall: [],
+    idle: [],
+  };
+  const looking = lookEarly(parts, begun);
   try {
+    const deploys = level.beside && deployInPhases(fleet, level, server.url, end.signal);
     fleet.start();
     await chaos(parts, nemesis, startedOnClock);
     const healedAtMs = Date.now();
+    const rollback = await deploys;
     const drainedAtMs = await quiet(parts, fleet, nemesis, startedOnClock);
-    const rollCall = await callRoll(fleet, proxy, options.contender === "naive" ? "app" : "main");
-    // A fleet that still works is not idle; the naive one never ends, and is to be seen all the same.
-    const isWatched = drainedAtMs !== null || options.contender === "naive";
-    const idle = isWatched ? await watchIdle(fleet, proxy, { idleMs: level.idleMs, folder }) : [];
-    await fleet.stop(STOP_LIMIT_MS);
-    const facts: RunFacts = {
-      level,
-      seed,
-      startedAtMs,
-      healedAtMs,
-      drainedAtMs,
-      struck: nemesis.log(),
-      restartedAtMs: nemesis.restarted(),
-      rollCall,
-      idle,
-    };
-    writeFileSync(join(folder, "run.jsonl"), `${JSON.stringify(facts)}\n`);
-    const client = await connectDirectly(server.url);
-    await exportLedger(client, folder);
-    await client.end();
+    if (end.signal.aborted) return;
+    end.abort();
+    await looking;
+    const atRest = await watchAndStop(parts, fleet, drainedAtMs !== null);
+    await writeLedger(parts, { ...begun, healedAtMs, drainedAtMs, rollback, ...atRest });
   } finally {
+    end.abort();
     unguard();
     fleet.abandon();
     journal.close();
+  }
+}
+
+async function watchAndStop(
+  { options, folder, proxy }: Parts,
+  fleet: Fleet,
+  isDrained: boolean,
+): Promise<Pick<RunFacts, "rollCall" | "idle">> {
+  const { idleMs } = options.level;
+  const isNaive = options.contender === "naive";
+  const rollCall = await callRoll(fleet, proxy, isNaive ? "app" : "main");
+  // A fleet that still works is not idle; the naive one never ends, and is to be seen all the same.
+  const isWatched = idleMs > 0 && (isDrained || isNaive);
+  const idle = isWatched ? await watchIdle(fleet, proxy, { idleMs, folder }) : [];
+  await fleet.stop(STOP_LIMIT_MS);
+  return { rollCall, idle };
+}
+
+async function writeLedger({ folder, server }: Parts, facts: RunFacts): Promise<void> {
+  writeFileSync(join(folder, "run.jsonl"), `${JSON.stringify(facts)}\n`);
+  const client = await connectDirectly(server.url);
+  await exportLedger(client, folder).finally(() => client.end());
+}
+
+/** How long a run goes on between two looks at its ledgers, in milliseconds. */
+const LOOK_MS = 2_500;
+
+/** Shows `until` the ledgers while the run goes on, and breaks the run off when it has seen enough. */
+async function lookEarly(parts: Parts, facts: RunFacts): Promise<void> {
+  const { options, folder, end } = parts;
+  while (options.until !== undefined && !end.signal.aborted) {
+    // A server that is down has nothing to show.
+    const ledger = await pauseFor(LOOK_MS, undefined, { signal: end.signal })
+      .then(() => writeLedger(parts, facts))
+      .then(() => readLedger(folder))
+      .catch(() => undefined);
+    if (ledger !== undefined && options.until(ledger)) end.abort();
   }
 }
 
@@ -190,19 +237,19 @@ async function chaos({ options, server }: Parts, nemesis: Nemesis, startedOnCloc
   }
 }
 
-/** Waits until no job is left to run; null when it took longer than the level allows. */
+/** Waits until no job is left to run and no row to convert; null when it took longer than the level allows. */
 async function quiet(
-  { options, server }: Parts,
+  { options, server, end }: Parts,
   fleet: Fleet,
   nemesis: Nemesis,
   startedOnClock: number,
 ): Promise<number | null> {
   const untilMs = performance.now() + options.level.quietMs;
-  while (performance.now() < untilMs) {
-    const counts = await countJobs(server.url);
+  while (performance.now() < untilMs && !end.signal.aborted) {
+    const counts = await countJobs(server.url, options.level.beside !== undefined);
     options.onProgress?.(progress("quiet", options, nemesis, startedOnClock)(counts));
-    if (fleet.producersAreDone() && counts.open === 0) return Date.now();
-    await new Promise((resolve) => setTimeout(resolve, 500));
+    if (fleet.producersAreDone() && counts.open + counts.old === 0) return Date.now();
+    await pauseFor(500);
   }
   return null;
 }

@@ -30,10 +30,16 @@ import {
   roundsAreApart,
   stepsAreTheHoldersOwn,
   stepsNeverRunAgain,
-  stepTimeIsKept,
   triesAreCounted,
   valuesAreWhole,
 } from "./invariants/steps.js";
+import {
+  conversionsKeepTheJob,
+  jobsCrossVersions,
+  latestPayloadsRun,
+  noOldRowIsLeft,
+  rollbackEndsJobs,
+} from "./invariants/two-versions.js";
 import {
   leasesAreRespected,
   onlyHoldersWrite,
@@ -80,15 +86,27 @@ const INVARIANTS: readonly Invariant[] = [
   stepsAreTheHoldersOwn,
   stepsNeverRunAgain,
   childrenAreHeard,
-  stepTimeIsKept,
+];
+
+/** These are about steps that 0.2.0 does not have, so a fleet of two versions does not take them. */
+const OF_ONE_VERSION: readonly Invariant[] = [
   handledErrorsStay,
   triesAreCounted,
   valuesAreWhole,
   roundsAreApart,
 ];
 
+const OF_TWO_VERSIONS: readonly Invariant[] = [
+  noOldRowIsLeft,
+  conversionsKeepTheJob,
+  rollbackEndsJobs,
+  jobsCrossVersions,
+  latestPayloadsRun,
+];
+
 /** Judges a run by its ledgers alone. */
 export function checkRun(ledger: Ledger): Verdict[] {
   const histories = historiesOf(ledger);
-  return INVARIANTS.map((invariant) => invariant(ledger, histories));
+  const further = ledger.facts.level.beside === undefined ? OF_ONE_VERSION : OF_TWO_VERSIONS;
+  return [...INVARIANTS, ...further].map((invariant) => invariant(ledger, histories));
 }

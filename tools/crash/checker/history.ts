@@ -119,14 +119,35 @@ export const isFreeing = ({ old, new: now }: AuditEntry): boolean =>
   now.version === old.version &&
   now.attempts === old.attempts;
 
+const isSame = (a: object | null, b: object | null): boolean =>
+  JSON.stringify(a) === JSON.stringify(b);
+
 /**
  * Whether a row change makes a job due that waits in a step, or brings one that is due into the line of its limit key, and does
  * nothing else. Anybody may, also while it runs.
  */
-export const isWaking = ({ old, new: now }: AuditEntry): boolean =>
-  old?.isInStepTime === true &&
-  (old.status === "queued" || old.status === "running") &&
-  JSON.stringify({ ...old, dueMs: now?.dueMs }) === JSON.stringify(now);
+export const isWaking = ({ old, new: now, hasSteps, hasLine }: AuditEntry): boolean =>
+  (old?.status === "queued" || old?.status === "running") &&
+  (hasSteps ? isSame({ ...old, dueMs: now?.dueMs }, now) : hasLine && isSame(old, now));
+
+/** Whether a row change takes a row out of the format of 0.2.0, and does nothing else. */
+export const isConversion = ({ old, new: now, isConverted }: AuditEntry): boolean =>
+  isConverted && isSame(old, now);
+
+/** Whether a row change gives a debounced job that has never started a later payload and its due time. */
+export const isReplacement = ({ name, old, new: now }: AuditEntry): boolean =>
+  name === "debounced" &&
+  old?.status === "queued" &&
+  old.version === 0 &&
+  isSame({ ...old, dueMs: now?.dueMs }, now);
+
+/** The numbers of the enqueues that a job stands for. A debounced job has several. */
+export const nosOf = ({ audit }: JobHistory): ReadonlySet<number> =>
+  new Set(audit.map(({ no }) => no));
+
+/** The processes that run 0.2.0. */
+export const oldProcesses = ({ fleet }: Ledger): ReadonlySet<string> =>
+  new Set(fleet.flatMap((entry) => (entry.what === "spawn" && entry.isOld ? [entry.who] : [])));
 
 /** Whether a number is that of a child, which no producer ordered. */
 export const isChild = (no: number): boolean => no >= childOf(0) && no < echoOf(0);

@@ -18,13 +18,24 @@ const banner = `import { createRequire as bundleRequire } from "node:module"; co
 export const bundleFleet = (folder: string, plugins: Plugin[] = []): Promise<string> =>
   bundle(entry, join(folder, "fleet.mjs"), plugins);
 
+/** Bundles the same program with a release as npm has installed it. */
+export const bundleOldFleet = (folder: string, release: string): Promise<string> =>
+  bundle(entry, join(folder, `fleet-${release}.mjs`), [], {
+    "drizzle-queue": `drizzle-queue-${release}`,
+  });
+
+const DOORS = {
+  "drizzle-queue": join(projectFolder, "src/index.ts"),
+  "drizzle-queue/worker": join(projectFolder, "src/worker/index.ts"),
+};
+
 /** Bundles a program that imports the library through its doors. */
 export async function bundle(
   program: string,
   outfile: string,
   plugins: Plugin[] = [],
+  alias: Record<string, string> = DOORS,
 ): Promise<string> {
-  const source = (path: string): string => join(projectFolder, "src", path);
   await build({
     entryPoints: [program],
     outfile,
@@ -35,10 +46,8 @@ export async function bundle(
     banner: { js: banner },
     sourcemap: false,
     logLevel: "error",
-    alias: {
-      "drizzle-queue": source("index.ts"),
-      "drizzle-queue/worker": source("worker/index.ts"),
-    },
+    alias,
+    absWorkingDir: projectFolder,
     external: ["pg-native", "postgres", "@electric-sql/pglite"],
     plugins,
   });

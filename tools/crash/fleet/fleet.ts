@@ -16,6 +16,8 @@ export interface Fleet {
   start(): void;
   /** Ends a process for good or ill; false when it is not running. */
   signal(slot: Slot, signal: NodeJS.Signals, downMs?: number): boolean;
+  /** Gives each slot the version that `runsOld` says, and replaces the processes that run the other one. */
+  deploy(runsOld: (slot: Slot) => boolean): void;
   /** The workers that are up. */
   workers(): readonly Slot[];
   /** The process that is up at a place, with its incarnation. */
@@ -36,6 +38,8 @@ export interface FleetOptions {
   readonly seed: number;
   readonly folder: string;
   readonly bundle: string;
+  /** The program of the slots that run 0.2.0. */
+  readonly oldBundle?: string | undefined;
   readonly startedAtMs: number;
   readonly urlFor: (slot: Slot) => Promise<string>;
   readonly journal: Journal<FleetEntry>;
@@ -48,6 +52,8 @@ export interface FleetOptions {
 interface Member {
   readonly slot: Slot;
   incarnation: number;
+  /** Whether its next process runs 0.2.0. */
+  isOld: boolean;
   child: ChildProcess | undefined;
   /** What we did to end it. */
   because: "kill" | "term" | null;
@@ -89,7 +95,7 @@ export function createFleet(options: FleetOptions): Fleet {
     member.child = child;
     member.because = null;
     member.isTermed = false;
-    journal.write({ what: "spawn", who, atMs: Date.now() });
+    journal.write({ what: "spawn", who, isOld: member.isOld, atMs: Date.now() });
     child.once("exit", (code, signal) => ended(member, who, { code, signal }));
   };
 
@@ -132,6 +138,13 @@ export function createFleet(options: FleetOptions): Fleet {
       for (const member of members.values()) void launch(member);
     },
     signal,
+    deploy(runsOld) {
+      for (const member of members.values()) {
+        if (member.isOld === runsOld(member.slot)) continue;
+        member.isOld = !member.isOld;
+        signal(member.slot, member.slot.startsWith("w") ? "SIGTERM" : "SIGKILL", 0);
+      }
+    },
     workers: () => running().flatMap(({ slot }) => (slot.startsWith("w") ? [slot] : [])),
     who(slot) {
       const member = members.get(slot);
@@ -160,6 +173,7 @@ export function createFleet(options: FleetOptions): Fleet {
     return {
       slot,
       incarnation: 0,
+      isOld: false,
       child: undefined,
       because: null,
       isTermed: false,
@@ -170,8 +184,8 @@ export function createFleet(options: FleetOptions): Fleet {
   }
 
   function spawnMember(
-    { bundle, seed, startedAtMs, contender = "drizzle-queue" }: FleetOptions,
-    { slot }: Member,
+    { bundle, oldBundle = bundle, seed, startedAtMs, contender = "drizzle-queue" }: FleetOptions,
+    { slot, isOld }: Member,
     who: string,
     url: string,
   ): ChildProcess {
@@ -189,15 +203,19 @@ export function createFleet(options: FleetOptions): Fleet {
       contender,
     };
     const output = openSync(join(folder, `output-${slot}.log`), "a");
-    const child = spawn(process.execPath, [...NODE_FLAGS, "--import", clockShift, bundle], {
-      env: {
-        ...process.env,
-        [SURROUNDINGS]: JSON.stringify(given),
-        CRASH_CLOCK_SHIFT_MS: String(SHIFTS_MS[index % SHIFTS_MS.length]),
-        TZ: ZONES[index % ZONES.length],
+    const child = spawn(
+      process.execPath,
+      [...NODE_FLAGS, "--import", clockShift, isOld ? oldBundle : bundle],
+      {
+        env: {
+          ...process.env,
+          [SURROUNDINGS]: JSON.stringify(given),
+          CRASH_CLOCK_SHIFT_MS: String(SHIFTS_MS[index % SHIFTS_MS.length]),
+          TZ: ZONES[index % ZONES.length],
+        },
+        stdio: ["ignore", output, output],
       },
-      stdio: ["ignore", output, output],
-    });
+    );
     closeSync(output);
     return child;
   }

@@ -1,3 +1,4 @@
+import { once } from "node:events";
 import type { PostgresServer } from "../../../examples/support/postgres-server.js";
 import type { Fault, FaultAction, FaultPlan } from "../plan/fault.js";
 import type { Proxy } from "../proxy/proxy.js";
@@ -40,6 +41,8 @@ export interface NemesisOptions {
   readonly startedOnClock: number;
   /** After this, what has not struck is given up. */
   readonly untilMs: number;
+  /** Gives up earlier what has not struck. */
+  readonly signal: AbortSignal;
 }
 
 /** A fault whose target is down, or has no such connection, is tried again after this, in milliseconds. */
@@ -70,6 +73,8 @@ export function createNemesis(options: NemesisOptions): Nemesis {
   let restarts: Promise<void> = Promise.resolve();
   let operator: Promise<unknown> = Promise.resolve();
   const elapsedMs = (): number => performance.now() - options.startedOnClock;
+  const isOver = (): boolean => options.signal.aborted || elapsedMs() >= options.untilMs;
+  const givenUp = once(options.signal, "abort");
 
   /** Calls `end` after `ms`, or at the heal, whichever comes first. */
   const lasting = (ms: number, end: () => unknown): void => {
@@ -114,7 +119,6 @@ export function createNemesis(options: NemesisOptions): Nemesis {
   };
 
   const operate = (act: () => Promise<boolean>): Promise<boolean> => {
-    const isOver = (): boolean => elapsedMs() >= options.untilMs;
     const asked = operator.then(() => !isOver() && act());
     operator = asked.catch(() => false).then(() => (isOver() ? undefined : pauseFor(OPERATOR_MS)));
     return asked;
@@ -151,8 +155,8 @@ export function createNemesis(options: NemesisOptions): Nemesis {
   };
 
   const commit = async (fault: Fault): Promise<void> => {
-    await pauseFor(fault.atMs - elapsedMs());
-    while (elapsedMs() < options.untilMs) {
+    await Promise.race([pauseFor(fault.atMs - elapsedMs()), givenUp]);
+    while (!isOver()) {
       if (await strike(fault.action)) {
         log.push({ ...fault, struckAtMs: Date.now() });
         return;

@@ -3,11 +3,7 @@ import { historiesOf, type JobHistory } from "../checker/history.js";
 import { effectsAreTheHoldersOwn, effectsHappenOnce } from "../checker/invariants/effects.js";
 import { placesAreKept } from "../checker/invariants/limits.js";
 import { linesAreKept } from "../checker/invariants/ordering.js";
-import {
-  effectsHaveTheirSteps,
-  stepsAreTheHoldersOwn,
-  stepTimeIsKept,
-} from "../checker/invariants/steps.js";
+import { effectsHaveTheirSteps, stepsAreTheHoldersOwn } from "../checker/invariants/steps.js";
 import {
   leasesAreRespected,
   onlyHoldersWrite,
@@ -29,7 +25,6 @@ const INVARIANTS = [
   placesAreKept,
   effectsHaveTheirSteps,
   stepsAreTheHoldersOwn,
-  stepTimeIsKept,
 ];
 
 /** Says what is wrong after the actors have taken their steps, and empties the ledger. */
@@ -46,6 +41,7 @@ export async function judgeOrder(watcher: pg.Client, key: string): Promise<strin
     steps: await rows<StepEntry>(stepsQuery),
     stepEffects: await rows<StepEffectEntry>(stepEffectsQuery),
     attempts: [],
+    fleet: [],
   } as unknown as Ledger;
   const histories = historiesOf(ledger);
   const violations = INVARIANTS.flatMap((invariant) => {

@@ -8,7 +8,6 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type Worker } from "drizzle-queue/worker";
 import pg from "pg";
 import { z } from "zod";
-import { dueTime } from "../../../src/queries/key-time.js";
 
 /** `together`: both statements are under way before either commits. */
 export type Timing = "together" | "one after the other";
@@ -137,7 +136,7 @@ async function openStage(url: string): Promise<Stage> {
       return worker;
     },
     async isWoken(name) {
-      const woken = `select from queue_jobs where name = $1 and (status = 'done' or ${dueTime()} <= now())`;
+      const woken = `select from queue_jobs where name = $1 and (status = 'done' or available_at <= now())`;
       const isNow = async (): Promise<boolean> => (await pool.query(woken, [name])).rowCount === 1;
       for (let left = 20; left > 0 && !(await isNow()); left -= 1) await pause(100);
       await stop();

@@ -89,7 +89,7 @@ export interface RestEntry {
 
 /** What happened to the processes. */
 export type FleetEntry =
-  | { readonly what: "spawn"; readonly who: string; readonly atMs: number }
+  | { readonly what: "spawn"; readonly who: string; readonly isOld: boolean; readonly atMs: number }
   | {
       readonly what: "signal";
       readonly who: string;
@@ -123,6 +123,12 @@ export interface AuditEntry {
   readonly name: string;
   readonly old: AuditedRow | null;
   readonly new: AuditedRow | null;
+  /** The job has taken a step, or a step has enqueued it. */
+  readonly hasSteps: boolean;
+  /** The job is in line, or before the line, in a queue with limits per key. */
+  readonly hasLine: boolean;
+  /** The row was in the format of 0.2.0, and this change has ended that. */
+  readonly isConverted: boolean;
 }
 
 /** The columns of a job that matter for the promises. */
@@ -140,8 +146,6 @@ export interface AuditedRow {
   readonly isUnwanted: boolean;
   /** It waits for an earlier job of its ordering key. */
   readonly isBlocked: boolean;
-  /** It has taken a step, a step has enqueued it, or it has a limit key: no worker of a version without these runs it. */
-  readonly isInStepTime: boolean;
   readonly limitKey: string | null;
   /** How often it has restarted, by its payload. */
   readonly round: number;
@@ -204,6 +208,8 @@ export interface JobRow {
   readonly name: string;
   readonly status: string;
   readonly lastError: string | null;
+  /** The row is in the format of 0.2.0. */
+  readonly isOld: boolean;
 }
 
 /** What else the database holds at the end. */

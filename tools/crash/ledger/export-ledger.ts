@@ -1,3 +1,4 @@
+import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type pg from "pg";
 import type {
@@ -17,7 +18,8 @@ const PAGE = 5_000;
 /** Reads the audit trail. */
 export const auditQuery = `
   select seq, extract(epoch from at)::float8 * 1000 as "atMs", extract(epoch from statement_at)::float8 * 1000 as "statementMs",
-    xid::text as xid, who, app, op, job_id as "jobId", no, name, old, new
+    xid::text as xid, who, app, op, job_id as "jobId", no, name, old, new,
+    has_steps as "hasSteps", has_line as "hasLine", is_converted as "isConverted"
   from ledger.audit order by seq`;
 
 /** Reads the effects in the database, or those outside. */
@@ -36,13 +38,14 @@ export const stepEffectsQuery = `
   select job_id as "jobId", round, name, version, who, xid::text as xid from ledger.step_effects order by job_id`;
 
 const jobs = `
-  select id as "jobId", ledger.no_of(payload) as no, name, status, last_error as "lastError"
-  from public.queue_jobs where ledger.no_of(payload) is not null order by id`;
+  select id as "jobId", ledger.no_of(payload) as no, name, status, last_error as "lastError", ledger.is_old(job) as "isOld"
+  from public.queue_jobs as job where ledger.no_of(payload) is not null order by id`;
 
 const orders = `select no, job_id as "jobId" from ledger.orders order by no`;
 
-/** Writes what the database knows to files beside the other ledgers: the checker reads files only. */
+/** Writes what the database knows at one moment to files beside the other ledgers: the checker reads files only. */
 export async function exportLedger(client: pg.Client, folder: string): Promise<void> {
+  await client.query("begin isolation level repeatable read");
   await exportRows<AuditEntry>(client, join(folder, "audit.jsonl"), auditQuery);
   await exportRows<EffectEntry>(client, join(folder, "effects.jsonl"), effectsQuery("effects"));
   await exportRows<EffectEntry>(client, join(folder, "outside.jsonl"), effectsQuery("outside"));
@@ -50,9 +53,8 @@ export async function exportLedger(client: pg.Client, folder: string): Promise<v
   await exportRows<StepEffectEntry>(client, join(folder, "step-effects.jsonl"), stepEffectsQuery);
   await exportRows<JobRow>(client, join(folder, "jobs.jsonl"), jobs);
   await exportRows<OrderRow>(client, join(folder, "orders.jsonl"), orders);
-  const journal = openJournal<FinalState>(join(folder, "final.jsonl"));
-  journal.write(await finalState(client));
-  journal.close();
+  writeFileSync(join(folder, "final.jsonl"), `${JSON.stringify(await finalState(client))}\n`);
+  await client.query("commit");
 }
 
 async function exportRows<T extends object>(
@@ -60,15 +62,15 @@ async function exportRows<T extends object>(
   path: string,
   text: string,
 ): Promise<void> {
+  rmSync(path, { force: true });
   const journal = openJournal<T>(path);
-  await client.query("begin");
   await client.query(`declare page no scroll cursor for ${text}`);
   for (;;) {
     const { rows } = await client.query<T & pg.QueryResultRow>(`fetch ${PAGE} from page`);
     for (const row of rows) journal.write(withNumbers(row));
     if (rows.length === 0) break;
   }
-  await client.query("commit");
+  await client.query("close page");
   journal.close();
 }
 

@@ -1,5 +1,4 @@
 import type pg from "pg";
-import { dueTime, mayHaveSteps } from "../../../src/queries/key-time.js";
 import { echoOf } from "../plan/numbers.js";
 
 /** How many accounts of each side there are: enough that jobs seldom meet at one. */
@@ -30,20 +29,34 @@ const TABLES = `
   create table ledger.audit (
     seq bigint generated always as identity primary key, at timestamptz not null, statement_at timestamptz not null,
     xid xid8 not null, who text not null, app text not null, op text not null,
-    job_id bigint not null, no bigint not null, name text not null, old jsonb, new jsonb)`;
+    job_id bigint not null, no bigint not null, name text not null, old jsonb, new jsonb,
+    has_steps boolean not null, has_line boolean not null, is_converted boolean not null)`;
 
 /** SQL for how often `job` has restarted. */
 const ROUND = "coalesce((job.payload ->> 'round')::int, 0)";
+
+/**
+ * SQL for the centuries by which 0.2.0 has shifted the due time of `job`. The fleet enqueues nothing for those years. The
+ * harness reads such rows by itself, since it judges their conversion.
+ */
+const CENTURIES = `case when job.available_at not between '2110-01-01Z' and '2640-01-01Z' then 0
+  when job.available_at < '2310-01-01Z' then 1 when job.available_at < '2500-01-01Z' then 3 else 5 end`;
+
+/** SQL for when `job` is due. Every wait without a time-out ends in the same year here. */
+const DUE_AT = `least(job.available_at - interval '876576 hours' * ${CENTURIES}, '2100-01-01Z')`;
 
 /** Keeps every version of every job's row, with the session that wrote it. */
 const AUDIT = `
   create function ledger.facts(job public.queue_jobs) returns jsonb language sql immutable as $$
     select jsonb_build_object('status', job.status, 'version', job.lease_version, 'attempts', job.attempts,
       'maxAttempts', job.max_attempts, 'priority', job.priority,
-      'dueMs', extract(epoch from ${dueTime("job.")}) * 1000, 'leaseMs', extract(epoch from job.lease_until) * 1000,
+      'dueMs', extract(epoch from ${DUE_AT}) * 1000, 'leaseMs', extract(epoch from job.lease_until) * 1000,
       'lockedBy', job.locked_by, 'expired', job.expired_leases, 'isUnwanted', job.cancel_requested_at is not null,
-      'isBlocked', job.blockers <> 0, 'isInStepTime', ${mayHaveSteps("job.")},
-      'limitKey', job.limit_key, 'round', ${ROUND})
+      'isBlocked', job.blockers <> 0,
+      'limitKey', coalesce(job.limit_key, job.fair_key), 'round', ${ROUND})
+  $$;
+  create function ledger.is_old(job public.queue_jobs) returns boolean language sql immutable as $$
+    select job.limit_key is not null or ${CENTURIES} > 0
   $$;
   -- A job that follows another one has that one's payload within its own.
   create function ledger.no_of(payload jsonb) returns bigint language sql immutable as $$
@@ -57,11 +70,14 @@ const AUDIT = `
     if ledger.no_of(row.payload) is null then
       return null;
     end if;
-    insert into ledger.audit (at, statement_at, xid, who, app, op, job_id, no, name, old, new)
+    insert into ledger.audit (at, statement_at, xid, who, app, op, job_id, no, name, old, new, has_steps, has_line, is_converted)
     values (pg_catalog.clock_timestamp(), pg_catalog.statement_timestamp(), pg_catalog.pg_current_xact_id(),
       coalesce(pg_catalog.current_setting('crash.who', true), 'nobody'),
       pg_catalog.current_setting('application_name'), tg_op, row.id, ledger.no_of(row.payload), row.name,
-      case when tg_op <> 'INSERT' then ledger.facts(old) end, case when tg_op <> 'DELETE' then ledger.facts(new) end);
+      case when tg_op <> 'INSERT' then ledger.facts(old) end, case when tg_op <> 'DELETE' then ledger.facts(new) end,
+      row.parent_id is not null or exists (select from public.queue_steps where job_id = row.id),
+      row.line_checked_at is not null or row.limit_key is not null,
+      tg_op = 'UPDATE' and ledger.is_old(old) and not ledger.is_old(new));
     return null;
   end $$;
   create trigger watch after insert or update or delete on public.queue_jobs

@@ -1,5 +1,6 @@
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import type { Rollback } from "../fleet/deploys.js";
 import type { StruckFault } from "../fleet/nemesis.js";
 import type { IdleWorker } from "../fleet/watch-idle.js";
 import type { Level } from "../plan/level.js";
@@ -33,6 +34,8 @@ export interface RunFacts {
   readonly rollCall: readonly { readonly slot: string; readonly silentMs: number }[];
   /** What each worker that is up at the end sends while there is nothing to do. */
   readonly idle: readonly IdleWorker[];
+  /** In a fleet of two versions: the jobs that were open at the rollback, and those of them that 0.2.0 did not end alone. */
+  readonly rollback?: Rollback | undefined;
 }
 
 /** Every ledger of a run. */

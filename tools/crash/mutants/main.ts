@@ -6,10 +6,10 @@ import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
 import { STEP_MUTANTS } from "./step-mutants.js";
 import { type MutantResult, mutantReport, tryMutant } from "./try-mutants.js";
 
-const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--jobs n] [--part i/n] [--out file]
+const usage = `npm run crash-mutants -- [--only text] [--seeds n] [--at-once n] [--part i/n] [--out file]
   --only   the mutants whose name holds this text
   --seeds  how many seeds are tried until a mutant is seen (3)
-  --jobs   how many ordinary jobs a run has (2000)
+  --at-once  how many runs go side by side (3)
   --part   every n-th mutant from the i-th on, for runs on several machines
   --out    write the table to this file too, in Markdown`;
 
@@ -18,7 +18,7 @@ const { values } = parseArgs({
   options: {
     only: { type: "string", default: "" },
     seeds: { type: "string", default: "3" },
-    jobs: { type: "string", default: "2000" },
+    "at-once": { type: "string", default: "3" },
     part: { type: "string", default: "1/1" },
     out: { type: "string" },
     help: { type: "boolean", default: false },
@@ -36,25 +36,26 @@ async function main(): Promise<number> {
   );
   if (
     mutants.length === 0 ||
-    ![values.seeds, values.jobs].every((count) => /^[1-9]\d*$/.test(count))
+    ![values.seeds, values["at-once"]].every((count) => /^[1-9]\d*$/.test(count))
   ) {
     process.stderr.write(`These options would try nothing.\n${usage}\n`);
     return 2;
   }
   const results: MutantResult[] = [];
-  for (const mutant of mutants) {
-    const result = await tryMutant(mutant, {
-      seeds: Number(values.seeds),
-      jobs: Number(values.jobs),
-    });
-    results.push(result);
-    const seen = result.seed === null ? "NOT SEEN" : `seed ${result.seed}, ${result.example}`;
-    process.stderr.write(
-      `${results.length}/${mutants.length} ${mutant.name}: ${seen} (${result.seconds.toFixed(0)} s)\n`,
-    );
-    // An hour's work is not lost when somebody ends it.
-    if (values.out !== undefined) writeFileSync(values.out, mutantReport(results));
-  }
+  const left = [...mutants];
+  const lane = async (): Promise<void> => {
+    for (let mutant = left.shift(); mutant !== undefined; mutant = left.shift()) {
+      const result = await tryMutant(mutant, Number(values.seeds));
+      results.push(result);
+      const seen = result.seed === null ? "NOT SEEN" : `seed ${result.seed}, ${result.example}`;
+      process.stderr.write(
+        `${results.length}/${mutants.length} ${mutant.name}: ${seen} (${result.seconds.toFixed(0)} s)\n`,
+      );
+      // The results so far are not lost when somebody ends it.
+      if (values.out !== undefined) writeFileSync(values.out, mutantReport(results));
+    }
+  };
+  await Promise.all(Array.from({ length: Number(values["at-once"]) }, lane));
   process.stdout.write(`${mutantReport(results)}\n`);
   return results.some(({ seed }) => seed === null) ? 1 : 0;
 }

@@ -11,6 +11,8 @@ export interface Mutant {
   readonly expects: readonly string[];
   /** Only faults of these kinds strike, if kills would mostly wipe out its traces. */
   readonly faults?: readonly string[];
+  /** It shows only in a fleet of two versions. */
+  readonly needsOldRelease?: true;
 }
 
 /**

@@ -1,8 +1,11 @@
 import { rmSync } from "node:fs";
-import { judgedRun } from "../judge.js";
-import { LEVELS } from "../plan/level.js";
+import { checkRun } from "../checker/check-run.js";
+import type { Verdict } from "../checker/verdict.js";
+import { type Ledger, readLedger } from "../ledger/read-ledger.js";
+import { type Level, SMALL_BESIDE, T0 } from "../plan/level.js";
 import { makePlan } from "../plan/make-plan.js";
 import { sourceState, table } from "../report/markdown.js";
+import { runCrash } from "../run-crash.js";
 import { type Mutant, mutation } from "./mutant.js";
 
 /** Whether a mutant was seen, and what it took. */
@@ -16,30 +19,69 @@ export interface MutantResult {
   readonly seconds: number;
 }
 
-/** How hard a mutant is looked for. */
-export interface Effort {
-  readonly seeds: number;
-  /** In place of the level's. */
-  readonly jobs: number;
+/** Most mutants show with so many ordinary jobs. Later seeds have all of T0. */
+const FIRST_JOBS = 700;
+
+/** The quiet period stays whole: with less time to come to rest, a slow machine would pass for a fault. */
+function levelOf({ expects, needsOldRelease }: Mutant, seed: number): Level {
+  if (needsOldRelease) return SMALL_BESIDE;
+  return {
+    ...T0,
+    jobs: seed === 1 ? FIRST_JOBS : T0.jobs,
+    idleMs: expects.includes("I15") ? T0.idleMs : 0,
+  };
 }
 
-/** Runs level T0 with seeds from 1 on, until the mutant is seen. */
-export async function tryMutant(mutant: Mutant, { seeds, jobs }: Effort): Promise<MutantResult> {
-  // With less time to come to rest than a healthy fleet gets, a slow machine would pass for a fault.
-  const t0 = LEVELS["T0"];
-  if (t0 === undefined) throw new Error("There is no level T0.");
-  const level = { ...t0, jobs };
+/** These invariants say what holds in the end, so a run that goes on violates them without any fault. */
+const AT_THE_END: ReadonlySet<string> = new Set(["I12", "I15", "L1", "C1", "V1", "V3", "V4"]);
+
+/**
+ * Judges a run that goes on. A violation counts only if the look before has found it too, since the files of the
+ * processes and the tables are not read at the same moment.
+ */
+export function createEarlyJudge(): (ledger: Ledger) => Verdict[] {
+  let before: ReadonlySet<string> = new Set();
+  return (ledger) => {
+    const verdicts = checkRun(ledger).filter(({ id }) => !AT_THE_END.has(id));
+    const lasting = verdicts.map((verdict) => ({
+      ...verdict,
+      violations: verdict.violations.filter((violation) => before.has(violation)),
+    }));
+    before = new Set(verdicts.flatMap(({ violations }) => violations));
+    return lasting;
+  };
+}
+
+/** Runs the fleet with a mutant until an expected invariant is violated, or to its end. */
+async function verdictsOf(mutant: Mutant, seed: number): Promise<readonly Verdict[]> {
+  const level = levelOf(mutant, seed);
+  const plan = makePlan(level, seed);
+  const faults = plan.faults.filter(({ action }) => mutant.faults?.includes(action.kind) ?? true);
+  const judge = createEarlyJudge();
+  let early: readonly Verdict[] | undefined;
+  const until = (ledger: Ledger): boolean => {
+    const verdicts = judge(ledger);
+    if (verdicts.some(({ id, violations }) => mutant.expects.includes(id) && violations.length > 0))
+      early = verdicts;
+    return early !== undefined;
+  };
+  const { folder } = await runCrash({
+    level,
+    seed,
+    plan: { ...plan, faults },
+    mutation: [mutation(mutant)],
+    ...(mutant.expects.some((id) => !AT_THE_END.has(id)) && { until }),
+  });
+  const verdicts = early ?? checkRun(readLedger(folder));
+  rmSync(folder, { recursive: true, force: true });
+  return verdicts;
+}
+
+/** Runs with seeds from 1 on, until the mutant is seen. */
+export async function tryMutant(mutant: Mutant, seeds: number): Promise<MutantResult> {
   const startedMs = performance.now();
   for (let seed = 1; seed <= seeds; seed += 1) {
-    const plan = makePlan(level, seed);
-    const faults = plan.faults.filter(({ action }) => mutant.faults?.includes(action.kind) ?? true);
-    const { verdicts, folder } = await judgedRun({
-      level,
-      seed,
-      plan: { ...plan, faults },
-      mutation: [mutation(mutant)],
-    });
-    if (folder !== undefined) rmSync(folder, { recursive: true, force: true });
+    const verdicts = await verdictsOf(mutant, seed);
     const red = verdicts.filter(({ violations }) => violations.length > 0);
     const expected = red.find(({ id }) => mutant.expects.includes(id));
     if (expected === undefined) continue;

@@ -1,3 +1,6 @@
+/** The earlier release that may run beside this one. */
+export const OLD_RELEASE = "0.2.0";
+
 /** How big a run is. The counts of faults are those of the goals that tools/crash/crash-report.md is measured against. */
 export interface Level {
   readonly name: "T0" | "T1" | "T2" | "throughput" | "point";
@@ -43,12 +46,14 @@ export interface Level {
   readonly batched: number;
   /** How many jobs have a limit key. */
   readonly limited: number;
-  /** How long the fleet is watched once nothing is left to do. */
+  /** How long the fleet is watched once nothing is left to do; 0 for not at all. */
   readonly idleMs: number;
+  /** The release whose workers, producers and SQL function run beside ours, if any does. */
+  readonly beside?: typeof OLD_RELEASE;
 }
 
 /** On each commit: a minute at most. */
-const T0: Level = {
+export const T0: Level = {
   name: "T0",
   jobs: 2_000,
   workers: 4,
@@ -179,6 +184,33 @@ export const POINT: Level = {
   producers: 1,
   leaseMs: 1_000,
   quietMs: 60_000,
+};
+
+/** The same level for a fleet of two versions. Its six phases need half a minute together. */
+export const besideOldRelease = (level: Level): Level => ({
+  ...level,
+  beside: OLD_RELEASE,
+  chaosMs: Math.max(level.chaosMs, 30_000),
+});
+
+/** The least run of two versions in which jobs of each kind go from one to the other. */
+export const SMALL_BESIDE: Level = {
+  ...besideOldRelease(T0),
+  jobs: 300,
+  kills: 12,
+  pauses: 3,
+  terms: 0,
+  connectionFaults: 12,
+  commitFaults: 6,
+  lateFaults: 2,
+  restarts: 1,
+  hostilePhases: 0,
+  cancels: 10,
+  requeues: 4,
+  unwanted: 4,
+  contested: 2,
+  batched: 60,
+  idleMs: 0,
 };
 
 /** The levels by name. */

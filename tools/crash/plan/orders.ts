@@ -46,7 +46,11 @@ export type OrderKind =
   /** Has an ordering key that many others have too; some throw at their first attempt. */
   | "ordered"
   /** Has a limit key that many others have too; some throw at their first attempt. */
-  | "limited";
+  | "limited"
+  /** Has no limit key, in the queue of those that have one. */
+  | "keyless"
+  /** Replaces the payload of the job of its ordering key that waits. Only in a fleet of two versions. */
+  | "debounced";
 
 /** One job that a producer is to enqueue. */
 export interface Order {
@@ -56,8 +60,8 @@ export interface Order {
   /** When, after the start of the run. */
   readonly atMs: number;
   readonly producer: number;
-  /** In a transaction with a row of the app, several at once, or by itself. */
-  readonly way: "transaction" | "batch" | "now";
+  /** In a transaction with a row of the app, several at once, by itself, or by the SQL function of 0.2.0. */
+  readonly way: "transaction" | "batch" | "now" | "sql";
   /** The transaction is rolled back on purpose. */
   readonly rollsBack: boolean;
   /** How long the handler works, in milliseconds. */
@@ -145,6 +149,7 @@ function oneOfEach({ leaseMs }: Level): Order[] {
     "limited",
     "limited",
     "limited",
+    "keyless",
   ];
   const ways = ["transaction", "batch", "now"] as const;
   return kinds.map((kind, index) => ({
@@ -164,7 +169,7 @@ function oneOfEach({ leaseMs }: Level): Order[] {
  * producer has given it up.
  */
 const isTransaction = (kind: OrderKind): boolean =>
-  kind === "keyed" || kind === "keyed-settle" || kind === "durable";
+  kind === "keyed" || kind === "keyed-settle" || kind === "durable" || kind === "debounced";
 
 /** Keyed jobs are one, and ordered and limited ones of one key. */
 function noOf(kind: OrderKind, index: number): number {
@@ -193,7 +198,14 @@ function mixed(level: Level, seed: number): Order[] {
         rollsBack: random.next() < 0.2,
       }));
     })
-    .concat(unwanted(level, seed), durable(level, seed), batched(level, seed), limited(level, seed))
+    .concat(
+      unwanted(level, seed),
+      durable(level, seed),
+      batched(level, seed),
+      limited(level, seed),
+      debounced(level, seed),
+    )
+    .map((order) => (goesBySql(level, order) ? { ...order, way: "sql" as const } : order))
     .sort((a, b) => a.atMs - b.atMs);
 }
 
@@ -233,15 +245,36 @@ function batched(level: Level, seed: number): Order[] {
   });
 }
 
-/** Drawn by themselves too. */
+/** Drawn by themselves too. Every fifth job of their queue has no key. */
 function limited(level: Level, seed: number): Order[] {
   const random = createRandom(seed ^ 0x11317ed);
   const spanMs = level.chaosMs * 0.8;
   const first = level.jobs + level.unwanted + level.durable + level.batched + 1;
   return Array.from({ length: level.limited }, (_, index) =>
-    makeOrder(random, level, { no: first + index, kind: "limited", spanMs }),
+    makeOrder(random, level, {
+      no: first + index,
+      kind: index % 5 === 4 ? "keyless" : "limited",
+      spanMs,
+    }),
   );
 }
+
+/** Drawn by themselves too, as many as have a limit key. */
+function debounced(level: Level, seed: number): Order[] {
+  if (level.beside === undefined) return [];
+  const random = createRandom(seed ^ 0xdeb0);
+  const spanMs = level.chaosMs * 0.9;
+  const first = level.jobs + level.unwanted + level.durable + level.batched + level.limited + 1;
+  return Array.from({ length: level.limited }, (_, index) =>
+    makeOrder(random, level, { no: first + index, kind: "debounced", spanMs }),
+  );
+}
+
+const BY_SQL: ReadonlySet<OrderKind> = new Set(["effect", "ordered", "limited", "keyless"]);
+
+/** The function that 0.2.0 has printed stays in the database, and is called in every phase. */
+const goesBySql = ({ beside }: Level, { kind, way, no }: Order): boolean =>
+  beside !== undefined && BY_SQL.has(kind) && way === "transaction" && no % 3 !== 0;
 
 const isContested = (kind: OrderKind): boolean => kind.startsWith("contested");
 

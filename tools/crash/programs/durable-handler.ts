@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pauseFor } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
-import { JobFailedError, StepFailedError } from "drizzle-queue";
+import { JobFailedError, type StepFailedError } from "drizzle-queue";
 import type { ChildResult, Step } from "drizzle-queue/worker";
 import type { ChildEntry } from "../ledger/entries.js";
 import { FETCH_TRIES, leafOf, STREAM_WORDS } from "../plan/numbers.js";
@@ -92,8 +92,9 @@ async function fetchWithTries(attempt: Attempt): Promise<string> {
       { maxAttempts: FETCH_TRIES, backoff: { seconds: NAP_SECONDS } },
     );
   } catch (error) {
-    if (!(error instanceof StepFailedError)) throw error;
-    return `failed after ${error.attempts} tries`;
+    // By its name, since this file is also bundled with 0.2.0, which does not have the class.
+    if ((error as Error).name !== "StepFailedError") throw error;
+    return `failed after ${(error as StepFailedError).attempts} tries`;
   }
 }
 

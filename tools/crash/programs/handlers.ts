@@ -48,6 +48,8 @@ export function createHandlers(tools: HandlerTools) {
     ordered: flakes,
     batched: batchHandler(tools),
     limited: flakes,
+    keyless: commits,
+    debounced: commits,
     snoozing: tell(async (attempt) => {
       if ((await tellOutside(attempt)) === 1) throw new SnoozeJob({ delayMs: 300 });
       await attempt.commit((tx) => effect(tx, attempt));

@@ -1,11 +1,11 @@
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, fixed, keepLatest } from "drizzle-queue";
 import { z } from "zod";
 import type { Level } from "../plan/level.js";
 import { customerOf, lineOf, type OrderKind, PLACES } from "../plan/orders.js";
 import { MARKER } from "./surroundings.js";
 
 /** Enough that nothing but its own doing makes a job fail: in T2, one of four leases lost it a hundred times. */
-const PLENTY = 1_000;
+export const PLENTY = 1_000;
 
 /** Texts that have broken other queues; each job carries one and its handler compares. */
 export const NASTY: readonly string[] = [
@@ -29,7 +29,7 @@ const payload = z.object({
 });
 
 /** The jobs of the fleet: one kind each, with the settings that its promise needs. */
-export function createCrashQueue({ leaseMs }: Pick<Level, "leaseMs">) {
+export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "beside">) {
   const usual = {
     payload,
     leaseMs,
@@ -38,6 +38,11 @@ export function createCrashQueue({ leaseMs }: Pick<Level, "leaseMs">) {
     backoff: fixed({ delayMs: 200, jitter: 0.5 }),
   };
   const key = ({ no }: { readonly no: number }): string => `key-${no}`;
+  // Steps and limit keys together have the most formats in 0.2.0.
+  const halfWithKey = {
+    queue: "limited",
+    limitKey: ({ no }: { readonly no: number }) => (no % 2 === 0 ? customerOf(no) : null),
+  };
   const jobs = defineJobs({
     effect: defineJob(usual),
     delayed: defineJob(usual),
@@ -59,13 +64,20 @@ export function createCrashQueue({ leaseMs }: Pick<Level, "leaseMs">) {
     hopeless: defineJob({ ...usual, whenFailed: "echo" }),
     hanging: defineJob({ ...usual, timeoutMs: 700, maxAttempts: 2, whenFailed: "echo" }),
     echo: defineJob({ ...usual, payload: z.looseObject({ payload: z.unknown().optional() }) }),
-    durable: defineJob({ ...usual, priority: 3 }),
+    durable: defineJob({ ...usual, priority: 3, ...(beside !== undefined && halfWithKey) }),
     leaf: defineJob({ ...usual, result: z.object({ jobId: z.number(), dice: z.string() }) }),
     // Only for a child with a key does its parent look for a deadlock.
     "broken-leaf": defineJob({ ...usual, orderingKey: key, whenFailed: "echo" }),
     batched: defineJob(usual),
     ordered: defineJob({ ...usual, orderingKey: ({ no }) => lineOf(no) }),
     limited: defineJob({ ...usual, queue: "limited", limitKey: ({ no }) => customerOf(no) }),
+    keyless: defineJob({ ...usual, queue: "limited" }),
+    debounced: defineJob({
+      ...usual,
+      ...halfWithKey,
+      orderingKey: ({ no }) => `debounced ${lineOf(no)}`,
+      debounce: keepLatest({ delayMs: 700, maxDelayMs: 2_000 }),
+    }),
     poison: defineJob({ ...usual, maxAttempts: 3, whenFailed: "echo" }),
   });
   const limits = { limited: { running: 3 * PLACES, perKey: { running: PLACES } } };

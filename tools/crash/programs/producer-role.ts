@@ -6,8 +6,10 @@ import { sql } from "drizzle-orm";
 import type pg from "pg";
 import type { AckEntry } from "../ledger/entries.js";
 import { type Journal, openJournal, readJournal } from "../ledger/journal.js";
-import { makeOrders, type Order } from "../plan/orders.js";
-import { type CrashQueue, createCrashQueue, NASTY } from "./jobs.js";
+import type { Level } from "../plan/level.js";
+import { customerOf, lineOf, makeOrders, type Order } from "../plan/orders.js";
+import type { Tx } from "./attempt.js";
+import { type CrashQueue, createCrashQueue, NASTY, PLENTY } from "./jobs.js";
 import { createMessages, type Messages } from "./send-messages.js";
 import { machineMs, openPool, type Surroundings } from "./surroundings.js";
 
@@ -18,6 +20,7 @@ const AT_ONCE = 4;
 
 interface Producer {
   readonly who: string;
+  readonly level: Level;
   readonly db: ReturnType<typeof openPool>["db"];
   readonly queue: CrashQueue;
   readonly journal: Journal<AckEntry>;
@@ -38,7 +41,7 @@ export async function runProducer(surroundings: Surroundings): Promise<void> {
   const queue = createCrashQueue(level);
   const messages = createMessages({ db, queue, path: join(folder, `sent-p${index}.jsonl`) });
   const journal = openJournal<AckEntry>(path);
-  const producer: Producer = { who, db, queue, journal, messages };
+  const producer: Producer = { who, level, db, queue, journal, messages };
   const orders = makeOrders(level, seed).filter((order) => order.producer === index);
   // Whatever it was about to do when it was killed stays unknown, as it would for an app.
   const left = orders.filter(({ no }) => !before.has(no));
@@ -133,23 +136,14 @@ const codeOf = (error: unknown): string => {
 
 type Answers = readonly { readonly id: number; readonly created: boolean }[];
 
-async function waysOf({ db, queue, who }: Producer, orders: readonly Order[]): Promise<Answers> {
+async function waysOf(producer: Producer, orders: readonly Order[]): Promise<Answers> {
+  const { db, queue, who, level } = producer;
   const [first] = orders as readonly [Order];
   if (first.way === "now") {
-    return [await queue.enqueueNow(db, nameOf(first), payloadOf(first), optionsOf(first))];
+    return [await queue.enqueueNow(db, nameOf(first), payloadOf(first, level), optionsOf(first))];
   }
   return db.transaction(async (tx) => {
-    const answers =
-      first.way === "batch"
-        ? await queue.enqueueMany(
-            tx,
-            orders.map((order) => ({
-              name: order.kind,
-              payload: payloadOf(order),
-              options: optionsOf(order),
-            })),
-          )
-        : [await queue.enqueue(tx, nameOf(first), payloadOf(first), optionsOf(first))];
+    const answers = await enqueueIn(tx, producer, orders);
     for (const [index, { no }] of orders.entries()) {
       await tx.execute(
         sql`insert into ledger.orders (no, job_id, who) values (${no}, ${answers[index]?.id}, ${who})`,
@@ -160,15 +154,49 @@ async function waysOf({ db, queue, who }: Producer, orders: readonly Order[]): P
   });
 }
 
+async function enqueueIn(
+  tx: Tx,
+  { queue, level }: Producer,
+  orders: readonly Order[],
+): Promise<Answers> {
+  const [first] = orders as readonly [Order];
+  if (first.way === "sql") return [await enqueueBySql(tx, first, level)];
+  if (first.way !== "batch")
+    return [await queue.enqueue(tx, nameOf(first), payloadOf(first, level), optionsOf(first))];
+  return queue.enqueueMany(
+    tx,
+    orders.map((order) => ({
+      name: nameOf(order),
+      payload: payloadOf(order, level),
+      options: optionsOf(order),
+    })),
+  );
+}
+
+/** The function refuses a limit key until a worker has stored the limit, so it is not called before. */
+async function enqueueBySql(tx: Tx, order: Order, level: Level): Promise<Answers[number]> {
+  const { kind, no } = order;
+  const { rows } = await tx.execute(sql`
+    select public.queue_enqueue(${kind}, ${JSON.stringify(payloadOf(order, level))}, max_attempts => ${PLENTY},
+      queue => ${kind === "limited" || kind === "keyless" ? "limited" : "default"},
+      ordering_key => ${kind === "ordered" ? lineOf(no) : null},
+      limit_key => ${kind === "limited" ? customerOf(no) : null}) as id
+    from public.queue_limits where max_per_key is not null`);
+  if (rows[0] === undefined) throw new RolledBack();
+  return { id: Number(rows[0]["id"]), created: true };
+}
+
 /** All jobs have one payload, so that the compiler may take any name for one. */
 const nameOf = ({ kind }: Order): "effect" => kind as "effect";
 
-const payloadOf = ({ no, kind, workMs, fails }: Order) => ({
+const payloadOf = ({ no, kind, workMs, fails }: Order, { beside }: Level) => ({
   no,
   kind,
   workMs,
   fails,
   text: kind === "nasty" ? (NASTY[no % NASTY.length] as string) : "",
+  // The first round takes steps that 0.2.0 does not have.
+  ...(kind === "durable" && beside !== undefined && { round: 1 }),
 });
 
 const optionsOf = ({ kind, no }: Order) =>

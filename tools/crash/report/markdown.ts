@@ -7,16 +7,18 @@ import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
 import { availabilityOf } from "./availability.js";
 import { PATIENCE_MS, recoveriesOf } from "./recoveries.js";
-import { percent, percentiles } from "./report.js";
+import { besideNotes, percent, percentiles } from "./report.js";
 import { describeThroughput } from "./throughput.js";
 
 /** The report of a run as a section of tools/crash/crash-report.md. */
 export function markdownOf(ledger: Ledger, plan: FaultPlan, verdicts: readonly Verdict[]): string {
   const { facts } = ledger;
   const isGreen = verdicts.every(({ violations }) => violations.length === 0);
+  const { name, beside } = facts.level;
   return [
-    `## Level ${facts.level.name}, seed ${facts.seed}: ${isGreen ? "every invariant holds" : "RED"}`,
-    `\`npm run crash-test -- --level ${facts.level.name} --seed ${facts.seed}\``,
+    `## Level ${name}${beside ? ` beside ${beside}` : ""}, seed ${facts.seed}: ${isGreen ? "every invariant holds" : "RED"}`,
+    `\`npm run crash-test -- --level ${name}${beside ? ` --beside ${beside}` : ""} --seed ${facts.seed}\``,
+    ...besideNotes(facts.level),
     table(["", ""], runRows(ledger)),
     "### Faults",
     table(["kind", "struck", "planned"], faultRows(ledger, plan)),

@@ -3,6 +3,7 @@ import type { Verdict } from "../checker/verdict.js";
 import { NETWORK_KINDS } from "../fleet/network-faults.js";
 import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
+import type { Level } from "../plan/level.js";
 import { availabilityOf } from "./availability.js";
 import { PATIENCE_MS, recoveriesOf } from "./recoveries.js";
 import { describeThroughput } from "./throughput.js";
@@ -22,6 +23,15 @@ export function describeVerdicts(verdicts: readonly Verdict[]): string {
     .join("\n");
 }
 
+/** What a reader has to know of a fleet of two versions. */
+export const besideNotes = ({ beside }: Level): string[] =>
+  beside === undefined
+    ? []
+    : [
+        `Phases: ${beside} alone, both versions, ours alone, a rollback to ${beside}, both, and ours to the end. The SQL function of ${beside} enqueues in all of them.`,
+        `Not judged: D6 to D9, which are about steps that ${beside} does not have. K1 does not count the jobs that ${beside} holds, since a key may exceed its limit while that runs.`,
+      ];
+
 /** The whole report of a run. */
 export function describeRun(ledger: Ledger, plan: FaultPlan, verdicts: readonly Verdict[]): string {
   const { facts, audit, attempts, effects } = ledger;
@@ -31,6 +41,7 @@ export function describeRun(ledger: Ledger, plan: FaultPlan, verdicts: readonly 
   const quietMs = (facts.drainedAtMs ?? facts.healedAtMs) - facts.healedAtMs;
   return [
     `level ${facts.level.name}, seed ${facts.seed}`,
+    ...besideNotes(facts.level),
     `jobs ${jobs}, attempts started ${starts}, effects committed ${effects.length}`,
     `faults ${(chaosMs / 1_000).toFixed(1)} s, then at rest after ${(quietMs / 1_000).toFixed(1)} s`,
     describeFaults(ledger, plan),

@@ -1,18 +1,21 @@
 import type { AckEntry } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
-import { groupBy, isChild, type JobHistory } from "../history.js";
+import { groupBy, isChild, type JobHistory, nosOf } from "../history.js";
 import { inquire, type Verdict } from "../verdict.js";
 
 type Histories = ReadonlyMap<number, JobHistory>;
+
+const standsFor = (job: JobHistory | undefined, no: number): boolean =>
+  job?.kind === "debounced" ? nosOf(job).has(no) : job?.no === no;
 
 /** I1: the jobs table does not decide what must exist; those who were told so do. */
 export function acknowledgedJobsExist({ acks }: Ledger, histories: Histories): Verdict {
   const inquiry = inquire("I1", "every acknowledged job exists, under the id that was told");
   for (const ack of acks) {
     if (ack.what !== "acked") continue;
-    const job = histories.get(ack.jobId);
     inquiry.look(
-      job?.no !== ack.no && `job ${ack.jobId} (no ${ack.no}), acknowledged to ${ack.who}, is lost`,
+      !standsFor(histories.get(ack.jobId), ack.no) &&
+        `job ${ack.jobId} (no ${ack.no}), acknowledged to ${ack.who}, is lost`,
     );
   }
   return inquiry.verdict();
@@ -24,7 +27,10 @@ export function otherEnqueuesAreWhole({ acks, orderRows }: Ledger, histories: Hi
     "I2",
     "unknown enqueues exist 0 or 1 times, rolled-back ones never, each with the app's row of its transaction",
   );
-  const jobsOf = groupBy(histories.values(), ({ no }) => no);
+  const jobsOf = groupBy(
+    [...histories.values()].flatMap((job) => [...nosOf(job)]),
+    (no) => no,
+  );
   for (const [no, entries] of groupBy(acks, (entry) => entry.no)) {
     const count = jobsOf.get(no)?.length ?? 0;
     const mayExist = !isRolledBackOnly(entries);
@@ -50,7 +56,8 @@ function lookAtRows(
 ): void {
   for (const { no, jobId } of rows) {
     inquiry.look(
-      histories.get(jobId)?.no !== no && `the row of no ${no} is there, its job ${jobId} is not`,
+      !standsFor(histories.get(jobId), no) &&
+        `the row of no ${no} is there, its job ${jobId} is not`,
     );
   }
   const withRow = new Set(rows.map(({ jobId }) => jobId));

@@ -13,14 +13,16 @@ type Histories = ReadonlyMap<number, JobHistory>;
  */
 const IN_VIEW_MS = 10_000;
 
+const HAS_ORDER: ReadonlySet<unknown> = new Set(["ordered", "debounced"]);
+
 /** I8: of the jobs of one ordering key one at a time is taken, and freed in the order of their enqueues. */
 export function linesAreKept({ audit }: Ledger, histories: Histories): Verdict {
   const inquiry = inquire(
     "I8",
     "of the jobs of one ordering key none is taken while another is under way, and none freed before one that was enqueued earlier",
   );
-  const ordered = audit.filter(({ jobId }) => histories.get(jobId)?.kind === "ordered");
-  for (const entries of groupBy(ordered, ({ no }) => lineOf(no)).values()) {
+  const ordered = audit.filter(({ jobId }) => HAS_ORDER.has(histories.get(jobId)?.kind));
+  for (const entries of groupBy(ordered, ({ name, no }) => `${name} ${lineOf(no)}`).values()) {
     const line = createLine();
     for (const entry of entries) {
       if (isClaim(entry)) inquiry.look(line.wrongOfClaim(entry));

@@ -139,22 +139,6 @@ function wrongOfChild(
 const hasEnded = (job: JobHistory, status: ChildEntry["status"]): boolean =>
   job.audit.some(({ new: now }) => now?.status === status);
 
-/** D5: workers of a version without steps and limit keys know a job by its time only. */
-export function stepTimeIsKept(_ledger: Ledger, histories: Histories): Verdict {
-  const inquiry = inquire(
-    "D5",
-    "a job that has taken a step or has a limit key stays hidden from versions without these, also when it is requeued",
-  );
-  for (const { jobId, audit } of histories.values()) {
-    for (const entry of audit) {
-      if (entry.old?.isInStepTime !== true || entry.new === null) continue;
-      const how = isRequeue(entry) ? "by a requeue" : `as it became ${entry.new.status}`;
-      inquiry.look(!entry.new.isInStepTime && `job ${jobId} fell out of its time ${how}`);
-    }
-  }
-  return inquiry.verdict();
-}
-
 /** D6: an error that the function has handled stays handled, through waits, crashes and requeues. */
 export function handledErrorsStay({ attempts }: Ledger): Verdict {
   const inquiry = inquire("D6", "a step whose fallback has begun never runs again");

@@ -4,7 +4,9 @@ import {
   isBlocking,
   isCancelAtOnce,
   isClaim,
+  isConversion,
   isFreeing,
+  isReplacement,
   isRequest,
   isRequeue,
   isWaking,
@@ -39,12 +41,16 @@ export function onlyHoldersWrite(_ledger: Ledger, histories: Histories): Verdict
     let holder = "nobody";
     for (const entry of job.audit) {
       if (isClaim(entry)) holder = entry.who;
-      else if (entry.old?.status === "running" && !isRequest(entry) && !isWaking(entry))
+      else if (entry.old?.status === "running" && !isAnybodys(entry))
         inquiry.look(trespass(job, entry, holder));
     }
   }
   return inquiry.verdict();
 }
+
+/** Whether anybody may make a row change while the job runs. */
+const isAnybodys = (entry: AuditEntry): boolean =>
+  isRequest(entry) || isWaking(entry) || isConversion(entry);
 
 function trespass(
   { jobId, effects }: JobHistory,
@@ -132,7 +138,8 @@ function isLegal(entry: AuditEntry): boolean {
   }
   // What is done may be deleted, and what is done may be so by its deletion.
   if (now === null) return old.status === "running" || old.status === "done";
-  if (isFreeing(entry) || isWaking(entry)) return true;
+  if ([isFreeing, isWaking, isConversion, isReplacement, isProgress].some((is) => is(entry)))
+    return true;
   return isLegalForOperator(entry) || isLegalForWorker(old, now);
 }
 
@@ -179,13 +186,19 @@ const isLegalRestart = (old: AuditedRow, now: AuditedRow): boolean =>
   now.attempts === 0;
 
 /** A step gives a job all its attempts again. */
-const isProgress = (now: AuditedRow): boolean =>
-  now.isInStepTime && now.attempts === 1 && now.expired === 0;
+const isProgress = ({ old, new: now, hasSteps }: AuditEntry): boolean =>
+  hasSteps &&
+  old?.status === "running" &&
+  now?.status === "running" &&
+  now.version === old.version &&
+  now.round === old.round &&
+  now.attempts === 1 &&
+  now.expired === 0;
 
 function isLegalEnd(old: AuditedRow, now: AuditedRow): boolean {
   if (old.status !== "running") return false;
   const isCounted = now.attempts === old.attempts;
-  if (now.status === "running") return isCounted || isProgress(now);
+  if (now.status === "running") return isCounted;
   if (now.status === "done" || now.status === "failed") return isCounted;
   const isGivenBack = now.attempts === old.attempts - 1;
   // Instead of being tried again, or given back, it ends.

@@ -1,0 +1,86 @@
+import type { AuditEntry } from "../../ledger/entries.js";
+import type { Ledger } from "../../ledger/read-ledger.js";
+import { isClaim, type JobHistory, oldProcesses } from "../history.js";
+import { inquire, type Verdict } from "../verdict.js";
+
+type Histories = ReadonlyMap<number, JobHistory>;
+
+/** V1: the conversion comes to its end, also for jobs that have ended. */
+export function noOldRowIsLeft({ jobs }: Ledger): Verdict {
+  const inquiry = inquire("V1", "at the end no row is in the format of 0.2.0");
+  for (const { jobId, name, status, isOld } of jobs)
+    inquiry.look(isOld && `${name} job ${jobId} is ${status}, and was not converted`);
+  return inquiry.verdict();
+}
+
+/** V2: whoever takes a row out of the format of 0.2.0 keeps what the row meant. */
+export function conversionsKeepTheJob({ audit }: Ledger): Verdict {
+  const inquiry = inquire("V2", "a conversion keeps the job's limit key and its due time");
+  for (const entry of audit) {
+    const { jobId, old, new: now, isConverted } = entry;
+    if (!isConverted || old === null || now === null) continue;
+    const shiftMs = now.dueMs - old.dueMs;
+    inquiry.look(
+      (now.limitKey !== old.limitKey &&
+        `job ${jobId} had the limit key ${old.limitKey}, and has ${now.limitKey}`) ||
+        (shiftMs !== 0 &&
+          !isDueAnew(entry) &&
+          `job ${jobId} was moved by ${Math.round(shiftMs)} ms`),
+    );
+  }
+  return inquiry.verdict();
+}
+
+/** No job of the fleet is debounced for longer, in milliseconds. */
+const LONGEST_DELAY_MS = 5_000;
+
+/** The end of an attempt or a requeue sets any due time. A wake-up, a debounce or an unblocking sets one that is near. */
+function isDueAnew({ old, new: now, name, hasSteps, atMs }: AuditEntry): boolean {
+  if (old === null || now === null || old.status !== now.status) return true;
+  const mayMove = hasSteps || name === "debounced" || old.isBlocked;
+  return mayMove && Math.abs(now.dueMs - atMs) < LONGEST_DELAY_MS;
+}
+
+/** V3: after a rollback 0.2.0 does not wait for the new version to come back. */
+export function rollbackEndsJobs({ facts }: Ledger): Verdict {
+  const inquiry = inquire("V3", "0.2.0 alone ends every job that is open at the rollback");
+  const { open = [], left = [] } = facts.rollback ?? {};
+  for (const jobId of open) inquiry.look(left.includes(jobId) && `job ${jobId} stayed open`);
+  return inquiry.verdict();
+}
+
+/** V4: without jobs that go from one version to the other, the run would prove nothing. */
+export function jobsCrossVersions(ledger: Ledger, histories: Histories): Verdict {
+  const inquiry = inquire(
+    "V4",
+    "each version runs plain jobs, jobs with a limit key and jobs with steps that the other has enqueued or begun",
+  );
+  const old = oldProcesses(ledger);
+  const crossings = new Set<string>();
+  for (const { kind, audit } of histories.values()) {
+    const sides = audit
+      .filter((entry) => entry.op === "INSERT" || isClaim(entry))
+      .map(({ who }) => old.has(who));
+    for (const isOld of sides.filter((side, index) => index > 0 && side !== sides[index - 1]))
+      crossings.add(`${kind} ${isOld}`);
+  }
+  for (const kind of ["effect", "limited", "durable"])
+    for (const isOld of [true, false])
+      inquiry.look(
+        !crossings.has(`${kind} ${isOld}`) &&
+          `no ${kind} job has gone over to ${isOld ? "0.2.0" : "this version"}`,
+      );
+  return inquiry.verdict();
+}
+
+/** V5: a change that a debounced job has taken in is not lost, whichever version has written the row. */
+export function latestPayloadsRun(_ledger: Ledger, histories: Histories): Verdict {
+  const inquiry = inquire("V5", "a debounced job runs with the last payload that it was given");
+  for (const { jobId, kind, audit, starts } of histories.values()) {
+    if (kind !== "debounced") continue;
+    const latest = audit.at(-1)?.no;
+    for (const { no } of starts)
+      inquiry.look(no !== latest && `job ${jobId} ran with no ${no}, and was given no ${latest}`);
+  }
+  return inquiry.verdict();
+}
