@@ -1,3 +1,4 @@
+import type { AuditEntry } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
 import { PLACES } from "../../plan/orders.js";
 import { groupBy, isClaim, oldProcesses } from "../history.js";
@@ -15,17 +16,20 @@ export function placesAreKept(ledger: Ledger): Verdict {
     "K1",
     `of the jobs of one limit key at most ${PLACES} have a valid lease at one time${old.size > 0 ? ", those that 0.2.0 holds aside" : ""}`,
   );
-  const keyOf = ({ old, new: now }: (typeof audit)[number]) => (now ?? old)?.limitKey ?? null;
+  const keyOf = ({ old, new: now }: AuditEntry) => (now ?? old)?.limitKey ?? null;
   const limited = audit.filter((entry) => keyOf(entry) !== null);
+  const heldByOld = new Set(
+    limited.filter((entry) => isClaim(entry) && old.has(entry.who)).map(attemptOf),
+  );
+  const counts = (entry: AuditEntry): boolean =>
+    entry.new?.status === "running" && !heldByOld.has(attemptOf(entry));
   for (const [key, entries] of groupBy(limited, keyOf)) {
     const leases = new Map<number, number>();
     for (const entry of entries) {
       const { jobId, new: now, statementMs } = entry;
-      const isTaken = isClaim(entry);
-      const counts = isTaken ? !old.has(entry.who) : leases.has(jobId);
-      if (counts && now?.status === "running") leases.set(jobId, now.leaseMs ?? 0);
+      if (counts(entry)) leases.set(jobId, now?.leaseMs ?? 0);
       else leases.delete(jobId);
-      if (!isTaken || !counts) continue;
+      if (!isClaim(entry)) continue;
       const running = [...leases].filter(([, leaseMs]) => leaseMs > statementMs);
       const ids = running.map(([id]) => id).join(", ");
       inquiry.look(
@@ -35,3 +39,5 @@ export function placesAreKept(ledger: Ledger): Verdict {
   }
   return inquiry.verdict();
 }
+
+const attemptOf = ({ jobId, new: now }: AuditEntry): string => `${jobId} ${now?.version}`;
