@@ -1,13 +1,10 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { claimableAt, hasStatus, isOpen, isReady } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { PAUSED } from "../claim/claim-request.js";
-import { dueTime } from "../key-time.js";
 import { textList } from "../list-literals.js";
-import { keysWithBlockedJobs, nextHeads } from "../ordering/unblock-heads.js";
-import { isOwnStep } from "../steps/left-over.js";
-import { IS_FORGOTTEN, WAITS_FOR_JOBS } from "../steps/wake-parents.js";
+import { type DuePiece, servedWith } from "../next-due.js";
 import { template } from "../template.js";
-import type { ServedJobs } from "./find-next-due.js";
+import { duePieces, type ServedJobs } from "./find-next-due.js";
 import { withoutJit } from "./without-jit.js";
 
 /** A job that is running or due. */
@@ -28,11 +25,12 @@ export interface JobsLeft {
  * Column names are one word, since the app's postgres.js may rename columns that have an
  * underscore.
  */
-const jobsThat = (condition: string): string =>
+const jobsThat = (condition: string, pieces: readonly DuePiece[] = []): string =>
   withoutJit(
-    `select id::text as id, name, status, (count(*) over ())::text as total from {jobs} as job
-    where finished_at is null and (${condition})
-    order by priority, ${dueTime()}, job.id limit $limit::int`,
+    `with ${servedWith(pieces)}
+    select id::text as id, name, status, (count(*) over ())::text as total from {jobs} as job
+    where ${isOpen()} and (${condition})
+    order by priority, available_at, job.id limit $limit::int`,
     "id",
     "name",
     "status",
@@ -40,18 +38,23 @@ const jobsThat = (condition: string): string =>
   );
 
 const RUN_OR_ARE_DUE = `
-  queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[])) and blockers = 0 and (
-    (status = 'running' and locked_by = $worker::text)
-    or (queue not in (${PAUSED}) and greatest(${dueTime()}, lease_until) <= statement_timestamp())
+  ${isReady()} and name in (select unnest($names::text::text[])) and (
+    (${hasStatus("running")} and locked_by = $worker::text)
+    or (queue in (select queue from served) and ${claimableAt()} <= statement_timestamp())
   )`;
 
-const WAIT_FOR_A_DUTY = `
-  id in (select id from (${nextHeads(`(${keysWithBlockedJobs("all")})`, true)}) as head)
-  or id in (select job_id from (${WAITS_FOR_JOBS}) as step where ${IS_FORGOTTEN})
-  or id in (
-    select job_id from {steps} as step join {messages} as sent on sent.name = step.message and sent.key = step.key
-    where step.ended_at is null and sent.delivered_at is null and ${isOwnStep("step")}
-  )`;
+/** The jobs that wait for a duty, by the same pieces as in `findNextDue`. */
+function waitForADuty(served: ServedJobs): string {
+  const all = duePieces({
+    ...served,
+    limits: [],
+    staysAwayMs: 0,
+    hasOrderRules: true,
+    hasMessages: true,
+  });
+  const pieces = all.filter(({ duty }) => duty?.waitingJobs !== undefined);
+  return jobsThat(pieces.map(({ duty }) => `id in (${duty?.waitingJobs})`).join(" or "), pieces);
+}
 
 /**
  * Names the jobs that one worker runs or is about to claim; if there are none, those that it is about to unblock or wake.
@@ -66,11 +69,13 @@ export function findJobsLeft(
   request: ServedJobs & { readonly workerId: string; readonly limit: number },
 ) => Promise<JobsLeft> {
   const due = template("find_jobs_left", jobsThat(RUN_OR_ARE_DUE), tables);
-  const waiting = template("find_jobs_left_to_duties", jobsThat(WAIT_FOR_A_DUTY), tables);
   return async (executor, { queues, names, workerId, limit }) => {
     const values = { queues: textList(queues), names: textList(names), worker: workerId, limit };
     let rows = await executor.run(due.bind(values));
-    if (rows.length === 0) rows = await executor.run(waiting.bind(values));
+    if (rows.length === 0) {
+      const waiting = template("find_jobs_left_to_duties", waitForADuty({ queues, names }), tables);
+      rows = await executor.run(waiting.bind({ ...values, most: null }));
+    }
     return {
       count: Number(rows[0]?.["total"] ?? 0),
       first: rows.map(({ id, name, status }) => ({

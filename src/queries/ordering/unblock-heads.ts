@@ -4,6 +4,7 @@ import { type ClaimPair, pairValues, requestedPairs } from "../claim/claim-reque
 import { wakeFor } from "../enqueue/enqueue-parts.js";
 import { inTimeOf, isInKeyTime } from "../key-time.js";
 import { textList } from "../list-literals.js";
+import type { DuePiece } from "../next-due.js";
 import { template } from "../template.js";
 import { nextByRules } from "./order-rules.js";
 import { BLOCKED, firstOf, headLock } from "./ordering.js";
@@ -243,3 +244,14 @@ function keyOf(last: unknown): OrderingKey | null {
   const [queue = "", key = ""] = JSON.parse(last) as readonly string[];
   return { queue, key };
 }
+
+/** An ordering key that has blocked jobs and no head is work for any worker, whatever its queues and names. */
+export const orderingDue = (hasRules: boolean): DuePiece => ({
+  ctes: `ordering_key as materialized (${keysWithBlockedJobs("$most::int")})`,
+  duty: {
+    name: "unblock",
+    hasWork: `exists (${nextHeads("ordering_key", hasRules)})`,
+    isPartial: "(select count(*) from ordering_key) = $most::int",
+    waitingJobs: `select id from (${nextHeads("ordering_key", hasRules)}) as head`,
+  },
+});

@@ -5,6 +5,7 @@ import { composer } from "../compose.js";
 import { IS_ALIVE, type NewJob } from "../enqueue/enqueue-parts.js";
 import { mayHaveSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
+import type { DuePiece } from "../next-due.js";
 import { withoutJit } from "../operate/without-jit.js";
 import { gatherChildEnds, valueText } from "../steps/child-ends.js";
 import { childIds } from "../steps/child-ids.js";
@@ -105,8 +106,17 @@ const NEEDS_REGISTRATION = `exists (
   where (${isRenewedWithin(1, "given.name")}) is not true
 )`;
 
-/** SQL for whether a worker has work for the names of `$cancel_names`. */
-export const HAS_CANCELS_TO_FOLLOW = `(${NEEDS_REGISTRATION} or (${awaiting("id", "true", "1")}) is not null)`;
+/** A worker follows up the cancelled jobs of its own names that have `whenCancelled`. */
+export const followUpsDue = (names: readonly string[]): DuePiece => ({
+  duty: {
+    name: "follow up cancelled jobs",
+    hasWork:
+      names.length === 0
+        ? "false"
+        : `${NEEDS_REGISTRATION} or (${awaiting("id", "true", "1")}) is not null`,
+  },
+  values: { cancel_names: textList(names) },
+});
 
 const registerText = `
   insert into {processedKeys} (job_id, name, idempotency_key, processed_at, expires_at)

@@ -1,4 +1,5 @@
 import { dueFromNow } from "../key-time.js";
+import type { DuePiece } from "../next-due.js";
 import { attemptFacts } from "./bounded-history.js";
 
 /**
@@ -92,3 +93,9 @@ export const leftToOthers = (history: string, error: string, errorLine: string):
 export const newlyLeft = (part: string): string => `
   select queue, name, 10000 as jobs from ${part}
   where status = 'queued' and ${unreadableBy} = 1 group by queue, name`;
+
+/** A worker leaves a job that was unreadable to other workers for so many milliseconds. */
+export const unreadableDue = (staysAwayMs: number): DuePiece => ({
+  jobOpensAt: `case when ${isUnreadable} then available_at + $stays_away_ms::int * interval '1 millisecond' end`,
+  values: { stays_away_ms: staysAwayMs },
+});

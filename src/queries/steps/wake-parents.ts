@@ -3,6 +3,7 @@ import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
 import { dueTime, inTimeWithSteps } from "../key-time.js";
 import { integerList, readIntegers } from "../list-literals.js";
+import type { DuePiece } from "../next-due.js";
 import { template } from "../template.js";
 import { isOwnStep } from "./left-over.js";
 import { openChildOf, openJobsOf } from "./open-children.js";
@@ -141,3 +142,23 @@ export function wakeForgotten(
     return last === null ? null : Number(last);
   };
 }
+
+/** Only where there are steps does anybody deliver messages. */
+const HAS_NEW_MESSAGE = `
+  (select id from {messages} where delivered_at is null order by id limit 1) is not null
+    and (select id from {steps} order by id limit 1) is not null`;
+
+/** A wait for jobs that is over, and a message that was not delivered, are work for any worker. */
+export const stepsDue = (hasMessages: boolean): DuePiece => ({
+  ctes: `wait as materialized (${WAITS_FOR_JOBS} order by id limit $most::int)`,
+  duty: {
+    name: "wake waiting jobs",
+    hasWork: `${hasMessages ? `${HAS_NEW_MESSAGE} or` : ""} exists (select from wait as step where ${IS_FORGOTTEN})`,
+    isPartial: "(select count(*) from wait) = $most::int",
+    waitingJobs: `
+      select job_id from wait as step where ${IS_FORGOTTEN}
+      union all
+      select job_id from {steps} as step join {messages} as sent on sent.name = step.message and sent.key = step.key
+      where step.ended_at is null and sent.delivered_at is null and ${isOwnStep("step")}`,
+  },
+});
