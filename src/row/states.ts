@@ -5,6 +5,7 @@
  * `job` is the name of the table with its dot, as in `isOpen("parent.")`. Without it the nearest table is meant. The
  * conditions of partial indexes have the words of `schema/jobs.ts`, or PostgreSQL would not use the index.
  */
+import { trueDueAt, trueLimitKey } from "../old-rows/true-times.js";
 import type { JobOutcome, JobState } from "../tables/job-states.js";
 
 const NOW = "statement_timestamp()";
@@ -95,11 +96,11 @@ export const isFromSql = (job = ""): string =>
 
 // What operators are shown. Each statement that shows a due time or a limit key reads it here.
 
-/** The job's due time. */
-export const shownDueAt = (job = ""): string => `${job}available_at`;
+/** The job's due time, also in a row that is not converted yet. */
+export const shownDueAt = (job = ""): string => trueDueAt(job);
 
 /** The job's limit key. Null if it has none. */
-export const shownLimitKey = (job = ""): string => `${job}fair_key`;
+export const shownLimitKey = (job = ""): string => trueLimitKey(job);
 
 /** The job's due time has come, as operators see it. */
 const isShownDue = (job: string): string => `${shownDueAt(job)} <= ${NOW}`;

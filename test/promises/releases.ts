@@ -3,6 +3,7 @@ import * as queue from "drizzle-queue";
 import * as admin from "drizzle-queue/admin";
 import * as dashboard from "drizzle-queue/dashboard";
 import * as scheduler from "drizzle-queue/scheduler";
+import * as testing from "drizzle-queue/testing";
 import * as worker from "drizzle-queue/worker";
 import { z } from "zod";
 
@@ -13,10 +14,11 @@ export interface Release {
   readonly admin: typeof admin;
   readonly scheduler: typeof scheduler;
   readonly dashboard: typeof dashboard;
+  readonly testing: typeof testing;
 }
 
 /** The source as it is. */
-export const present: Release = { queue, worker, admin, scheduler, dashboard };
+export const present: Release = { queue, worker, admin, scheduler, dashboard, testing };
 
 /** The releases whose packages are frozen in `fixtures/`, the oldest first. */
 export const VERSIONS = ["0.1.0", "0.2.0"] as const;
@@ -35,6 +37,7 @@ export async function importRelease(version: Version): Promise<Release> {
     admin: await door("/admin"),
     scheduler: await door("/scheduler"),
     dashboard: await door("/dashboard"),
+    testing: await door("/testing"),
   };
 }
 

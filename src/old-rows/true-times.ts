@@ -1,0 +1,57 @@
+/**
+ * How to read a row that 0.2.0 has written. That release hides jobs from its predecessor by storing their due times
+ * centuries late:
+ *
+ * | years       | late by     | jobs                                   |
+ * |-------------|-------------|----------------------------------------|
+ * | 2110 - 2309 | 1 century   | that have steps, or are children       |
+ * | 2310 - 2439 | 3 centuries | that have a limit key, and are not due |
+ * | 2510 - 2639 | 5 centuries | that have a limit key, and are due     |
+ *
+ * When it changes a due time, it goes by the year alone. So it may shift any row, and any year may also be a true `runAt`.
+ * `job` is the name of the table with its dot.
+ */
+
+const year = (number: number): string => `'${number}-01-01 00:00+00'`;
+
+/** A century of 0.2.0 is counted in hours, so no time zone changes it. */
+const centuries = (count: number): string => `interval '${count * 876_576} hours'`;
+
+/** The time lies in the years 2110 to 2639. */
+export const looksShifted = (at: string): string =>
+  `${at} >= ${year(2110)} and ${at} < ${year(2640)}`;
+
+/** The due time lies in these years, and this release has not marked it as true. */
+const mayBeShifted = (job: string): string =>
+  `(${looksShifted(`${job}available_at`)} and ${job}available_at is distinct from ${job}unshifted_at)`;
+
+/** The row has to be converted. These are the words of the index `old_rows_idx`. */
+export const isOldRow = (): string => `(length(limit_key) > 0 or ${mayBeShifted("")})`;
+
+/** The job's due time, whichever release has written it. */
+export function trueDueAt(job: string): string {
+  const at = `${job}available_at`;
+  const hasRun = `${job}lease_version > 0`;
+  const isChild = `${job}parent_id is not null`;
+  // This release has marked an earlier time, so 0.2.0 has changed the time since.
+  const wasMarked = `${job}unshifted_at is not null`;
+  const mayHaveLimitKey = `(${job}limit_key is not null or ${job}line_checked_at is not null or ${wasMarked})`;
+  const unshifted = `${at} - case
+      when ${at} < ${year(2310)} then case when ${hasRun} or ${isChild} or ${wasMarked} then ${centuries(1)} else '0' end
+      when ${at} < ${year(2440)} and ${mayHaveLimitKey} then ${centuries(3)}
+      when ${at} >= ${year(2510)} and ${mayHaveLimitKey} then ${centuries(5)}
+      when ${isChild} then ${centuries(1)}
+      else '0'
+    end`;
+  return `case
+    when not ${mayBeShifted(job)} then ${at}
+    -- A claim of 0.2.0 has taken a true time for that of a job whose limit key has become due.
+    when ${at} - ${centuries(2)} = ${job}unshifted_at then ${job}unshifted_at
+    -- A wait without a time-out lasts a hundred years in 0.2.0. No other wait lasts more than ten.
+    when ${hasRun} and ${unshifted} > statement_timestamp() + interval '50 years' then 'infinity'
+    else ${unshifted}
+  end`;
+}
+
+/** The job's limit key, whichever release has written it. */
+export const trueLimitKey = (job: string): string => `coalesce(${job}limit_key, ${job}fair_key)`;
