@@ -164,7 +164,11 @@ export function createFleet(options: FleetOptions): Fleet {
     },
     abandon() {
       isStopping = true;
-      for (const { child } of running()) child?.kill("SIGKILL");
+      for (const member of running()) {
+        // The journal is closed before these ends would be heard of.
+        member.child?.removeAllListeners("exit").kill("SIGKILL");
+        member.child = undefined;
+      }
     },
     spawns: () => spawns,
   };
