@@ -42,11 +42,9 @@ export function prepareJob(
   const { debounce } = definition;
   const orderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
   const rules = orderingKey ? rulesOfJob(name, definition, output) : NO_RULES;
-  const limitKey = keyOf(
-    `Job "${name}": limitKey`,
-    hasKeys(limits, queue) ? definition.limitKey : undefined,
-    output,
-  );
+  // In any other queue no claim would look for a limit key.
+  const isPerKey = hasPerKey(limits, queue);
+  const limitKey = isPerKey ? keyOf(`Job "${name}": limitKey`, definition.limitKey, output) : null;
   // The input's hash is needed only with an idempotency key.
   const input = idempotencyKey === null || parsed.input === parsed.stored ? null : parsed.input;
   // Written out one by one: with a spread, a batch took a third more of the client's time.
@@ -62,6 +60,7 @@ export function prepareJob(
     orderingKey,
     holdsKey: rules.holdsKey,
     sequenceNumber: rules.sequenceNumber,
+    isPerKey,
     limitKey,
     maxDelayMs: orderingKey && debounce ? debounce.maxDelayMs : null,
     payload: parsed.stored,
@@ -83,6 +82,6 @@ function idempotencyKeyOf(
   return key;
 }
 
-/** In a queue without limits for keys, a limit key would be of no use, and no claim would look for it. */
-const hasKeys = (limits: Admission["limits"], queue: string): boolean =>
+/** Whether a queue has a limit for each key. */
+export const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
   limits?.[queue]?.perKey !== undefined;

@@ -1,15 +1,11 @@
+import { BLOCKED, NEVER } from "./states.js";
+
 /**
  * The SET lists that change a job's state or its due time. Every `update` of the jobs table takes
  * them from here, and only chooses and locks the rows itself (docs/state-machine.md).
  *
  * Each parameter is SQL. A bare column is that of the row at hand, as it was before the update.
  */
-
-/** The value of `blockers` for a job that waits for an earlier job of its ordering key. With 0 it may run. */
-export const BLOCKED = 1;
-
-/** The due time of a job that waits without a time-out. */
-export const NEVER = "'infinity'::timestamptz";
 
 /** A request to cancel wins: unless the job is done, it gets no other status, whether or not its worker has noticed. */
 export const unlessCancelled = (status: string): string =>

@@ -37,6 +37,7 @@ const followUp = (change: Partial<NewJob> = {}): NewJob => ({
   orderingKey: null,
   holdsKey: null,
   sequenceNumber: null,
+  isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',

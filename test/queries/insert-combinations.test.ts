@@ -25,6 +25,7 @@ const PLAIN: NewJob = {
   orderingKey: null,
   holdsKey: null,
   sequenceNumber: null,
+  isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
   payload: "1",
@@ -34,17 +35,18 @@ const PLAIN: NewJob = {
 
 const OPTIONS: readonly (readonly Partial<NewJob>[])[] = [
   [{}, { idempotencyKey: "once" }],
-  [{}, { limitKey: "tenant" }],
+  [{}, { isPerKey: true }, { isPerKey: true, limitKey: "tenant" }],
   [{}, { orderingKey: "a" }, { orderingKey: "a", holdsKey: true, sequenceNumber: 0 }],
 ];
 const JOBS = OPTIONS.reduce<readonly NewJob[]>(
   (jobs, choices) => jobs.flatMap((job) => choices.map((choice) => ({ ...job, ...choice }))),
   [PLAIN],
 );
-const debounced = ({ limitKey }: NewJob, payload: string): NewJob => ({
+const debounced = ({ isPerKey = false, limitKey }: NewJob, payload: string): NewJob => ({
   ...PLAIN,
   orderingKey: "b",
   maxDelayMs: 0,
+  isPerKey,
   limitKey,
   payload,
 });
@@ -53,8 +55,8 @@ const debounced = ({ limitKey }: NewJob, payload: string): NewJob => ({
 const takeRows = async (): Promise<readonly unknown[]> => {
   const rows = await room.rows(`
     with job as (delete from queue_jobs returning *)
-    select json_build_array(payload::text, idempotency_key, ordering_key, holds_key, sequence_number, limit_key,
-      parent_id, trace_context, date_part('year', available_at)) as row from job order by id`);
+    select json_build_array(payload::text, idempotency_key, ordering_key, holds_key, sequence_number, fair_key,
+      parent_id, trace_context, date_part('year', available_at), line_checked_at is not null) as row from job order by id`);
   return rows.map(({ row }) => row);
 };
 
@@ -70,9 +72,8 @@ describe.for([false, true])("an insert (traced: %s)", (isTraced) => {
       { queue: "default", maxJobs, maxBytes, refuses: true, known: undefined },
     ]);
 
-  const rowsOf = (jobs: readonly NewJob[], parentId: number | null = null) => {
-    const year = parentId === null ? 2020 : 2120;
-    return jobs.map((job) => [
+  const rowsOf = (jobs: readonly NewJob[], parentId: number | null = null) =>
+    jobs.map((job) => [
       job.payload,
       job.idempotencyKey,
       job.orderingKey,
@@ -81,9 +82,9 @@ describe.for([false, true])("an insert (traced: %s)", (isTraced) => {
       job.limitKey,
       parentId,
       isTraced ? "trace" : null,
-      job.limitKey === null ? year : 2520,
+      2020,
+      job.isPerKey,
     ]);
-  };
 
   test.for([
     ["has no limit", insert],

@@ -240,6 +240,7 @@ const followUpOf = (id: number): NewJob => ({
   orderingKey: `key ${id}`,
   holdsKey: null,
   sequenceNumber: null,
+  isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
   payload: "{}",

@@ -25,6 +25,7 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   orderingKey,
   holdsKey: null,
   sequenceNumber: null,
+  isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
   payload: "1",

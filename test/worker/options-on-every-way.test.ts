@@ -13,7 +13,6 @@ import { createWorker, type HandlerContext } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { enqueueFunctionSql } from "../../src/queries/enqueue/enqueue-function.js";
-import { dueTime } from "../../src/queries/key-time.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 
@@ -43,7 +42,8 @@ const PLAIN_ROW = {
   ordering_key: null,
   holds_key: null,
   sequence_number: null,
-  limit_key: null,
+  fair_key: null,
+  is_in_line: null,
   due_in_hours: 0,
   is_new_payload: true,
 };
@@ -54,7 +54,7 @@ const idempotencyKey = ({ at, id }: z.output<typeof payload>) => `key of ${at ??
 const SQL_KEY = `idempotency_key => 'key of ${PAYLOAD.at}'`;
 const LIMITED = { queue: "limited", limitKey: () => "tenant" };
 const SQL_LIMITED = "queue => 'limited', limit_key => 'tenant'";
-const LIMITED_ROW = { queue: "limited", limit_key: "tenant" };
+const LIMITED_ROW = { queue: "limited", fair_key: "tenant", is_in_line: true };
 
 const CASES: Readonly<Record<string, Case>> = {
   plain: { sql: "run_at => null", row: {} },
@@ -80,6 +80,11 @@ const CASES: Readonly<Record<string, Case>> = {
     row: { ordering_key: "c", sequence_number: 0 },
   },
   limitKey: { definition: LIMITED, sql: SQL_LIMITED, row: LIMITED_ROW },
+  noLimitKey: {
+    definition: { queue: "limited" },
+    sql: "queue => 'limited'",
+    row: { ...LIMITED_ROW, fair_key: null },
+  },
   allKeys: {
     definition: { ...LIMITED, idempotencyKey, orderingKey: () => "d", sequenceNumber: () => 7 },
     sql: `${SQL_LIMITED}, ${SQL_KEY}, ordering_key => 'd', sequence_number => 7`,
@@ -98,7 +103,7 @@ const CASES: Readonly<Record<string, Case>> = {
   debounceAgainWithLimitKey: {
     definition: { ...LIMITED, orderingKey: () => "g", debounce },
     sql: `${SQL_LIMITED}, ordering_key => 'g', ${DELAYS}`,
-    row: { ...LIMITED_ROW, ...DEBOUNCED, ordering_key: "g" },
+    row: { ...LIMITED_ROW, ...DEBOUNCED, ordering_key: "g", is_in_line: false },
   },
   callSettings: {
     options: { queue: "other", priority: 0, maxAttempts: 1 },
@@ -115,7 +120,7 @@ const CASES: Readonly<Record<string, Case>> = {
     definition: LIMITED,
     options: { delayMs: 2 * HOUR_MS },
     sql: `${SQL_LIMITED}, run_at => now() + interval '2 hours'`,
-    row: { ...LIMITED_ROW, due_in_hours: 2 },
+    row: { ...LIMITED_ROW, due_in_hours: 2, is_in_line: false },
   },
   timeRunAt: {
     options: { runAt: new Date(Date.now() + 3 * HOUR_MS) },
@@ -143,7 +148,8 @@ afterAll(() => room.close());
 const rowsOf = (name: string) =>
   room.rows(
     `select queue, priority, max_attempts, idempotency_key, length(input_hash) as hash_bytes, ordering_key, holds_key,
-       sequence_number::int, limit_key, round(extract(epoch from ${dueTime()} - now()) / 3600)::int as due_in_hours,
+       sequence_number::int, fair_key, available_at <= line_checked_at as is_in_line,
+       round(extract(epoch from available_at - now()) / 3600)::int as due_in_hours,
        payload <> '{"at": "old"}' as is_new_payload
      from queue_jobs where name = $1 order by id`,
     [name],

@@ -1,6 +1,6 @@
 import type { Value } from "../../drizzle/executor.js";
+import { type Field, fieldsOf, parameterOf, type Shape } from "../../row/insert.js";
 import { dueAt, milliseconds, type NewJob } from "./enqueue-parts.js";
-import { type Field, fieldsOf, parameterOf, type Shape } from "./insert.js";
 
 /**
  * A batch of jobs is sent as the options of its first job, a list of payloads, and a list that says
@@ -18,7 +18,7 @@ const option = (name: string, type: string): string =>
 function fieldOfJob(field: Field): string {
   const { name, type, feature } = field;
   if (name === "payload") return "payload";
-  if (feature === undefined) return option(name, type);
+  if (feature === undefined || feature === "perKey") return option(name, type);
   // All jobs of a batch have the same trace and the same parent.
   if (feature === "traced" || feature === "child") return parameterOf(field);
   return `(other->>'${name}')::${type}`;
@@ -76,6 +76,7 @@ const OPTIONS = [
   "orderingKey",
   "holdsKey",
   "sequenceNumber",
+  "isPerKey",
   "limitKey",
   "maxDelayMs",
   "input",

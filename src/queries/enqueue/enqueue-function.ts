@@ -1,9 +1,9 @@
+import { insertSql, type Shape } from "../../row/insert.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { DEBOUNCED } from "../operate/outdated-jobs.js";
 import { blockersOf } from "../ordering/ordering.js";
 import { NEVER_CHECKED } from "../settle/unreadable-payloads.js";
-import { hashOf, placesOf, tooLate, wakeFor } from "./enqueue-parts.js";
-import { insertSql, type Shape } from "./insert.js";
+import { hashOf, placesOf, tooLate } from "./enqueue-parts.js";
 import { wakeForOne } from "./insert-job.js";
 import { HAS_ROUNDED_NUMBER, inJavaScriptForm } from "./payload-numbers.js";
 import { replacedPart, waitingPart } from "./replace-waiting.js";
@@ -31,11 +31,16 @@ const checkKey = (key: string): string =>
 /** Numbers are hashed in their shortest form. Each statement is planned at each call: a plan that was kept from an empty table would read the whole table later. */
 const FUNCTION_SETTINGS = "set plan_cache_mode = force_custom_plan set extra_float_digits = 1";
 
-/** Without a limit for each key, no claim would ever look for the job. */
-const CHECK_LIMIT = check(
-  "exists (select from {limits} where queue = $queue and max_per_key is not null)",
-  "limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once",
-);
+/**
+ * Finds whether the queue has a limit for each key. Only a caller with a limit key needs the privilege
+ * for that: workers put a job without a key into its line by themselves, a little later.
+ */
+const FIND_PER_KEY = `
+  begin
+    is_per_key := exists (select from {limits} where queue = $queue and max_per_key is not null);
+  exception when insufficient_privilege then
+    if $limit_key is not null then raise; end if;
+  end;`;
 
 const indented = (text: string, spaces: number): string =>
   text.replaceAll("\n", `\n${" ".repeat(spaces)}`);
@@ -62,18 +67,28 @@ const sharedChecks = (maxPayloadBytes: number): string =>
     ),
     2,
   )}
-  end if;
-  if $limit_key is not null then${indented(CHECK_LIMIT, 2)}
   end if;`,
+    FIND_PER_KEY,
+    // Without a limit for each key, no claim would ever look for the job.
+    check(
+      "is_per_key or $limit_key is null",
+      "limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once",
+    ),
   ].join("");
 
-/** Inserts the job, which is due at `new_due_at`. The arguments are named after the columns. */
+/** The values of the columns that have no argument of their own name. */
+const VALUES: Readonly<Record<string, string>> = {
+  holds_key: "nullif($hold_key_when_failed, false)",
+  fair_key: "$limit_key",
+  is_per_key: "is_per_key",
+};
+
+/** Inserts the job, which is due at `new_due_at`. */
 const insert = (shape: Shape, more: Readonly<Record<string, string>> = {}): string =>
   `${insertSql(
     shape,
     {
-      read: ({ column }) =>
-        column === "holds_key" ? "nullif($hold_key_when_failed, false)" : `$${column}`,
+      read: ({ column }) => VALUES[column] ?? `$${column}`,
       dueAt: "new_due_at",
       hash: "new_hash",
       blockers: "new_blockers",
@@ -84,13 +99,9 @@ const insert = (shape: Shape, more: Readonly<Record<string, string>> = {}): stri
 
 const FIND_BLOCKERS = `new_blockers :=${indented(blockersOf("$queue", "$ordering_key"), 2)};`;
 
-/** Wakes a worker for the job `found_id`. A claim by its id would not find a job with a limit key. */
+/** Wakes a worker for the job `found_id`. */
 const WAKE = `
-  if $limit_key is null then
-    perform ${indented(wakeForOne(tooLate("new_due_at")), 2)} from (select found_id as id, $queue as queue) as job;
-  else
-    perform ${indented(wakeFor("select $queue as queue, $name as name, 1 as jobs", tooLate("new_due_at")), 2)};
-  end if;`;
+  perform ${wakeForOne(tooLate("new_due_at"))} from (select found_id as id, $queue as queue) as job;`;
 
 /** Repeats a round until it returns. A further round follows if another transaction has just taken one of the keys. */
 const rounds = (round: string): string => `
@@ -165,10 +176,16 @@ const ENQUEUE: SqlFunction = {
   end if;
   if $ordering_key is not null then
     ${indented(FIND_BLOCKERS, 2)}
-  end if;${insert(["ordered", "keyed", "ruled", "limited"])}`,
+  end if;${insert(["ordered", "keyed", "ruled", "perKey", "limited", "far"])}`,
 };
 
-const REPLACED: Shape = ["ordered", "limited"];
+/** Replaces the waiting job, if there is one. */
+const replace = (shape: Shape): string => `
+  with listed as (
+    select 1 as place, $queue as queue, $name as name, $payload as payload, $priority as priority, $max_attempts as max_attempts,
+      $ordering_key as ordering_key, $limit_key as fair_key, new_due_at as due_at, $max_delay as max_delay
+  ),${waitingPart()},${replacedPart(shape, "", { payload_version: `${NEVER_CHECKED}`, trace_context: "null" })}
+  select id into found_id from replaced;`;
 
 const DEBOUNCE: SqlFunction = {
   name: "debounce",
@@ -188,13 +205,12 @@ const DEBOUNCE: SqlFunction = {
   ],
   round: `
   new_due_at := statement_timestamp() + $delay;
-  with listed as (
-    select 1 as place, $queue as queue, $name as name, $payload as payload, $priority as priority, $max_attempts as max_attempts,
-      $ordering_key as ordering_key, $limit_key as limit_key, new_due_at as due_at, $max_delay as max_delay
-  ),${waitingPart()},${replacedPart(REPLACED, "", { payload_version: `${NEVER_CHECKED}`, trace_context: "null" })}
-  select id into found_id from replaced;
+  -- Only a queue with a limit for each key takes the privilege to change a limit key.
+  if is_per_key then${indented(replace(["limited"]), 2)}
+  else${indented(replace([]), 2)}
+  end if;
   if found_id is null then
-    ${indented(FIND_BLOCKERS + insert(REPLACED, { input_hash: DEBOUNCED }), 2)}
+    ${indented(FIND_BLOCKERS + insert(["ordered", "perKey", "limited"], { input_hash: DEBOUNCED }), 2)}
   end if;`,
 };
 
@@ -210,6 +226,7 @@ function functionSql(tables: TableNames, maxPayloadBytes: number, own: SqlFuncti
 #variable_conflict use_column
 declare${own.variables}
   new_blockers smallint := 0;
+  is_per_key boolean := false;
   found_id bigint;
 begin${own.checks.join("")}${sharedChecks(maxPayloadBytes)}
 ${rounds(own.round)}

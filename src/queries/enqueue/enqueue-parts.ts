@@ -1,40 +1,6 @@
 import type { JobState } from "../../tables/job-states.js";
 
-/** A job to insert. It was checked, and its JSON is text. */
-export interface NewJob {
-  readonly name: string;
-  /** What the app calls it. A renamed job with an idempotency key is stored under its first `name`. */
-  readonly presentName?: string;
-  readonly queue: string;
-  readonly priority: number;
-  readonly maxAttempts: number;
-  /** ISO 8601. Null: the job starts `delayMs` after the time of the database. */
-  readonly runAt: string | null;
-  readonly delayMs: number;
-  readonly idempotencyKey: string | null;
-  readonly orderingKey: string | null;
-  /** True if it holds its ordering key once it has failed. */
-  readonly holdsKey: true | null;
-  readonly sequenceNumber: number | null;
-  /** Null unless its queue has a limit for each key. */
-  readonly limitKey: string | null;
-  /**
-   * How long a waiting job can be put off after it was enqueued, when this debounced job replaces
-   * it. Null if this job is not debounced.
-   */
-  readonly maxDelayMs: number | null;
-  /** JSON text. */
-  readonly payload: string;
-  /**
-   * JSON text of the caller's input, from which the input hash is made. Null if there is no
-   * idempotency key or the input equals `payload`.
-   */
-  readonly input: string | null;
-  /** JSON text that a tracer sets when the job is sent. Null for queues without a tracer. */
-  traceContext: string | null;
-  /** The id of the step that waits for the job, if it is a child. */
-  readonly parentId?: number;
-}
+export type { NewJob } from "../../row/insert.js";
 
 /**
  * What an insert answers for a job: the new job, or the earlier job with the same idempotency key.

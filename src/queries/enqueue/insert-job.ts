@@ -1,4 +1,5 @@
 import type { Executor, Statement } from "../../drizzle/executor.js";
+import { insertSql, parameterOf, type Shape, type Source, shapeOfJobs } from "../../row/insert.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { blockersOf, HAS_OLD_SNAPSHOT } from "../ordering/ordering.js";
@@ -12,7 +13,6 @@ import {
   placesOf,
   tooLate,
 } from "./enqueue-parts.js";
-import { insertSql, parameterOf, type Shape, type Source, shapeOfJobs } from "./insert.js";
 
 /**
  * How to look for an idle worker for a job that is due at once, as nearly every job is.
@@ -29,9 +29,8 @@ export type When = Wake | "later";
 /** Makes the statement for one job. */
 export type JobStatement = (job: NewJob, wake: Wake) => Statement;
 
-/** Whether the statements of this file can insert the job. Otherwise it goes as a batch of one. */
-export const fitsSingleInsert = ({ maxDelayMs, limitKey }: NewJob): boolean =>
-  maxDelayMs === null && limitKey === null;
+/** Whether the statements of this file can insert the job. A debounced job goes as a batch of one. */
+export const fitsSingleInsert = ({ maxDelayMs }: NewJob): boolean => maxDelayMs === null;
 
 const DUE_LATER = dueAt("$runAt::text", "$delayMs::float8");
 

@@ -1,10 +1,10 @@
 import type { Executor, Row, Statement, Value } from "../../drizzle/executor.js";
+import { type Shape, shapeOfJobs } from "../../row/insert.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Template, template } from "../template.js";
 import { batchRows, batchValues } from "./batch-rows.js";
 import { type InsertedJob, IS_ALIVE, type NewJob, tooLate, wakeFor } from "./enqueue-parts.js";
-import { type Shape, shapeOfJobs } from "./insert.js";
 import { type Gate, insertRowsParts, keylessPart } from "./insert-rows.js";
 
 /** Makes the statement for a batch of at least one job. */

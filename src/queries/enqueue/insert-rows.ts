@@ -1,8 +1,7 @@
-import { dueTime } from "../key-time.js";
+import { insertSql, type Shape, type Source } from "../../row/insert.js";
 import { DEBOUNCED } from "../operate/outdated-jobs.js";
 import { BLOCKED, blockersOf } from "../ordering/ordering.js";
 import { hashOf, placesOf } from "./enqueue-parts.js";
-import { insertSql, type Shape, type Source } from "./insert.js";
 import { replacedPart, waitingPart } from "./replace-waiting.js";
 
 /** Jobs that come as the rows of a query: a batch, or the follow-ups of a settling statement. */
@@ -76,7 +75,7 @@ const FROM_ROWS: Source = {
 };
 
 const returned = (shape: Shape): string =>
-  `id, queue, name, ${shape.includes("ordered") ? "ordering_key, " : ""}${shape.includes("limited") ? dueTime() : "available_at"} as due_at`;
+  `id, queue, name, ${shape.includes("ordered") ? "ordering_key, " : ""}available_at as due_at`;
 
 /**
  * The part `written` for jobs that have neither an idempotency key nor an ordering key. They need no

@@ -1,6 +1,6 @@
-import { dueTime } from "../key-time.js";
+import { type Shape } from "../../row/insert.js";
+import { CHECK_LINE, debounceTo } from "../../row/transitions.js";
 import { BLOCKED, firstOf, HAS_OLD_SNAPSHOT, lastWaitingOf } from "../ordering/ordering.js";
-import { availableAt, type Shape } from "./insert.js";
 
 /**
  * A debounced job replaces the waiting job of its ordering key if it can. The replaced row stays
@@ -48,32 +48,32 @@ export function replacedPart(
   condition = "",
   more: Readonly<Record<string, string>> = {},
 ): string {
-  const isLimited = shape.includes("limited");
-  const wasDue = isLimited ? dueTime("job.") : "job.available_at";
   const due = `case
       -- A job that is due keeps its place. Otherwise, enqueues that never pause would put it off
       -- for ever.
-      when job.blockers <> ${BLOCKED} and ${wasDue} <= statement_timestamp() and job.priority = waiting.priority then ${wasDue}
+      when job.blockers <> ${BLOCKED} and available_at <= statement_timestamp() and job.priority = waiting.priority then available_at
       -- Never before now: workers have moved their scan positions past that.
-      else least(waiting.due_at, greatest(${wasDue}, job.created_at + max_delay, statement_timestamp()))
+      else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp()))
     end`;
-  const row = {
+  const values = {
     payload: "waiting.payload",
     priority: "waiting.priority",
     max_attempts: "waiting.max_attempts",
-    available_at: isLimited
-      ? `(select ${availableAt(shape, "due.at", "waiting.fair_key")} from (select ${due} as at) as due)`
-      : due,
-    ...(isLimited && { fair_key: "waiting.fair_key" }),
     trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
     ...more,
   };
+  const assignments = [
+    ...Object.entries(values).map(([column, value]) => `${column} = ${value}`),
+    debounceTo(due, shape.includes("far")),
+    // The replaced job may be older than the queue's `perKey`.
+    ...(shape.includes("limited") ? ["fair_key = waiting.fair_key", CHECK_LINE] : []),
+  ];
   return `
   replaced as (
     update {jobs} as job
-    set (${Object.keys(row).join(", ")}) = row(${Object.values(row).join(", ")})
+    set ${assignments.join(", ")}
     from waiting
     where job.id = job_id and job.id = any(array(select job_id from waiting))${condition}
-    returning job.id, place, job.queue, job.name, job.ordering_key, ${wasDue} as due_at
+    returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
   )`;
 }

@@ -1,4 +1,5 @@
 import { isHolder } from "../../row/states.js";
+import { TO_CANCELLED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
 import { wakeForKeysOf } from "../ordering/unblock-heads.js";
@@ -23,20 +24,6 @@ import {
  */
 export type CancelAnswer = "cancelled" | "requested" | "ended" | "busy" | "missing";
 
-/** Whether no worker may write for the job: it waits, it has failed, or its worker has lost it. */
-const isFree = `(job.status <> 'running' or job.lease_until <= statement_timestamp())`;
-
-/** The assignments that cancel `job`, or ask its worker to end it. */
-export const CANCEL = `
-  cancel_requested_at = coalesce(job.cancel_requested_at, statement_timestamp()),
-  status = case when ${isFree} then 'cancelled' else job.status end,
-  outcome = case when ${isFree} then 'cancelled' end,
-  finished_at = case when ${isFree} then statement_timestamp() end,
-  lease_until = case when ${isFree} then null else job.lease_until end,
-  -- If the worker was lost, its lease version ends too, as when another worker takes the job
-  -- over.
-  lease_version = job.lease_version + (${isFree} and job.status = 'running')::int`;
-
 /** Has workers search for the jobs that have waited for these. Several steps may wait for one job, and its row names only one. */
 const tellOfChildren = `(
   select count(pg_notify('{channel}', '${CHILD_CANCELLED}')) from (select from {workers} where ${IS_ALIVE} limit 1) as worker
@@ -47,7 +34,7 @@ const text = `
   with ${lockedItems(`(finished_at is null or ${isHolder()})`)},
   changed as (
     update {jobs} as job
-    set ${CANCEL}
+    set ${TO_CANCELLED}
     where id = any(array(select job_id from item where job_id is not null))
     returning id, status, queue, name, ordering_key, parent_id
   )

@@ -1,4 +1,4 @@
-import type { Executor, Value } from "../../drizzle/executor.js";
+import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList, readIntegers } from "../list-literals.js";
 import { template } from "../template.js";
@@ -42,15 +42,13 @@ export type JobChange<A> = (executor: Executor, request: ChangeRequest) => Promi
 /**
  * A CTE that locks the jobs of `ids` that fit, without waiting. An item that does not fit or could
  * not be locked has no `job_id`.
- *
- * @param hasSteps Tells of the job at hand whether its steps have to change with it.
  */
-export const lockedItems = (fits: string, hasSteps = "false"): string => `
+export const lockedItems = (fits: string): string => `
   item as materialized (
-    select given.id, job.id as job_id, job.has_steps
+    select given.id, job.id as job_id
     from unnest($ids::text::bigint[]) as given(id)
     left join lateral (
-      select id, ${hasSteps} as has_steps from {jobs} where id = given.id and ${fits}
+      select id from {jobs} where id = given.id and ${fits}
       -- Does not wait for a worker's statement that is changing the row.
       for no key update skip locked
     ) as job on true
@@ -70,20 +68,16 @@ export const ownTransaction = `case when $in_transaction::boolean then pg_curren
 /**
  * Prepares a statement whose answer has the columns `id`, `answer` and `transaction`, and maybe
  * `parents`.
- *
- * @param more Values that the statement needs beside those of the request.
  */
 export function jobChange<A extends string>(
   name: string,
   text: string,
   tables: TableNames,
-  more: Readonly<Record<string, Value>> = {},
 ): JobChange<A> {
   const prepared = template(name, text, tables);
   return async (executor, { ids, isInTransaction, transaction }) => {
     const rows = await executor.run(
       prepared.bind({
-        ...more,
         ids: integerList(ids),
         in_transaction: isInTransaction,
         transaction,

@@ -1,6 +1,7 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isDueLater } from "../../row/states.js";
+import { dueAt } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { dueTime, inTimeOf } from "../key-time.js";
 import { integerList } from "../list-literals.js";
 import { template } from "../template.js";
 
@@ -10,11 +11,11 @@ const text = `
     -- The version must be the same: a job that was claimed since may have been snoozed.
     join unnest($ids::text::bigint[], $versions::text::int[]) with ordinality as given (id, version, place)
       on job.id = given.id and job.lease_version = given.version
-    where finished_at is null and status = 'queued' and ${dueTime()} > statement_timestamp()
+    where finished_at is null and status = 'queued' and ${isDueLater()}
     for no key update of job skip locked
   )
   update {jobs} as job
-  set available_at = ${inTimeOf("job.", "(statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond')")}
+  set ${dueAt("statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond'")}
   from later where job.id = later.id
   returning job.id`;
 

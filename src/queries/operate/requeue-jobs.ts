@@ -1,14 +1,14 @@
 import type { Executor, Value } from "../../drizzle/executor.js";
 import { mayRead } from "../../row/installed.js";
+import { isDue } from "../../row/states.js";
+import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
-import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
-import { BLOCKED, firstOf, keepsOutNewHeads } from "../ordering/ordering.js";
+import { firstOf, keepsOutNewHeads } from "../ordering/ordering.js";
 import { tellOfCancels } from "../settle/cancel-follow-ups.js";
 import { hasRestarted, messagesSince, startValue, withTaken } from "../steps/taken-messages.js";
 import { type Template, template } from "../template.js";
-import { CANCEL } from "./cancel-jobs.js";
 import { lockedItems } from "./change-jobs.js";
 import { outdatedParts } from "./outdated-jobs.js";
 
@@ -136,7 +136,7 @@ const places = `
       for no key update skip locked
     ) is not null as is_locked
     from ordered cross join lateral (
-      ${firstOf("ordered.queue", "ordered.ordering_key", 0, `id, sequence_number, started_at, ${dueTime()} <= statement_timestamp() as is_due`)}
+      ${firstOf("ordered.queue", "ordered.ordering_key", 0, `id, sequence_number, started_at, ${isDue()} as is_due`)}
     ) as head
     where head.started_at is null and coalesce(
       (ordered.sequence_number, ordered.id) < (head.sequence_number, head.id), ordered.id < head.id
@@ -171,17 +171,12 @@ const newParent = "((select by_id from parent_of) ->> job.id::text)::bigint";
 const jobChanges = `
   requeued as (
     update {jobs} as job
-    -- The lease version stays: the next claim raises it, and no worker writes for a job that is not
-    -- running. The errors stay too, as part of the job's history.
-    set status = 'queued', outcome = null, finished_at = null, available_at = ${inTimeOf("job.", "statement_timestamp()")},
-      -- Another job of its key may be open, so a worker unblocks this job when its turn has come.
-      blockers = case when ordering_key is null then 0 else ${BLOCKED} end, parent_id = ${newParent},
-      attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null
+    set ${TO_REQUEUED}, parent_id = ${newParent}
     where id = any(array(${idsOf(RUN_AGAIN)}))
     returning queue, name
   ),
   replaced as (
-    update {jobs} as job set ${CANCEL}, replaced_at = statement_timestamp(), idempotency_key = null
+    update {jobs} as job set ${TO_CANCELLED}, replaced_at = statement_timestamp(), idempotency_key = null
     where id = any(array(${idsOf("'replace'")}))
     returning queue, name, ordering_key
   ),
@@ -191,8 +186,8 @@ const jobChanges = `
   -- One update for all that stay open, since a statement changes a row only once.
   moved as (
     update {jobs} as job
-    set blockers = case when id in (select id from overtaken) then ${BLOCKED} else blockers end,
-      available_at = case when id in (${idsOf("'wake'")}) then ${inTimeWithSteps("job.", "statement_timestamp()")} else available_at end,
+    set ${block("id in (select id from overtaken)")},
+      ${dueAt("statement_timestamp()", "null", `id in (${idsOf("'wake'")})`)},
       parent_id = case when id in (${idsOf("'keep'")}) then ${newParent} else parent_id end
     where finished_at is null and id = any(array(
       select id from overtaken union ${idsOf("'wake', 'keep'")} except ${idsOf("'replace'")}

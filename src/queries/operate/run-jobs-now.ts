@@ -1,10 +1,15 @@
+import { dueAt } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
-import { dueTime, inTimeOf } from "../key-time.js";
 import { isUnreadable } from "../settle/unreadable-payloads.js";
-import { IS_SLEEP, sleepsEnded } from "../steps/end-sleeps.js";
-import { isChanged, type JobChange, lockedItems, ownTransaction } from "./change-jobs.js";
-import { changeWithSteps, hasSteps, type StepsShape } from "./change-with-steps.js";
+import { IS_SLEEP, isQueuedForWaits, sleepsEnded } from "../steps/open-waits.js";
+import {
+  isChanged,
+  type JobChange,
+  jobChange,
+  lockedItems,
+  ownTransaction,
+} from "./change-jobs.js";
 
 /**
  * The answer to "run now":
@@ -20,41 +25,31 @@ import { changeWithSteps, hasSteps, type StepsShape } from "./change-with-steps.
  */
 export type RunNowAnswer = "due" | "blocked" | "waits" | "running" | "ended" | "busy" | "missing";
 
-/**
- * The jobs of `item` that wait for no time of their own, but for a message or for other jobs: they
- * are due when the first of these waits times out, or in a hundred years.
- */
+/** The jobs of `chosen` that wait for no sleep or pause, but only for messages or for other jobs. */
 const waiting = `
   waiting as materialized (
-    select job.id
+    select wait.job_id as id
     from (
-      select job_id, min(due_at) as due_at from {steps}
-      where job_id = any(array(select job_id from item)) and ended_at is null
+      select job_id from {steps} where job_id = any(array(select id from chosen)) and ended_at is null
       group by job_id having not bool_or(${IS_SLEEP})
     ) as wait
-    cross join lateral (select id, ${dueTime()} as due_at from {jobs} where id = wait.job_id limit 1) as job
-    where job.due_at > statement_timestamp()
-      and case when wait.due_at is null then job.due_at > statement_timestamp() + interval '50 years' else job.due_at = wait.due_at end
+    where (select ${isQueuedForWaits("job")} from {jobs} as job where id = wait.job_id limit 1)
   )`;
 
-const text = ({ mayChange, answer, hasSteps: isOfSteps }: StepsShape): string => `
-  with ${lockedItems("finished_at is null and status = 'queued'", hasSteps)},
-  ${isOfSteps ? `${waiting},` : ""}
-  chosen as materialized (select job_id as id from item where job_id is not null and ${mayChange}),
-  ${isOfSteps ? `woken_up as (${sleepsEnded("select id from chosen")}),` : ""}
+const text = `
+  with ${lockedItems("finished_at is null and status = 'queued'")},
+  chosen as materialized (select job_id as id from item where job_id is not null),
+  ${waiting},
+  woken_up as (${sleepsEnded("select id from chosen")}),
   changed as (
     update {jobs} as job
     -- A job that workers could not read is due already. With a new time, all workers try it again.
-    set available_at = ${inTimeOf(
-      "job.",
-      `(case when ${isUnreadable} then statement_timestamp() else least(${dueTime("job.")}, statement_timestamp()) end)`,
-    )}
+    set ${dueAt(`case when ${isUnreadable} then statement_timestamp() else least(available_at, statement_timestamp()) end`)}
     where id = any(array(select id from chosen))
     returning id, queue, name, blockers
   )
   select item.id::text as id, coalesce(
-    ${answer},
-    ${isOfSteps ? "case when item.id in (select id from waiting) then 'waits' end," : ""}
+    case when item.id in (select id from waiting) then 'waits' end,
     case when ${isChanged("blockers = 0")} then 'due' when ${isChanged("blockers <> 0")} then 'blocked' end,
     (select case when finished_at is not null then 'ended' when status = 'running' then 'running' else 'busy' end
       from {jobs} where id = item.id limit 1),
@@ -65,4 +60,4 @@ const text = ({ mayChange, answer, hasSteps: isOfSteps }: StepsShape): string =>
 
 /** Makes waiting jobs due now, ends their sleeps and pauses, and wakes idle workers. Waits for no lock. */
 export const runJobsNow = (tables: TableNames): JobChange<RunNowAnswer> =>
-  changeWithSteps("run_jobs_now", text, tables);
+  jobChange("run_jobs_now", text, tables);

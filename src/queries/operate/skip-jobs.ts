@@ -1,4 +1,5 @@
-import { BLOCKED, isHolder } from "../../row/states.js";
+import { isHolder } from "../../row/states.js";
+import { block } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeForKeysOf } from "../ordering/unblock-heads.js";
 import {
@@ -23,7 +24,7 @@ const text = `
   with ${lockedItems(isHolder())},
   changed as (
     -- holds_key stays: if the job is requeued and fails again, it holds its key again.
-    update {jobs} set blockers = ${BLOCKED}
+    update {jobs} set ${block()}
     where id = any(array(select job_id from item where job_id is not null))
     returning id, queue, name, ordering_key
   )

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { block, TO_QUEUED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, fenceOfList, listValues } from "../fence.js";
 import { isOwnStep } from "../steps/left-over.js";
@@ -35,11 +36,8 @@ const text = `
   ),
   put_back as (
     update {jobs}
-    set blockers = ${BLOCKED}, attempts = attempts - 1, lease_until = null, locked_by = null,
-      started_at = case when attempts > 1 then started_at end,
-      status = case when cancel_requested_at is null then 'queued' else 'cancelled' end,
-      outcome = case when cancel_requested_at is not null then 'cancelled' end,
-      finished_at = case when cancel_requested_at is not null then statement_timestamp() end
+    set ${TO_QUEUED}, ${block()},
+      attempts = attempts - 1, started_at = case when attempts > 1 then started_at end
     where id = any(array(select id from checked where not may_start))
       and status = 'running' and ${isClaimed}
     returning id, status

@@ -98,16 +98,3 @@ export const blockersOf = (queue: string, key: string): string => `
     when ${countedHeadLock(queue, key)} then 0
     else ${BLOCKED}
   end`;
-
-/**
- * If another job has become the head since the statement began, nothing is inserted. The next
- * statement sees that job.
- */
-export const KEEP_HEAD =
-  "on conflict (queue, ordering_key) where ordering_key is not null and finished_at is null and blockers = 0 do nothing";
-
-/**
- * The same for jobs that may also have an idempotency key. PostgreSQL lets a statement name only
- * one index.
- */
-export const KEEP_BOTH = "on conflict do nothing";

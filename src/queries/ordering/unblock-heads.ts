@@ -1,8 +1,8 @@
 import type { Executor, Row, Value } from "../../drizzle/executor.js";
+import { unblock } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type ClaimPair, pairValues, requestedPairs } from "../claim/claim-request.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
-import { inTimeOf, isInKeyTime } from "../key-time.js";
 import { textList } from "../list-literals.js";
 import type { DuePiece } from "../next-due.js";
 import { template } from "../template.js";
@@ -51,8 +51,8 @@ export interface KeySearch {
  *
  * If this worker does not serve the job, it knows no scan position, and counts from the beginning.
  */
-const line = `
-  line as materialized (
+const places = `
+  places as materialized (
     select place.queue, place.priority, place.is_served, (
       select available_at from {jobs} as job
       where job.queue = place.queue and job.priority = place.priority and finished_at is null and blockers = 0
@@ -68,6 +68,12 @@ const line = `
       where locked.id is not null
     ) as place
   )`;
+
+/** The time that gives `job` its place. With fewer than `in_front` due jobs, it goes behind them. */
+const PLACE_OF_JOB = `coalesce((
+  select due_at from places
+  where places.queue = job.queue and places.priority = job.priority and is_served = (job.name = any($names::text::text[]))
+), statement_timestamp())`;
 
 /**
  * SQL for the job that is to become the head of each key that has none, with the columns `queue`, `key` and `id`.
@@ -99,7 +105,7 @@ export const wakeForKeysOf = (jobs: string): string =>
  *
  * The CTE `given` has the columns `queue` and `key`.
  */
-const unblock = (hasRules: boolean): string => `
+const unblockParts = (hasRules: boolean): string => `
   ${requestedPairs},
   next as materialized (${nextHeads("given", hasRules)}),
   -- Only the first blocked job may be unblocked. If its row is locked, no later job may overtake
@@ -115,16 +121,10 @@ const unblock = (hasRules: boolean): string => `
       for no key update skip locked
     ) as job on true
   ),
-  ${line},
+  ${places},
   freed as (
     update {jobs} as job
-    -- With a limit key it has a place among the jobs of that, and no scan position passes it.
-    set blockers = 0, available_at = case when ${isInKeyTime("job.")} then available_at else greatest(available_at, ${inTimeOf(
-      "job.",
-      `coalesce(
-      (select due_at from line where line.queue = job.queue and line.priority = job.priority
-        and is_served = (job.name = any($names::text::text[]))), statement_timestamp())`,
-    )}) end
+    set ${unblock(PLACE_OF_JOB)}
     where id = any(array(select id from locked where id is not null))
     returning queue, name
   ),
@@ -140,7 +140,7 @@ const ofKeys = (hasRules: boolean): string => `
   with given as materialized (
     select queue, key, place
     from unnest($key_queues::text::text[], $keys::text::text[]) with ordinality as given (queue, key, place)
-  ), ${unblock(hasRules)}
+  ), ${unblockParts(hasRules)}
   select count(freed.*) as freed, (
     select string_agg(place::text, ',') from given
     where (queue, key) in (select queue, key from locked where id is null)
@@ -166,7 +166,7 @@ export const keysWithBlockedJobs = (limit: string, afterQueue = "''", afterKey =
 
 const ofSearch = (hasRules: boolean): string => `
   with given as materialized (${keysWithBlockedJobs("$limit::int", "$after_queue::text", "$after_key::text")}),
-  ${unblock(hasRules)}
+  ${unblockParts(hasRules)}
   select count(freed.*) as freed, (select count(*) from given) as seen,
     (select count(*) from locked where id is null) as held, (
     select json_build_array(queue, key) from given offset $limit::int - 1

@@ -3,7 +3,6 @@ import { mayRead } from "../../row/installed.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { composer } from "../compose.js";
 import { IS_ALIVE, type NewJob } from "../enqueue/enqueue-parts.js";
-import { mayHaveSteps } from "../key-time.js";
 import { integerList, textList } from "../list-literals.js";
 import type { DuePiece } from "../next-due.js";
 import { withoutJit } from "../operate/without-jit.js";
@@ -130,7 +129,7 @@ const FOUND = `json_build_object(
   'id', id, 'version', xmin::text, 'name', name, 'payload', payload, 'traceContext', trace_context::text,
   'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null,
   -- A worker whose jobs take no steps may have no privilege on their table.
-  'mayHaveSteps', ${mayHaveSteps()} and has_table_privilege($steps_table::text, 'select')
+  'mayHaveSteps', lease_version > 0 and has_table_privilege($steps_table::text, 'select')
 ) as job`;
 
 const findText = `

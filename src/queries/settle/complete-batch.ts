@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, listValues } from "../fence.js";
@@ -30,7 +31,7 @@ const stored = `,
 const textOf = (isFull: boolean): string => `
   with completed as (
     update {jobs} as job
-    set status = 'done', outcome = 'done', finished_at = statement_timestamp(), lease_until = null, locked_by = null
+    set ${toDone()}
       ${isFull ? stored : ""}
     where ${IN_BATCH} and status = 'running'
       and lease_until > statement_timestamp()

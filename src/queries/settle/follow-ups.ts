@@ -1,5 +1,5 @@
+import { fieldsOf, type Shape, shapeOfJobs } from "../../row/insert.js";
 import { milliseconds, type NewJob } from "../enqueue/enqueue-parts.js";
-import { fieldsOf, type Shape, shapeOfJobs } from "../enqueue/insert.js";
 import { insertRowsParts } from "../enqueue/insert-rows.js";
 import type { Said } from "../said.js";
 

@@ -1,5 +1,6 @@
 import type { Executor, Statement } from "../../drizzle/executor.js";
 import { serverMessage } from "../../drizzle/sql-errors.js";
+import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../fence.js";
@@ -38,7 +39,7 @@ export interface Guard {
 
 const completeWith = (values: string): string => `
   update {jobs} as job
-  set status = 'done', outcome = 'done', finished_at = statement_timestamp(), lease_until = null, locked_by = null${values}
+  set ${toDone()}${values}
   where id = $id::bigint and ${FENCE} and status = 'running'
     and lease_until > statement_timestamp()`;
 const complete = completeWith(

@@ -1,9 +1,17 @@
+import type { Shape } from "../../row/insert.js";
+import {
+  countExpiredLease,
+  dueAt,
+  endAttempt,
+  TO_QUEUED,
+  toDone,
+  toWaiting,
+} from "../../row/transitions.js";
 import type { StoredProgress } from "../../tables/progress.js";
 import type { NewJob } from "../enqueue/enqueue-parts.js";
-import type { Shape } from "../enqueue/insert.js";
 import { type Attempt, fenceOfList } from "../fence.js";
 import { journaledColumns, writeJournal } from "../journal/write-journal.js";
-import { dueTime, inTimeOf, inTimeWithSteps } from "../key-time.js";
+import { firstWaitEnds, firstWaitIsFor } from "../steps/open-waits.js";
 import { restartParts } from "../steps/taken-messages.js";
 import { attemptFacts, boundedHistory } from "./bounded-history.js";
 import { followUpParts } from "./follow-ups.js";
@@ -77,9 +85,6 @@ export interface SettleItem extends Attempt {
   readonly journalWorker?: string | undefined;
 }
 
-/** What a job waits for that waits for no time: somebody wakes it. */
-const FOR_EVER = "interval '100 years'";
-
 /** What a settling statement is composed of: it holds a part for each way that occurs in its items. */
 export interface SettleShape {
   readonly ways: readonly SettleWay[];
@@ -144,19 +149,13 @@ const withProgress = (keepsProgress: boolean): string =>
 /** The row of a job that is removed never had its result. */
 const keyColumnsWithResult = `name, idempotency_key, input_hash, ${newResult} as result, status`;
 
-/** Whoever asks for a job's end has it, whether or not its worker has noticed: it is neither tried again nor failed. */
-const endStatus = `
-  case when job.cancel_requested_at is not null and ${ownText("status")} in ('queued', 'failed') then 'cancelled'
-    else ${ownText("status")} end`;
+const delayMs = `${ownText("delayMs")}::bigint`;
 
-/** A job whose run ends without an error is queued again, unless somebody has asked for its end. */
-const queuedOrCancelled = `
-  status = case when cancel_requested_at is null then 'queued' else 'cancelled' end,
-  outcome = case when cancel_requested_at is not null then 'cancelled' end,
-  finished_at = case when cancel_requested_at is not null then statement_timestamp() end`;
+/** An attempt that puts its job off without an error has snoozed it. */
+const delayReason = `case when ${own("error")} is null then 'snooze' else 'retry' end`;
 
 /** A job that is cancelled in place of its restart stays as its last round has left it. */
-const unlessCancelled = (column: string, value: string): string =>
+const forNextRound = (column: string, value: string): string =>
   `${column} = case when cancel_requested_at is null then ${value} else ${column} end`;
 
 const writes = ({
@@ -166,35 +165,21 @@ const writes = ({
 }: SettleShape): Readonly<Record<SettleWay, string>> => ({
   complete: `
     update only {jobs} as job
-    set status = 'done', outcome = 'done', finished_at = statement_timestamp(), lease_until = null,
-      locked_by = ${keepsJournal ? "locked_by" : "null"}${keepsResults ? `, result = ${newResult}` : ""}${withProgress(keepsProgress)}
+    set ${toDone(keepsJournal)}${keepsResults ? `, result = ${newResult}` : ""}${withProgress(keepsProgress)}
     where ${locked("complete")}`,
   remove: `delete from only {jobs} as job where ${locked("remove")}`,
   discard: `delete from only {jobs} as job where ${locked("discard")}`,
-  // Whoever has ended what it waits for has made it due since it started: then it stays due.
   wait: `
     update only {jobs} as job
-    set ${queuedOrCancelled},
-      available_at = case
-        when ${dueTime()} > started_at then ${inTimeWithSteps("", "statement_timestamp()")}
-        else ${inTimeWithSteps(
-          "",
-          `coalesce(
-          (select min(due_at) from {steps} where job_id = job.id and ended_at is null), statement_timestamp() + ${FOR_EVER}
-        )`,
-        )}
-      end,
-      attempts = greatest(attempts - 1, 0), lease_until = null, locked_by = null${withProgress(keepsProgress)}
+    set ${toWaiting(firstWaitEnds("job"), firstWaitIsFor("job"))}${withProgress(keepsProgress)}
     where ${locked("wait")}`,
   // It goes behind the due jobs. Its keys and the hash of its input stay those of the enqueue.
   // A cancelled job keeps the payload of the round that has run.
   restart: `
     update only {jobs} as job
-    set ${queuedOrCancelled},
-      ${unlessCancelled("payload", own("payload"))}, ${unlessCancelled("payload_version", "1")},
-      ${unlessCancelled("attempts", "0")}, ${unlessCancelled("expired_leases", "0")},
-      available_at = ${inTimeWithSteps("", "statement_timestamp()")},
-      lease_until = null, locked_by = null${withProgress(keepsProgress)}
+    set ${TO_QUEUED}, ${dueAt("statement_timestamp()")},
+      ${forNextRound("payload", own("payload"))}, ${forNextRound("payload_version", "1")},
+      ${forNextRound("attempts", "0")}, ${forNextRound("expired_leases", "0")}${withProgress(keepsProgress)}
     where ${locked("restart")}`,
   leave: `
     update only {jobs} as job
@@ -202,13 +187,10 @@ const writes = ({
     where ${locked("leave")}`,
   end: `
     update only {jobs} as job
-    set status = ${endStatus},
-      outcome = nullif(${endStatus}, 'queued'),
-      finished_at = case when ${endStatus} <> 'queued' then statement_timestamp() end,
-      available_at = coalesce(${inTimeOf("", `(statement_timestamp() + interval '1 millisecond' * ${ownText("delayMs")}::bigint)`)}, available_at),
+    set ${endAttempt(ownText("status"), keepsJournal)},
+      ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${delayMs}`, delayReason, `${delayMs} is not null`)},
       attempts = attempts - (${own("isUncounted")} is not null)::int,
-      expired_leases = least(expired_leases + (${own("hasLostLease")} is not null)::int, 32767),
-      lease_until = null, locked_by = ${keepsJournal ? `case when ${endStatus} <> 'queued' then locked_by end` : "null"},
+      ${countExpiredLease(`${own("hasLostLease")} is not null`)},
       last_error = coalesce(${ownText("errorLine")}, last_error),
       error_history = case when ${own("error")} is null then error_history
         else ${boundedHistory} || (${own("error")} || ${attemptFacts}) end${withProgress(keepsProgress)}

@@ -1,4 +1,4 @@
-import { dueFromNow } from "../key-time.js";
+import { dueAt, endAttempt, unlessCancelled } from "../../row/transitions.js";
 import type { DuePiece } from "../next-due.js";
 import { attemptFacts } from "./bounded-history.js";
 
@@ -50,13 +50,9 @@ export const notJustTried = (
 ): string => ` and (${isUnreadable} and ${entry} -> 'triedBy' @> to_jsonb(${shortId("$worker")})
   and ${dueTime} > statement_timestamp() - interval '${STAYS_AWAY_MS} milliseconds') is not true`;
 
-/** By the job's own time. The entry in its errors holds the same. */
-const dueNow = dueFromNow();
-
-/** Queued again, unless somebody has asked for its end, or the time is over. */
+/** Queued again, unless the payload came from SQL or the time is over. */
 const status = `
-  case when cancel_requested_at is not null then 'cancelled'
-    when ${isUnchecked} then 'failed'
+  case when ${isUnchecked} then 'failed'
     when ${unreadableSince} <= statement_timestamp() - interval '${UNREADABLE_FOR_MS} milliseconds' then 'failed'
     else 'queued' end`;
 
@@ -76,15 +72,11 @@ const triedBy = `
  * @param error What the worker says, as jsonb; `errorLine`: the same in a line of text.
  */
 export const leftToOthers = (history: string, error: string, errorLine: string): string => `
-  status = ${status},
-  outcome = nullif(${status}, 'queued'),
-  finished_at = case when ${status} <> 'queued' then statement_timestamp() end,
-  available_at = ${dueNow},
-  attempts = attempts - (${status} <> 'failed')::int,
-  lease_until = null, locked_by = null, last_error = ${errorLine},
+  ${endAttempt(status)}, ${dueAt("statement_timestamp()")},
+  attempts = attempts - (${unlessCancelled(status)} <> 'failed')::int, last_error = ${errorLine},
   error_history = case when ${isUnreadable} then error_history - -1 else ${history} end
     || (case when ${isUnreadable} then ${entry} else ${error} || ${attemptFacts} end
-    || jsonb_build_object('dueAt', extract(epoch from ${dueNow}), 'triedBy', ${triedBy}))`;
+    || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${triedBy}))`;
 
 /**
  * The lines of `part`, which holds such jobs, for which workers are to be woken: all that wait, once for each job. Of two at

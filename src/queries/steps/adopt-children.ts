@@ -3,7 +3,6 @@ import type { StepChildren } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
 import { integerList } from "../list-literals.js";
-import { inStepTime, STEP_TIME_BEGINS } from "../step-time.js";
 import { template } from "../template.js";
 
 /** The jobs that a step has enqueued, in one queue. */
@@ -40,10 +39,7 @@ const text = `
     ) as job
   ),
   adopted as (
-    update {jobs} set parent_id = $id::bigint,
-      -- Like any child it leaves the sight of workers without steps, which may not keep its result.
-      available_at = case when status = 'queued' and available_at < ${STEP_TIME_BEGINS}
-        then ${inStepTime("greatest(available_at, statement_timestamp())")} else available_at end
+    update {jobs} set parent_id = $id::bigint
     where id = any(array(select id from found))
   )
   select ${wakeFor(`

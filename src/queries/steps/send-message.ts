@@ -1,6 +1,6 @@
+import { NOTE_FIRST_SENT } from "../../row/insert.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
-import { NOTE_FIRST_SENT } from "../enqueue/insert.js";
 import { type Template, template } from "../template.js";
 
 /** The payload of a notification that is for every worker: a message was sent. */

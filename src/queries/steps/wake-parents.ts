@@ -1,12 +1,13 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { WAKE } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
-import { dueTime, inTimeWithSteps } from "../key-time.js";
 import { integerList, readIntegers } from "../list-literals.js";
 import type { DuePiece } from "../next-due.js";
 import { template } from "../template.js";
 import { isOwnStep } from "./left-over.js";
 import { openChildOf, openJobsOf } from "./open-children.js";
+import { isQueuedForWaits } from "./open-waits.js";
 
 /** The payload of a notification that is for every worker: a job was cancelled that a step may wait for. */
 export const CHILD_CANCELLED = "children";
@@ -15,8 +16,7 @@ export const CHILD_CANCELLED = "children";
  * Invariant: whoever ends what a job waits for wakes the job after that is committed. Inside of the same statement
  * two workers that end the last two children at once would each see the other one's as open.
  *
- * Waking makes the job due now, also while it still runs: when it then ends its run to wait, it finds that it is due later than it
- * started, and stays due. So nothing can fall between the two.
+ * A job that still runs is woken too, and stays due when it then ends its run to wait. So nothing can fall between the two.
  *
  * A job whose row is locked is left out, and has to be woken later: {@link isLeftOut} tells.
  *
@@ -30,7 +30,7 @@ export const wakeJobs = (jobIds: string): string => `
   ),
   woken as (
     update {jobs} as job
-    set available_at = ${inTimeWithSteps("job.", "greatest(clock_timestamp(), started_at + interval '1 microsecond')")}
+    set ${WAKE}
     where id in (select id from sleeping)
     returning queue, name
   )`;
@@ -75,20 +75,15 @@ export const WAITS_FOR_JOBS =
   "select id, job_id, job_created_at, started_at, ended_at, children from {steps} where children is not null and ended_at is null";
 
 /**
- * Whether the job `parent` is queued for its waits: it is due when the first of them times out, or never. A job that waits
- * for a retry or was snoozed keeps its time. It may not reach its steps in the next run, and would be woken again and again.
+ * Whether all jobs have ended that `step` of {@link WAITS_FOR_JOBS} waits for, and nobody has woken its job.
+ *
+ * A job that waits for a retry or was snoozed keeps its time. It may not reach its steps in the next run, and would be
+ * woken again and again.
  */
-const isQueuedForWaits = `
-  status = 'queued' and ${dueTime("parent.")} > statement_timestamp() and (
-    ${dueTime("parent.")} > statement_timestamp() + interval '50 years'
-    or ${dueTime("parent.")} = (select min(due_at) from {steps} where job_id = parent.id and ended_at is null)
-  )`;
-
-/** Whether all jobs have ended that `step` of {@link WAITS_FOR_JOBS} waits for, and nobody has woken its job. */
 export const IS_FORGOTTEN = `
   case
     when (${openChildOf("step")}) is not null then false
-    when (select ${isQueuedForWaits} from {jobs} as parent where id = step.job_id limit 1) is not true then false
+    when (select ${isQueuedForWaits("parent")} from {jobs} as parent where id = step.job_id limit 1) is not true then false
     when not ${isOwnStep("step")} then false
     -- Another step may be the parent of the last open one: whoever ends that wakes only the other.
     else (select id from (${openJobsOf("step")}) as open limit 1) is null
@@ -127,8 +122,8 @@ const searchText = `
   from (${countWoken}) as counted`;
 
 /**
- * Wakes the jobs that nobody has woken: their children were ended by a worker that was lost right after that, by
- * one of a version without steps, by an operator, or were deleted.
+ * Wakes the jobs that nobody has woken: their children were ended by a worker that was lost right after that or by
+ * an operator, or were deleted.
  *
  * @returns A function that answers where the next call goes on; null after the last one.
  */

@@ -2,8 +2,6 @@ import type { Executor, Row, Value } from "../../drizzle/executor.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../fence.js";
-import { mayHaveSteps } from "../key-time.js";
-import { inStepTime } from "../step-time.js";
 import { template } from "../template.js";
 import { openChildOf } from "./open-children.js";
 import { UNHEARD_MESSAGES } from "./taken-messages.js";
@@ -58,17 +56,16 @@ const held = (columns: string): string => `
  * Invariant: a step is written by the attempt that holds the job, or not at all. The row of the job is locked
  * until the step is committed, so no other worker can take the job in between.
  *
- * With its first step a job goes over to step time, unless it is in key time. Each step gives it all its attempts again, since they
- * count what fails without any progress.
+ * Each step gives the job all its attempts again, since they count what fails without any progress.
  */
 export const heldForStep = (isProgress = "true"): string => `
   held as materialized (
-    ${held(`id, created_at, attempts > 1 or expired_leases > 0 or not ${mayHaveSteps()} as has_news`)}
+    ${held("id, created_at, attempts > 1 or expired_leases > 0 as has_failures")}
   ),
   progressed as (
     update {jobs} as job
-    set attempts = 1, expired_leases = 0, available_at = case when ${mayHaveSteps()} then available_at else ${inStepTime("available_at")} end
-    where id in (select id from held where has_news) and ${isProgress}
+    set attempts = 1, expired_leases = 0
+    where id in (select id from held where has_failures) and ${isProgress}
   )`;
 
 const startedAt = "statement_timestamp() - $took_ms::float8 * interval '1 millisecond'";

@@ -1,15 +1,60 @@
-import { inKeyTime } from "../key-time.js";
-import { BLOCKED, KEEP_BOTH, KEEP_HEAD } from "../ordering/ordering.js";
-import { inStepTime } from "../step-time.js";
-import type { NewJob } from "./enqueue-parts.js";
+import { BLOCKED } from "./states.js";
+import { SHIFTED_YEARS, unshiftedAt } from "./transitions.js";
 
 /**
  * Every job gets its row by {@link insertSql}: a single one, those of a batch, a follow-up, and one
  * from the SQL function. So an option that has a line in {@link FIELDS} is stored on each of these ways.
  */
 
+/** A job to insert. It was checked, and its JSON is text. */
+export interface NewJob {
+  readonly name: string;
+  /** What the app calls it. A renamed job with an idempotency key is stored under its first `name`. */
+  readonly presentName?: string;
+  readonly queue: string;
+  readonly priority: number;
+  readonly maxAttempts: number;
+  /** ISO 8601. Null: the job starts `delayMs` after the time of the database. */
+  readonly runAt: string | null;
+  readonly delayMs: number;
+  readonly idempotencyKey: string | null;
+  readonly orderingKey: string | null;
+  /** True if it holds its ordering key once it has failed. */
+  readonly holdsKey: true | null;
+  readonly sequenceNumber: number | null;
+  /** Whether its queue has a limit for each key. */
+  readonly isPerKey?: boolean;
+  /** Null unless `isPerKey`. */
+  readonly limitKey: string | null;
+  /**
+   * How long a waiting job can be put off after it was enqueued, when this debounced job replaces
+   * it. Null if this job is not debounced.
+   */
+  readonly maxDelayMs: number | null;
+  /** JSON text. */
+  readonly payload: string;
+  /**
+   * JSON text of the caller's input, from which the input hash is made. Null if there is no
+   * idempotency key or the input equals `payload`.
+   */
+  readonly input: string | null;
+  /** JSON text that a tracer sets when the job is sent. Null for queues without a tracer. */
+  traceContext: string | null;
+  /** The id of the step that waits for the job, if it is a child. */
+  readonly parentId?: number;
+}
+
 /** What only some jobs have. */
-export type Feature = "debounced" | "ordered" | "keyed" | "ruled" | "limited" | "traced" | "child";
+export type Feature =
+  | "debounced"
+  | "ordered"
+  | "keyed"
+  | "ruled"
+  | "perKey"
+  | "limited"
+  | "far"
+  | "traced"
+  | "child";
 
 /**
  * The features of the jobs of one statement. An insert is planned at each call, so it names only the
@@ -22,7 +67,9 @@ const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   ordered: (job) => job.orderingKey !== null,
   keyed: (job) => job.idempotencyKey !== null,
   ruled: (job) => job.holdsKey !== null || job.sequenceNumber !== null,
+  perKey: (job) => job.isPerKey === true,
   limited: (job) => job.limitKey !== null,
+  far: ({ runAt }) => runAt !== null && runAt >= SHIFTED_YEARS.from && runAt < SHIFTED_YEARS.before,
   traced: (job) => job.traceContext !== null,
   child: (job) => job.parentId !== undefined,
 };
@@ -33,7 +80,7 @@ const FEATURES = Object.keys(HAS) as Shape;
 export const shapeOfJobs = (jobs: readonly NewJob[]): Shape =>
   FEATURES.filter((feature) => jobs.some(HAS[feature]));
 
-/** A property of a new job that is stored as it is. */
+/** A property of a new job, and the column that stores it. */
 export interface Field {
   readonly name: keyof NewJob;
   readonly column: string;
@@ -52,6 +99,8 @@ const FIELDS: readonly Field[] = [
   { name: "idempotencyKey", column: "idempotency_key", type: "text", feature: "keyed" },
   { name: "holdsKey", column: "holds_key", type: "boolean", feature: "ruled" },
   { name: "sequenceNumber", column: "sequence_number", type: "bigint", feature: "ruled" },
+  // No column of the table: `line_checked_at` follows from it.
+  { name: "isPerKey", column: "is_per_key", type: "boolean", feature: "perKey" },
   { name: "limitKey", column: "fair_key", type: "text", feature: "limited" },
   { name: "traceContext", column: "trace_context", type: "jsonb", feature: "traced" },
   { name: "parentId", column: "parent_id", type: "bigint", feature: "child" },
@@ -90,17 +139,23 @@ export interface Source {
 const KEEP_FIRST =
   "on conflict (name, idempotency_key) where idempotency_key is not null do nothing";
 
+/**
+ * If another job has become the head since the statement began, nothing is inserted. The next
+ * statement sees that job.
+ */
+const KEEP_HEAD =
+  "on conflict (queue, ordering_key) where ordering_key is not null and finished_at is null and blockers = 0 do nothing";
+
+/**
+ * The same for jobs that may also have an idempotency key. PostgreSQL lets a statement name only
+ * one index.
+ */
+const KEEP_BOTH = "on conflict do nothing";
+
 /** Inserts nothing where another transaction has just taken a key. */
 function onConflict(isKeyed: boolean, makesHeads: boolean): string {
   if (isKeyed) return makesHeads ? KEEP_BOTH : KEEP_FIRST;
   return makesHeads ? KEEP_HEAD : "";
-}
-
-/** SQL for the `available_at` of a job that is due at `dueAt`. A child is in step time, a job with a limit key in key time. */
-export function availableAt(shape: Shape, dueAt: string, limitKey: string): string {
-  const withoutKey = shape.includes("child") ? inStepTime(dueAt) : dueAt;
-  if (!shape.includes("limited")) return withoutKey;
-  return `case when ${limitKey} is null then ${withoutKey} else ${inKeyTime(dueAt)} end`;
 }
 
 /** A setting that lasts until its transaction ends: when that sent its first message. Empty or null otherwise. */
@@ -119,15 +174,16 @@ export const NOTE_FIRST_SENT = `set_config('${FIRST_SENT}', to_json(${CREATED_AT
 export function insertSql(shape: Shape, source: Source, returning: string): string {
   const { dueAt, hash, blockers, more, from } = source;
   const [isKeyed, isOrdered] = [shape.includes("keyed"), shape.includes("ordered")];
-  const given = Object.fromEntries(
+  const { is_per_key: isPerKey, ...given } = Object.fromEntries(
     fieldsOf(shape).map((field) => [field.column, source.read(field)]),
   );
   const row: Readonly<Record<string, string>> = {
     ...given,
-    available_at: availableAt(shape, dueAt, given["fair_key"] ?? "null"),
+    available_at: dueAt,
     created_at: CREATED_AT,
-    ...(shape.includes("limited") && {
-      line_checked_at: `case when ${given["fair_key"]} is not null then statement_timestamp() end`,
+    ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),
+    ...(isPerKey !== undefined && {
+      line_checked_at: `case when ${isPerKey} then statement_timestamp() end`,
     }),
     ...(isOrdered && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
