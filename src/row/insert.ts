@@ -1,5 +1,5 @@
 import { BLOCKED } from "./states.js";
-import { SHIFTED_YEARS, unshiftedAt } from "./transitions.js";
+import { lineCheckedAt, SHIFTED_YEARS, unshiftedAt } from "./transitions.js";
 
 /**
  * Every job gets its row by {@link insertSql}: a single one, those of a batch, a follow-up, and one
@@ -182,9 +182,7 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
     available_at: dueAt,
     created_at: CREATED_AT,
     ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),
-    ...(isPerKey !== undefined && {
-      line_checked_at: `case when ${isPerKey} then statement_timestamp() end`,
-    }),
+    ...(isPerKey !== undefined && { line_checked_at: lineCheckedAt(isPerKey) }),
     ...(isOrdered && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
     }),

@@ -147,6 +147,10 @@ export const unblock = (earliest: string): string => `
 /** Puts a job into the line of its limit key if it is due, and before that line otherwise. */
 export const CHECK_LINE = "line_checked_at = statement_timestamp()";
 
+/** The value of `line_checked_at` for a job that is enqueued. Only the jobs of a queue with `perKey` have one. */
+export const lineCheckedAt = (isPerKey: string): string =>
+  `case when ${isPerKey} then statement_timestamp() end`;
+
 /** The years in which 0.2.0 hides jobs. There, `unshifted_at` marks a due time as true. */
 export const SHIFTED_YEARS = { from: "2110", before: "2640" } as const;
 

@@ -183,7 +183,7 @@ const ENQUEUE: SqlFunction = {
 const replace = (shape: Shape): string => `
   with listed as (
     select 1 as place, $queue as queue, $name as name, $payload as payload, $priority as priority, $max_attempts as max_attempts,
-      $ordering_key as ordering_key, $limit_key as fair_key, new_due_at as due_at, $max_delay as max_delay
+      $ordering_key as ordering_key, is_per_key, $limit_key as fair_key, new_due_at as due_at, $max_delay as max_delay
   ),${waitingPart()},${replacedPart(shape, "", { payload_version: `${NEVER_CHECKED}`, trace_context: "null" })}
   select id into found_id from replaced;`;
 

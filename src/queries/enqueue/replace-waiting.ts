@@ -1,6 +1,7 @@
 import { type Shape } from "../../row/insert.js";
-import { CHECK_LINE, debounceTo } from "../../row/transitions.js";
-import { BLOCKED, firstOf, HAS_OLD_SNAPSHOT, lastWaitingOf } from "../ordering/ordering.js";
+import { BLOCKED } from "../../row/states.js";
+import { debounceTo, lineCheckedAt } from "../../row/transitions.js";
+import { firstOf, HAS_OLD_SNAPSHOT, lastWaitingOf } from "../ordering/ordering.js";
 
 /**
  * A debounced job replaces the waiting job of its ordering key if it can. The replaced row stays
@@ -60,13 +61,16 @@ export function replacedPart(
     priority: "waiting.priority",
     max_attempts: "waiting.max_attempts",
     trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
+    ...(shape.includes("limited") && {
+      fair_key: "waiting.fair_key",
+      // The replaced job may be older than the queue's `perKey`.
+      line_checked_at: lineCheckedAt("waiting.is_per_key"),
+    }),
     ...more,
   };
   const assignments = [
     ...Object.entries(values).map(([column, value]) => `${column} = ${value}`),
     debounceTo(due, shape.includes("far")),
-    // The replaced job may be older than the queue's `perKey`.
-    ...(shape.includes("limited") ? ["fair_key = waiting.fair_key", CHECK_LINE] : []),
   ];
   return `
   replaced as (

@@ -1,11 +1,12 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { BLOCKED } from "../../row/states.js";
 import { block, TO_QUEUED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, fenceOfList, listValues } from "../fence.js";
 import { isOwnStep } from "../steps/left-over.js";
 import { template } from "../template.js";
 import { holderOf, smallestOf } from "./order-rules.js";
-import { BLOCKED, firstOf } from "./ordering.js";
+import { firstOf } from "./ordering.js";
 
 const [queue, key] = ["job.queue", "job.ordering_key"];
 

@@ -1,3 +1,5 @@
+import { BLOCKED } from "../../row/states.js";
+
 /**
  * Jobs of one queue that share an ordering key run one after the other.
  *
@@ -5,12 +7,6 @@
  * index ensures that. The transaction that makes a job the head holds the key's advisory lock until
  * it ends. So no transaction has to wait in that index for another one.
  */
-
-/**
- * The value of `blockers` for a job that waits for an earlier job of its key. 0 means that it may
- * run.
- */
-export const BLOCKED = 1;
 
 /**
  * How many heads one transaction may make. Each holds an advisory lock, and the server has room for

@@ -1,4 +1,5 @@
 import type { Executor, Row, Value } from "../../drizzle/executor.js";
+import { BLOCKED } from "../../row/states.js";
 import { unblock } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type ClaimPair, pairValues, requestedPairs } from "../claim/claim-request.js";
@@ -7,7 +8,7 @@ import { textList } from "../list-literals.js";
 import type { DuePiece } from "../next-due.js";
 import { template } from "../template.js";
 import { nextByRules } from "./order-rules.js";
-import { BLOCKED, firstOf, headLock } from "./ordering.js";
+import { firstOf, headLock } from "./ordering.js";
 
 /** An ordering key of a queue. */
 export interface OrderingKey {

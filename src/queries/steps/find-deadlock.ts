@@ -1,8 +1,9 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { BLOCKED } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
-import { BLOCKED, firstOf } from "../ordering/ordering.js";
+import { firstOf } from "../ordering/ordering.js";
 import { template } from "../template.js";
 import { childIds } from "./child-ids.js";
 import { isOwnStep } from "./left-over.js";
