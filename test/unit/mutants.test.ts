@@ -1,7 +1,9 @@
 import { readFileSync } from "node:fs";
+import ts from "typescript";
 import { expect, test } from "vitest";
 import { BACKLOG_MUTANTS } from "../../tools/crash/mutants/backlog-mutants.js";
 import { BATCH_MUTANTS } from "../../tools/crash/mutants/batch-mutants.js";
+import { CONVERSION_MUTANTS } from "../../tools/crash/mutants/conversion-mutants.js";
 import { JOURNAL_MUTANTS } from "../../tools/crash/mutants/journal-mutants.js";
 import { LIMIT_ORDER_MUTANTS } from "../../tools/crash/mutants/limit-mutants.js";
 import { mutatedFiles } from "../../tools/crash/mutants/mutant.js";
@@ -22,14 +24,36 @@ const mutants = [
   ...STEP_POINT_MUTANTS,
   ...STEP_RACE_MUTANTS,
   ...BATCH_MUTANTS,
+  ...CONVERSION_MUTANTS,
   ...BACKLOG_MUTANTS,
   ...JOURNAL_MUTANTS,
   ...SCHEDULE_MUTANTS,
   ...LIMIT_ORDER_MUTANTS,
 ];
 
+const CANNOT_FIND_NAME = new Set([2304, 2552]);
+
+/** The names that a file uses, and neither declares nor imports. The globals are among them. */
+function freeNames(text: string): string[] {
+  const file = ts.createSourceFile("file.ts", text, ts.ScriptTarget.Latest);
+  const options = { noLib: true, noResolve: true, types: [] };
+  const host = { ...ts.createCompilerHost(options), getSourceFile: () => file };
+  return ts
+    .createProgram(["file.ts"], options, host)
+    .getSemanticDiagnostics(file)
+    .filter(({ code }) => CANNOT_FIND_NAME.has(code))
+    .map(({ start = 0, length = 0 }) => text.slice(start, start + length));
+}
+
 /** Whoever rewrites a text that a mutant replaces rewrites the mutant too, so that it seeds the same fault. */
 test.each(mutants)("the source holds each text once for the mutant: $name", (mutant) => {
-  const changed = [...mutatedFiles(mutant)];
-  expect(changed.some(([path, text]) => text !== readFileSync(path, "utf8"))).toBe(true);
+  for (const [path, text] of mutatedFiles(mutant)) {
+    const source = readFileSync(path, "utf8");
+    expect(text).not.toBe(source);
+    // A mutant that throws a `ReferenceError` would be seen, but not for its fault.
+    const known = freeNames(source);
+    expect(
+      freeNames(text).filter((name) => !known.includes(name) && !(name in globalThis)),
+    ).toEqual([]);
+  }
 });

@@ -11,12 +11,12 @@ export const BACKLOG_MUTANTS = [
   },
   {
     name: "blocked jobs do not count",
-    changes: [["part(BLOCKED)", "part(2)"]],
+    changes: [["part(isBlocked())", 'part("false")']],
     shownBy: EVERY_KIND,
   },
   {
     name: "running jobs count",
-    changes: [["blockers = ${blockers} «and status = 'queued'»", ""]],
+    changes: [['${isInIndex} «and ${hasStatus("queued")}»', ""]],
     shownBy: "has room again when jobs run",
   },
   {

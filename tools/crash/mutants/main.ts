@@ -1,6 +1,7 @@
 import { writeFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
+import { CONVERSION_MUTANTS } from "./conversion-mutants.js";
 import { JOURNAL_MUTANTS } from "./journal-mutants.js";
 import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
 import { STEP_MUTANTS } from "./step-mutants.js";
@@ -31,9 +32,13 @@ async function main(): Promise<number> {
     return 0;
   }
   const [part = 1, parts = 1] = values.part.split("/").map(Number);
-  const mutants = [...FENCE_MUTANTS, ...OTHER_MUTANTS, ...STEP_MUTANTS, ...JOURNAL_MUTANTS].filter(
-    ({ name }, index) => name.includes(values.only) && index % parts === part - 1,
-  );
+  const mutants = [
+    ...FENCE_MUTANTS,
+    ...OTHER_MUTANTS,
+    ...STEP_MUTANTS,
+    ...JOURNAL_MUTANTS,
+    ...CONVERSION_MUTANTS,
+  ].filter(({ name }, index) => name.includes(values.only) && index % parts === part - 1);
   if (
     mutants.length === 0 ||
     ![values.seeds, values["at-once"]].every((count) => /^[1-9]\d*$/.test(count))

@@ -125,7 +125,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "an errored attempt is followed by another, asked to end or not",
-    changes: [["when job.cancel_requested_at is not null and", "when job.id is null and"]],
+    changes: [["${toStatus(«unlessCancelled(status)»)}, lease_until = null", "status"]],
     expects: ["C1", "I9"],
   },
   {

@@ -21,7 +21,7 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
   },
   {
     name: "the end of a run that waits overwrites the mark of a wake-up",
-    changes: [["when ${dueTime()} > started_at", "when false"]],
+    changes: [["when ${WAS_WOKEN}", "when false"]],
     expects: ["I12"],
     scenario: "a wait, and its message, sent in read committed",
   },
@@ -58,7 +58,7 @@ export interface RaceMutant extends Mutant {
 }
 
 const WAKE_INSIDE = `inside as (
-  update {jobs} set available_at = \${inTimeWithSteps("", "clock_timestamp()")} where id in (
+  update {jobs} set available_at = clock_timestamp() where id in (
     select job_id from {steps} as step where ended_at is null and children is not null and not exists (
       select from {jobs} where parent_id = step.id and finished_at is null and id not in (select id from complete_job)
     )

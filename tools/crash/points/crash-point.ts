@@ -151,6 +151,8 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "claim with scan", by: "worker", statement: /^scan/ },
   { name: "claim", by: "worker", statement: /^(?!limited)(.*_)?claim/, needsWaking: true },
   ...LIMIT_POINTS,
+  { name: "old rows: look for any", by: "worker", statement: /^look_for_old_rows/ },
+  { name: "old rows: convert", by: "worker", statement: /^convert_old_rows/ },
   { name: "search for jobs of ordering keys", by: "worker", statement: /^search_heads/ },
   { name: "free the next job of a key", by: "worker", statement: /^unblock_heads/ },
   { name: "renew", by: "worker", statement: /^renew/ },

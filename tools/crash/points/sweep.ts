@@ -9,6 +9,7 @@ import { startPostgresServer } from "../../../examples/support/postgres-server.j
 import { bundleFleet } from "../fleet/bundle.js";
 import { connectDirectly } from "../fleet/server-faults.js";
 import { createLedger } from "../ledger/ledger-tables.js";
+import { customerOf } from "../plan/orders.js";
 import type { CrashPoint, Deed } from "./crash-point.js";
 import { type PointResult, runPoint } from "./run-point.js";
 
@@ -67,6 +68,11 @@ async function templateOf(serverUrl: string): Promise<() => Promise<string>> {
       values (0, 'gone', 'gone', 'done', 1, 'epoch', 'epoch');
     insert into queue_steps (job_id, kind, name, ended_at) values (0, 'step', 'gone', now())`);
   await createLedger(template);
+  // A job with a limit key as 0.2.0 writes it. The ledger knows of it, so it has to be converted and to run once.
+  await template.query(`
+    insert into queue_jobs (queue, name, payload, max_attempts, limit_key, available_at)
+    values ('limited', 'limited', '{"no": 1000, "kind": "limited", "workMs": 5, "fails": 0, "text": ""}', 1000,
+      '${customerOf(1_000)}', now() + 5 * interval '876576 hours')`);
   await template.end();
   await client.end();
   let count = 0;
