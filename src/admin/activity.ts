@@ -13,6 +13,13 @@ import { percentileMs, sumOfCounts } from "../tables/time-buckets.js";
 /** A time up to now: 60 minutes, 24 hours or 7 days. */
 export type ActivityPeriod = keyof typeof PERIODS;
 
+/** The periods, the shortest first. */
+export const ACTIVITY_PERIODS = Object.keys(PERIODS) as readonly ActivityPeriod[];
+
+/** The period of a name that an operator has given. Without a name it is the last hour. Undefined if there is no such period. */
+export const periodNamed = (name = "hour"): ActivityPeriod | undefined =>
+  ACTIVITY_PERIODS.find((period) => period === name);
+
 /** Why jobs that have just run may be missing. */
 export const REPORT_DELAY = "Workers report what ran once a minute, and when they stop.";
 
@@ -61,7 +68,7 @@ export function checkPeriod(options: { readonly period: ActivityPeriod }): Activ
   refuseUnknownOptions("activity()", options, ["period"]);
   const { period } = options;
   if (!Object.hasOwn(PERIODS, period))
-    throw invalidOption("activity(): period", `one of ${Object.keys(PERIODS).join(", ")}`, period);
+    throw invalidOption("activity(): period", `one of ${ACTIVITY_PERIODS.join(", ")}`, period);
   return period;
 }
 

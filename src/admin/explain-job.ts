@@ -1,7 +1,7 @@
 import { type JobCircumstances, MOST_AHEAD } from "../queries/operate/job-circumstances.js";
 import { UNREADABLE_FOR_MS } from "../queries/settle/unreadable-payloads.js";
 import { timeText } from "./time-texts.js";
-import { waitsOf, waitText } from "./wait-texts.js";
+import { WAITS_FOR_TEXTS, waitsOf, waitText } from "./wait-texts.js";
 
 /**
  * The reasons that decide whether a job runs:
@@ -192,12 +192,13 @@ function paused({ job, pausedAt, now }: JobCircumstances): JobReason | undefined
 
 function scheduled({ job, errorStep, now }: JobCircumstances): JobReason | undefined {
   if (job.availableAt <= now) return undefined;
-  const what =
-    job.attempts === 0 ? "its time" : `attempt ${job.attempts + 1} of ${job.maxAttempts}`;
-  const why =
-    job.attempts > 0 && errorStep !== null ? `, after an error in step "${errorStep}"` : "";
-  const text = `It waits for ${what}${why}: ${timeText(job.availableAt, now)}.`;
-  return { reason: "scheduled", text };
+  const { waitsFor, attempts, maxAttempts } = job;
+  const where = errorStep === null ? "" : `, after an error in step "${errorStep}"`;
+  const retry = `attempt ${attempts + 1} of ${maxAttempts}${where}`;
+  // A worker of 0.2.0 does not store what a job waits for.
+  const isRetry = attempts > 0 && (waitsFor ?? "retry") === "retry";
+  const what = isRetry ? retry : waitsFor === null ? "its time" : WAITS_FOR_TEXTS[waitsFor];
+  return { reason: "scheduled", text: `It waits for ${what}: ${timeText(job.availableAt, now)}.` };
 }
 
 function unserved({ job, isServed }: JobCircumstances): JobReason | undefined {

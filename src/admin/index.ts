@@ -23,6 +23,7 @@ export type {
   StoredStep,
   StoredSteps,
 } from "../queries/steps/list-steps.js";
+export type { WaitsFor } from "../tables/job-states.js";
 export type { StoredCause, StoredError } from "../tables/stored-error.js";
 export type {
   Activity,

@@ -24,7 +24,7 @@ export interface JobInspector {
    * Lists the steps of a job: those that have ended, and those that it waits for. Also tells which
    * job waits for this one.
    *
-   * Empty for a job without steps, and where the app has not added the tables of steps yet.
+   * Empty for a job without steps.
    *
    * @throws {QueueError} `INVALID_OPTION` when `id` is no id, or an option is unknown or out of its range.
    * @example

@@ -4,7 +4,7 @@ import type { Admin } from "./admin.js";
 import type { JournalFilter } from "./list-journal.js";
 import { utcText } from "./time-texts.js";
 
-/** Says what the journal knows of a job whose row is gone. Undefined if it knows nothing, or if there is no journal. */
+/** Says what the journal knows of a job whose row is gone. Undefined if it knows nothing, or if this role may not read the journal. */
 export async function journalText(
   admin: Pick<Admin, "listJournal">,
   db: PgExecutor,

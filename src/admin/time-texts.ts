@@ -1,12 +1,18 @@
+import { MAX_DATE_MS } from "../row/states.js";
+
 /** Units of time with their lengths in milliseconds, the largest first. */
 const UNITS = [
+  ["years", 365.25 * 86_400_000],
   ["days", 86_400_000],
   ["h", 3_600_000],
   ["min", 60_000],
 ] as const;
 
-/** Fifty years. A longer time was meant to be infinite, or there is no time. */
-export const AGES_MS = 50 * 365 * 86_400_000;
+/** Only the distance to an infinite time is so long, since that time is read as the latest or the earliest `Date`. */
+const AGES_MS = MAX_DATE_MS * 0.99;
+
+/** Whether no time makes a job due: it waits without a time-out, or was put off for good. */
+export const isNever = (dueAt: Date): boolean => Number(dueAt) === MAX_DATE_MS;
 
 /** Writes a length of time as people say it: "90 s", "5 min", "47 h", "3 days". */
 export function lengthText(ms: number): string {
@@ -36,7 +42,7 @@ export function timeText(at: Date, now: Date): string {
   // The time of an error that was stored by hand may be anything.
   if (Number.isNaN(Number(at))) return "an unknown time";
   // PostgreSQL's infinity is read as the latest time that a Date can hold.
-  if (Math.abs(Number(at)) === 8.64e15)
+  if (Math.abs(Number(at)) === MAX_DATE_MS)
     return at > now ? "the end of time" : "the beginning of time";
   return `${utcText(at)} (${distanceText(at, now)})`;
 }

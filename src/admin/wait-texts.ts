@@ -1,10 +1,16 @@
 import type { JobCircumstances } from "../queries/operate/job-circumstances.js";
 import type { StoredChildren, StoredStep } from "../queries/steps/list-steps.js";
-import { AGES_MS, timeText } from "./time-texts.js";
+import type { WaitsFor } from "../tables/job-states.js";
+import { isNever, timeText } from "./time-texts.js";
 
-/** Whether a job waits for no time, only for a message or other jobs: then it is due in a hundred years. */
-export const waitsForNoTime = (availableAt: Date, now: Date): boolean =>
-  Number(availableAt) - Number(now) > AGES_MS;
+/** What a job waits for, as it follows "waits for". */
+export const WAITS_FOR_TEXTS: Readonly<Record<WaitsFor, string>> = {
+  retry: "a retry",
+  snooze: "the end of a snooze",
+  sleep: "the end of a sleep",
+  message: "a message",
+  children: "its children",
+};
 
 /**
  * The steps that a job waits for. Empty if its next run comes anyway: it is due, or is about to try
@@ -14,7 +20,7 @@ export function waitsOf({ job, waits, now }: JobCircumstances): readonly StoredS
   const due = waits.steps.flatMap(({ dueAt }) => (dueAt === null ? [] : [Number(dueAt)]));
   const isWaiting =
     due.length === 0
-      ? waitsForNoTime(job.availableAt, now)
+      ? isNever(job.availableAt)
       : job.availableAt > now && Number(job.availableAt) === Math.min(...due);
   return isWaiting ? waits.steps : [];
 }
@@ -31,15 +37,14 @@ export function waitText(step: StoredStep, now: Date): string {
   return `It waits for message "${message}" with key "${key}"${atMost}.`;
 }
 
-/** Says in a word or two how a step or a wait has ended. */
-export function endText({
-  kind,
-  hasFailed,
-  hasLost,
-  isUnreached,
-  error,
-  attempts,
-}: StoredStep): string {
+/** Says in a few words how a step has ended, or that it waits. */
+export function stepStateText(step: StoredStep): string {
+  if (step.endedAt !== null) return endText(step);
+  if (step.attempts !== undefined) return `waits for try ${step.attempts + 1}`;
+  return step.kind === "sleep" ? "sleeps" : "waits";
+}
+
+function endText({ kind, hasFailed, hasLost, isUnreached, error, attempts }: StoredStep): string {
   if (hasLost === true) return "lost a race";
   if (isUnreached === true) return "no longer reached";
   if (attempts !== undefined) return attempts === 1 ? "failed" : `failed ${attempts} times`;

@@ -1,4 +1,5 @@
 import type { Admin, JobAnswer } from "../admin/index.js";
+import type { Meanings } from "../admin/report/change-meanings.js";
 import type { PgExecutor } from "../drizzle/executor.js";
 import type { KeyState } from "../queries/operate/find-by-key.js";
 import type { JobState } from "../tables/job-states.js";
@@ -9,15 +10,6 @@ import { idsOfKey, keyOf, keyOptions } from "./key-options.js";
 import { type Output, printable } from "./output.js";
 import { table } from "./table.js";
 import { UsageError } from "./usage-error.js";
-
-/** What an answer means to the operator. */
-interface Meaning {
-  readonly text: string;
-  /** Whether the job was not changed as the operator wanted. It may depend on the request. */
-  readonly isWrong?: boolean | ((request: ChangeRequest) => boolean);
-  /** What the operator can do. It is said once, and jobs with this answer are listed even among many. */
-  readonly advice?: string;
-}
 
 /** The jobs that a command is to change. */
 export interface ChangeRequest {
@@ -54,7 +46,9 @@ interface ChangeCommand<A extends string> extends Pick<Command, "about" | "examp
   readonly statesOfKey?: readonly KeyState[];
   readonly flags?: readonly Flag[];
   readonly change: (request: ChangeRequest) => Promise<readonly JobAnswer<A>[]>;
-  readonly meanings: Readonly<Record<A, Meaning>>;
+  readonly meanings: Meanings<A>;
+  /** Whether an answer that is wrong as a rule was to be expected for this request. */
+  readonly excuses?: (answer: A, request: ChangeRequest) => boolean;
   /** Says what goes on although these jobs were changed. */
   readonly remarksOnJobs?: (request: ChangeRequest) => Promise<readonly string[]>;
   /**
@@ -107,7 +101,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const changeThese = async (meant: readonly number[]): Promise<Answer> => {
         if (isOne && meant.length === 0) return NO_SUCH_JOB;
         const { request, answers, remarks } = await change(meant);
-        return answerOf(answers, command.meanings, remarks, request);
+        return answerOf(answers, command, remarks, request);
       };
       if (!isFiltered) return changeThese(ids);
       if (key !== undefined) {
@@ -124,7 +118,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const findLeft = async (status: JobState): Promise<number> =>
         (await admin.listJobIds(db, { ...filter, status })).filter((id) => !reached.has(id)).length;
       const remarks = (await command.remarksOn?.(filter.status, findLeft)) ?? [];
-      return answerOf(answers, command.meanings, [...onJobs, ...remarks], request);
+      return answerOf(answers, command, [...onJobs, ...remarks], request);
     },
   });
 
@@ -175,14 +169,12 @@ const MOST_LISTED = 20;
 
 function answerOf<A extends string>(
   answers: readonly JobAnswer<A>[],
-  meanings: Readonly<Record<A, Meaning>>,
+  { meanings, excuses }: ChangeCommand<A>,
   remarksOfCommand: readonly string[],
   request: ChangeRequest,
 ): Answer {
-  const isWrong = ({ answer }: JobAnswer<A>): boolean => {
-    const { isWrong: is = false } = meanings[answer];
-    return typeof is === "boolean" ? is : is(request);
-  };
+  const isWrong = ({ answer }: JobAnswer<A>): boolean =>
+    meanings[answer].isWrong === true && excuses?.(answer, request) !== true;
   const notable = answers.filter(
     (job) => isWrong(job) || (job.note ?? meanings[job.answer].advice) !== undefined,
   );

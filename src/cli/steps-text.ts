@@ -1,5 +1,5 @@
 import { timeText } from "../admin/time-texts.js";
-import { endText, stepErrorText } from "../admin/wait-texts.js";
+import { stepErrorText, stepStateText } from "../admin/wait-texts.js";
 import type { StoredChildren, StoredStep } from "../queries/steps/list-steps.js";
 import type { Output } from "./output.js";
 import { table } from "./table.js";
@@ -20,7 +20,7 @@ export function stepsText(
     [
       { head: "step", value: ({ name }) => name, mayShrink: true },
       { head: "kind", value: ({ kind }) => kind },
-      { head: "state", value: stateText },
+      { head: "state", value: stepStateText },
       { head: "time", value: (step) => whenText(step, now) },
       { head: "", value: detailText, mayShrink: true },
     ],
@@ -32,11 +32,6 @@ export function stepsText(
     ...(earlier > 0 ? [`${earlier} earlier ones: --json has them all`] : []),
     rows,
   ];
-}
-
-function stateText(step: StoredStep): string {
-  if (step.endedAt !== null) return endText(step);
-  return step.attempts === undefined ? "waits" : `waits for try ${step.attempts + 1}`;
 }
 
 function whenText({ endedAt, dueAt, startedAt }: StoredStep, now: Date): string {

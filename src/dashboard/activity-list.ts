@@ -1,19 +1,12 @@
-import { REPORT_DELAY } from "../admin/activity.js";
+import { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../admin/activity.js";
 import type { Activity, ActivityPeriod, JobActivity, TypicalTimes } from "../admin/index.js";
 import { preciseText } from "../admin/time-texts.js";
-import { isQueueError } from "../errors.js";
 import { ranChart, type Times, timesChart } from "./chart.js";
 import { html, type Markup } from "./html.js";
+import { capital } from "./layout.js";
 import type { PageRequest } from "./page-request.js";
 import { quantity } from "./queue-table.js";
 import { filterOf, notOneOf } from "./selection.js";
-
-/** The periods, by what a link to each says. */
-const PERIODS: Readonly<Record<ActivityPeriod, string>> = {
-  hour: "Hour",
-  day: "Day",
-  week: "Week",
-};
 
 /**
  * Reads a period from an address. Without one it is the last hour.
@@ -21,9 +14,8 @@ const PERIODS: Readonly<Record<ActivityPeriod, string>> = {
  * @throws {QueueError} `INVALID_OPTION` when it is unknown.
  */
 export function periodOf(query: URLSearchParams): ActivityPeriod {
-  const given = filterOf(query, "period")?.toLowerCase() ?? "hour";
-  const period = (Object.keys(PERIODS) as ActivityPeriod[]).find((each) => each === given);
-  if (period === undefined) throw notOneOf(query, "period", Object.keys(PERIODS));
+  const period = periodNamed(filterOf(query, "period")?.toLowerCase());
+  if (period === undefined) throw notOneOf(query, "period", ACTIVITY_PERIODS);
   return period;
 }
 
@@ -31,30 +23,15 @@ export function periodOf(query: URLSearchParams): ActivityPeriod {
 export const nothingRan = (period: ActivityPeriod): Markup =>
   html`<p class="none">Nothing ran in the last ${period}. ${REPORT_DELAY}</p>`;
 
-/** Reads what ran. Undefined if the app has not added the table for it yet. */
-export async function readActivity(
-  { admin, db }: PageRequest,
-  period: ActivityPeriod,
-): Promise<readonly JobActivity[] | undefined> {
-  try {
-    return await admin.activity(db, { period });
-  } catch (error) {
-    if (isQueueError(error, "TABLES_MISSING")) return undefined;
-    throw error;
-  }
-}
-
 /** Links to the same for another period. */
 export const periodLinks = (
   present: ActivityPeriod,
   linkTo: (period: ActivityPeriod) => string,
 ): Markup =>
-  html`<nav class="periods" aria-label="Period">${(Object.keys(PERIODS) as ActivityPeriod[]).map(
+  html`<nav class="periods" aria-label="Period">${ACTIVITY_PERIODS.map(
     (period) =>
-      html`<a href="${linkTo(period)}"${period === present && html` aria-current="true"`}>${PERIODS[period]}</a>`,
+      html`<a href="${linkTo(period)}"${period === present && html` aria-current="true"`}>${capital(period)}</a>`,
   )}</nav>`;
-
-const NO_TABLE = html`<p class="none">To see what ran, run <code>npx drizzle-kit generate</code> and <code>npx drizzle-kit migrate</code>, then start the workers again: a table is missing, or this role may not read it.</p>`;
 
 export const waited: Times = ({ waitedMs }) => waitedMs;
 export const took: Times = ({ tookMs }) => tookMs;
@@ -62,10 +39,9 @@ export const took: Times = ({ tookMs }) => tookMs;
 /** A row for each job name, with charts of what ran, how long it waited and how long it took. */
 export function activityList(
   request: PageRequest,
-  ran: readonly JobActivity[] | undefined,
+  ran: readonly JobActivity[],
   { period, most }: { readonly period: ActivityPeriod; readonly most: number },
 ): Markup {
-  if (ran === undefined) return NO_TABLE;
   if (ran.length === 0) return nothingRan(period);
   const shown = ran.slice(0, most);
   const left = ran.length - shown.length;

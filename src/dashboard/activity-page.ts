@@ -7,7 +7,6 @@ import {
   nothingRan,
   periodLinks,
   periodOf,
-  readActivity,
   timesText,
   took,
   waited,
@@ -26,9 +25,9 @@ export async function activityPage(request: PageRequest): Promise<Page> {
   const period = periodOf(query);
   const queue = filterOf(query, "queue");
   const name = filterOf(query, "name");
-  const all = await readActivity(request, period);
+  const all = await request.admin.activity(request.db, { period });
   const isOne = queue !== undefined && name !== undefined;
-  const job = all?.find((each) => each.queue === queue && each.name === name);
+  const job = all.find((each) => each.queue === queue && each.name === name);
   const title = isOne ? `${name} in ${queue}` : "Activity";
   return {
     status: 200,
@@ -36,7 +35,7 @@ export async function activityPage(request: PageRequest): Promise<Page> {
     content: html`<h1 id="activity">${isOne ? html`${name} <small>${queue}</small>` : title}</h1>
 ${periodLinks(period, (each) => paths.toActivity({ period: each, queue, name }))}
 ${
-  isOne && all !== undefined
+  isOne
     ? job === undefined
       ? nothingRan(period)
       : figuresOf(job, period)

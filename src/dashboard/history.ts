@@ -1,6 +1,5 @@
 import type { StoredError, StoredJobDetails, StoredStep, StoredSteps } from "../admin/index.js";
-import { distanceText, lengthText, utcText } from "../admin/time-texts.js";
-import { waitsForNoTime } from "../admin/wait-texts.js";
+import { distanceText, isNever, lengthText, utcText } from "../admin/time-texts.js";
 import { errorTitle } from "../errors.js";
 import { html, type Markup, type Part } from "./html.js";
 import type { PageRequest } from "./page-request.js";
@@ -33,7 +32,7 @@ export function history(
     { at: job.createdAt, what: html`<b>Enqueued</b>${by}` },
     ...attemptsOf(job, steps),
     ...steps.map((step) => stepMoment(request, step)),
-    ...endOf(job, request.now),
+    ...endOf(job),
   ].toSorted(byTime);
   const earlier = moments.length - MOST_SHOWN;
   const shown = moments.slice(-MOST_SHOWN);
@@ -115,7 +114,7 @@ function stepMoment(request: PageRequest, step: StoredStep): Moment {
   };
 }
 
-function endOf(job: StoredJobDetails, now: Date): readonly Moment[] {
+function endOf(job: StoredJobDetails): readonly Moment[] {
   const { cancelRequestedAt, finishedAt, status, availableAt, attempts } = job;
   const asked: readonly Moment[] =
     cancelRequestedAt === null
@@ -126,7 +125,7 @@ function endOf(job: StoredJobDetails, now: Date): readonly Moment[] {
     const name = `${status.charAt(0).toUpperCase()}${status.slice(1)}`;
     return [...asked, { at: finishedAt, mark, what: html`<b>${name}</b>` }];
   }
-  if (status !== "queued" || waitsForNoTime(availableAt, now)) return asked;
+  if (status !== "queued" || isNever(availableAt)) return asked;
   const next = attempts === 0 ? "Due" : `Attempt ${attempts + 1} due`;
   return [...asked, { at: availableAt, mark: "open", what: html`<b>${next}</b>` }];
 }

@@ -5,21 +5,21 @@ import type {
   StoredError,
   StoredJobDetails,
   StoredStep,
-  StoredSteps,
 } from "../admin/index.js";
 import { journalText } from "../admin/journal-text.js";
+import { type Fact, jobFacts } from "../admin/report/job-facts.js";
 import { stepsOfJob } from "../admin/steps-of-job.js";
-import { waitsForNoTime } from "../admin/wait-texts.js";
 import { causesOf } from "../errors.js";
 import type { JobState } from "../tables/job-states.js";
 import { button } from "./button.js";
 import { history } from "./history.js";
-import { html, type Markup, type Part } from "./html.js";
+import { html, type Markup } from "./html.js";
+import { capital } from "./layout.js";
 import { messagePage } from "./message-page.js";
 import type { Page, PageRequest } from "./page-request.js";
-import { progressBar } from "./progress-bar.js";
 import { STATE_ACTIONS } from "./state-actions.js";
 import { fullMoment } from "./times.js";
+import { wordMarkup } from "./words.js";
 
 /** Larger values of steps are not read for a page. */
 const MAX_VALUE_BYTES = 10_000;
@@ -48,7 +48,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     content: html`<h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
 ${reasons.map(({ text }) => html`<p class="remark">${text}</p>`)}
 ${request.mayAct && !reasons.some(isReplaced) && actions(job, steps, reasons.some(isHold))}
-${facts(request, job, parent)}
+${facts(request, jobFacts(job, parent, request.now))}
 ${history(request, job, { steps, parent })}
 ${errors.length > 0 && errorList(request, errors)}
 ${contents(request, job)}`,
@@ -90,43 +90,11 @@ function actions(
 
 const mayBeRequeued = (status: JobState): boolean => status === "failed" || status === "cancelled";
 
-function facts(
-  { now, paths }: PageRequest,
-  job: StoredJobDetails,
-  parent: StoredSteps["parent"],
-): Markup {
-  const at = (time: Date | null): Markup | null => time && fullMoment(time, now);
-  const { queue, status, name } = job;
-  const lines: readonly (readonly [string, Part])[] = [
-    ["Queue", html`<a href="${paths.toJobs({ status, queue, name })}">${queue}</a>`],
-    ["Priority", job.priority],
-    ["Attempts", `${job.attempts} of ${job.maxAttempts}`],
-    ["Progress", progressBar(job.progress)],
-    ["Lost leases", job.expiredLeases > 0 && job.expiredLeases],
-    ["Enqueued", at(job.createdAt)],
-    [
-      "Due",
-      job.finishedAt === null && !waitsForNoTime(job.availableAt, now) && at(job.availableAt),
-    ],
-    ["Started", at(job.startedAt)],
-    ["Ended", at(job.finishedAt)],
-    ["Worker", job.lockedBy && html`<code>${job.lockedBy}</code>`],
-    ["Lease until", at(job.leaseUntil)],
-    ["Idempotency key", job.idempotencyKey && html`<code>${job.idempotencyKey}</code>`],
-    ["Ordering key", job.orderingKey && html`<code>${job.orderingKey}</code>`],
-    ["Sequence number", job.sequenceNumber],
-    ["Limit key", job.limitKey && html`<code>${job.limitKey}</code>`],
-    [
-      "Enqueued by",
-      parent &&
-        html`<a href="${paths.to({ page: "job", id: parent.id })}">${parent.name} <small>#${parent.id}</small></a> <span class="badge ${parent.status}">${parent.status}</span>`,
-    ],
-  ];
-  return html`<dl class="facts">${lines.map(
-    ([term, value]) =>
-      value !== null && value !== false && html`<div><dt>${term}</dt><dd>${value}</dd></div>`,
+const facts = (request: PageRequest, all: readonly Fact[]): Markup =>
+  html`<dl class="facts">${all.map(
+    ({ name, text, word = text }) =>
+      html`<div><dt>${capital(name)}</dt><dd>${wordMarkup(request, word)}</dd></div>`,
   )}</dl>`;
-}
 
 /** The latest error comes first with an open stack, since most visitors look for it. */
 function errorList({ now }: PageRequest, errors: readonly StoredError[]): Markup {

@@ -1,5 +1,6 @@
 import { fillPage } from "../admin/fill-page.js";
 import type { StoredJob } from "../admin/index.js";
+import { isNever } from "../admin/time-texts.js";
 import type { JobState } from "../tables/job-states.js";
 import { MAX_LISTED } from "./act.js";
 import { button } from "./button.js";
@@ -142,6 +143,12 @@ const selectionText = ({ status, queue, name, error }: JobsLink): string =>
     ...(error === undefined ? [] : ["with this error"]),
   ].join(" ");
 
+/** A job's time, and what the job waits for. */
+function timeOf({ waitsFor }: StoredJob, at: Date, now: Date): Markup {
+  if (waitsFor === null) return moment(at, now);
+  return html`<span class="badge">${waitsFor}</span>${!isNever(at) && html` ${moment(at, now)}`}`;
+}
+
 interface TableParts {
   readonly jobs: readonly StoredJob[];
   readonly canChoose: boolean;
@@ -162,7 +169,7 @@ ${canChoose && html`<td class="choice"><input type="checkbox" name="job" value="
 <td>${jobLink(paths, job)}</td>
 <td class="wide">${job.queue}</td>
 <td class="wide end">${job.attempts} of ${job.maxAttempts}</td>
-<td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && moment(at, now)}</td>
+<td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && timeOf(job, at, now)}</td>
 </tr>`;
   })}</tbody>
 </table>`;

@@ -1,7 +1,8 @@
 import { fullKeyText } from "../admin/full-key-text.js";
 import type { FullKey, StoredWorker } from "../admin/index.js";
+import { stuckWork } from "../admin/report/stuck-work.js";
 import { lengthText } from "../admin/time-texts.js";
-import { activityList, periodLinks, periodOf, readActivity } from "./activity-list.js";
+import { activityList, periodLinks, periodOf } from "./activity-list.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
 import type { Page, PageRequest } from "./page-request.js";
@@ -38,14 +39,14 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   const { total, queues } = summarise(facts);
   const failures = await admin.listFailures(db, { limit: FAILURES_SHOWN, reach: GROUPED });
   const period = periodOf(query);
-  const ran = await readActivity(request, period);
+  const ran = await admin.activity(db, { period });
   const overview = request.paths.to({ page: "overview" });
   return {
     status: 200,
     title: "Overview",
     content: html`<h1 class="unseen">Overview</h1>
 ${figures(request, total)}
-${stuckList(request, { now, counts, workers, schedules, pausedQueues: paused, heldUpKeys })}
+${stuckList(request, stuckWork({ now, counts, workers, schedules, pausedQueues: paused, heldUpKeys }))}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
 ${fullKeys.length > 0 && keysThatWait(fullKeys)}

@@ -1,7 +1,7 @@
 import { harmlessJson } from "../admin/harmless-text.js";
 import type { StoredChildren, StoredStep } from "../admin/index.js";
 import { lengthText } from "../admin/time-texts.js";
-import { endText, stepErrorText } from "../admin/wait-texts.js";
+import { stepErrorText, stepStateText } from "../admin/wait-texts.js";
 import { html, type Markup } from "./html.js";
 import type { PageRequest } from "./page-request.js";
 import { quantity } from "./queue-table.js";
@@ -14,15 +14,10 @@ const SHOWN_CHARACTERS = 1_000;
 export function stepState(step: StoredStep, now: Date): Markup {
   const { startedAt, endedAt, dueAt, hasFailed, hasLost, isUnreached } = step;
   if (endedAt === null)
-    return html`<span class="badge">${openText(step)}</span>${dueAt !== null && html` until ${fullMoment(dueAt, now)}`}`;
+    return html`<span class="badge">${stepStateText(step)}</span>${dueAt !== null && html` until ${fullMoment(dueAt, now)}`}`;
   const state = hasFailed ? "failed" : (hasLost ?? isUnreached) === true ? "cancelled" : "done";
   const ms = Number(endedAt) - Number(startedAt);
-  return html`<span class="badge ${state}">${endText(step)}</span>${ms >= 1_000 && ` after ${lengthText(ms)}`}`;
-}
-
-function openText({ kind, attempts }: StoredStep): string {
-  if (attempts !== undefined) return `waits for try ${attempts + 1}`;
-  return kind === "sleep" ? "sleeps" : "waits";
+  return html`<span class="badge ${state}">${stepStateText(step)}</span>${ms >= 1_000 && ` after ${lengthText(ms)}`}`;
 }
 
 /** What a step waited for or threw, and its value if payloads are shown. */

@@ -1,8 +1,9 @@
+import { type Finding, listText } from "../admin/report/finding.js";
 import type { Executor } from "../drizzle/executor.js";
 import { type Exposure, exposedObjects } from "../queries/server/exposed-objects.js";
 import { findHiddenRows } from "../queries/server/hidden-rows.js";
 import type { TableNames } from "../tables/table-names.js";
-import { type Examined, type Finding, listText } from "./finding.js";
+import type { Examined } from "./check.js";
 
 /** Checks that the connected role sees all rows of the queue, and that strangers reach none. */
 export async function checkAccess({ executor, tables }: Examined): Promise<readonly Finding[]> {

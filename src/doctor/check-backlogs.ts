@@ -1,5 +1,6 @@
 import { backlogText } from "../admin/backlog-text.js";
-import { type Examined, type Finding, listText } from "./finding.js";
+import { type Finding, listText } from "../admin/report/finding.js";
+import type { Examined } from "./check.js";
 
 /** From here on a backlog is worth a hint. Its limit is in the app's code, which `doctor` does not read. */
 const MANY_JOBS = 10_000;

@@ -1,6 +1,7 @@
+import type { Finding } from "../admin/report/finding.js";
 import { shellWord } from "../admin/shell-word.js";
 import { type FailureFacts, failureFacts } from "../queries/operate/failure-facts.js";
-import type { Examined, Finding } from "./finding.js";
+import type { Examined } from "./check.js";
 
 /** A finding needs this many failed jobs of one name in a day. Fewer may be chance. */
 const FEWEST_FAILED = 5;

@@ -1,8 +1,9 @@
+import type { Finding } from "../admin/report/finding.js";
 import { template } from "../queries/template.js";
 import { findMissing, grantsOf, type Missing, refusalOf } from "../row/installed.js";
 import type { Grant, Use } from "../tables/grants.js";
 import type { TableNames } from "../tables/table-names.js";
-import type { Examined, Finding } from "./finding.js";
+import type { Examined } from "./check.js";
 
 /** A role that has one of these grants is meant for its use, since no other use needs that grant. */
 const SIGNS: readonly (readonly [use: Use, sign: Grant])[] = [

@@ -1,5 +1,6 @@
+import { type Finding, listText } from "../admin/report/finding.js";
 import { findSequencesBehind } from "../queries/server/sequences.js";
-import { type Examined, type Finding, listText } from "./finding.js";
+import type { Examined } from "./check.js";
 
 /** Reports the sequences that are behind, with one statement that mends them all. */
 export async function checkSequences({ executor, tables }: Examined): Promise<readonly Finding[]> {

@@ -1,5 +1,5 @@
+import type { Finding } from "../admin/report/finding.js";
 import type { ServerFacts } from "../queries/server/server-facts.js";
-import type { Finding } from "./finding.js";
 
 /** A shorter time limit may also end normal statements. */
 const SHORT_TIMEOUT_MS = 5_000;

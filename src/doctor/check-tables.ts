@@ -1,9 +1,10 @@
+import { type Finding, listText } from "../admin/report/finding.js";
 import { shellWord } from "../admin/shell-word.js";
 import { findQueueTables } from "../queries/server/find-queue-tables.js";
 import type { IndexFacts, TableFacts } from "../queries/server/table-facts.js";
 import type { Missing, TableParts } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
-import { type Examined, type Finding, listText } from "./finding.js";
+import type { Examined } from "./check.js";
 
 /**
  * The columns that a claim, a renewal or a release changes. An index on one of them prevents HOT

@@ -1,5 +1,6 @@
+import { type Finding, listText } from "../admin/report/finding.js";
 import { noneWithoutTable } from "../admin/user-schedules.js";
-import { type Examined, type Finding, listText } from "./finding.js";
+import type { Examined } from "./check.js";
 
 const KINDS = [
   {

@@ -1,9 +1,9 @@
+import { type Finding, listText } from "../admin/report/finding.js";
 import { lengthText } from "../admin/time-texts.js";
 import type { OpenTransaction, ServerFacts } from "../queries/server/server-facts.js";
 import type { TableFacts } from "../queries/server/table-facts.js";
 import { STORAGE_SETTINGS } from "../tables/storage-settings.js";
 import type { TableNames } from "../tables/table-names.js";
-import { type Finding, listText } from "./finding.js";
 
 /** The share of HOT updates is checked only after this many updates. */
 const MANY_UPDATES = 100_000;

@@ -1,21 +1,21 @@
 import type { Admin } from "../admin/admin.js";
+import type { Finding, FindingLevel } from "../admin/report/finding.js";
+import { checkWork } from "../admin/report/stuck-work.js";
 import { drizzleExecutor, type PgExecutor } from "../drizzle/executor.js";
 import { type ServerFacts, serverFacts } from "../queries/server/server-facts.js";
 import { tableFacts } from "../queries/server/table-facts.js";
 import { expectedTables, findMissing, grantsOf } from "../row/installed.js";
 import type { TableNames } from "../tables/table-names.js";
+import type { Check } from "./check.js";
 import { checkAccess } from "./check-access.js";
 import { checkBacklogs } from "./check-backlogs.js";
 import { checkFailures } from "./check-failures.js";
 import { checkGrants, missingGrants } from "./check-grants.js";
-import { checkHeldKeys } from "./check-held-keys.js";
 import { checkSequences } from "./check-sequences.js";
 import { checkServer } from "./check-server.js";
 import { checkIndexes, checkMigration } from "./check-tables.js";
 import { checkUserSchedules } from "./check-user-schedules.js";
 import { checkVacuum } from "./check-vacuum.js";
-import { checkWork } from "./check-work.js";
-import type { Check, Finding, FindingLevel } from "./finding.js";
 
 /** What to examine. */
 export interface ExamineOptions {
@@ -34,7 +34,6 @@ export interface Examination {
 const CHECKS: readonly Check[] = [
   checkBacklogs,
   checkFailures,
-  checkHeldKeys,
   checkUserSchedules,
   checkSequences,
   checkAccess,
@@ -67,6 +66,7 @@ export async function examine(db: PgExecutor, options: ExamineOptions): Promise<
       counts: await admin.countJobs(db),
       workers: await admin.listWorkers(db),
       schedules: await admin.listSchedules(db),
+      heldUpKeys: await admin.listHeldUpKeys(db),
     }),
     ...ofRoles,
   ];

@@ -42,7 +42,6 @@ const insert = (columns: Readonly<Record<string, string>> = {}, number = 1) => {
 };
 
 const in60 = "now() + interval '1 minute'";
-const stepTime = (at: string) => `${at} + interval '876576 hours'`;
 
 test("an empty table has nothing", async () => {
   expect(await look()).toEqual({
@@ -65,8 +64,12 @@ test.each<[string, Readonly<Record<string, string>>, number | null]>([
   ["a job in a queue that is not", { queue: "'others'" }, null],
   ["a job with a name that is not served", { name: "'other'" }, null],
   ["a job that was put off for good", { available_at: "'infinity'" }, null],
-  ["a job that sleeps in a step", { available_at: stepTime(in60) }, 60],
-  ["a job that a step waits for", { available_at: stepTime("now()") }, 0],
+  [
+    "a job is due in a thousand years",
+    { available_at: "now() + interval '8760000 hours'" },
+    31_536_000_000,
+  ],
+  ["a job is due later than a Date can tell", { available_at: "'290000-01-01'" }, null],
   ["a job that runs elsewhere", { status: "'running'", lease_until: in60 }, 60],
   ["a job whose lease has run out", { status: "'running'", lease_until: "now()" }, 0],
   ["a job that has ended", { status: "'done'", outcome: "'done'", finished_at: "now()" }, null],
@@ -135,13 +138,13 @@ describe("an ordering key with a blocked job", () => {
 });
 
 test.each<[string, string, string, number | null]>([
-  ["has no time", "now() + interval '100 years'", "null", 0],
+  ["has no time", "'infinity'", "null", 0],
   ["times out in a minute", in60, in60, 0],
   ["belongs to a job that was snoozed", in60, "null", 60],
 ])("a wait for jobs that are gone, which %s", async (_, jobDueAt, stepDueAt, seconds) => {
   await room.rows(
     `with job as (
-       insert into queue_jobs (queue, name, payload, available_at) values ('default', 'note', '{}', ${stepTime(jobDueAt)}) returning id
+       insert into queue_jobs (queue, name, payload, available_at) values ('default', 'note', '{}', ${jobDueAt}) returning id
      ) insert into queue_steps (job_id, kind, name, children, due_at)
        select id, 'jobs', 'a', '{"name": "note", "count": 1, "ids": "{0}"}', ${stepDueAt} from job`,
   );
@@ -150,8 +153,8 @@ test.each<[string, string, string, number | null]>([
 
 describe("a job with a limit key", () => {
   const keyed = (key: string) => ({
-    limit_key: `'${key}'`,
-    available_at: "now() + 5 * interval '876576 hours'",
+    fair_key: `'${key}'`,
+    line_checked_at: "now()",
   });
   const limits = [{ queue: "default", running: 10, starts: null, perMs: null, perKey: 1 }];
 

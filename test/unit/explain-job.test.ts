@@ -22,6 +22,7 @@ const reasonsOf = (job: Partial<StoredJob>, around: Partial<JobCircumstances> = 
     idempotencyKey: null,
     orderingKey: null,
     isBlocked: false,
+    waitsFor: null,
     createdAt: at(-60),
     availableAt: at(-60),
     startedAt: null,

@@ -1,4 +1,5 @@
 import { USUAL_STATES } from "../../admin/job-keys.js";
+import { CANCEL_MEANINGS } from "../../admin/report/change-meanings.js";
 import { defineChange } from "../define-change.js";
 
 /** So many jobs that go on are named. */
@@ -18,17 +19,9 @@ export const cancel = defineChange({
     const children = flags.has(WITH_CHILDREN) ? await admin.listOpenChildren(db, ids) : [];
     return admin.cancelMany(db, [...new Set([...ids, ...children])]);
   },
-  meanings: {
-    cancelled: { text: "it will not run" },
-    requested: { text: "it is running; its worker learns of it at its next renewal" },
-    // With the flag it is mostly a second call, for the jobs that the first one has named.
-    ended: {
-      text: "nothing was changed: it had ended before",
-      isWrong: ({ flags }) => !flags.has(WITH_CHILDREN),
-    },
-    busy: { text: "nothing was changed: a transaction holds its row; try again", isWrong: true },
-    missing: { text: "there is no such job", isWrong: true },
-  },
+  meanings: CANCEL_MEANINGS,
+  // With the flag it is mostly a second call, for the jobs that the first one has named.
+  excuses: (answer, { flags }) => answer === "ended" && flags.has(WITH_CHILDREN),
   async remarksOnJobs({ admin, db, ids, flags }) {
     if (flags.has(WITH_CHILDREN)) return [];
     const given = new Set(ids);

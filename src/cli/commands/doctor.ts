@@ -1,5 +1,5 @@
+import type { Finding } from "../../admin/report/finding.js";
 import { examine } from "../../doctor/examine.js";
-import type { Finding } from "../../doctor/finding.js";
 import { drizzleExecutor } from "../../drizzle/executor.js";
 import { shareSessions } from "../../queries/server/shared-sessions.js";
 import { defineCommand } from "../command.js";

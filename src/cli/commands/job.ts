@@ -1,9 +1,8 @@
 import type { JobReason } from "../../admin/explain-job.js";
 import { journalText } from "../../admin/journal-text.js";
-import { progressText } from "../../admin/progress-text.js";
+import { type Fact, jobFacts } from "../../admin/report/job-facts.js";
 import { stepsOfJob } from "../../admin/steps-of-job.js";
 import { preciseText, timeText } from "../../admin/time-texts.js";
-import { waitsForNoTime } from "../../admin/wait-texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredJobDetails } from "../../queries/operate/stored-job.js";
 import type { StoredSteps } from "../../queries/steps/list-steps.js";
@@ -63,37 +62,25 @@ interface Found extends StoredSteps {
   readonly now: Date;
 }
 
+/** The names of facts take so many characters. */
+const NAME_WIDTH = 15;
+
 function jobText(output: Output, found: Found, contents: object): string {
   const { details, reasons, steps, parent, now } = found;
-  const time = (at: Date | null): string | null => (at === null ? null : timeText(at, now));
-  const facts: readonly (readonly [string, string | null])[] = [
-    ["queue", `${details.queue}, priority ${details.priority}`],
-    ["attempts", `${details.attempts} of ${details.maxAttempts}`],
-    ["progress", details.progress && progressText(details.progress)],
-    ["enqueued", time(details.createdAt)],
-    ["due", waitsForNoTime(details.availableAt, now) ? null : time(details.availableAt)],
-    ["started", time(details.startedAt)],
-    ["ended", time(details.finishedAt)],
-    ["worker", details.lockedBy],
-    ["lease until", time(details.leaseUntil)],
-    ["lost leases", details.expiredLeases === 0 ? null : String(details.expiredLeases)],
-    ["idempotency key", details.idempotencyKey],
-    ["ordering key", details.orderingKey],
-    ["sequence number", details.sequenceNumber?.toString() ?? null],
-    ["limit key", details.limitKey],
-    ["enqueued by", parent && `a step of job ${parent.id}, ${parent.name}`],
-    ...Object.entries(contents).map(([name, value]) => [name, JSON.stringify(value)] as const),
+  const facts = [
+    ...jobFacts(details, parent, now),
+    ...Object.entries(contents).map(
+      ([name, value]): Fact => ({ name, text: JSON.stringify(value) }),
+    ),
   ];
-  const width = Math.max(...facts.map(([name]) => name.length));
-  const lines = facts.flatMap(([name, value]) =>
-    value === null ? [] : [`  ${name.padEnd(width)}  ${printable(value)}`],
+  const lines = facts.map(({ name, text, isAside }) =>
+    isAside ? `, ${name} ${text}` : `\n  ${name.padEnd(NAME_WIDTH)}  ${printable(text)}`,
   );
   const why = reasons.map(({ text }) => `  ${wrapped(output, printable(text), "  ")}`);
   return [
     output.styled("bold", printable(`Job ${details.id}, ${details.name}: ${details.status}`)),
     ...why,
-    "",
-    ...lines,
+    lines.join(""),
     ...stepsText(output, steps, now),
     ...errorsText(output, details.errors, now),
   ].join("\n");

@@ -1,6 +1,6 @@
 import { type FilledPage, fillPage } from "../../admin/fill-page.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "../../admin/job-keys.js";
-import { lengthText } from "../../admin/time-texts.js";
+import { isNever, lengthText } from "../../admin/time-texts.js";
 import type { StoredJob, StoredJobDetails } from "../../queries/operate/stored-job.js";
 import { JOB_STATES, type JobState } from "../../tables/job-states.js";
 import { type Answer, defineCommand } from "../command.js";
@@ -9,7 +9,7 @@ import { errorOption, filterOptions, stateOf } from "../job-filter.js";
 import { keyOf, keyOptions } from "../key-options.js";
 import type { OpenQueue } from "../open-queue.js";
 import type { Output } from "../output.js";
-import { table } from "../table.js";
+import { type Column, table } from "../table.js";
 import { UsageError } from "../usage-error.js";
 
 /** How many jobs of each state are shown if no state is asked for. */
@@ -131,6 +131,8 @@ function remarkOn({ status, next, searched }: StatePage): readonly string[] {
 const writePlace = (next: string): string => Buffer.from(next).toString("base64url");
 const readPlace = (place: string): string => Buffer.from(place, "base64url").toString();
 
+const WAITS_FOR: Column<StoredJob> = { head: "waits for", value: ({ waitsFor }) => waitsFor ?? "" };
+
 function jobsText(output: Output, found: readonly StoredJob[], now: Date): string {
   if (found.length === 0) return "No such job here.";
   return table<StoredJob>(
@@ -142,6 +144,7 @@ function jobsText(output: Output, found: readonly StoredJob[], now: Date): strin
       { head: "name", value: ({ name }) => name, mayShrink: true },
       { head: "attempts", value: ({ attempts, maxAttempts }) => `${attempts} of ${maxAttempts}` },
       { head: "time", value: (job) => whenText(job, now) },
+      ...(found.some(({ waitsFor }) => waitsFor !== null) ? [WAITS_FOR] : []),
       { head: "last error", value: ({ lastError }) => lastError ?? "", mayShrink: true },
     ],
     found,
@@ -158,6 +161,7 @@ function stateText({ status, leaseUntil, isBlocked }: StoredJob, now: Date): str
 function whenText({ status, availableAt, startedAt, finishedAt }: StoredJob, now: Date): string {
   const at = finishedAt ?? (status === "running" ? startedAt : null) ?? availableAt;
   const ms = Number(now) - Number(at);
+  if (isNever(at)) return "no time-out";
   if (ms < 0) return `due in ${lengthText(-ms)}`;
   if (status === "queued") return `due for ${lengthText(ms)}`;
   return status === "running" ? `for ${lengthText(ms)}` : `${lengthText(ms)} ago`;

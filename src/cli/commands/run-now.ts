@@ -1,3 +1,4 @@
+import { RUN_NOW_MEANINGS } from "../../admin/report/change-meanings.js";
 import { defineChange } from "../define-change.js";
 
 export const runNow = defineChange({
@@ -8,15 +9,5 @@ that wait is gone from its code.`,
   examples: ["run-now 4711", "run-now --name report"],
   states: ["queued"],
   change: ({ admin, db, ids }) => admin.runNowMany(db, ids),
-  meanings: {
-    due: { text: "it starts when a worker has room" },
-    blocked: { text: "it is due, and waits for an earlier job of its ordering key" },
-    waits: {
-      text: "it runs once more, and goes on if its code no longer waits for a message or for other jobs",
-    },
-    running: { text: "nothing to do: it is running" },
-    ended: { text: "nothing was changed: it has ended; see drizzle-queue requeue", isWrong: true },
-    busy: { text: "nothing was changed: a transaction holds its row; try again", isWrong: true },
-    missing: { text: "there is no such job", isWrong: true },
-  },
+  meanings: RUN_NOW_MEANINGS,
 });

@@ -1,4 +1,5 @@
 import { USUAL_STATES } from "../../admin/job-keys.js";
+import { SKIP_MEANINGS } from "../../admin/report/change-meanings.js";
 import { defineChange } from "../define-change.js";
 
 export const skip = defineChange({
@@ -8,10 +9,5 @@ export const skip = defineChange({
   states: ["failed"],
   statesOfKey: USUAL_STATES.skip,
   change: ({ admin, db, ids }) => admin.skipMany(db, ids),
-  meanings: {
-    skipped: { text: "it stays failed, and its ordering key goes on" },
-    not_holding: { text: "nothing to do: it is not a failed job that holds its ordering key" },
-    busy: { text: "nothing was changed: a transaction holds its row; try again", isWrong: true },
-    missing: { text: "there is no such job", isWrong: true },
-  },
+  meanings: SKIP_MEANINGS,
 });

@@ -1,4 +1,4 @@
-import { type ActivityPeriod, REPORT_DELAY } from "../../admin/activity.js";
+import { type ActivityPeriod, periodNamed, REPORT_DELAY } from "../../admin/activity.js";
 import { backlogText } from "../../admin/backlog-text.js";
 import { fullKeyText } from "../../admin/full-key-text.js";
 import { distanceText, lengthText, timeText, utcText } from "../../admin/time-texts.js";
@@ -9,11 +9,12 @@ import type { Backlog } from "../../queries/operate/list-backlogs.js";
 import type { StoredWorker } from "../../queries/operate/list-workers.js";
 import type { PausedQueue } from "../../queries/operate/queue-controls.js";
 import type { Session } from "../../queries/server/read-session.js";
-import { activityText, type JobFigures, periodOf, readActivity } from "../activity-text.js";
+import { activityText, inSum, type JobFigures } from "../activity-text.js";
 import { defineCommand } from "../command.js";
 import { integerOf } from "../integer-of.js";
 import { type Output, printable } from "../output.js";
 import { table } from "../table.js";
+import { UsageError } from "../usage-error.js";
 
 /** How many failed jobs are counted, the latest first. */
 const MOST_FAILED = 1_000_000;
@@ -24,7 +25,7 @@ interface Status extends Pick<Session, "database" | "now"> {
   readonly unserved: readonly JobCounts[];
   readonly pausedQueues: readonly PausedQueue[];
   readonly period: ActivityPeriod;
-  readonly activity: readonly JobFigures[] | null;
+  readonly activity: readonly JobFigures[];
   readonly fullKeys: readonly FullKey[];
   readonly workers: readonly StoredWorker[];
 }
@@ -58,7 +59,9 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
   },
   examples: ["status", "status --period week", "status --json | jq '.unserved'"],
   async run({ options, open }) {
-    const period = periodOf(options.period);
+    const period = periodNamed(options.period);
+    if (period === undefined)
+      throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);
     const { admin, look } = await open();
     const limit = options.limit === undefined ? undefined : integerOf("--limit", options.limit);
     const found = await look(async (tx, { database, now }): Promise<Status> => {
@@ -69,7 +72,7 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
       const fullKeys = hasKeys ? await admin.listFullKeys(tx) : [];
       const workers = await admin.listWorkers(tx);
       const unserved = unservedJobs(counts, workers);
-      const activity = await readActivity(admin, tx, period);
+      const activity = (await admin.activity(tx, { period })).map(inSum);
       return {
         database,
         now,

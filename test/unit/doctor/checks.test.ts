@@ -1,9 +1,8 @@
 import { describe, expect, test } from "vitest";
-import type { Work } from "../../../src/admin/stuck-work.js";
+import type { Finding } from "../../../src/admin/report/finding.js";
+import { checkWork, type Work } from "../../../src/admin/report/stuck-work.js";
 import { checkServer } from "../../../src/doctor/check-server.js";
 import { checkVacuum } from "../../../src/doctor/check-vacuum.js";
-import { checkWork } from "../../../src/doctor/check-work.js";
-import type { Finding } from "../../../src/doctor/finding.js";
 import type { JobCounts } from "../../../src/queries/operate/count-jobs.js";
 import type { StoredWorker } from "../../../src/queries/operate/list-workers.js";
 import type { ServerFacts } from "../../../src/queries/server/server-facts.js";

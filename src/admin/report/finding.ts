@@ -1,7 +1,3 @@
-import type { Admin } from "../admin/admin.js";
-import type { Executor, PgExecutor } from "../drizzle/executor.js";
-import type { TableNames } from "../tables/table-names.js";
-
 /**
  * How serious a finding is:
  *
@@ -45,18 +41,6 @@ export interface Finding {
   readonly fact: string;
   readonly remedy: string;
 }
-
-/** The queue that is examined. Its migration has run, and the role may read it. */
-export interface Examined {
-  readonly db: PgExecutor;
-  /** Runs statements through `db`. */
-  readonly executor: Executor;
-  readonly admin: Admin;
-  readonly tables: TableNames;
-}
-
-/** A check of `doctor`. It reads its own facts, from a bounded number of rows, and changes nothing. */
-export type Check = (queue: Examined) => Promise<readonly Finding[]>;
 
 /** Lists the first few names, and says how many more there are. */
 export function listText(things: readonly string[]): string {
