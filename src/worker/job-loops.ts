@@ -72,8 +72,8 @@ export function createJobLoops(options: JobLoopsOptions): JobLoops {
     reserve: holdings.reserve,
     onClaimed: options.onClaimed,
     unanswered: {
-      find: (pairs, asked, queueOfKeys) =>
-        find(over("slow"), { workerId, pairs, asked, held: holdings.ids(), queueOfKeys }),
+      find: (pairs, asked, kind) =>
+        find(over("slow"), { workerId, pairs, asked, held: holdings.ids(), kind }),
       isHeld: holdings.has,
       async giveBack(attempts) {
         const given = { settlement: GIVEN_BACK, recordsKey: false };

@@ -2,6 +2,7 @@ import { listeningIn } from "../context/capture-context.js";
 import { isFatal } from "../postgres/fatal-error.js";
 import { writingTransact } from "../postgres/writing-transact.js";
 import type { ClaimedJob } from "../queries/claim/claimed-row.js";
+import { failLostJobs } from "../queries/claim/fail-lost-jobs.js";
 import { workerRow } from "../queries/server/register-worker.js";
 import type { FollowUp } from "../queries/settle/follow-ups.js";
 import { monotonicMs } from "../time/clock.js";
@@ -12,6 +13,7 @@ import { createJobRunner } from "./attempt/job-runner.js";
 import { createProgressReports } from "./attempt/progress-reports.js";
 import { watchFunctions } from "./attempt/watched-functions.js";
 import { checkDatabase } from "./check-database.js";
+import { inheritedPlans, limitedPlans } from "./claim/claim-limits.js";
 import { createClaimPlans } from "./claim/claim-plans.js";
 import { confirmingStarts } from "./claim/confirming-starts.js";
 import { createUnreadableJobs } from "./claim/unreadable-jobs.js";
@@ -169,19 +171,18 @@ export function createRun(options: WorkerSetup): Run {
     onResumed: scanFully,
     emit,
   });
-  const plan = createClaimPlans(
-    {
-      ...served,
-      ...settings,
-      workerId,
-      hasOtherConnection: connections.hasTwo,
-      held: holdings.ids,
-      pollsClosely: () => wakeUp?.pollsClosely() ?? arrivals.isFrequent(),
-      arrivalGapMs: arrivals.gapMs,
-      hasPausedQueues: () => pauses.open().length < settings.queues.length,
-    },
-    options.limits,
-  );
+  const planOptions = {
+    ...served,
+    ...settings,
+    workerId,
+    hasOtherConnection: connections.hasTwo,
+    held: holdings.ids,
+    pollsClosely: () => wakeUp?.pollsClosely() ?? arrivals.isFrequent(),
+    arrivalGapMs: arrivals.gapMs,
+    hasPausedQueues: () => pauses.open().length < settings.queues.length,
+  };
+  const plan = createClaimPlans(planOptions, limitedPlans(planOptions, options.limits));
+  const failLost = failLostJobs(served.followed ?? []);
   const take = confirmingStarts({
     tables,
     duties,
@@ -196,7 +197,7 @@ export function createRun(options: WorkerSetup): Run {
     over,
     plan,
     holdings,
-    completed: unreadable.avoid,
+    completed: (request) => failLost(unreadable.avoid(request)),
     onClaimed(answer, sentAtMs, request) {
       activity?.claimed(answer, sentAtMs);
       if (answer.paused !== undefined)
@@ -267,7 +268,8 @@ export function createRun(options: WorkerSetup): Run {
       for (const feature of features)
         await feature.beforeStart?.().catch((error: unknown) => report("start", error));
       if (isStopping) return;
-      plan.inherit(known ?? {});
+      for (const inherited of inheritedPlans(planOptions, options.limits, known ?? {}))
+        plan.add(inherited);
       const forgotten = workerRow(tables).forgetDead(main);
       forgotten.catch((error) => report("forget dead workers", error));
       wakeUp?.start();

@@ -86,8 +86,8 @@ function workOf({ scan, ids }: ClaimRequest): Work {
 }
 
 /**
- * Whether outcomes may leave with a claim. Not with a full scan, which may turn out slow. And they go before a
- * claim within a limit, since they free places.
+ * Whether outcomes may leave with a claim. Not with a full scan, which may turn out slow. Nor with a claim
+ * that goes alone.
  */
-const mayTakeOutcomes = ({ scan, ids, limit }: ClaimRequest): boolean =>
-  scan?.reachMs !== null && ids.length === 0 && limit === undefined;
+const mayTakeOutcomes = ({ scan, ids, goesAlone }: ClaimRequest): boolean =>
+  scan?.reachMs !== null && ids.length === 0 && goesAlone !== true;

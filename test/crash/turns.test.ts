@@ -1,6 +1,5 @@
 import fc from "fast-check";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { inKeyTime } from "../../src/queries/key-time.js";
 import { type ClaimsFixture, openClaimsFixture } from "../queries/claims-fixture.js";
 import type { TestDatabase } from "../support/database.js";
 
@@ -53,8 +52,8 @@ async function obey(command: Command): Promise<unknown> {
   switch (command.what) {
     case "enqueue":
       return run(
-        `insert into queue_jobs (queue, name, payload, limit_key, priority, max_attempts, available_at)
-         select 'default', 'report', '{}', $1, $2, 1000, ${inKeyTime("(statement_timestamp() + $3 * interval '1 second')")}
+        `insert into queue_jobs (queue, name, payload, fair_key, priority, max_attempts, line_checked_at, available_at)
+         select 'default', 'report', '{}', $1, $2, 1000, statement_timestamp(), (statement_timestamp() + $3 * interval '1 second')
          from generate_series(1, $4)`,
         [command.key, command.priority, command.isLate ? 0.001 : 0, command.count],
       );
@@ -82,7 +81,7 @@ async function obey(command: Command): Promise<unknown> {
 async function running(): Promise<{ most: number; all: number }> {
   const { rows } =
     await run(`select coalesce(max(number), 0)::int as most, coalesce(sum(number), 0)::int as all
-    from (select count(*) as number from queue_jobs where lease_until > now() group by limit_key) as key`);
+    from (select count(*) as number from queue_jobs where lease_until > now() group by fair_key) as key`);
   return rows[0] as { most: number; all: number };
 }
 
@@ -99,7 +98,7 @@ test("whatever is enqueued, claimed, ended and lost, no key has more places than
       }
       // What is left of each key is done, though one of them never runs out of jobs.
       await obey({ what: "enqueue", key: "a", count: 100, priority: 5, isLate: false });
-      const left = `select from queue_jobs where finished_at is null and limit_key <> 'a'`;
+      const left = `select from queue_jobs where finished_at is null and fair_key <> 'a'`;
       for (let turn = 0; (await run(left)).rowCount !== 0; turn += 1) {
         expect(turn).toBeLessThan(200);
         await claim(1);

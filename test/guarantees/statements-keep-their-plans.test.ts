@@ -16,6 +16,8 @@ const MOST_ROWS = RUNNING + 1_000;
 const MOST_ROWS_OF: Readonly<Record<string, number>> = {
   // 20,000 rows of each queue and priority, and those it asked for and holds; it follows a lost answer only.
   "find unanswered jobs": 20 * 20_200 + 2_000,
+  // A page of 1,000 and the newest 100 of each priority, each of them read, locked and changed.
+  "claim in turns with a page of unchecked jobs": MOST_ROWS + 3 * 2_000,
   // Of each priority 100 jobs with a limit key and 100 without, and one blocked job.
   "find what is due next": 10 * 200 + 1,
 };

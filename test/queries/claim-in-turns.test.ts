@@ -1,8 +1,7 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { ClaimRequest } from "../../src/queries/claim/claim-request.js";
-import type { ClaimAnswer } from "../../src/queries/claim/claimed-row.js";
-import { inKeyTime } from "../../src/queries/key-time.js";
+import type { LimitedAnswer, LimitedRequest } from "../../src/queries/claim/claim-within-limit.js";
+import { FIRST_PAGE, type PageStart } from "../../src/queries/claim/lines.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
 import { claimRequest } from "../support/claims.js";
@@ -25,11 +24,11 @@ const run = (text: string, values: unknown[] = []) => database.pool.query(text, 
 
 const far = { reachMs: null, exclusive: false, suspectedCrashers: 1 };
 
-/** Claims jobs that have a limit key, as a worker does: with ten free slots, and two places for each key unless told otherwise. */
+/** Claims in turns, as a worker does: with ten free slots, and two places for each key unless told otherwise. */
 const claim = (
   limit: { running?: number; perKey?: number } = {},
-  change: Partial<ClaimRequest> = {},
-): Promise<ClaimAnswer> => {
+  change: Partial<LimitedRequest> = {},
+): Promise<LimitedAnswer> => {
   const { running = 1_000, perKey = 2 } = limit;
   const given = { queue: "default", running, starts: null, perMs: null, perKey };
   return claimAny({ scan: far, limit: given, ...change });
@@ -44,18 +43,21 @@ interface Seed {
 }
 
 /** Inserts jobs of a key, as an enqueue does. */
-const seed = (key: string, { name = "report", count = 1, priority = 5, inS = 0 }: Seed = {}) =>
+const seed = (
+  key: string | null,
+  { name = "report", count = 1, priority = 5, inS = 0 }: Seed = {},
+) =>
   run(
-    `insert into queue_jobs (queue, name, payload, limit_key, priority, available_at)
-     select 'default', $5, '{}', $1, $2, ${inKeyTime("(statement_timestamp() + $3 * interval '1 second')")}
+    `insert into queue_jobs (queue, name, payload, fair_key, priority, line_checked_at, available_at)
+     select 'default', $5, '{}', $1, $2, statement_timestamp(), (statement_timestamp() + $3 * interval '1 second')
      from generate_series(1, $4)`,
     [key, priority, inS, count, name],
   );
 
-/** Which keys the jobs of an answer have, in its order. */
-async function keysOf({ jobs }: ClaimAnswer): Promise<string> {
+/** Which keys the jobs of an answer have, in its order; "-" for none. */
+async function keysOf({ jobs }: LimitedAnswer): Promise<string> {
   const { rows } = await run(
-    `select limit_key as key from unnest($1::bigint[]) with ordinality as claimed(id, nth)
+    `select coalesce(fair_key, '-') as key from unnest($1::bigint[]) with ordinality as claimed(id, nth)
      join queue_jobs using (id) order by nth`,
     [jobs.map(({ id }) => id)],
   );
@@ -65,6 +67,10 @@ async function keysOf({ jobs }: ClaimAnswer): Promise<string> {
 const endAll = () =>
   run(`update queue_jobs set status = 'done', outcome = 'done', finished_at = statement_timestamp(), lease_until = null
     where status = 'running'`);
+
+/** Lets so much time pass for the jobs. */
+const ago = (time: string): string => `update queue_jobs
+  set available_at = available_at - interval '${time}', line_checked_at = line_checked_at - interval '${time}'`;
 
 /** Lets leases run out that long ago. */
 const expire = (seconds = 5) =>
@@ -82,7 +88,7 @@ test("a claim starts as many jobs of each key as may run, and no more until one 
   expect(first.limit).toMatchObject({ isFull: false, hasFullKeys: true });
   expect(await claim()).toMatchObject({ jobs: [], limit: { hasFullKeys: true, hasMore: false } });
   await run(
-    "delete from queue_jobs where id = (select min(id) from queue_jobs where limit_key = 'a')",
+    "delete from queue_jobs where id = (select min(id) from queue_jobs where fair_key = 'a')",
   );
   expect(await keysOf(await claim())).toBe("a");
 });
@@ -118,17 +124,87 @@ test("the queue's own limit holds too, and jobs without a key have their share o
   expect((await claimAny({ limit })).jobs).toEqual([]);
 });
 
+describe("jobs without a key", () => {
+  test.each([
+    [0, 5, "-"],
+    [5, 0, "a"],
+  ])(
+    "of priority %i beside jobs with a key of priority %i: the smaller number goes first",
+    async (keyless, keyed, first) => {
+      await seed(null, { priority: keyless, count: keyless === 0 ? 1 : 300 });
+      await seed("a", { priority: keyed, count: keyed === 0 ? 1 : 300 });
+      expect(await keysOf(await claim({}, { free: 1 }))).toBe(first);
+    },
+  );
+
+  test("take a turn like a key", async () => {
+    for (const key of [null, "a", "b"]) await seed(key, { count: 9 });
+    const turns: string[] = [];
+    for (let turn = 0; turn < 6; turn += 1) {
+      turns.push(await keysOf(await claim({}, { free: 1 })));
+      await endAll();
+    }
+    expect(turns.join(" ")).toBe("a b - a b -");
+  });
+
+  test("are limited only by the queue, and are no full key", async () => {
+    await seed(null, { count: 20 });
+    const first = await claim({ running: 15 });
+    expect(first.jobs).toHaveLength(10);
+    expect(first.limit).toMatchObject({ hasFullKeys: false, hasMore: false });
+    expect((await claim({ running: 15 })).jobs).toHaveLength(5);
+  });
+});
+
+describe("unchecked jobs", () => {
+  const seedUnchecked = (count: number, at: string, priority = 5) =>
+    run(`insert into queue_jobs (queue, name, payload, priority, available_at)
+      select 'default', 'report', '{}', ${priority}, ${at} from generate_series(1, ${count})`);
+  const search = (page?: PageStart) => claim({}, { unchecked: { newestMs: 60_000, page } });
+
+  test("join the line if they are among the newest, unless the claim is to leave them", async () => {
+    await seedUnchecked(1, "now()");
+    await seedUnchecked(1, "now() - interval '1 hour'");
+    expect((await claim()).limit).toMatchObject({ hasMore: false });
+    expect((await search()).limit).toMatchObject({ hasMore: true, unchecked: { found: 1 } });
+    expect((await search()).jobs).toMatchObject([{ id: 1 }]);
+  });
+
+  test("all join the line in a pass, page by page, also lost jobs and those of any age", async () => {
+    await seedUnchecked(1_100, "'-infinity'", 0);
+    await seedUnchecked(1_000, "'1960-01-01'");
+    await run(
+      "update queue_jobs set status = 'running', attempts = 1, lease_until = '2020-01-01' where id = 2100",
+    );
+    const found: unknown[] = [];
+    for (let page: PageStart | null | undefined = FIRST_PAGE; page; ) {
+      const { limit }: LimitedAnswer = await search(page);
+      found.push(limit?.unchecked?.found);
+      page = limit?.unchecked?.nextPage;
+    }
+    expect(found).toEqual([1_000, 1_000, 100]);
+    await run("delete from queue_jobs where id < 2100");
+    expect((await claim()).jobs).toMatchObject([{ id: 2_100, isRecovered: true }]);
+  });
+
+  test("are left alone if they are not due, or await their conversion", async () => {
+    for (const at of ["now() + interval '100 years'", "'infinity'", "now()"])
+      await seedUnchecked(1, at);
+    await run("update queue_jobs set limit_key = 'a' where id = 3");
+    expect((await search(FIRST_PAGE)).limit).toMatchObject({ hasMore: false });
+    expect((await claimAny({ scan: far })).jobs).toEqual([]);
+  });
+});
+
 describe("no other claim finds a job that has a limit key", () => {
-  test.each<[string, Partial<ClaimRequest>]>([
+  test.each<[string, Partial<LimitedRequest>]>([
     ["a plain claim", {}],
     ["a scan", { scan: far }],
     ["a claim by id", { ids: [1, 2], free: 2 }],
   ])("%s", async (_, request) => {
     await seed("a", { inS: -5 });
     await seed("a", { inS: 3_600 });
-    await run(
-      "update queue_jobs set available_at = available_at - interval '2 hours' where id = 2",
-    );
+    await run(`${ago("2 hours")} where id = 2`);
     expect((await claimAny(request)).jobs).toEqual([]);
     await claim();
     await expire();
@@ -136,12 +212,12 @@ describe("no other claim finds a job that has a limit key", () => {
   });
 });
 
-test("jobs that are due later wait aside: the answer tells when the next one is due, and the claim after that finds it", async () => {
+test("jobs that are due later wait before the line: the answer tells when the next one is due, and the claim after that finds it", async () => {
   await seed("a", { inS: 60 });
   const early = await claim();
   expect(early.jobs).toEqual([]);
   expect((Number(early.nextDueUs) - early.nowUs) / 1e6).toBeCloseTo(60, 0);
-  await run("update queue_jobs set available_at = available_at - interval '61 seconds'");
+  await run(ago("61 seconds"));
   expect(await claim()).toMatchObject({ jobs: [], limit: { hasMore: true } });
   expect((await claim()).jobs).toHaveLength(1);
 });
@@ -149,7 +225,7 @@ test("jobs that are due later wait aside: the answer tells when the next one is 
 test("a job that comes due does not wait behind the many of another key that came due before", async () => {
   await seed("a", { count: 500, inS: 3_600 });
   await seed("b", { inS: 3_601 });
-  await run("update queue_jobs set available_at = available_at - interval '2 hours'");
+  await run(ago("2 hours"));
   await claim();
   expect((await keysOf(await claim())).split(" ").toSorted().join(" ")).toBe("a a b");
 });
@@ -182,7 +258,7 @@ test("a lost job without an attempt left ends, and one that its worker still hol
 test("of the jobs that may kill their workers one is taken at a time, and none without a free slot", async () => {
   await seed("a", { count: 2 });
   await seed("b");
-  await run("update queue_jobs set expired_leases = 2 where limit_key = 'a'");
+  await run("update queue_jobs set expired_leases = 2 where fair_key = 'a'");
   expect(await keysOf(await claim({}, { scan: { ...far, suspectedCrashers: 0 } }))).toBe("b");
   expect((await claim({}, { free: 0, prefetch: 1 })).jobs).toEqual([]);
   expect(await keysOf(await claim())).toBe("a");
@@ -228,11 +304,14 @@ test("while workers know different limits, each counts the jobs of all", async (
   expect(await keysOf(await claim({ perKey: 1 }))).toBe("");
 });
 
-test("a claim reads a few pages, however many jobs of other keys and names wait", async () => {
+test("a claim reads a few pages, however many jobs of other keys and names wait or sleep", async () => {
   const long = "b".repeat(200);
   await seed("a");
   await seed(long, { name: "other", count: 10_000 });
   await seed(long);
+  await seed(null, { name: "other", count: 5_000 });
+  await run(`insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
+    select 'default', 'report', '{}', 'sleeper ' || n, now(), now() + interval '1 hour' from generate_series(1, 5000) as n`);
   const client = await database.pool.connect();
   const pages = async (): Promise<number> => {
     const { rows } = await client.query(
@@ -247,7 +326,7 @@ test("a claim reads a few pages, however many jobs of other keys and names wait"
     const pairs = createScanPositions(["default"]).nextPairs();
     const read = await claimJobs(tableNames())(
       { run: async ({ text, values }) => (await client.query(text, [...values])).rows },
-      claimRequest({ pairs, scan: far, limit }),
+      claimRequest({ pairs, scan: far, limit, unchecked: { newestMs: 60_000, page: undefined } }),
     );
     expect(read().jobs).toHaveLength(2);
     // The table has more than 350, and so has the index of the line.
@@ -265,7 +344,7 @@ test.each(["a plain claim", "a scan", "a claim in turns"])(
     const batchSizes = new Map(Object.entries({ note: 3, report: 50 }));
     const request = { names: ["note", "report"], free: 2, prefetch: 98, batchSizes };
     const isInTurns = kind === "a claim in turns";
-    if (!isInTurns) await run("update queue_jobs set limit_key = null, available_at = created_at");
+    if (!isInTurns) await run("update queue_jobs set fair_key = null, line_checked_at = null");
     const { jobs, leavesDue } = await (isInTurns
       ? claim({ perKey: 20 }, request)
       : claimAny({ ...request, scan: kind === "a scan" ? far : undefined }));

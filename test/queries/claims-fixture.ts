@@ -1,7 +1,6 @@
 import type { Row } from "../../src/drizzle/executor.js";
 import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { ClaimRequest } from "../../src/queries/claim/claim-request.js";
-import type { ClaimAnswer } from "../../src/queries/claim/claimed-row.js";
+import type { LimitedAnswer, LimitedRequest } from "../../src/queries/claim/claim-within-limit.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
 import { claimRequest } from "../support/claims.js";
@@ -11,7 +10,7 @@ import { createDatabase, type TestDatabase } from "../support/database.js";
 export interface ClaimsFixture {
   readonly database: TestDatabase;
   /** Claims from the beginning of the queue "default", ten jobs unless told otherwise. */
-  claim(change?: Partial<ClaimRequest>): Promise<ClaimAnswer>;
+  claim(change?: Partial<LimitedRequest>): Promise<LimitedAnswer>;
 }
 
 /** Opens one. */

@@ -1,5 +1,9 @@
-import type { ClaimRequest } from "../../src/queries/claim/claim-request.js";
-import type { ClaimAnswer, ClaimedJob } from "../../src/queries/claim/claimed-row.js";
+import {
+  type LimitedAnswer,
+  type LimitedRequest,
+  withinLimit,
+} from "../../src/queries/claim/claim-within-limit.js";
+import type { ClaimedJob } from "../../src/queries/claim/claimed-row.js";
 
 /** A job as a claim gives it at its first attempt, with what a test wants different. */
 export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {
@@ -30,7 +34,7 @@ export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {
 }
 
 /** The answer of a claim that found nothing, with what a test wants different. */
-export const claimAnswer = (change: Partial<ClaimAnswer> = {}): ClaimAnswer => ({
+export const claimAnswer = (change: Partial<LimitedAnswer> = {}): LimitedAnswer => ({
   jobs: [],
   ended: [],
   nowUs: 0,
@@ -45,18 +49,21 @@ export const claimAnswer = (change: Partial<ClaimAnswer> = {}): ClaimAnswer => (
 });
 
 /** What a worker with ten free slots asks for, with what a test wants different. */
-export const claimRequest = (change: Partial<ClaimRequest> = {}): ClaimRequest => ({
-  workerId: "w",
-  pairs: [{ queue: "default", priority: 5, position: null }],
-  names: ["report"],
-  free: 10,
-  prefetch: 0,
-  leaseMs: 30_000,
-  leaseMsByName: {},
-  scan: undefined,
-  peeks: false,
-  hasBacklog: false,
-  held: () => [],
-  ids: [],
-  ...change,
-});
+export function claimRequest(change: Partial<LimitedRequest> = {}): LimitedRequest {
+  const request = {
+    workerId: "w",
+    pairs: [{ queue: "default", priority: 5, position: null }],
+    names: ["report"],
+    free: 10,
+    prefetch: 0,
+    leaseMs: 30_000,
+    leaseMsByName: {},
+    scan: undefined,
+    peeks: false,
+    hasBacklog: false,
+    held: () => [],
+    ids: [],
+    ...change,
+  };
+  return change.limit === undefined ? request : withinLimit(request, change.limit);
+}

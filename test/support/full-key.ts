@@ -1,10 +1,8 @@
-import { inKeyTime } from "../../src/queries/key-time.js";
-
 /** SQL that leaves a limit key of queue "sync" with both of its places taken, while `waiting` jobs wait. */
 export const fullKey = (key: string, waiting: number): string => `
   with job as (
-    insert into queue_jobs (queue, name, payload, limit_key, available_at, status, attempts, lease_until)
-    select 'sync', 'sync', '{}', '${key}', ${inKeyTime("statement_timestamp()")}, case when nth <= 2 then 'running' else 'queued' end,
+    insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at, status, attempts, lease_until)
+    select 'sync', 'sync', '{}', '${key}', statement_timestamp(), statement_timestamp(), case when nth <= 2 then 'running' else 'queued' end,
       (nth <= 2)::int, case when nth <= 2 then now() + interval '1 minute' end
     from generate_series(1, 2 + ${waiting}) as nth
     returning id, status

@@ -1,7 +1,10 @@
 import type { Executor } from "../../src/drizzle/executor.js";
 import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { ClaimRequest } from "../../src/queries/claim/claim-request.js";
+import { type ClaimRequest, extended } from "../../src/queries/claim/claim-request.js";
+import { withinLimit } from "../../src/queries/claim/claim-within-limit.js";
+import { failLostJobs } from "../../src/queries/claim/fail-lost-jobs.js";
 import { findUnansweredJobs } from "../../src/queries/claim/find-unanswered-jobs.js";
+import type { UncheckedSearch } from "../../src/queries/claim/lines.js";
 import { renewLeases } from "../../src/queries/claim/renew-leases.js";
 import type { NewJob } from "../../src/queries/enqueue/enqueue-parts.js";
 import { findNextDue } from "../../src/queries/operate/find-next-due.js";
@@ -12,6 +15,7 @@ import { guardJob } from "../../src/queries/settle/guard-job.js";
 import { settleJobs } from "../../src/queries/settle/settle.js";
 import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
 import { tableNames } from "../../src/tables/table-names.js";
+import { AVOIDING } from "../../src/worker/claim/unreadable-jobs.js";
 
 const tables = tableNames();
 const limit = { queue: "default", running: 500, starts: 500, perMs: 1_000 };
@@ -52,27 +56,28 @@ export const STATEMENTS: readonly (readonly [
       [
         reachMs === null ? "scan within a limit" : "claim within a limit",
         (executor: Executor) =>
-          claim(executor, { ...request(reachMs === null ? { reachMs } : {}), prefetch: 0, limit }),
+          claim(
+            executor,
+            withinLimit({ ...request(reachMs === null ? { reachMs } : {}), prefetch: 0 }, limit),
+          ),
       ] as const,
   ),
+  ["claim in turns", (executor) => claim(executor, requestInTurns())],
   [
-    "claim in turns",
-    (executor) =>
-      claim(executor, {
-        ...request({ reachMs: null }),
-        pairs: request().pairs.filter(({ queue }) => queue === "default"),
-        prefetch: 0,
-        limit: { ...limit, perKey: 3 },
-      }),
+    "claim in turns with a page of unchecked jobs",
+    (executor) => {
+      const page = { priority: 3, at: new Date(Date.now() - 600_000).toISOString(), id: 0 };
+      return claim(executor, requestInTurns({ newestMs: 60_000, page }));
+    },
   ],
   [
     "claim for batches",
     (executor) => claim(executor, { ...request(), batchSizes: new Map([["note", 5]]) }),
   ],
-  ["claim what was not tried", (executor) => claim(executor, { ...request(), avoidsTried: true })],
+  ["claim what was not tried", (executor) => claim(executor, extended(request(), AVOIDING))],
   [
     "scan for lost jobs that have a follow-up",
-    (executor) => claim(executor, { ...request({ reachMs: null }), followed: ["note"] }),
+    (executor) => claim(executor, failLostJobs(["note"])(request({ reachMs: null }))),
   ],
   ...SETTLEMENTS.map(
     (settlement) =>
@@ -272,6 +277,12 @@ function request(options: { positionAgoMs?: number; reachMs?: number | null } = 
     ids: [],
   };
 }
+
+const requestInTurns = (unchecked?: UncheckedSearch): ClaimRequest => {
+  const scan = request({ reachMs: null });
+  const pairs = scan.pairs.filter(({ queue }) => queue === "default");
+  return withinLimit({ ...scan, pairs, prefetch: 0, unchecked }, { ...limit, perKey: 3 });
+};
 
 const requestById = (): ClaimRequest => ({
   ...request({ positionAgoMs: 60_000 }),

@@ -82,9 +82,9 @@ async function startWorkers(count: number, handlers: Partial<Handlers> = {}, pol
 /** The most jobs of one limit key that had a valid lease at one time. */
 async function mostOfOneKey(): Promise<number> {
   const [found] = await room.rows<{ most: number }>(
-    `with lease as (select leases.*, limit_key from leases join queue_jobs on queue_jobs.id = job_id where limit_key is not null)
+    `with lease as (select leases.*, fair_key from leases join queue_jobs on queue_jobs.id = job_id where fair_key is not null)
      select max((select count(*) from lease as other
-       where other.limit_key = lease.limit_key and other.from_at <= lease.from_at and other.to_at > lease.from_at))::int as most
+       where other.fair_key = lease.fair_key and other.from_at <= lease.from_at and other.to_at > lease.from_at))::int as most
      from lease`,
   );
   return found?.most ?? 0;
@@ -189,11 +189,9 @@ test("a requeued job keeps its key, and a follow-up has its own", async () => {
   await room.spy.next("job.failed");
   await room.spy.next("job.done", ({ jobName }) => jobName === "report");
   await workers.stop();
-  const keys = await room.rows(
-    "select distinct limit_key from queue_jobs where limit_key = 'acme'",
-  );
+  const keys = await room.rows("select distinct fair_key from queue_jobs where fair_key = 'acme'");
   expect(keys).toHaveLength(1);
-  expect(await room.rows("select from queue_jobs where limit_key is null")).toEqual([]);
+  expect(await room.rows("select from queue_jobs where fair_key is null")).toEqual([]);
 });
 
 test("of debounced jobs the latest payload and key count", async () => {
@@ -241,4 +239,54 @@ test("jobs with a limit key are drained in a test, whatever the limit", async ()
     handlers: { sync: nothing, inOrder: nothing, latest: nothing, report: nothing, note: nothing },
   });
   expect(done).toHaveLength(6);
+});
+
+const before = createQueue({
+  jobs: defineJobs({ note: jobs.note, sync: defineJob({ payload, queue: "sync" }) }),
+});
+
+test("jobs of a producer that does not know the limit run without a poll, also those that are due later or long ago", async () => {
+  await before.enqueueNow(room.db, "note", { tenant: "older than the worker" });
+  const workers = await startWorkers(1, {}, 600_000);
+  await allDone();
+  for (const options of [{}, { delayMs: 100 }, { runAt: new Date("2020-01-01") }]) {
+    await before.enqueueNow(room.db, "note", { tenant: "none" }, options);
+    await allDone();
+  }
+  await workers.stop();
+  expect(room.spy.all("job.done")).toHaveLength(4);
+});
+
+test("a drain runs the jobs that are older than the limit", async () => {
+  const notes = Array.from({ length: 1_200 }, () => ({
+    name: "note" as const,
+    payload: { tenant: "none" },
+  }));
+  await room.db.transaction((tx) => before.enqueueMany(tx, notes));
+  await room.rows("update queue_jobs set available_at = '2020-01-01'");
+  const nothing = () => undefined;
+  const handlers = {
+    sync: nothing,
+    inOrder: nothing,
+    latest: nothing,
+    report: nothing,
+    note: nothing,
+  };
+  expect((await drainJobs({ queue, db: room.db, handlers })).done).toHaveLength(1_200);
+});
+
+test("after an app has given up the limit, the jobs that are left run under the stored one", async () => {
+  await (await startWorkers(1)).stop();
+  await room.db.transaction((tx) => queue.enqueueMany(tx, ofTenant("acme", 12)));
+  await before.enqueueNow(room.db, "sync", { tenant: "acme" });
+  const nothing = () => undefined;
+  const worker = createWorker({
+    queue: before,
+    db: room.db,
+    handlers: { sync: nothing, note: nothing },
+  });
+  await worker.start();
+  await allDone();
+  await worker.stop();
+  expect(await mostOfOneKey()).toBe(2);
 });

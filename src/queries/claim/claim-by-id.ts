@@ -1,31 +1,33 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { hasNoLease, hasStatus, isDue } from "../../row/states.js";
+import { toRunning } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { microsecondsOf } from "../fence.js";
 import { integerList, textList } from "../list-literals.js";
 import { readSaid } from "../said.js";
 import { template } from "../template.js";
-import { startedWith } from "./claim-parts.js";
+import { HAS_NO_LIMIT_KEY, leaseEndFrom } from "./claim-parts.js";
 import { type ClaimRequest, PAUSED } from "./claim-request.js";
 import { type ClaimAnswer, claimedRow, readClaimedJobs } from "./claimed-row.js";
 
-/** Each part of a statement costs where nothing of it is in a cache (ADR 0007): this one looks nothing up but the jobs themselves. */
+/** This statement looks up only the jobs themselves. On an idle server nothing is in a cache, and each further part costs time (ADR 0007). */
 const text = `
 update only {jobs} as job
-set ${startedWith("$leases::text::jsonb")}
--- By its place, as in every claim: one that somebody has changed meanwhile is left to the next.
+set ${toRunning(leaseEndFrom("$leases::text::jsonb"))}
+-- A row that somebody has changed meanwhile has another ctid, and is left to the next claim.
 where ctid = any(array(
   select ctid from only {jobs}
-  -- "queued", not "finished_at is null": a plan that was made on an empty table may else look through the index of open jobs.
-  where id = any($ids::text::bigint[]) and status = 'queued' and blockers = 0
+  -- "queued", not "finished_at is null": otherwise a query plan that was made on an empty table may look through the index of open jobs.
+  where id = any($ids::text::bigint[]) and ${hasStatus("queued")} and blockers = 0 and ${HAS_NO_LIMIT_KEY}
     and queue = any($queues::text::text[]) and name = any($names::text::text[])
-    and available_at <= statement_timestamp() and lease_until is null
+    and ${isDue()} and ${hasNoLease()}
     and attempts < max_attempts and expired_leases < 2
     and queue not in (${PAUSED})
   for no key update skip locked
 ))
 returning ${claimedRow("null::jsonb")}, ${microsecondsOf("started_at")}::text as claimed_us`;
 
-/** What it does not look for. */
+/** The parts of an answer that a claim by ids does not look for. */
 const UNKNOWN: Omit<ClaimAnswer, "jobs"> = {
   ended: [],
   nowUs: 0,
@@ -39,8 +41,8 @@ const UNKNOWN: Omit<ClaimAnswer, "jobs"> = {
 };
 
 /**
- * Claims the jobs that a notification has named, as soon as can be. The answer knows neither
- * the time nor what else there is: another claim is to follow.
+ * Claims the jobs that a notification has named, as fast as possible. The answer tells neither
+ * the time nor of other jobs, so another claim has to follow.
  */
 export function claimById(
   tables: TableNames,

@@ -1,19 +1,18 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { composer, type Piece } from "../compose.js";
-import { notJustTried } from "../settle/unreadable-payloads.js";
 import { claimById } from "./claim-by-id.js";
-import { claimKind, claimParts, claimResults } from "./claim-kinds.js";
 import { type ClaimRequest, claimValues } from "./claim-request.js";
-import { limitValues, partsWithinLimit } from "./claim-within-limit.js";
+import { ANY_UNTRIED, type ClaimKind, type ClaimShape, REQUESTED_ROOM } from "./claim-shape.js";
 import { type ClaimAnswer, readClaim } from "./claimed-row.js";
-import { fitsBatch, isPrefetched } from "./fill-batches.js";
-import { failingPart, notFailing } from "./scan.js";
+import { TO_FILL_BATCHES } from "./fill-batches.js";
+import { CLAIM_OF_MANY, MANY, PLAIN_CLAIM } from "./plain-claim.js";
+import { SCAN } from "./scan.js";
 
 /**
  * Claims jobs by the statement that fits the request.
  *
- * @returns A function bound to a set of tables. Its answer is read when that is asked for.
+ * @returns A function bound to a set of tables. The answer of a claim is parsed when it is asked for.
  */
 export function claimJobs(
   tables: TableNames,
@@ -27,37 +26,28 @@ export function claimJobs(
   };
 }
 
-/** Whether lost jobs may come in that this worker is to settle as failed. */
-const endsLost = ({ scan, followed }: ClaimRequest): boolean =>
-  scan !== undefined && followed !== undefined;
+function kindOf({ kind, scan, free, prefetch, hasBacklog }: ClaimRequest): ClaimKind {
+  if (kind !== undefined) return kind;
+  if (scan !== undefined) return SCAN;
+  // A claim of many answers in one text. The size of prefetched jobs is bounded, and as many others fit in beside them.
+  return hasBacklog && prefetch >= MANY && free <= prefetch ? CLAIM_OF_MANY : PLAIN_CLAIM;
+}
+
+const shapeOf = ({ extensions = [], batchSizes }: ClaimRequest): ClaimShape => ({
+  room: REQUESTED_ROOM,
+  filter: extensions.map(({ filter = "" }) => filter).join(""),
+  recovers: extensions.map(({ recovers = "" }) => recovers).join(""),
+  prefetch: batchSizes === undefined ? ANY_UNTRIED : TO_FILL_BATCHES,
+  returns: "",
+});
 
 /** The piece of a statement that claims. */
-export const claimPiece = (request: ClaimRequest, tables: TableNames): Piece => ({
-  name: [
-    ...(request.limit === undefined ? [] : ["limited"]),
-    claimKind(request),
-    ...(request.avoidsTried ? ["avoiding"] : []),
-    ...(request.batchSizes === undefined ? [] : ["batched"]),
-    ...(endsLost(request) ? ["failing"] : []),
-  ].join("_"),
-  text() {
-    const kind = claimKind(request);
-    const parts = request.limit === undefined ? claimParts(kind) : partsWithinLimit(kind);
-    return [parts, ...(endsLost(request) ? [failingPart] : [])]
-      .join(", ")
-      .replaceAll("{notJustTried}", request.avoidsTried ? notJustTried("available_at") : "")
-      .replaceAll("{batchName}", request.batchSizes === undefined ? "" : ", name")
-      .replaceAll("{isPrefetched}", request.batchSizes === undefined ? "" : isPrefetched)
-      .replaceAll("{fitsBatch}", request.batchSizes === undefined ? "" : fitsBatch(kind))
-      .replaceAll("{notFailing}", endsLost(request) ? notFailing : "");
-  },
-  results: () => [
-    ...claimResults(claimKind(request)),
-    ...(endsLost(request) ? ["failing"] : []),
-    ...(request.limit === undefined ? [] : ["within"]),
-  ],
-  values: {
-    ...claimValues(request, tables),
-    ...(request.limit !== undefined && limitValues(request.limit)),
-  },
-});
+export function claimPiece(request: ClaimRequest, tables: TableNames): Piece {
+  const all = [kindOf(request), ...(request.extensions ?? [])];
+  return {
+    name: all.map(({ name }) => name).join("_") + (request.batchSizes ? "_batched" : ""),
+    text: () => all.flatMap(({ parts }) => parts?.(shapeOf(request)) ?? []).join(", "),
+    results: () => all.flatMap(({ results = [] }) => results),
+    values: Object.assign(claimValues(request, tables), ...all.map(({ values }) => values)),
+  };
+}

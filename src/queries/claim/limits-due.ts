@@ -1,7 +1,7 @@
 import { hasLiveLease, NEVER } from "../../row/states.js";
 import { integerList, textList } from "../list-literals.js";
 import type { DuePiece } from "../next-due.js";
-import type { ClaimLimit } from "./claim-request.js";
+import type { ClaimLimit } from "./claim-within-limit.js";
 import { startsOf } from "./pending-starts.js";
 
 const runningOf = (row: string): string => `

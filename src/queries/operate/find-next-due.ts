@@ -1,6 +1,6 @@
 import type { Executor } from "../../drizzle/executor.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { type ClaimLimit } from "../claim/claim-request.js";
+import type { ClaimLimit } from "../claim/claim-within-limit.js";
 import { limitsDue } from "../claim/limits-due.js";
 import { textList } from "../list-literals.js";
 import { type DuePiece, nextDueText } from "../next-due.js";

@@ -1,16 +1,17 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { hasLiveLease, hasNoLease, shownDueAt, shownLimitKey } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { keyInLine, lineTime } from "../key-time.js";
+import { keyInLine } from "../claim/lines.js";
 import { template } from "../template.js";
 
 /** The place of a job among those of its limit key, as of one moment. */
 export interface KeyState {
   readonly key: string;
-  /** The ids of its jobs that run. */
+  /** The ids of the key's jobs that run. */
   readonly running: readonly number[];
-  /** How many may run at once. Null if no worker has ever known a limit for the keys of its queue. */
+  /** How many jobs of the key may run at once. Null if no worker has ever known `perKey` for the job's queue. */
   readonly maxRunning: number | null;
-  /** How many due jobs of the key come before it. {@link MOST_COUNTED} means that many or more. */
+  /** How many due jobs of the key come before the job. {@link MOST_COUNTED} means that many or more. */
   readonly ahead: number;
 }
 
@@ -21,17 +22,17 @@ export const MOST_COUNTED = 10_000;
 const running = (limited: string): string => `
   select id, fair_key from {jobs}
   where id = any(array(select jsonb_array_elements_text(${limited}.running)::bigint))
-    and lease_until > statement_timestamp() and fair_key is not null`;
+    and ${hasLiveLease()} and fair_key is not null`;
 
 const stateText = `
   select to_json(found)::text as state from (
-    select job.fair_key as key, limited.max_per_key as "maxRunning",
-      (select coalesce(json_agg(id order by id), '[]') from (${running("limited")}) as started where fair_key = job.fair_key) as running,
+    select ${shownLimitKey("job.")} as key, limited.max_per_key as "maxRunning",
+      (select coalesce(json_agg(id order by id), '[]') from (${running("limited")}) as started where fair_key = ${shownLimitKey("job.")}) as running,
       (select count(*) from (
         select from generate_series(0, job.priority) as level(priority) cross join lateral (
           select from {jobs} as earlier
-          where ${keyInLine("job.queue", "level.priority::smallint", "job.fair_key")} and lease_until is null
-            and (level.priority < job.priority or (available_at, id) < (${lineTime("job.")}, job.id))
+          where ${keyInLine("job.queue", "level.priority::smallint", shownLimitKey("job."))} and ${hasNoLease()}
+            and (level.priority < job.priority or (available_at, id) < (${shownDueAt("job.")}, job.id))
           order by name limit ${MOST_COUNTED}
         ) as earlier limit ${MOST_COUNTED}
       ) as earlier) as ahead
@@ -39,7 +40,7 @@ const stateText = `
     where job.id = $id::bigint
   ) as found`;
 
-/** Reads how a job stands that has a limit key. Locks nothing. */
+/** Reads the state of the limit key of a job. Locks nothing. */
 export function keyState(
   tables: TableNames,
 ): (executor: Executor, id: number) => Promise<KeyState | null> {
@@ -60,17 +61,13 @@ export interface FullKey {
   readonly waiting: number;
 }
 
-/** Without naming the column, which an app that upgrades adds by its next migration. */
-const knownText = `
-  select exists (select from {limits} as limited where to_jsonb(limited) ->> 'max_per_key' is not null) as known`;
-
 const fullText = `
   select to_json(full_key)::text as key from (
     select queue, fair_key as key, started as running, max_per_key as "maxRunning", (
       select count(*) from (
         select from generate_series(0, 9) as level(priority) cross join lateral (
           select from {jobs}
-          where ${keyInLine("full_key.queue", "level.priority::smallint", "full_key.fair_key")} and lease_until is null
+          where ${keyInLine("full_key.queue", "level.priority::smallint", "full_key.fair_key")} and ${hasNoLease()}
           order by name limit ${MOST_COUNTED}
         ) as waiting limit ${MOST_COUNTED}
       ) as waiting
@@ -83,15 +80,12 @@ const fullText = `
   ) as full_key
   where waiting > 0 order by waiting desc, queue, key limit $limit::int`;
 
-/** Lists the keys whose jobs wait for places, those with the most first. Locks nothing. */
+/** Lists the full keys, those with the most waiting jobs first. Locks nothing. */
 export function listFullKeys(
   tables: TableNames,
 ): (executor: Executor, limit: number) => Promise<readonly FullKey[]> {
-  const known = template("limits_of_keys", knownText, tables);
   const prepared = template("full_keys", fullText, tables);
   return async (executor, limit) => {
-    const [row] = await executor.run(known.bind({}));
-    if (row?.["known"] !== true) return [];
     const rows = await executor.run(prepared.bind({ limit }));
     return rows.map(({ key }) => JSON.parse(String(key)));
   };

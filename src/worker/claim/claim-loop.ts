@@ -194,6 +194,6 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
 
 const nextTurn = (): Promise<void> => new Promise((resolve) => void setImmediate(resolve));
 
-/** Whether the next claim is to leave before the answer of this one is read, whatever it brings; within a limit, it tells whether one may. */
-const leavesUnread = ({ hasBacklog, scan, limit }: ClaimRequest): boolean =>
-  hasBacklog && scan === undefined && limit === undefined;
+/** Whether the next claim leaves before the answer of this claim is read, whatever that answer brings. */
+const leavesUnread = ({ hasBacklog, scan, goesAlone }: ClaimRequest): boolean =>
+  hasBacklog && scan === undefined && goesAlone !== true;

@@ -42,8 +42,8 @@ export interface ClaimPlanOptions {
   readonly workerId: string;
   readonly queues: readonly string[];
   readonly names: readonly string[];
-  /** Those whose jobs have a follow-up when they have failed; undefined where none has. */
-  readonly followed?: readonly string[] | undefined;
+  /** How many slots the worker has. */
+  readonly concurrency: number;
   readonly leaseMs: number;
   readonly leaseMsByName: Readonly<Record<string, number>>;
   readonly pollIntervalMs: number;
@@ -208,13 +208,11 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
 export const claimOf = ({
   workerId,
   names,
-  followed,
   leaseMs,
   leaseMsByName,
-}: Pick<ClaimPlanOptions, "workerId" | "names" | "followed" | "leaseMs" | "leaseMsByName">) => ({
+}: ClaimPlanOptions): Pick<ClaimRequest, "workerId" | "names" | "leaseMs" | "leaseMsByName"> => ({
   workerId,
   names,
-  ...(followed !== undefined && { followed }),
   leaseMs,
   leaseMsByName,
 });

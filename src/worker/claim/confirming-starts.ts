@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import type { ClaimLimit, ClaimRequest } from "../../queries/claim/claim-request.js";
+import type { ClaimLimit, LimitedRequest } from "../../queries/claim/claim-within-limit.js";
 import type { ClaimAnswer } from "../../queries/claim/claimed-row.js";
 import {
   CALL_WITHIN_MS,
@@ -63,7 +63,7 @@ const confirmationOf = ({ claimUs, starts, jobs }: PendingClaim): Confirmation =
  */
 export function confirmingStarts(
   parts: ConfirmingStartsParts,
-): (answer: ClaimAnswer, sentAtMs: number, request: ClaimRequest) => void {
+): (answer: ClaimAnswer, sentAtMs: number, request: LimitedRequest) => void {
   const { tables, duties, holdings, connection, onUnused } = parts;
   const confirm = confirmStarts(tables);
   const pending = new Set<PendingClaim>();

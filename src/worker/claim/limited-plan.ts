@@ -1,26 +1,26 @@
-import type { ClaimLimit, LimitAnswer } from "../../queries/claim/claim-request.js";
+import {
+  type ClaimLimit,
+  type LimitAnswer,
+  type LimitedAnswer,
+  withinLimit,
+} from "../../queries/claim/claim-within-limit.js";
 import { jittered } from "../../time/clock.js";
 import type { ClaimPlan } from "./claim-plan.js";
+import type { QueuePlan } from "./claim-plans.js";
 import { confirmsAfterMs } from "./confirming-starts.js";
 import { createLimitedRoom } from "./limited-room.js";
 
-/** The plan of a queue that has a limit: it waits while no job of the queue may start. */
-export interface LimitedPlan extends ClaimPlan {
-  /** A job of the queue has left this worker's hands: another one may run. */
-  freed(): void;
-}
-
-/** Another claim of the queue is under way: this one comes back 10 to 25 ms later. */
+/** If another worker's claim holds the queue's row, the next claim leaves 10 to 25 ms later. */
 const BUSY_MS = 10;
 /**
- * Where starts are what is limited, the next claim waits for this share of the window at least, and no longer than
- * that: else each worker would come for each single start.
+ * When the window of starts is full, the next claim waits for this share of the window at least, up to `MOST_GATHERED_MS`.
+ * Otherwise each worker would send a claim for each single start.
  */
 const SHARE_OF_WINDOW = 0.05;
 const MOST_GATHERED_MS = 50;
-/** Nobody sleeps for longer: an operator may have cleared the window. */
+/** No plan waits longer for a start, since an operator may have cleared the window. */
 const MOST_HELD_MS = 60_000;
-/** Where polls replace notifications, they are this far apart: each worker sends them for each such queue. */
+/** Where polls replace notifications, they are this far apart. Each worker sends them for each limited queue. */
 const CLOSE_POLL_MS = 100;
 
 export interface LimitedPlanOptions {
@@ -30,19 +30,19 @@ export interface LimitedPlanOptions {
   readonly pollsClosely: () => boolean;
 }
 
-/** Holds back `plan`, which is for this queue alone and does not poll closely, by what its claims tell of the limit. */
+/** Creates the plan of a limited queue: it holds `plan` back while no job may start. `plan` is for this queue alone, and does not poll closely. */
 export function createLimitedPlan(
   plan: ClaimPlan & { readonly freed?: () => void },
   options: LimitedPlanOptions,
-): LimitedPlan {
+): QueuePlan {
   const { limit, pollIntervalMs } = options;
-  /** Until when no job may start, or another claim is at it. */
+  /** Until when no job may start, or another claim holds the queue's row. */
   let heldUntilMs = 0;
-  /** Until when as many run as may, unless one of ours ends or another one is enqueued: the others' ends nobody tells. */
+  /** Until when the queue counts as full, unless a job of this worker ends or a job is enqueued. Nobody tells of the ends in other workers. */
   let fullUntilMs = 0;
-  /** Whether the last claim has told of one of the two: a free slot is of no use then. */
+  /** Whether the last claim has set one of these two times. A free slot is of no use to the queue then. */
   let isHeld = false;
-  /** A job has left since the last claim did, which may not have seen it. */
+  /** Whether a job has left the worker since the last claim was sent. That claim may have counted the job as running. */
   let hasFreed = false;
 
   const limitedRoom = createLimitedRoom(limit);
@@ -51,7 +51,7 @@ export function createLimitedPlan(
   const heldMs = ({ isBusy, waitUs }: LimitAnswer): number => {
     if (isBusy) return jittered(BUSY_MS, 1.5);
     if (waitUs === null) return 0;
-    // Pending starts count from their confirmation. A claim that came before that has passed would start nothing.
+    // Pending starts count from their confirmation. A claim before the end of that delay would start nothing.
     const waitMs = waitUs / 1_000 + 1.5 * confirmsAfterMs(limit);
     return Math.min(Math.max(waitMs, jittered(gatheredMs)), MOST_HELD_MS);
   };
@@ -61,25 +61,26 @@ export function createLimitedPlan(
   const learnOfJobs: ClaimPlan["learn"] = (request, answer, nowMs) => {
     plan.learn(request, answer, nowMs);
     limitedRoom.learn(answer);
-    // It has left jobs that fit no batch. The next claim may prefetch these.
+    // The claim has left jobs that fit no handler batch. The next claim may prefetch them.
     if (request.batchSizes !== undefined && answer.leavesDue) plan.expect(nowMs);
   };
 
   return {
     ...plan,
+    queue: limit.queue,
     next(nowMs, room) {
       if (nowMs < openAtMs()) return undefined;
       const request = plan.next(nowMs, limitedRoom.of(room));
       if (request === undefined) return undefined;
       hasFreed = false;
-      return { ...request, limit };
+      return withinLimit(request, limit);
     },
     nextMs: (room) => Math.max(openAtMs(), plan.nextMs(limitedRoom.of(room))),
-    learn(request, answer, nowMs) {
+    learn(request, answer: LimitedAnswer, nowMs) {
       const told = answer.limit;
       if (told?.room !== 0) learnOfJobs(request, answer, nowMs);
       else {
-        // It has not looked for jobs: the next claim is to, as soon as it may.
+        // The claim has not looked for jobs. The next claim does so as soon as the limit allows.
         plan.expect(nowMs);
         if (request.scan?.reachMs === null) plan.scanFully();
       }
@@ -90,7 +91,7 @@ export function createLimitedPlan(
       isHeld = openAtMs() > nowMs;
     },
     wake() {
-      // Those that others ran may have ended: the job that has come is not to wait for a poll.
+      // Jobs in other workers may have ended, and the new job should not wait for a poll.
       fullUntilMs = 0;
       plan.wake();
     },

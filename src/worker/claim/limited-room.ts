@@ -1,8 +1,8 @@
-import type { ClaimLimit } from "../../queries/claim/claim-request.js";
+import type { ClaimLimit } from "../../queries/claim/claim-within-limit.js";
 import type { ClaimAnswer } from "../../queries/claim/claimed-row.js";
 import type { ClaimRoom } from "./claim-room.js";
 
-/** Sizes the claims of a queue that has a limit. A prefetched job takes a place, and so keeps others from running. */
+/** Sizes the claims of a queue that has a limit. A prefetched job counts as running, and so keeps other jobs from starting. */
 export interface LimitedRoom {
   /** What a claim of this queue may use of the worker's room. */
   of(room: ClaimRoom): ClaimRoom;
@@ -10,20 +10,20 @@ export interface LimitedRoom {
   learn(answer: ClaimAnswer): void;
 }
 
-/** A claim in turns prefetches this share of the queue's places at most. */
-const SHARE_OF_PLACES = 0.1;
+/** A claim in turns prefetches this share of the queue's `running` at most. */
+const SHARE_OF_RUNNING = 0.1;
 
-/** Creates it for one queue. */
+/** Creates the room of one queue. */
 export function createLimitedRoom({ running, starts, perKey }: ClaimLimit): LimitedRoom {
-  // A job that waits for a slot keeps its start from all others, so where starts are limited the handler is to follow at once.
+  // Where starts are limited nothing is prefetched: a job that waits for a slot keeps its start from all other workers.
   const share =
-    perKey === undefined || starts !== null ? 0 : Math.floor((running ?? 0) * SHARE_OF_PLACES);
+    perKey === undefined || starts !== null ? 0 : Math.floor((running ?? 0) * SHARE_OF_RUNNING);
   /** What the last claim has found. */
   let names: readonly string[] = [];
   let isFull = false;
   let leavesDue = false;
 
-  /** A backlog of other jobs is not to be searched for those of batches with each claim. */
+  /** In a backlog of single jobs, a claim does not search for jobs that fill handler batches. */
   const fillsBatches = ({ batchSizes }: ClaimRoom): boolean =>
     !(isFull || leavesDue) || names.some((name) => batchSizes?.has(name));
 
@@ -32,9 +32,9 @@ export function createLimitedRoom({ running, starts, perKey }: ClaimLimit): Limi
       const { choices } = given;
       if (choices !== undefined && fillsBatches(choices.forBatches)) return choices.forBatches;
       const room = choices?.forAny ?? given;
-      // If no slot is ever free, this queue would wait for the end of the others' backlog without that one job.
+      // If no slot is ever free, this queue would wait for the end of the other queues' backlog, unless it prefetches one job.
       const least = room.free > 0 ? 0 : 1;
-      // After a full claim there are keys with free places left for other workers.
+      // After a full claim there are limit keys with room left for other workers.
       return { ...room, prefetch: Math.min(room.prefetch, Math.max(least, isFull ? share : 0)) };
     },
     learn(answer) {

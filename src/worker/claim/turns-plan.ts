@@ -1,25 +1,15 @@
-import type { ClaimPair, ClaimRequest, Scan } from "../../queries/claim/claim-request.js";
-import type { ClaimAnswer } from "../../queries/claim/claimed-row.js";
+import type { ClaimPair, Scan } from "../../queries/claim/claim-request.js";
+import type { LimitedAnswer, LimitedRequest } from "../../queries/claim/claim-within-limit.js";
 import { jittered } from "../../time/clock.js";
-import { type ClaimPlan, type ClaimPlanOptions, claimOf, dueInMs } from "./claim-plan.js";
+import { type ClaimPlanOptions, claimOf, dueInMs } from "./claim-plan.js";
+import type { QueuePlan } from "./claim-plans.js";
 import type { ClaimRoom } from "./claim-room.js";
 import { PRIORITIES } from "./scan-positions.js";
-
-/** The plan for the jobs of a queue that have a limit key. */
-export interface TurnsPlan extends ClaimPlan {
-  /** A job of the queue has left this worker's hands: its key may have others. */
-  freed(): void;
-}
-
-export interface TurnsPlanOptions extends Omit<ClaimPlanOptions, "queues"> {
-  readonly queue: string;
-  /** How many slots the worker has. */
-  readonly concurrency: number;
-}
+import type { UncheckedJobs } from "./unchecked-jobs.js";
 
 /**
- * While there is more to do than places, the next claim waits for so many durations of the last one, and no longer than
- * that: each claim reads what runs, however few jobs it starts.
+ * Under a backlog the next claim waits for so many durations of the last one, up to `MOST_RESTED_MS`. Each claim reads all
+ * running jobs of the queue, however few jobs it starts.
  */
 const PAUSE_FACTOR = 3;
 const MOST_RESTED_MS = 25;
@@ -27,38 +17,46 @@ const MOST_RESTED_MS = 25;
 const NEVER = Number.POSITIVE_INFINITY;
 
 /**
- * Creates a plan whose claims see all jobs of the queue that have a limit key: there are no scan positions, and no scans. It
- * is to be held back by what its claims tell of the queue's limit.
+ * Creates the plan for the claims in turns of one queue. Each such claim sees all lines, so there are no scan positions and no
+ * scans. `createLimitedPlan` has to hold the plan back by the queue's limit.
+ *
+ * @param unchecked Left out if other claims of the worker run the queue's unchecked jobs.
  */
-export function createTurnsPlan(options: TurnsPlanOptions): TurnsPlan {
+export function createTurnsPlan(
+  options: ClaimPlanOptions,
+  queue: string,
+  unchecked?: UncheckedJobs,
+): QueuePlan {
   const pairs: readonly ClaimPair[] = PRIORITIES.map((priority) => ({
-    queue: options.queue,
+    queue,
     priority,
     position: null,
   }));
   let isWoken = true;
   let nextPollMs = 0;
   let expectedMs = NEVER;
-  /** Whether the last claim has left due jobs, or jobs that wait for the end of others of their key. */
+  /** Whether the last claim has left due jobs that may start. */
   let hasBacklog = false;
+  /** Whether due jobs may be waiting for the end of other jobs of their limit key. */
   let hasFullKeys = false;
-  /** A job has left since the last claim did, which may not have seen it. */
+  /** Whether a job has left the worker since the last claim was sent. That claim may have counted the job as running. */
   let hasFreed = false;
   let restedMs = 0;
-  /** Whether a due job waits for nothing but a free slot, and the priority of one that has done so for long. */
+  /** Whether a due job waits for nothing but a free slot, and the priority of a job that has waited for long. */
   let leavesDue = false;
   let passedPriority: number | undefined;
 
   const nextMs = ({ free, prefetch }: ClaimRoom): number => {
     if (free + prefetch === 0) return NEVER;
     if (isWoken || (free > 0 && (leavesDue || passedPriority !== undefined))) return 0;
-    // Where handlers are short, many slots are free at once.
+    // With short handlers many slots are free at once, and a rest would leave them idle.
     if (hasBacklog) return free * 2 >= options.concurrency ? 0 : restedMs;
-    return Math.min(nextPollMs, expectedMs);
+    return Math.min(nextPollMs, expectedMs, unchecked?.dueMs() ?? NEVER);
   };
 
   return {
-    next(nowMs, room) {
+    queue,
+    next(nowMs, room): LimitedRequest | undefined {
       if (nowMs < nextMs(room)) return undefined;
       isWoken = false;
       hasFreed = false;
@@ -74,12 +72,14 @@ export function createTurnsPlan(options: TurnsPlanOptions): TurnsPlan {
         peeks: false,
         hasBacklog,
         ids: [],
+        unchecked: unchecked?.next(nowMs),
       };
     },
     nextById: () => undefined,
     nextMs,
-    learn(_: ClaimRequest, answer: ClaimAnswer, nowMs: number) {
+    learn(_, answer: LimitedAnswer, nowMs) {
       const { limit, isFull, jobs, ended } = answer;
+      unchecked?.learn(answer, nowMs);
       hasFullKeys = limit?.hasFullKeys === true;
       leavesDue = answer.leavesDue;
       passedPriority = answer.passedOver?.priority;
@@ -97,9 +97,11 @@ export function createTurnsPlan(options: TurnsPlanOptions): TurnsPlan {
       isWoken = true;
     },
     poll() {
+      unchecked?.hurry();
       isWoken = true;
     },
     scanFully() {
+      unchecked?.hurry();
       hasBacklog = true;
     },
     pairs: () => [],
@@ -114,7 +116,7 @@ export function createTurnsPlan(options: TurnsPlanOptions): TurnsPlan {
   };
 }
 
-/** Each such claim also finds what others have lost. */
+/** Each claim in turns also finds the jobs that other workers have lost. */
 const scanOf = ({ free, prefetch, holdsSuspectedCrasher }: ClaimRoom): Scan => ({
   reachMs: null,
   exclusive: false,

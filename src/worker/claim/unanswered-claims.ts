@@ -1,4 +1,5 @@
 import type { ClaimPair, ClaimRequest } from "../../queries/claim/claim-request.js";
+import type { ClaimKind } from "../../queries/claim/claim-shape.js";
 import type { Attempt } from "../../queries/fence.js";
 import { createAlarm } from "../../time/alarm.js";
 import { monotonicMs } from "../../time/clock.js";
@@ -19,14 +20,11 @@ export interface UnansweredClaims {
 
 /** What has to be known of a worker's other jobs. */
 export interface UnansweredSearch {
-  /**
-   * Finds the jobs in these places that run in this worker's name, and that it does not hold; there may be `asked`. If their claim
-   * was for jobs that have a limit key, it finds those of that queue.
-   */
+  /** Finds the jobs that run in this worker's name, and that the worker does not hold. The claim has asked for `asked` jobs. */
   readonly find: (
     pairs: readonly ClaimPair[],
     asked: number,
-    queueOfKeys?: string,
+    kind?: ClaimKind,
   ) => Promise<readonly Attempt[]>;
   readonly isHeld: (attempt: Attempt) => boolean;
   readonly giveBack: (attempts: readonly Attempt[]) => Promise<void>;
@@ -49,9 +47,8 @@ export function createUnansweredClaims(options: UnansweredClaimsOptions): Unansw
   const release = async (request: ClaimRequest): Promise<boolean> => {
     const sentAtMs = monotonicMs();
     try {
-      const { free, prefetch, limit } = request;
-      const queueOfKeys = limit?.perKey === undefined ? undefined : limit.queue;
-      const found = await options.find(placesOf(request), free + prefetch, queueOfKeys);
+      const { free, prefetch, kind } = request;
+      const found = await options.find(placesOf(request), free + prefetch, kind);
       // Among them is what other claims have just brought.
       await options.claimsHeld();
       const unanswered = found.filter((attempt) => !options.isHeld(attempt));

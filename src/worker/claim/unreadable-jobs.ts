@@ -1,7 +1,8 @@
 import { attemptEventError } from "../../instrumentation/event-error.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
-import type { ClaimRequest } from "../../queries/claim/claim-request.js";
-import { STAYS_AWAY_MS } from "../../queries/settle/unreadable-payloads.js";
+import { type ClaimRequest, extended } from "../../queries/claim/claim-request.js";
+import type { ClaimExtension } from "../../queries/claim/claim-shape.js";
+import { notJustTried, STAYS_AWAY_MS } from "../../queries/settle/unreadable-payloads.js";
 import { monotonicMs } from "../../time/clock.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
 
@@ -12,6 +13,9 @@ export interface UnreadableJobs {
   /** Has a claim pass over these jobs, as long as there may be any. */
   avoid(request: ClaimRequest): ClaimRequest;
 }
+
+/** Has a claim pass over the jobs that this worker has just tried to read. */
+export const AVOIDING: ClaimExtension = { name: "avoiding", filter: notJustTried("available_at") };
 
 /** So many jobs are remembered as told. */
 const MOST_TOLD = 10_000;
@@ -35,7 +39,6 @@ export function createUnreadableJobs(
         error: attemptEventError(error),
       });
     },
-    avoid: (request) =>
-      monotonicMs() < avoidsUntilMs ? { ...request, avoidsTried: true } : request,
+    avoid: (request) => (monotonicMs() < avoidsUntilMs ? extended(request, AVOIDING) : request),
   };
 }

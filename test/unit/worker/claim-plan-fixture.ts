@@ -15,6 +15,7 @@ export function createPlan(
 ) {
   return createClaimPlan({
     workerId: "w",
+    concurrency: 10,
     queues,
     names: ["note"],
     leaseMs: 30_000,

@@ -1,29 +1,31 @@
 import { describe, expect, test } from "vitest";
-import type { LimitAnswer } from "../../../src/queries/claim/claim-request.js";
+import type { LimitAnswer, LimitedRequest } from "../../../src/queries/claim/claim-within-limit.js";
 import type { QueueLimits } from "../../../src/registry/queue-limits.js";
+import { inheritedPlans, limitedPlans } from "../../../src/worker/claim/claim-limits.js";
 import { type ClaimPlans, createClaimPlans } from "../../../src/worker/claim/claim-plans.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 import { room } from "./claim-plan-fixture.js";
 
 const POLL_MS = 60_000;
 
-const createPlans = (limits: QueueLimits, queues = ["calls"], pollsClosely = false): ClaimPlans =>
-  createClaimPlans(
-    {
-      workerId: "w",
-      concurrency: 10,
-      queues,
-      names: ["note"],
-      leaseMs: 30_000,
-      leaseMsByName: {},
-      pollIntervalMs: POLL_MS,
-      hasOtherConnection: true,
-      pollsClosely: () => pollsClosely,
-      held: () => [],
-      hasPausedQueues: () => false,
-    },
-    limits,
-  );
+const optionsOf = (queues: readonly string[], pollsClosely = false) => ({
+  workerId: "w",
+  concurrency: 10,
+  queues,
+  names: ["note"],
+  leaseMs: 30_000,
+  leaseMsByName: {},
+  pollIntervalMs: POLL_MS,
+  hasOtherConnection: true,
+  pollsClosely: () => pollsClosely,
+  held: () => [],
+  hasPausedQueues: () => false,
+});
+
+function createPlans(limits: QueueLimits, queues = ["calls"], pollsClosely = false): ClaimPlans {
+  const options = optionsOf(queues, pollsClosely);
+  return createClaimPlans(options, limitedPlans(options, limits));
+}
 
 /** Sends a claim at `nowMs`, lets `meanwhile` happen and answers it a millisecond later, full of jobs. */
 function claim(
@@ -203,14 +205,9 @@ describe("jobs with a limit key", () => {
     const full = { ...room, free: 0, prefetch: 1 };
     const passedOver = { priority: 5, needsScan: false, place: { atUs: 0, id: 1 } };
     const limit = { room: 1, isBusy: false, isFull: false, waitUs: null };
-    for (let request = plans.next(0, full); request; request = plans.next(0, full)) {
-      const isKeyed = request.limit?.perKey !== undefined;
-      plans.learn(
-        request,
-        claimAnswer({ limit, ...(isKeyed && { leavesDue: true, passedOver }) }),
-        1,
-      );
-    }
+    const request = plans.next(0, full);
+    if (request === undefined) throw new Error("No claim was due.");
+    plans.learn(request, claimAnswer({ limit, leavesDue: true, passedOver }), 1);
     expect(plans.yieldsTo()).toBe(5);
     expect(plans.next(2, { ...room, free: 1, prefetch: 0 })).toMatchObject({
       limit: { perKey: 2 },
@@ -218,11 +215,38 @@ describe("jobs with a limit key", () => {
   });
 
   test("are counted after the app has given up their limit and kept one of starts", () => {
-    const plans = createPlans({ calls: { starts: { count: 5, perMs: 1_000 } } });
-    plans.inherit({ calls: 2 });
-    const limits = [plans.next(0, room)?.limit, plans.next(0, room)?.limit];
-    expect(limits).toContainEqual(
-      expect.objectContaining({ perKey: 2, running: 1_000, starts: 5 }),
-    );
+    const kept = { calls: { starts: { count: 5, perMs: 1_000 } } };
+    const plans = inheritedPlans(optionsOf(["calls"]), kept, { calls: 2, mails: 1 });
+    expect(plans.map((plan) => plan.next(0, room))).toMatchObject([
+      { limit: { perKey: 2, running: 1_000, starts: 5 }, unchecked: undefined },
+    ]);
+    expect(inheritedPlans(optionsOf(["calls"]), limits, { calls: 3 })).toEqual([]);
+  });
+
+  test("share one claim with the jobs without a key, whose passes for unchecked jobs pause by their length", () => {
+    const plans = createPlans(limits);
+    const second = { priority: 5, at: "2026-01-01T00:00:00+00:00", id: 1_000 };
+    /** Answers the claim that is due in 10 ms of the server's time, and gives its page. */
+    const pageAt = (nowMs: number, nextPage: typeof second | null = null) => {
+      const request: LimitedRequest | undefined = plans.next(nowMs, room);
+      if (request === undefined) throw new Error(`No claim was due at ${nowMs} ms.`);
+      expect(request.limit?.perKey).toBe(2);
+      const told = { room: 1, isBusy: false, isFull: false, waitUs: null };
+      const limit = { ...told, unchecked: { found: 0, nextPage } };
+      plans.learn(request, claimAnswer({ tookMs: 10, limit }), nowMs);
+      return request.unchecked?.page;
+    };
+    expect(pageAt(0, second)).toMatchObject({ at: "-infinity" });
+    expect(pageAt(0)).toBe(second);
+    expect(plans.nextMs(room)).toBeGreaterThanOrEqual(POLL_MS);
+    // The job that this claim is sent for may not be among the newest, so a pass follows.
+    plans.wake("calls");
+    expect(pageAt(1)).toBeUndefined();
+    expect(plans.nextMs(room)).toBe(800);
+    plans.poll();
+    expect(pageAt(2)).toBeUndefined();
+    expect(plans.nextMs(room)).toBe(180);
+    expect(pageAt(180)).toMatchObject({ at: "-infinity" });
+    expect(plans.nextMs(room)).toBeGreaterThanOrEqual(POLL_MS);
   });
 });

@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
 import type { Connection } from "../../../src/postgres/connection.js";
+import { withinLimit } from "../../../src/queries/claim/claim-within-limit.js";
 import type { SettleItem } from "../../../src/queries/settle/settle-jobs.js";
 import { tableNames } from "../../../src/tables/table-names.js";
 import { sendClaims } from "../../../src/worker/send-claims.js";
@@ -62,7 +63,7 @@ test("but not with a full scan, nor with a claim within a limit or by ids", asyn
   const scan = { reachMs: null, exclusive: false, suspectedCrashers: 1 };
   await send({ ...request, scan });
   await send({ ...request, ids: [7] });
-  await send({ ...request, limit: { queue: "default", running: 1, starts: null, perMs: null } });
+  await send(withinLimit(request, { queue: "default", running: 1, starts: null, perMs: null }));
   expect(sent).toEqual(["scan", "claim_by_id", "limited_claim"]);
 });
 

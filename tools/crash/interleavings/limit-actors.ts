@@ -1,5 +1,5 @@
 import { claimJobs } from "../../../src/queries/claim/claim-jobs.js";
-import { inKeyTime } from "../../../src/queries/key-time.js";
+import { withinLimit } from "../../../src/queries/claim/claim-within-limit.js";
 import { tableNames } from "../../../src/tables/table-names.js";
 import { PLACES } from "../plan/orders.js";
 import { executorOf, type Hold, LEASE_MS, type Session, type Step } from "./actor.js";
@@ -18,8 +18,8 @@ export const enqueuesLimited =
   ({ client }: Session, priorities: readonly number[]): Step =>
   () =>
     client.query(
-      `insert into public.queue_jobs (queue, name, payload, priority, limit_key, available_at)
-       select 'default', 'limited', jsonb_build_object('no', nth), priority, 'customer', ${inKeyTime("statement_timestamp()")}
+      `insert into public.queue_jobs (queue, name, payload, priority, fair_key, line_checked_at, available_at)
+       select 'default', 'limited', jsonb_build_object('no', nth), priority, 'customer', statement_timestamp(), statement_timestamp()
        from unnest($1::smallint[]) with ordinality as given(priority, nth)`,
       [priorities],
     );
@@ -28,21 +28,26 @@ export const enqueuesLimited =
 export const claimsInTurn =
   (session: Session, held: Hold, free = 1): Step =>
   async () => {
-    const read = await claim(executorOf(session), {
-      workerId: session.who,
-      pairs: PAIRS,
-      names: ["limited"],
-      free,
-      prefetch: 0,
-      leaseMs: LEASE_MS,
-      leaseMsByName: {},
-      scan: { reachMs: null, exclusive: false, suspectedCrashers: 1 },
-      peeks: false,
-      hasBacklog: false,
-      held: () => [],
-      ids: [],
-      limit: { queue: "default", running: 10, starts: null, perMs: null, perKey: PLACES },
-    });
+    const read = await claim(
+      executorOf(session),
+      withinLimit(
+        {
+          workerId: session.who,
+          pairs: PAIRS,
+          names: ["limited"],
+          free,
+          prefetch: 0,
+          leaseMs: LEASE_MS,
+          leaseMsByName: {},
+          scan: { reachMs: null, exclusive: false, suspectedCrashers: 1 },
+          peeks: false,
+          hasBacklog: false,
+          held: () => [],
+          ids: [],
+        },
+        { queue: "default", running: 10, starts: null, perMs: null, perKey: PLACES },
+      ),
+    );
     const [job] = read().jobs;
     if (job === undefined) return;
     held.jobId = job.id;
