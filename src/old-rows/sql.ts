@@ -4,17 +4,20 @@
  *
  * The release after this one does not run beside 0.2.0. If it requires that no old row is left, it may drop:
  *
- * - This folder, and its uses: the duty among the worker's features, `NEXT_CONVERSION` in the question of what is due,
- *   the true time and key in `row/states.ts`, and the check of `doctor`.
+ * - This folder, and its uses: the duty among the worker's features, `OLD_ROWS_DUE` in the question of what is due,
+ *   the true time and key in `row/states.ts`, the test of `limit_key` in claims, and the check of `doctor`.
  * - The columns `limit_key` and `unshifted_at`, and the code that writes `unshifted_at`.
  * - The indexes `line_idx` and `old_rows_idx`.
  */
 import type { Executor } from "../drizzle/executor.js";
 import { wakeFor } from "../queries/enqueue/enqueue-parts.js";
+import type { DuePiece } from "../queries/next-due.js";
+import { firstWaitEnds, firstWaitIsFor } from "../queries/steps/open-waits.js";
 import { template } from "../queries/template.js";
-import { hasEnded, hasLiveLease, hasStatus, isOpen } from "../row/states.js";
+import { hasEnded, hasLiveLease, hasStatus, isOpen, NEVER } from "../row/states.js";
+import { unshiftedAt } from "../row/transitions.js";
 import type { TableNames } from "../tables/table-names.js";
-import { isOldRow, looksShifted, trueDueAt, trueLimitKey } from "./true-times.js";
+import { isOldRow, trueDueAt, trueLimitKey } from "./true-times.js";
 
 /** So many rows are converted in one statement. */
 const PAGE = 1_000;
@@ -24,9 +27,22 @@ const firstOldRows = (most: number): string =>
   `select lease_until from {jobs} where ${isOldRow()} order by finished_at desc, id desc limit ${most}`;
 
 /** SQL for when an old row can be converted: now, or when its lease runs out. Null if there is no old row. */
-export const NEXT_CONVERSION = `(
+const NEXT_CONVERSION = `(
   select min(greatest(lease_until, statement_timestamp())) from (${firstOldRows(PAGE)}) as old
 )`;
+
+/** The name of the duty. */
+export const CONVERT_OLD_ROWS = "convert old rows";
+
+/** An old row is work for any worker, whatever its queues and names. */
+export const OLD_ROWS_DUE: DuePiece = {
+  ctes: `conversion as materialized (select ${NEXT_CONVERSION} as at)`,
+  duty: {
+    name: CONVERT_OLD_ROWS,
+    hasWork: "(select at <= statement_timestamp() from conversion)",
+    laterAt: "(select at from conversion where at > statement_timestamp())",
+  },
+};
 
 /**
  * Locks a page of old rows, the earliest jobs first, so that the jobs of a limit key become visible in their order.
@@ -39,17 +55,13 @@ const page = (which: string, most: string): string => `
   order by finished_at, id limit ${most}
   for no key update skip locked`;
 
-/** What a job waits for that is due at `old.due_at`. 0.2.0 did not store that, and leaves what this release has stored. */
-const waitsFor = `
-  case when ${hasStatus("queued")} and started_at is not null and old.due_at > statement_timestamp() then coalesce(
-    (
-      select case kind when 'jobs' then 'children' else kind end from {steps}
-      where job_id = job.id and ended_at is null and kind in ('sleep', 'retry', 'message', 'jobs')
-        and coalesce(due_at, 'infinity') = old.due_at
-      order by id limit 1
-    ),
-    case when error_history -> -1 -> 'startedAt' = to_jsonb(started_at) then 'retry' else 'snooze' end
-  ) end`;
+/** What a job waits for that is due at `old.due_at`. 0.2.0 does not store that, and leaves an outdated value of ours. */
+const waitsFor = `case
+  when not (${hasStatus("queued")} and started_at is not null and old.due_at > statement_timestamp()) then null
+  when old.due_at in (${NEVER}, ${firstWaitEnds("job")}) then ${firstWaitIsFor("job")}
+  when error_history -> -1 -> 'startedAt' = to_jsonb(started_at) then 'retry'
+  else 'snooze'
+end`;
 
 const convertText = `
   with open as materialized (${page(isOpen(), `${PAGE}`)}),
@@ -57,7 +69,7 @@ const convertText = `
   converted as (
     update {jobs} as job
     set available_at = old.due_at,
-      unshifted_at = case when ${looksShifted("old.due_at")} then old.due_at end,
+      unshifted_at = ${unshiftedAt("old.due_at")},
       fair_key = ${trueLimitKey("")},
       limit_key = null,
       line_checked_at = case when limit_key is not null or line_checked_at is not null then statement_timestamp() end,

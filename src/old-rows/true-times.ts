@@ -17,13 +17,9 @@ const year = (number: number): string => `'${number}-01-01 00:00+00'`;
 /** A century of 0.2.0 is counted in hours, so no time zone changes it. */
 const centuries = (count: number): string => `interval '${count * 876_576} hours'`;
 
-/** The time lies in the years 2110 to 2639. */
-export const looksShifted = (at: string): string =>
-  `${at} >= ${year(2110)} and ${at} < ${year(2640)}`;
-
-/** The due time lies in these years, and this release has not marked it as true. */
+/** The due time lies in the years above, and this release has not marked it as true. */
 const mayBeShifted = (job: string): string =>
-  `(${looksShifted(`${job}available_at`)} and ${job}available_at is distinct from ${job}unshifted_at)`;
+  `(${job}available_at >= ${year(2110)} and ${job}available_at < ${year(2640)} and ${job}available_at is distinct from ${job}unshifted_at)`;
 
 /** The row has to be converted. These are the words of the index `old_rows_idx`. */
 export const isOldRow = (): string => `(length(limit_key) > 0 or ${mayBeShifted("")})`;
@@ -53,5 +49,5 @@ export function trueDueAt(job: string): string {
   end`;
 }
 
-/** The job's limit key, whichever release has written it. */
-export const trueLimitKey = (job: string): string => `coalesce(${job}limit_key, ${job}fair_key)`;
+/** The job's limit key, whichever release has written it. A row has both keys if this release has replaced its debounced job. */
+export const trueLimitKey = (job: string): string => `coalesce(${job}fair_key, ${job}limit_key)`;

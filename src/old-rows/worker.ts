@@ -1,9 +1,6 @@
 import { jittered, monotonicMs } from "../time/clock.js";
 import type { WorkerContext, WorkerFeature } from "../worker/context.js";
-import { oldRows } from "./sql.js";
-
-/** The name of the duty. */
-export const CONVERT_OLD_ROWS = "convert old rows";
+import { CONVERT_OLD_ROWS, oldRows } from "./sql.js";
 
 /** After an old row was seen, 0.2.0 is taken to run beside this worker for so long, in milliseconds. */
 const BESIDE_MS = 600_000;

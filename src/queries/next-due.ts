@@ -26,6 +26,8 @@ export interface DueWork {
   /** The name of the duty. */
   readonly name: string;
   readonly hasWork: string;
+  /** A time after now at which the duty will have work. */
+  readonly laterAt?: string;
   /** Whether the look has stopped at `$most` rows, so that it may have missed work. `$most` is null in a full look. */
   readonly isPartial?: string;
   /** A query for the ids of the jobs that wait for the duty. */
@@ -48,10 +50,11 @@ export const servedWith = (pieces: readonly DuePiece[]): string =>
     ...pieces.flatMap(({ ctes }) => ctes ?? []),
   ].join(", ");
 
-/** The common table expression `next`: when the next job may start, and the first such time after now. */
+/** The common table expression `next`: when the next job may start or a duty will have work, and the first such time after now. */
 function nextJob(pieces: readonly DuePiece[]): string {
   const queueOpensAt = pieces.flatMap((piece) => piece.queueOpensAt ?? []);
   const jobOpensAt = pieces.flatMap((piece) => piece.jobOpensAt ?? []);
+  const laterWork = pieces.flatMap(({ duty }) => duty?.laterAt ?? []);
   const jobsOfLevel = (condition: string): string => `
     select available_at as due_at, name = any($names::text::text[]) as is_served,
       greatest(${[claimableAt(), ...jobOpensAt].join(", ")}) as at
@@ -90,6 +93,7 @@ function nextJob(pieces: readonly DuePiece[]): string {
     select min(at) as at, min(at) filter (where at > ${NOW}) as later_at from (
       select greatest(time.at, opens_at) as at
       from starting cross join lateral (values (at), (later_at)) as time (at) where time.at is not null
+      ${laterWork.map((at) => `union all select ${at}`).join(" ")}
     ) as times
   )`;
 }

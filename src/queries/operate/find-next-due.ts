@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { OLD_ROWS_DUE } from "../../old-rows/sql.js";
 import type { TableNames } from "../../tables/table-names.js";
 import type { ClaimLimit } from "../claim/claim-within-limit.js";
 import { limitsDue } from "../claim/limits-due.js";
@@ -68,6 +69,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
   orderingDue(options.hasOrderRules),
   stepsDue(options.hasMessages),
   followUpsDue(options.cancelNames ?? []),
+  OLD_ROWS_DUE,
   schedulesDue(options.schedules ?? [], options.userSchedulesOf),
 ];
 
@@ -79,6 +81,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
  * - Ordering keys that have no head.
  * - Jobs whose wait for other jobs is over, and messages that were not delivered.
  * - Cancelled jobs that await their follow-ups.
+ * - Rows of 0.2.0 that are not converted.
  * - Schedules.
  *
  * Paused queues and schedules do not count, nor do rows that are to be pruned. If many jobs of another app are due later, the time may be
