@@ -2,6 +2,7 @@ import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { openCountedSession } from "../support/pages-read.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const payload = z.object({ product: z.string(), price: z.number() });
@@ -171,7 +172,7 @@ test("a debounced job is not requeued while somebody is enqueueing a later one",
   expect(await admin.requeue(room.db, old)).toBe("outdated");
 });
 
-test("a thousand debounced jobs among a hundred thousand others are requeued within seconds", async () => {
+test("a thousand debounced jobs among a hundred thousand others are requeued without a search of these", async () => {
   await room.rows(
     `insert into queue_jobs (queue, name, payload, input_hash, ordering_key, status, outcome, finished_at)
      select 'default', case when n % 50 = 0 then 'index' else 'book' end, '{}', ''::bytea, n::text, of, of, now()
@@ -179,8 +180,11 @@ test("a thousand debounced jobs among a hundred thousand others are requeued wit
   );
   const ids = await admin.listJobIds(room.db, { status: "failed", name: "index" });
   expect(ids).toHaveLength(1_000);
-  const startedMs = performance.now();
-  const answers = await admin.requeueMany(room.db, ids);
-  expect(answers.filter(({ answer }) => answer !== "requeued")).toEqual([]);
-  expect(performance.now() - startedMs).toBeLessThan(5_000);
+  const { db, pagesOf, close } = openCountedSession(room.url);
+  const read = await pagesOf(async () => {
+    const answers = await admin.requeueMany(db, ids);
+    expect(answers.filter(({ answer }) => answer !== "requeued")).toEqual([]);
+  }).finally(close);
+  // The table has more than a thousand pages.
+  expect(read / ids.length).toBeLessThan(100);
 });

@@ -3,6 +3,7 @@ import type { Worker } from "drizzle-queue/worker";
 import pg from "pg";
 import { describe, expect, test } from "vitest";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { useWaitingWorkers } from "../worker/waiting-workers.js";
 
@@ -44,7 +45,7 @@ describe("a worker whose listening session", () => {
     );
     // Nobody hears this one.
     await at.queue.enqueueNow(at.room.db, "note", { n: 1 });
-    await at.room.spy.next("job.started", undefined, 5_000);
+    await at.room.spy.next("job.started");
     expect(await at.room.spy.next("connection.lost")).toMatchObject({ role: "listen" });
     expect(await at.room.spy.next("connection.restored")).toMatchObject({ role: "listen" });
     await waitUntil("one session listens", async () => {
@@ -70,19 +71,20 @@ describe("a worker whose listening session", () => {
     expect(rowCount).toBe(1);
     await at.untilQuiet(worker);
     await at.queue.enqueueNow(at.room.db, "note", { n: 1 });
-    await at.room.spy.next("job.done", undefined, 2_000);
+    await at.room.spy.next("job.done");
   });
 
   test("was told to UNLISTEN notices it by itself, listens again and looks", async () => {
+    setTiming({ checkEveryMs: 1_000 });
     const worker = await at.startWaiting();
     // As when somebody on the server's side cleans the session.
     await at.listeners.at(-1)?.query("unlisten *");
     await at.queue.enqueueNow(at.room.db, "note", { n: 1 });
     await at.room.spy.next("statement.errored", ({ statement }) => statement === "listen", 15_000);
-    await at.room.spy.next("job.started", undefined, 5_000);
+    await at.room.spy.next("job.started");
     await at.untilQuiet(worker);
     const { id } = await at.queue.enqueueNow(at.room.db, "note", { n: 2 });
-    expect((await at.room.spy.next("job.started", undefined, 1_000)).jobId).toBe(id);
+    expect((await at.room.spy.next("job.started")).jobId).toBe(id);
   });
 
   test("hears nothing any more, though nobody ended it, is replaced within 30 s", {
@@ -98,10 +100,8 @@ describe("a worker whose listening session", () => {
     });
     const worker = await at.startWaiting(undefined, { db: drizzle(farPool) });
     isSwallowing = true;
-    const enqueuedAt = performance.now();
     const { id } = await at.queue.enqueueNow(at.room.db, "note", { n: 1 });
-    expect((await at.room.spy.next("job.started", undefined, 32_000)).jobId).toBe(id);
-    expect(performance.now() - enqueuedAt).toBeLessThan(30_000);
+    expect((await at.room.spy.next("job.started", undefined, 30_000)).jobId).toBe(id);
     expect(await at.room.spy.next("connection.lost")).toMatchObject({ role: "listen" });
     await worker.stop({ gracePeriodMs: 0 });
     await farPool.end();
@@ -111,12 +111,8 @@ describe("a worker whose listening session", () => {
 
 /** The worker's row is written only over the session that listens. */
 async function untilSeenAfter(worker: Worker, instant: string | undefined): Promise<void> {
-  await waitUntil(
-    "it listens again",
-    async () => {
-      const sql = "select from queue_workers where id = $1 and seen_at > $2::text::timestamptz";
-      return (await at.room.pool.query(sql, [worker.id, instant])).rowCount === 1;
-    },
-    { timeoutMs: 8_000 },
-  );
+  await waitUntil("it listens again", async () => {
+    const sql = "select from queue_workers where id = $1 and seen_at > $2::text::timestamptz";
+    return (await at.room.pool.query(sql, [worker.id, instant])).rowCount === 1;
+  });
 }

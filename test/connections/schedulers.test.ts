@@ -5,9 +5,13 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { at, openScheduleRoom, queue, type ScheduleRoom } from "../scheduler/scheduler-fixture.js";
 import { random } from "../support/seed.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { beforeTimerOf, setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 
 const tick = { tick: { job: "note", cron: "* * * * * *", payload: at } } as const;
+
+/** In place of ten seconds. */
+const ANSWER_MS = 3_000;
 
 let room: ScheduleRoom;
 beforeAll(async () => {
@@ -37,6 +41,7 @@ describe("a scheduler", () => {
   test("stops in time where the pool has no connection left for it, and takes no turn afterwards", {
     timeout: 60_000,
   }, async () => {
+    setTiming({ answerMs: ANSWER_MS });
     const pool = new pg.Pool({ connectionString: room.database.url, max: 1 });
     const scheduler = createScheduler({ queue, db: drizzle(pool), schedules: tick });
     await scheduler.start();
@@ -44,9 +49,7 @@ describe("a scheduler", () => {
     const taken = await pool.connect();
     const before = await room.jobs();
     await new Promise((done) => setTimeout(done, 1_500));
-    const beganMs = performance.now();
-    await scheduler.stop();
-    expect(performance.now() - beganMs).toBeLessThan(12_000);
+    await beforeTimerOf(ANSWER_MS + 2_000, scheduler.stop());
     taken.release();
     // It ends the pool only when whoever waited has had a connection.
     await pool.query("select 1");
@@ -98,6 +101,7 @@ describe("a scheduler", () => {
   test("gives up a connection that falls silent, and stops in time", {
     timeout: 60_000,
   }, async () => {
+    setTiming({ answerMs: ANSWER_MS });
     const proxy = await createTcpProxy(room.database.url);
     const scheduler = room.create(tick, proxy.url);
     await scheduler.start();
@@ -114,9 +118,7 @@ describe("a scheduler", () => {
     await waitUntil("it goes on", hasMoreThan(before));
     proxy.swallow();
     await new Promise((done) => setTimeout(done, 1_500));
-    const beganMs = performance.now();
-    await scheduler.stop();
-    expect(performance.now() - beganMs).toBeLessThan(12_000);
+    await beforeTimerOf(ANSWER_MS + 2_000, scheduler.stop());
     proxy.resume();
     await scheduler.start();
     const count = (await room.jobs()).length;

@@ -8,6 +8,7 @@ import { createDatabaseOn } from "../support/database.js";
 import { createEventSpy } from "../support/events.js";
 import { startPostgresServer } from "../support/postgres-server.js";
 import { createTcpProxy, type TcpProxy } from "../support/tcp-proxy.js";
+import { beforeTimerOf } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { spawnWorkerProcess } from "../support/worker-process.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
@@ -58,9 +59,7 @@ describe.each(["node-postgres", "postgres.js"])(
            where datname = current_database() and pid <> pg_backend_pid() and application_name <> 'test'`,
         );
         const before = await count();
-        await waitUntil("it works again", async () => (await count()) > before || before === 300, {
-          timeoutMs: 5_000,
-        });
+        await waitUntil("it works again", async () => (await count()) > before || before === 300);
       }
       await waitUntil("all are done", async () => (await count()) === 300, { timeoutMs: 30_000 });
       expect(
@@ -109,18 +108,16 @@ describe("a worker whose network swallows everything", () => {
     await running.opened;
     await spy.next("leases.renewed");
     proxy.swallow();
-    const swallowedAt = performance.now();
     // Nobody answers: the lease ends here before it ends there.
-    expect(await spy.next("lease.lost")).toMatchObject({ noticedBy: "deadline" });
-    expect(performance.now() - swallowedAt).toBeLessThan(2_500);
+    expect(await beforeTimerOf(2_500, spy.next("lease.lost"))).toMatchObject({
+      noticedBy: "deadline",
+    });
     expect(reasons).toEqual(["LEASE_LOST"]);
     const lost = new Set<string>();
     while (lost.size < 2) lost.add((await spy.next("connection.lost", undefined, 25_000)).role);
     proxy.resume();
-    const healedAt = performance.now();
     const { id } = await queue.enqueueNow(room.db, "note", { n: 1 });
     await spy.next("job.done", ({ jobId }) => jobId === id, 15_000);
-    expect(performance.now() - healedAt).toBeLessThan(15_000);
     await workers[0]?.stop({ gracePeriodMs: 0 });
     await pool.end();
   });

@@ -6,6 +6,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { countStatements } from "../support/count-statements.js";
 import { createEmptyDatabase } from "../support/database.js";
+import { beforeTimerOf } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
 import { drainOf, handlers, NOTHING, queue, ran } from "./fixture.js";
@@ -97,11 +98,9 @@ describe("when the time is over", () => {
   test("jobs are given back without an attempt, and are due at once", async () => {
     const { id } = await queue.enqueueNow(room.db, "endless", {});
     const drain = drainOf(room, { maxDurationMs: 5_000 });
-    const startedAt = performance.now();
-    const answer = await drain.now();
+    const answer = await beforeTimerOf(5_000, drain.now());
     expect(answer).toMatchObject({ ...NOTHING, cutOff: 1, nextDueAt: expect.any(Date) });
     expect(answer.nextDueAt?.getTime()).toBeLessThanOrEqual(Date.now());
-    expect(performance.now() - startedAt).toBeLessThan(5_000);
     expect(await room.job(id)).toMatchObject({ status: "queued", attempts: 0, lockedBy: null });
   });
 
@@ -112,9 +111,7 @@ describe("when the time is over", () => {
       maxDurationMs: 5_000,
       handlers: { ...handlers, note: () => gate.opened },
     });
-    const startedAt = performance.now();
-    expect(await drain.now()).toMatchObject({ done: 0, cutOff: 1 });
-    expect(performance.now() - startedAt).toBeLessThan(5_000);
+    expect(await beforeTimerOf(5_000, drain.now())).toMatchObject({ done: 0, cutOff: 1 });
     // Nobody else may start it while that handler may still be at work.
     expect(await room.job(id)).toMatchObject({ status: "running", attempts: 1 });
     gate.open();

@@ -2,6 +2,7 @@ import { createAdmin } from "drizzle-queue/admin";
 import type { DrainAnswer } from "drizzle-queue/drain";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { NEVER_MS } from "../support/timing.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
 import { drainOf, handlers, NOTHING, queue, ran } from "./fixture.js";
 
@@ -148,12 +149,10 @@ describe("what is due and cannot start does not keep a drain busy, nor its calle
 
   test("a job whose row is locked", async () => {
     const { id } = await queue.enqueueNow(room.db, "note", {});
-    const startedAt = performance.now();
     await room.db.transaction(async (tx) => {
       await tx.execute(`select from queue_jobs where id = ${id} for update`);
-      expect(await drainOf(room).now()).toSatisfy(isPatient);
+      expect(await drainOf(room, { maxDurationMs: NEVER_MS }).now()).toSatisfy(isPatient);
     });
-    expect(performance.now() - startedAt).toBeLessThan(8_000);
   });
 
   test("a job that only another version of the app can read", async () => {

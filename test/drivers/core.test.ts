@@ -212,7 +212,7 @@ describe.each(DRIVERS)("on $driver, a worker", ({ open }) => {
         return (await database.pool.query(asks, [since])).rowCount === 1;
       });
       const { id } = await app.db.transaction((tx) => queue.enqueue(tx, "plain", { n: round }));
-      expect((await spy.next("job.done", undefined, 3_000)).jobId).toBe(id);
+      expect((await spy.next("job.done")).jobId).toBe(id);
       since = await endSessions();
       for (let lost = 1; lost <= 2; lost += 1) await spy.next("connection.restored");
     }

@@ -6,6 +6,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { beforeTimerOf } from "../support/timing.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const queue = createQueue({
@@ -54,17 +55,13 @@ test("a call is answered in time, though the database does not answer any more",
   pool.on("error", () => undefined);
   const instrumentation = room.spy.listener;
   const drain = createDrain({ queue, db: drizzle(pool), handlers, maxDurationMs, instrumentation });
-  const startedAt = performance.now();
-  const called = drain.now();
+  const called = beforeTimerOf(maxDurationMs, drain.now());
   await room.spy.next("job.started");
   proxy.swallow();
   expect(await called).toMatchObject({ done: 0, nextDueAt: expect.any(Date) });
-  expect(performance.now() - startedAt).toBeLessThan(maxDurationMs);
 
   // The next call finds that out by itself.
-  const again = performance.now();
-  await expect(drain.now()).rejects.toThrow("No answer after");
-  expect(performance.now() - again).toBeLessThan(maxDurationMs);
+  await expect(beforeTimerOf(maxDurationMs, drain.now())).rejects.toThrow("No answer after");
   await proxy.close();
   await pool.end();
 });

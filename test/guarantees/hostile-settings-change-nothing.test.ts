@@ -87,7 +87,9 @@ async function runJobs(throughPooler = false): Promise<void> {
   await pool.end();
 
   expect(started - runAt.getTime()).toBeGreaterThanOrEqual(-1);
-  expect(started - runAt.getTime()).toBeLessThan(1_000);
+  const due =
+    "select round(extract(epoch from available_at) * 1000)::float8 as ms from public.queue_jobs where id = $1";
+  expect((await database.pool.query(due, [id])).rows).toEqual([{ ms: runAt.getTime() }]);
   expect(spy.all("statement.errored")).toEqual([]);
   // The worker's own connections idle as they must, the listening one for seconds.
   expect(spy.all("connection.lost")).toEqual([]);

@@ -36,16 +36,17 @@ test("half a million jobs make no call slow: each reads a bounded number of page
   expect(read.running).toBeLessThan(2_000);
 });
 
-test("a hundred thousand jobs of one key are cancelled in seconds, all at once", async () => {
+test("a hundred thousand jobs of one key are cancelled all at once, by a few pages for each", async () => {
   await room.rows(
     `insert into queue_jobs (queue, name, payload, ordering_key, blockers)
      select 'default', 'move', '{}', 'a', (n > 1)::int from generate_series(1, 100000) as n`,
   );
   const ids = await admin.listJobIds(room.db, { status: "queued", name: "move" });
-  const startedMs = performance.now();
-  const answers = await admin.cancelMany(room.db, ids);
-  expect(performance.now() - startedMs).toBeLessThan(60_000);
-  expect(answers).toHaveLength(100_000);
+  const { db, pagesOf, close } = openCountedSession(room.url);
+  const read = await pagesOf(async () => {
+    expect(await admin.cancelMany(db, ids)).toHaveLength(100_000);
+  }).finally(close);
+  expect(read / ids.length).toBeLessThan(100);
   // One statement, one time.
   expect(await room.rows("select distinct status, finished_at from queue_jobs")).toMatchObject([
     { status: "cancelled" },

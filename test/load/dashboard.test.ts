@@ -82,7 +82,7 @@ describe("of five failed payments behind a hundred thousand other failures", () 
 
   /** Goes on where a page offers it, as on a machine that has other work. */
   const look = async (path: string): Promise<string> => {
-    const { text, body } = await browse(room).get(path);
+    const { text, body } = await browse(room, { db: session.db }).get(path);
     const further = /href="[^"]*(\/jobs[^"]*)">Search further</.exec(body)?.[1];
     return further === undefined ? text : look(further.replaceAll("&amp;", "&"));
   };
@@ -101,9 +101,14 @@ describe("of five failed payments behind a hundred thousand other failures", () 
   );
 
   test("a list without an index finds them, too", async () => {
-    const startedMs = performance.now();
-    expect(await look(payments)).toMatch(/charge #\d+ .* charge #/);
-    expect(performance.now() - startedMs).toBeLessThan(10_000);
+    const whole = await session.pagesOf(() =>
+      session.db.execute("select count(payload) from queue_jobs"),
+    );
+    const read = await session.pagesOf(async () => {
+      expect(await look(payments)).toMatch(/charge #\d+ .* charge #/);
+    });
+    // Each part of the search goes on where the last one has ended.
+    expect(read).toBeLessThan(2 * whole);
   });
 
   test("a list that takes too long says how far it has looked, and goes on from there", async () => {

@@ -1,20 +1,20 @@
 import pg from "pg";
-import { afterAll, beforeAll, expect, test } from "vitest";
+import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import type { Executor } from "../../src/drizzle/executor.js";
 import { renewLeases } from "../../src/queries/claim/renew-leases.js";
 import { settleJobs } from "../../src/queries/settle/settle.js";
 import type { SettleItem } from "../../src/queries/settle/settle-jobs.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
+import { type QueryPlanNode, recordQueryPlans, rowsSeenBy } from "../support/query-plans.js";
 
-// Where the cost of a row grew with the size of its batch, these took 7.6 and 2.5 seconds; they take
-// 0.3 and 0.1. The limits lie far from both, so that a busy machine does not matter.
 const LEASES = 3_000;
 const ENDS = 250;
 
 let database: TestDatabase;
 let client: pg.Client;
 let ids: number[];
+let nodes: QueryPlanNode[];
 const tables = tableNames();
 const executor: Executor = {
   run: async ({ name, text, values }) =>
@@ -33,20 +33,35 @@ beforeAll(async () => {
     [LEASES],
   );
   ids = rows.map(({ id }) => Number(id));
+  nodes = await recordQueryPlans(client);
 });
+beforeEach(() => void nodes.splice(0));
 afterAll(async () => {
   await client.end();
   await database.drop();
 });
 
-test("three thousand leases are renewed in good time", async () => {
+/**
+ * Holds the statements so far to a cost for each row that does not grow with their number. Where a list was
+ * parsed again for each row, these tests took 7.6 and 2.5 seconds in place of 0.3 and 0.1.
+ */
+function expectLinearCost(rows: number): void {
+  const mostRows = Math.max(...nodes.map(rowsSeenBy));
+  expect(mostRows).toBeGreaterThanOrEqual(rows);
+  expect(mostRows).toBeLessThanOrEqual(2 * LEASES);
+  const forEachRow = nodes
+    .filter((node) => rowsSeenBy(node) > 1)
+    .flatMap((node) => [...(node.Output ?? []), node.Filter ?? "", node["Join Filter"] ?? ""]);
+  expect(forEachRow.filter((text) => /\$\d+\)::(jsonb?|[\w ]+\[\])/.test(text))).toEqual([]);
+}
+
+test("three thousand leases are renewed at a fixed cost for each", async () => {
   const renew = renewLeases(tables);
-  const startedMs = performance.now();
   const answers = await renew(
     executor,
     ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0, leaseMs: 3_600_000 + id })),
   );
-  expect(performance.now() - startedMs).toBeLessThan(2_500);
+  expectLinearCost(LEASES);
   expect(answers.size).toBe(0);
   // Each got the length of its own.
   const { rows } = await client.query(
@@ -55,7 +70,7 @@ test("three thousand leases are renewed in good time", async () => {
   expect(rows).toEqual([{ starts: 1 }]);
 });
 
-test("two hundred and fifty errors with a stack are settled in good time", async () => {
+test("two hundred and fifty errors with a stack are settled at a fixed cost for each", async () => {
   const settle = settleJobs(tables);
   const stack = "at somewhere (file.ts:1:1)\n".repeat(120);
   const items = ids.slice(0, ENDS).map(
@@ -74,9 +89,8 @@ test("two hundred and fifty errors with a stack are settled in good time", async
       },
     }),
   );
-  const startedMs = performance.now();
   const { unsettled } = await settle(executor, items);
-  expect(performance.now() - startedMs).toBeLessThan(1_000);
+  expectLinearCost(ENDS);
   expect(unsettled.size).toBe(0);
   // Each got what was said of it.
   const { rows } = await client.query(

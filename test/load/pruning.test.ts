@@ -2,6 +2,7 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
+import { createEventSpy, type EventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "../worker/room.js";
 
@@ -14,11 +15,11 @@ beforeAll(async () => {
 afterEach(() => room.clear());
 afterAll(() => room.close());
 
-const startWorker = async () => {
+const startWorker = async (...more: EventSpy[]) => {
   const worker = createWorker({
     queue,
     db: room.db,
-    instrumentation: room.spy.listener,
+    instrumentation: [room.spy, ...more].map(({ listener }) => listener),
     handlers: { note: () => undefined },
   });
   await worker.start();
@@ -56,11 +57,13 @@ test("two workers prune 40,000 jobs together while one of them is stopped, and n
      select 'elsewhere', 'old', '{}', outcome, outcome, now() - interval '40 days'
      from unnest(array['done', 'failed', 'cancelled']) as outcome, generate_series(1, 13334)`,
   );
-  const [stopped, other] = await Promise.all([startWorker(), startWorker()]);
-  await room.spy.next("jobs.pruned");
-  const startedMs = performance.now();
+  const own = createEventSpy();
+  const [stopped, other] = await Promise.all([startWorker(own), startWorker()]);
+  await own.next("jobs.pruned");
+  const before = own.all("jobs.pruned").length;
   await stopped.stop();
-  expect(performance.now() - startedMs).toBeLessThan(2_000);
+  // It ends the statement that is under way, and begins no other.
+  expect(own.all("jobs.pruned").length - before).toBeLessThanOrEqual(1);
   await waitUntil(
     "all are gone",
     async () => (await room.rows("select from queue_jobs limit 1")).length === 0,

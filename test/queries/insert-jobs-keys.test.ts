@@ -1,8 +1,10 @@
 import { randomBytes } from "node:crypto";
 import { sql } from "drizzle-orm";
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { createQueue, defineJob, defineJobs } from "../../src/index.js";
+import { recordQueryPlans, rowsSeenBy } from "../support/query-plans.js";
 import { countingStatements, type Fixture, openFixture, queue } from "./insert-jobs-fixture.js";
 
 let fixture: Fixture;
@@ -202,21 +204,18 @@ test("duplicates draw no numbers", async () => {
   expect(await lastValue()).toEqual(before);
 });
 
-test("a batch of keys that are all taken costs no more than one that is new", async () => {
+test("a batch of keys that are all taken compares no row with every other", async () => {
   const items = Array.from({ length: 10_000 }, (_, index) => keyed(`k${index}`));
-  const enqueue = async () => {
-    const startedAt = performance.now();
-    const jobs = await fixture.db.transaction((tx) => queue.enqueueMany(tx, items));
-    return { jobs, ms: performance.now() - startedAt };
-  };
-  const first = await enqueue();
-  const repeats = [await enqueue(), await enqueue(), await enqueue()];
-  // The machine may be busy at one of them. Every row against every other would be 100,000,000 comparisons.
-  expect(Math.min(...repeats.map(({ ms }) => ms))).toBeLessThan(first.ms);
-  for (const { jobs } of repeats) {
-    expect(jobs.map(({ id }) => id)).toEqual(first.jobs.map(({ id }) => id));
-    expect(jobs.some(({ created }) => created)).toBe(false);
-  }
+  const first = await fixture.db.transaction((tx) => queue.enqueueMany(tx, items));
+  const client = await fixture.database.pool.connect();
+  onTestFinished(() => client.release(true));
+  const nodes = await recordQueryPlans(client);
+  const again = await drizzle(client).transaction((tx) => queue.enqueueMany(tx, items));
+  expect(again).toEqual(first.map((job) => ({ ...job, created: false })));
+  // Every row against every other would be 100,000,000 comparisons.
+  const mostRows = Math.max(...nodes.map(rowsSeenBy));
+  expect(mostRows).toBeGreaterThanOrEqual(items.length);
+  expect(mostRows).toBeLessThan(10 * items.length);
 });
 
 test("a key and a name of the largest size are stored whatever they hold, and their Unicode forms are apart", async () => {

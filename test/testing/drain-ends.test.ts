@@ -67,14 +67,13 @@ describe("once its time is up, a drain says what is left:", () => {
     expect((await room.job(id))?.status).toBe("done");
   });
 
-  test("one that hangs for ever, and those behind it", async () => {
-    const startedAt = performance.now();
+  // A drain that gave the handler a worker's grace period of 30 s would outlast this test.
+  test("one that hangs for ever, and those behind it", { timeout: 20_000 }, async () => {
     for (let n = 0; n < 7; n += 1) await enqueue();
     const draining = drainJobs({ queue, db: room.db, timeoutMs: HANGS_MS, handlers: hanging });
     await expect(draining).rejects.toEqual(
       timeOut(/left are "work" \d+ \(running\), "work" \d+ \(due\), .* and 2 more\. /),
     );
-    expect(performance.now() - startedAt).toBeLessThan(HANGS_MS + 3_000);
     expect(await room.rows("select id from queue_jobs where status = 'running'")).toHaveLength(1);
   });
 

@@ -40,6 +40,8 @@ const jobs = defineJobs({
   once: defineJob({ payload, maxAttempts: 1, leaseMs: 500, ...B }),
   keyed: defineJob({ payload, idempotencyKey: () => "key", ...B }),
   timed: defineJob({ payload: z.void(), timeoutMs: 100, ...B }),
+  /** Has time for a commit on a busy machine. */
+  roomy: defineJob({ payload, timeoutMs: 1_000, ...B }),
 });
 /** The jobs that the handlers below are of. */
 export const queue = createQueue({ jobs }) as unknown as Queue<JobMap>;
@@ -69,7 +71,7 @@ const throwing = (error: unknown): Handler => {
     throw error;
   };
 };
-const untilAborted: Handler = ({ signal }) =>
+const untilAborted = ({ signal }: Context): Promise<unknown> =>
   new Promise((resolve) => {
     signal.addEventListener("abort", resolve);
   });
@@ -151,11 +153,16 @@ const commits: readonly Case[] = [
       }),
   ],
 ];
+// A time-out is noticed at a tick. On a busy machine a longer sleep can end first, so these wait for the abort.
 const deadlines: readonly Case[] = [
   ["before", "timed", untilAborted],
-  ["in a commit", "timed", ({ commit }) => commit(() => sleep(200))],
-  ["before a commit", "timed", ({ commit }) => sleep(200).then(() => commit(() => 1))],
-  ["after a commit", "timed", ({ commit }) => commit(() => 1).then(() => sleep(200))],
+  ["in a commit", "timed", (context) => context.commit(() => untilAborted(context))],
+  [
+    "before a commit",
+    "timed",
+    (context) => untilAborted(context).then(() => context.commit(() => 1)),
+  ],
+  ["after a commit", "roomy", ({ commit }) => commit(() => 1).then(() => sleep(1_100))],
 ];
 
 /** Every case, by what it is about. */

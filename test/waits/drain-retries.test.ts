@@ -31,7 +31,7 @@ test.each(Object.entries(onlyForFreeSlots))(
       queue,
       db: room.db,
       concurrency: 2,
-      pollIntervalMs: 1_000,
+      pollIntervalMs: 2_000,
       instrumentation: room.spy.listener,
       handlers: { work: () => {} },
     });
@@ -48,12 +48,10 @@ test.each(Object.entries(onlyForFreeSlots))(
       `insert into queue_jobs (queue, name, payload, status, attempts, lease_until, max_attempts, expired_leases)
        select 'default', 'work', '{}', ${values} from generate_series(1, 50)`,
     );
-    const startedAt = performance.now();
+    // Twenty-five rounds: at one for each poll they would outlast this wait.
     await waitUntil("all are done", () => room.spy.all("job.done").length === 50, {
       timeoutMs: 30_000,
     });
-    // Twenty-five rounds: at one for each poll they would take 25 seconds.
-    expect(performance.now() - startedAt).toBeLessThan(15_000);
     expect(await room.rows("select distinct status from queue_jobs")).toEqual([{ status: "done" }]);
   },
 );

@@ -33,7 +33,8 @@ describe("a schedule", () => {
       const found = await row("yearly");
       return found?.next_due_at && found;
     });
-    expect(Math.abs(made.last_due_at.getTime() - beganMs)).toBeLessThan(5_000);
+    expect(made.last_due_at.getTime()).toBeGreaterThan(beganMs - 1_000);
+    expect(made.last_due_at.getTime()).toBeLessThanOrEqual(Date.now());
     expect(made?.next_due_at?.toISOString()).toMatch(/-01-01T00:00:00.000Z$/);
     expect(made?.job).toBeNull();
     expect(await room.jobs()).toEqual([]);
@@ -51,7 +52,7 @@ describe("a schedule", () => {
     const times = jobs.map((job) => Date.parse(job.at));
     const [firstMs = 0] = times;
     expect(firstMs).toBeGreaterThan(beganMs - 1_000);
-    expect(endedMs - firstMs).toBeLessThan(10_000);
+    expect(times.at(-1)).toBeLessThanOrEqual(endedMs);
     expect(times).toEqual(times.map((_, index) => firstMs + index * 1_000));
     const told = room.spy.all("schedule.enqueued");
     expect(told.map(({ jobId }) => jobId).toSorted((a, b) => a - b)).toEqual(

@@ -5,7 +5,7 @@ import { z } from "zod";
 import { hasPgBouncer, startPgBouncer } from "../connections/pgbouncer.js";
 import { type AppDatabase, DATABASES, DRIVERS } from "../drivers/drivers.js";
 import { createEventSpy } from "../support/events.js";
-import { useQuietServer } from "./resting-workers.js";
+import { doneWithoutPoll, useQuietServer } from "./resting-workers.js";
 
 const openRoom = useQuietServer();
 // Polls come at full multiples of their distance. The date stands still, so each rest is a whole one.
@@ -39,7 +39,7 @@ test.each(DRIVERS)(
      where datname = current_database() and application_name like 'drizzle-queue%'`,
     );
     await queue.enqueueNow(app.db, "note", 1);
-    await spy.next("job.done", undefined, 3_000);
+    await doneWithoutPoll(spy);
     expect(spy.all("connection.lost")).toEqual([]);
     await worker.stop();
     await app.close();
@@ -57,7 +57,7 @@ test.runIf(hasPgBouncer())(
     await spy.next("pooler.found");
     await spy.next("worker.resting", ({ forMs }) => forMs > 1_000);
     const { id } = await queue.enqueueNow(app.db, "note", 1);
-    expect(await spy.next("job.done", undefined, 3_000)).toMatchObject({ jobId: id });
+    expect(await doneWithoutPoll(spy)).toMatchObject({ jobId: id });
     await worker.stop();
     await app.close();
     await bouncer.stop();

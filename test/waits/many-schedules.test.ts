@@ -54,10 +54,11 @@ describe("with many schedules", () => {
       async () => (await count("from queue_jobs where name = 'note'")) >= 5,
     );
     const { rows } = await room.database.pool.query<{ late: number }>(
-      `select date_part('epoch', created_at - (payload->>'at')::timestamptz) as late
-         from queue_jobs where name = 'note' order by id`,
+      `select min(date_part('epoch', created_at - (payload->>'at')::timestamptz)) as late
+         from queue_jobs where name = 'note' group by date_part('epoch', (payload->>'at')::timestamptz)::bigint % 4`,
     );
-    // Its turn comes first in its second; the one behind it takes 1.2 s.
+    // Its turn comes first in its second; the one behind it takes 1.2 s. That would make every
+    // occurrence in such a second late, or every one after it; a busy machine makes only some late.
     expect(Math.max(...rows.map(({ late }) => late))).toBeLessThan(0.8);
     await room.clear();
     await room.database.pool.query("drop function be_slow cascade");
@@ -115,6 +116,11 @@ describe("with many schedules", () => {
   test("a shorter lock_timeout of the app's own stays", async () => {
     await room.moveBack("held", 400 * 86_400);
     const name = room.database.name;
+    await room.database.pool.query(`
+      create function check_timeout() returns trigger language plpgsql as
+        $$ begin assert current_setting('lock_timeout') = '40ms'; return new; end $$;
+      create trigger check_timeout before insert on queue_jobs for each row
+        when (new.payload <> '{}') execute function check_timeout()`);
     await room.database.pool.query(`alter database ${name} set lock_timeout = '40ms'`);
     const year = ({ dueAt }: { readonly dueAt: Date }) => ({ day: dueAt.toISOString() });
     const client = await room.database.pool.connect();
@@ -127,13 +133,13 @@ describe("with many schedules", () => {
       `insert into queue_jobs (queue, name, payload, idempotency_key, available_at) values ('default', 'keyed', '{}', $1, now())`,
       [rows[0]?.year],
     );
-    const beganMs = performance.now();
     const start = room.create({ held: { job: "keyed", cron: "0 0 1 1 *", payload: year } }).start();
     expect(await room.spy.next("schedule.errored")).toMatchObject({ error: { code: "55P03" } });
-    expect(performance.now() - beganMs).toBeLessThan(900);
     await client.query("rollback");
     client.release();
     await start;
     await room.database.pool.query(`alter database ${name} reset lock_timeout`);
+    await room.clear();
+    await room.database.pool.query("drop function check_timeout cascade");
   });
 });

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "vitest";
 import { waitUntil } from "../support/wait-until.js";
-import { useRestingWorkers } from "./resting-workers.js";
+import { doneWithoutPoll, useRestingWorkers } from "./resting-workers.js";
 
 const at = useRestingWorkers();
 
@@ -12,7 +12,7 @@ describe("a resting worker whose database has gone to sleep", () => {
     const { id } = await at.others.enqueueNow(at.room.db, "note", { n: 1 });
     expect(await at.room.spy.next("worker.awake")).toMatchObject({ by: "time" });
     expect(at.sent.length).toBe(before);
-    await at.room.spy.next("job.done", ({ jobId }) => jobId === id, 1_500);
+    await doneWithoutPoll(at.room.spy, ({ jobId }) => jobId === id);
     expect(at.room.spy.all("connection.lost")).toEqual([]);
     // From now on it is notified again.
     await at.room.spy.next("worker.resting");
@@ -27,7 +27,7 @@ describe("a resting worker whose database has gone to sleep", () => {
       await at.queue.enqueue(tx, "note", { n: 1 });
       expect(await at.room.spy.next("worker.awake")).toMatchObject({ by: "use" });
     });
-    await at.room.spy.next("job.done", undefined, 2_000);
+    await doneWithoutPoll(at.room.spy);
   });
 
   test("stops without waking it", async () => {
@@ -53,5 +53,5 @@ test("a worker that nobody can notify closes its connections while it rests", as
   await at.startResting({ throughPooler: true });
   await waitUntil("none is left", async () => (await at.connections()) === 0);
   const { id } = await at.queue.enqueueNow(at.room.db, "note", { n: 1 });
-  expect(await at.room.spy.next("job.done", undefined, 2_000)).toMatchObject({ jobId: id });
+  expect(await doneWithoutPoll(at.room.spy)).toMatchObject({ jobId: id });
 });

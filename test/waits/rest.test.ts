@@ -1,7 +1,7 @@
 import { describe, expect, test } from "vitest";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate } from "../worker/room.js";
-import { useRestingWorkers } from "./resting-workers.js";
+import { doneWithoutPoll, useRestingWorkers } from "./resting-workers.js";
 
 const at = useRestingWorkers();
 
@@ -22,11 +22,9 @@ describe("a worker that lets the database sleep", () => {
 
   test("is notified by an enqueue of another process, which may run the previous release", async () => {
     await at.startResting();
-    const enqueuedMs = performance.now();
     await at.others.enqueueNow(at.room.db, "note", { n: 1 });
     expect(await at.room.spy.next("worker.awake")).toMatchObject({ by: "notification" });
-    await at.room.spy.next("job.done");
-    expect(performance.now() - enqueuedMs).toBeLessThan(1_000);
+    await doneWithoutPoll(at.room.spy);
     await at.room.spy.next("worker.resting");
   });
 
@@ -34,10 +32,11 @@ describe("a worker that lets the database sleep", () => {
     await at.startResting();
     const { id } = await at.others.enqueueNow(at.room.db, "note", { n: 1 }, { delayMs: 4_000 });
     expect(await at.room.spy.next("worker.awake")).toMatchObject({ by: "notification" });
-    await at.room.spy.next("job.done", ({ jobId }) => jobId === id);
-    const job = await at.room.job(id);
+    const { forMs } = await at.room.spy.next("worker.resting");
     // Its next poll would come ten seconds after it has begun to rest again.
-    expect((job?.startedMs ?? 0) - (job?.availableMs ?? 0)).toBeLessThan(3_000);
+    const isDone = at.room.spy.all("job.done").length > 0;
+    expect(isDone || forMs <= 4_000, `it rests for ${forMs} ms`).toBe(true);
+    await at.room.spy.next("job.done", ({ jobId }) => jobId === id);
   });
 
   test("rests only until something is due that it can do", async () => {
@@ -95,7 +94,7 @@ describe("a worker that lets the database sleep", () => {
     expect(at.room.spy.all("worker.resting")).toEqual([]);
     gate.open();
     await enqueuing;
-    await at.room.spy.next("job.done", undefined, 2_000);
+    await doneWithoutPoll(at.room.spy);
     await at.room.spy.next("worker.resting", ({ workerId }) => workerId === worker.id);
   });
 
@@ -111,7 +110,7 @@ describe("a worker that lets the database sleep", () => {
       );
       expect(at.room.spy.all("worker.resting")).toHaveLength(1);
     });
-    await at.room.spy.next("job.done", undefined, 3_000);
+    await doneWithoutPoll(at.room.spy);
   });
 
   test("finds a job of an ordering key whose predecessor was deleted by hand, at its next awakening", async () => {
@@ -124,7 +123,7 @@ describe("a worker that lets the database sleep", () => {
     await at.startResting();
     await at.room.pool.query("delete from queue_jobs where id = $1", [ahead?.id]);
     await at.others.enqueueNow(at.room.db, "note", { n: 3 });
-    const done = await at.room.spy.next("job.done", ({ jobName }) => jobName === "ordered", 2_000);
+    const done = await doneWithoutPoll(at.room.spy, ({ jobName }) => jobName === "ordered");
     expect(done.jobId).toBe(behind?.id);
   });
 });

@@ -8,13 +8,14 @@ import {
   type WorkerSettings,
 } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, beforeEach, vi } from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, vi } from "vitest";
 import { z } from "zod";
 import {
   type PostgresServer,
   startPostgresServer,
 } from "../../examples/support/postgres-server.js";
 import { watchUse } from "../../src/drizzle/database-use.js";
+import type { EventSpy } from "../support/events.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const note = z.object({ n: z.number() });
@@ -47,6 +48,20 @@ const jobs = jobsOf({ defineJob, defineJobs });
 
 /** A time after which a worker begins to rest within a second or two. */
 export const LONG: Duration = { seconds: 10 };
+
+/** Waits for a job to be done, and fails if the worker has rested until a poll for it. */
+export async function doneWithoutPoll(
+  spy: EventSpy,
+  isMeant: (done: { readonly jobId: number; readonly jobName: string }) => boolean = () => true,
+): Promise<{ readonly jobId: number }> {
+  const since = spy.all().length;
+  const done = await spy.next("job.done", isMeant);
+  const meanwhile = spy.all().slice(since, spy.all().indexOf(done));
+  expect(meanwhile).not.toContainEqual(
+    expect.objectContaining({ type: "worker.awake", by: "time" }),
+  );
+  return done;
+}
 
 /** Gives a file its own server: no worker rests while another test keeps a transaction open there. */
 export function useQuietServer(): () => Promise<Room> {

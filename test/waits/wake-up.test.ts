@@ -5,23 +5,21 @@ import { useWaitingWorkers } from "../worker/waiting-workers.js";
 
 const at = useWaitingWorkers();
 
-describe("a worker that polls once a minute", () => {
+describe("a worker whose next poll is far away", () => {
   test("is woken by the commit of an enqueue", async () => {
     await at.startWaiting();
     await at.room.db.transaction(async (tx) => {
       await at.queue.enqueue(tx, "note", { n: 1 });
       expect(at.room.spy.all("job.started")).toEqual([]);
     });
-    const committedAt = performance.now();
-    await at.room.spy.next("job.started", undefined, 2_000);
-    expect(performance.now() - committedAt).toBeLessThan(1_000);
+    expect(await at.room.spy.next("job.started")).toMatchObject({ attempt: 1 });
   });
 
   test("is woken again and again, once per commit or more", async () => {
     await at.startWaiting();
     for (let n = 0; n < 10; n += 1) {
       await at.room.db.transaction((tx) => at.queue.enqueue(tx, "note", { n }));
-      await at.room.spy.next("job.done", undefined, 2_000);
+      await at.room.spy.next("job.done");
     }
     expect(at.room.spy.all("job.started")).toHaveLength(10);
   });
@@ -44,7 +42,7 @@ describe("a worker that polls once a minute", () => {
     await at.room.spy.next("job.done");
     // It claims at once, finds nothing, and nobody notifies before its flag is up again.
     const { id } = await at.queue.enqueueNow(at.room.db, "note", { n: 2 });
-    expect((await at.room.spy.next("job.done", undefined, 3_000)).jobId).toBe(id);
+    expect((await at.room.spy.next("job.done")).jobId).toBe(id);
   });
 
   test("finds a job that was committed half a second after it began to wait, by an app that had looked before", async () => {
@@ -56,13 +54,13 @@ describe("a worker that polls once a minute", () => {
         const { rowCount } = await at.room.pool.query("select from queue_workers where waiting");
         return rowCount === 1;
       };
-      await waitUntil("it asks to be woken", waits, { timeoutMs: 8_000 });
+      await waitUntil("it asks to be woken", waits);
       const { id } = await at.room.db.transaction(async (tx) => {
         const enqueued = await at.queue.enqueue(tx, "note", { n: 2 });
         await tx.execute("select pg_sleep(0.5)");
         return enqueued;
       });
-      const done = await at.room.spy.next("job.done", ({ jobId }) => jobId === id, 3_000);
+      const done = await at.room.spy.next("job.done", ({ jobId }) => jobId === id);
       expect(done.by).toBe("handler");
       await worker.stop();
     }
@@ -74,7 +72,7 @@ describe("a worker that polls once a minute", () => {
       await at.queue.enqueue(tx, "note", { n: 1 }, { priority: 9 }),
       await at.queue.enqueue(tx, "note", { n: 2 }, { priority: 0 }),
     ]);
-    expect((await at.room.spy.next("job.started", undefined, 2_000)).jobId).toBe(urgent?.id);
+    expect((await at.room.spy.next("job.started")).jobId).toBe(urgent?.id);
   });
 
   test("takes no job any more that comes while it stops", async () => {
@@ -110,7 +108,7 @@ describe("a worker that polls once a minute", () => {
     await at.room.spy.next("job.started");
     gate.open();
     await late;
-    expect(await at.room.spy.next("job.started", undefined, 3_000)).toMatchObject({ attempt: 1 });
+    expect(await at.room.spy.next("job.started")).toMatchObject({ attempt: 1 });
   });
 
   test("wakes five workers with one statement of a thousand jobs", async () => {
@@ -126,9 +124,7 @@ describe("a worker that polls once a minute", () => {
       payload: { n },
     }));
     await at.room.db.transaction((tx) => at.queue.enqueueMany(tx, many));
-    const committedAt = performance.now();
-    await waitUntil("all fifty slots are taken", () => started.size === 50, { timeoutMs: 3_000 });
-    expect(performance.now() - committedAt).toBeLessThan(1_000);
+    await waitUntil("all fifty slots are taken", () => started.size === 50);
     expect(new Set(at.room.spy.all("job.claimed").map(({ workerId }) => workerId)).size).toBe(5);
     finished.open();
     await waitUntil("all are done", () => at.room.spy.all("job.done").length === 1_000);

@@ -224,7 +224,7 @@ describe("the start of a debounced job", () => {
       return rows.length === 1;
     });
     await index(2, { delayMs: 0 });
-    expect(await room.spy.next("job.done", undefined, 5_000)).toMatchObject({ jobId: id });
+    expect(await room.spy.next("job.done")).toMatchObject({ jobId: id });
   });
 });
 

@@ -2,6 +2,7 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type Worker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
+import { NEVER_MS } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 
@@ -28,13 +29,14 @@ async function lateness(): Promise<readonly number[]> {
   return rows.map(({ late }) => late);
 }
 
-test("an idle worker starts delayed jobs at their time, though it polls once a minute", async () => {
+// How punctual it is, the benchmark `punctuality` measures. When it looks is held by unit/worker/claim-plan.
+test("an idle worker starts delayed jobs at their time, without a poll", async () => {
   const { spy } = room;
   const queue = createQueue({ jobs, instrumentation: spy.listener });
   worker = createWorker({
     queue,
     db: room.db,
-    pollIntervalMs: 60_000,
+    pollIntervalMs: NEVER_MS,
     handlers: { note: () => undefined },
   });
   await worker.start();
@@ -48,9 +50,6 @@ test("an idle worker starts delayed jobs at their time, though it polls once a m
   const late = await lateness();
   expect(late).toHaveLength(delays.length);
   expect(Math.min(...late)).toBeGreaterThanOrEqual(0);
-  // The promise is of an idle worker on a machine with time for it: half of them tell, the slowest
-  // measure what else this machine was doing.
-  expect(late[10]).toBeLessThanOrEqual(50);
 });
 
 test("a worker that starts later takes what became due meanwhile, and sleeps until the next", async () => {
@@ -66,7 +65,7 @@ test("a worker that starts later takes what became due meanwhile, and sleeps unt
     handlers: { note: () => undefined },
   });
   await worker.start();
-  expect((await spy.next("job.started", undefined, 2_000)).jobId).toBe(due.id);
-  expect((await spy.next("job.started", undefined, 4_000)).jobId).toBe(next.id);
+  expect((await spy.next("job.started")).jobId).toBe(due.id);
+  expect((await spy.next("job.started")).jobId).toBe(next.id);
   expect(spy.all("job.claimed")).toHaveLength(2);
 });

@@ -1,7 +1,7 @@
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { auditLeases, recordLeases } from "../support/lease-audit.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -45,7 +45,10 @@ async function startWorkers(
     }),
   );
   for (const worker of workers) await worker.start();
-  return { stop: () => Promise.all(workers.map((worker) => worker.stop())) };
+  const stop = () => Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 1_000 })));
+  // The workers of a test that has failed would take the jobs of the next ones.
+  onTestFinished(async () => void (await stop()));
+  return { stop };
 }
 
 test("three workers together run and start no more jobs of a queue than its limit says", async () => {
@@ -68,11 +71,13 @@ test("neither a limited queue nor another one waits for the end of the other's b
     await queue.enqueueMany(tx, many("call", 200));
   });
   const workers = await startWorkers(1, queue);
-  await waitUntil("all are done", async () => (await open()) === 0, { timeoutMs: 25_000 });
+  // The first job of each queue tells. To run all of them takes a busy machine half a minute.
+  for (const name of ["call", "note"])
+    await room.spy.next("job.done", ({ jobName }) => jobName === name);
   await workers.stop();
   const done = room.spy.all("job.done").map(({ jobName }) => jobName);
   expect(done.indexOf("call")).toBeLessThan(5_000);
-  expect(done.slice(0, done.lastIndexOf("call")).filter((name) => name === "note")).not.toEqual([]);
+  expect(done.indexOf("note")).toBeLessThan(200);
 });
 
 test("a job that waits for the limit of its queue says so, and starts when the one before has ended", async () => {

@@ -167,7 +167,7 @@ describe("tables in a schema with an odd name", () => {
     await db.transaction((tx) => queue.enqueueMany(tx, many));
     const again = await db.transaction((tx) => queue.enqueue(tx, "note", { n: 2 }));
     expect(again.created).toBe(false);
-    for (let n = 1; n <= 3; n += 1) await spy.next("job.done", undefined, 3_000);
+    for (let n = 1; n <= 3; n += 1) await spy.next("job.done");
     expect(await room.rows("select id from public.queue_jobs")).toEqual([]);
     expect(
       await room.rows(

@@ -1,6 +1,7 @@
 import { FailJob } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { random } from "../support/seed.js";
+import { NEVER_MS } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createLog, pause, queue, useOrderingRoom } from "./ordering-fixture.js";
 import { createGate } from "./room.js";
@@ -165,20 +166,23 @@ describe("jobs of one ordering key", () => {
   });
 
   test("may enqueue the next one in their own commit", async () => {
-    await using worker = at.workerWith({
-      move: async ({ payload: { account, n }, commit }) => {
-        await commit(async (tx) => {
-          if (n < 5) await queue.enqueue(tx, "move", { account, n: n + 1 });
-        });
+    await using worker = at.workerWith(
+      {
+        move: async ({ payload: { account, n }, commit }) => {
+          await commit(async (tx) => {
+            if (n < 5) await queue.enqueue(tx, "move", { account, n: n + 1 });
+          });
+        },
+        note: () => undefined,
       },
-      note: () => undefined,
-    });
+      NEVER_MS,
+    );
     await worker.start();
-    const sinceMs = performance.now();
+    await at.untilListening();
     await at.move("a", 1);
-    await at.untilDone(5);
     // Not by the search, which comes ten polls later.
-    expect(performance.now() - sinceMs).toBeLessThan(5_000);
+    await at.untilDone(5);
+    expect(await at.blockers()).toEqual([0, 0, 0, 0, 0]);
   });
 
   test("hold up no others while it takes long to free one", async () => {

@@ -100,7 +100,7 @@ test("one new worker among many old ones gets the jobs of its version soon", asy
     for (let n = 0; n < 5; n += 1) {
       const { id } = await enqueueNew();
       // Their polls would take a minute.
-      const { attempt } = await room.spy.next("job.done", ({ jobId }) => jobId === id, 5_000);
+      const { attempt } = await room.spy.next("job.done", ({ jobId }) => jobId === id);
       expect(attempt).toBe(1);
     }
   } finally {

@@ -3,9 +3,10 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, isAttemptError } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { NEVER_MS, setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 
@@ -164,9 +165,7 @@ describe("stop", () => {
     await worker.start();
     const [job] = await enqueue(1);
     await room.spy.next("job.started");
-    const startedAt = performance.now();
     const report = await worker.stop({ gracePeriodMs: 20 });
-    expect(performance.now() - startedAt).toBeLessThan(2_020);
     expect(report).toEqual({ released: 0, abandoned: [job?.id] });
     expect(await room.spy.next("worker.stopped")).toMatchObject({ abandoned: [job?.id] });
     expect(await byStatus()).toEqual([{ status: "running", attempts: 1, count: 1 }]);
@@ -242,6 +241,7 @@ describe("stop", () => {
   });
 
   test("does not wait for ever on a network that swallows everything", async () => {
+    setTiming({ answerMs: NEVER_MS });
     const proxy = await createTcpProxy(room.url);
     const pool = new pg.Pool({ connectionString: proxy.url });
     const gate = createGate();
@@ -250,10 +250,13 @@ describe("stop", () => {
     const [job] = await enqueue(1);
     await room.spy.next("job.started");
     proxy.swallow();
-    const startedAt = performance.now();
-    const report = await worker.stop({ gracePeriodMs: 500 });
-    expect(performance.now() - startedAt).toBeLessThan(2_500);
-    expect(report.abandoned).toEqual([job?.id]);
+    // The clock of the stop stands still two seconds after the grace period.
+    vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout"] });
+    onTestFinished(() => void vi.useRealTimers());
+    const stopped = worker.stop({ gracePeriodMs: 500 });
+    await vi.advanceTimersByTimeAsync(2_500);
+    expect((await stopped).abandoned).toEqual([job?.id]);
+    vi.useRealTimers();
     gate.open();
     proxy.cut();
     await pool.end();

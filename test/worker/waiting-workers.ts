@@ -4,11 +4,9 @@ import { createWorker, type Worker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach } from "vitest";
 import { z } from "zod";
+import { NEVER_MS } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
-
-/** No poll falls into a test: whatever starts was woken. */
-export const NEVER = 60_000;
 
 const jobs = defineJobs({ note: defineJob({ payload: z.object({ n: z.number() }) }) });
 
@@ -57,7 +55,7 @@ export function useWaitingWorkers() {
       return row?.quiet;
     });
 
-  /** Starts a worker that polls once a minute, on the room's database or on one behind a proxy. */
+  /** Starts a worker whose polls fall into no test, on the room's database or on one behind a proxy. */
   async function start(
     handler: (n: number) => Promise<void> | void = () => undefined,
     { concurrency = 10, db = drizzle(pool) } = {},
@@ -66,7 +64,7 @@ export function useWaitingWorkers() {
       queue,
       db,
       concurrency,
-      pollIntervalMs: NEVER,
+      pollIntervalMs: NEVER_MS,
       handlers: { note: ({ payload }) => handler(payload.n) },
     });
     workers.push(worker);

@@ -1,3 +1,4 @@
+import process from "node:process";
 import { defineJob, defineJobs, fixed } from "drizzle-queue";
 import { z } from "zod";
 
@@ -5,7 +6,7 @@ import { z } from "zod";
 export const effectJobs = defineJobs({
   effect: defineJob({
     payload: z.object({ n: z.number() }),
-    leaseMs: 3_000,
+    leaseMs: Number(process.env["LEASE_MS"] ?? 3_000),
     maxAttempts: 50,
     backoff: fixed({ delayMs: 100 }),
   }),

@@ -14,14 +14,10 @@ const FROZEN_MS = 1_000;
 const runningMs = performance.now.bind(performance);
 let lastMs = runningMs();
 let stoodStillMs = 0;
-let wokenAtMs = 0;
 Object.defineProperty(performance, "now", {
   value: () => {
     const nowMs = runningMs();
-    if (nowMs - lastMs > FROZEN_MS) {
-      stoodStillMs += nowMs - lastMs;
-      wokenAtMs = nowMs;
-    }
+    if (nowMs - lastMs > FROZEN_MS) stoodStillMs += nowMs - lastMs;
     lastMs = nowMs;
     return nowMs - stoodStillMs;
   },
@@ -33,14 +29,14 @@ const worker = createWorker({
   db: drizzle(new pg.Pool({ connectionString: process.env["DATABASE_URL"] })),
   instrumentation: {
     event(event) {
-      if (event.type === "leases.renewed" || event.type === "job.started") report({ ...event });
+      if (event.type === "job.started") report({ ...event });
     },
   },
   handlers: {
     long: ({ signal }) =>
       new Promise<void>((resolve) => {
         signal.addEventListener("abort", () => {
-          report({ type: "aborted", afterMs: runningMs() - wokenAtMs });
+          report({ type: "aborted", code: signal.reason.code });
           resolve();
         });
       }),
