@@ -1,7 +1,7 @@
 import type { QueueEvent } from "../instrumentation/instrumentation.js";
 import type { NextDue } from "../queries/operate/find-next-due.js";
-import { after, monotonicMs } from "../time/clock.js";
-import { withDeadline } from "../time/deadline.js";
+import { monotonicMs } from "../time/clock.js";
+import { withDeadline, within } from "../time/deadline.js";
 import { hasDueWork } from "../worker/workload.js";
 import { type DrainParts, runRound } from "./drain-round.js";
 import { reportTooLong } from "./too-long.js";
@@ -146,7 +146,9 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
       // There is time for their steps again.
       options.worker.workload()?.releaseHandedOver();
       running ??= run();
-      return withinTime(maxDurationMs - ANSWER_MS, running);
+      const end = await within(maxDurationMs - ANSWER_MS, running);
+      // The run goes on if others have called later, so there is more to do.
+      return end ?? { nextDueAt: new Date(), advice: [] };
     },
     abortsAtMs: () => untilMs - STOP_MS,
   };
@@ -171,17 +173,4 @@ function comeAgainAt(found: NextDue, isInVain: boolean, fullLookInMs: number): D
     .filter((atMs) => atMs !== null)
     .map((atMs) => (isInVain && atMs <= nowMs ? nowMs + COME_AGAIN_MS : atMs));
   return times.length === 0 ? null : new Date(Math.min(...times));
-}
-
-/** Answers for a run that goes on, since others have called later: there is more to do. */
-async function withinTime(timeoutMs: number, running: Promise<RunEnd>): Promise<RunEnd> {
-  let callOff = (): void => {};
-  const timeout = new Promise<RunEnd>((resolve) => {
-    callOff = after(timeoutMs, () => resolve({ nextDueAt: new Date(), advice: [] }));
-  });
-  try {
-    return await Promise.race([running, timeout]);
-  } finally {
-    callOff();
-  }
 }

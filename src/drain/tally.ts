@@ -1,7 +1,8 @@
 import { eventsByType } from "../instrumentation/events-by-type.js";
-import type { EventAttempt } from "../instrumentation/instrumentation.js";
+import type { AttemptEndEvent, EventAttempt } from "../instrumentation/instrumentation.js";
 import type { Instrumentation } from "../instrumentation/listener.js";
 import { monotonicMs } from "../time/clock.js";
+import { countedAs, isAttemptEnd } from "../worker/settle/endings.js";
 
 /** How many jobs have ended, by how they did. */
 export interface Counts {
@@ -56,9 +57,6 @@ export function createTally(onQuiet: () => void): Tally {
   const add = (): void => {
     occurrences += 1;
   };
-  const end = ({ jobId }: EventAttempt): void => {
-    if (running.delete(jobId) && running.size === 0) onQuiet();
-  };
   const cutOff = ({ attempt, sinceMs, hasTakenStep }: Running, isAbandoned: boolean): CutOff => ({
     attempt,
     ranMs: Math.round(monotonicMs() - sinceMs),
@@ -66,40 +64,32 @@ export function createTally(onQuiet: () => void): Tally {
     isAbandoned,
   });
 
+  const end = (event: AttemptEndEvent): void => {
+    const counted = countedAs(event);
+    if (counted !== undefined) counts[counted === "retried" ? "retrying" : counted] += 1;
+    const run = running.get(event.jobId);
+    if (event.type === "job.released") {
+      if (event.handOver !== undefined) hasHandedOver = true;
+      else if (run !== undefined) givenBack.push(cutOff(run, false));
+    }
+    if (running.delete(event.jobId) && running.size === 0) onQuiet();
+  };
+  const hear = eventsByType({
+    "schedule.enqueued": add,
+    "schedule.skipped": add,
+    "job.started": (attempt) =>
+      void running.set(attempt.jobId, { attempt, sinceMs: monotonicMs(), hasTakenStep: false }),
+    "step.done"({ jobId }) {
+      const run = running.get(jobId);
+      if (run !== undefined) run.hasTakenStep = true;
+    },
+  });
+
   return {
-    event: eventsByType({
-      "schedule.enqueued": add,
-      "schedule.skipped": add,
-      "job.started": (attempt) =>
-        void running.set(attempt.jobId, { attempt, sinceMs: monotonicMs(), hasTakenStep: false }),
-      "step.done"({ jobId }) {
-        const run = running.get(jobId);
-        if (run !== undefined) run.hasTakenStep = true;
-      },
-      "job.done"(event) {
-        counts.done += 1;
-        end(event);
-      },
-      "job.failed"(event) {
-        counts.failed += 1;
-        end(event);
-      },
-      "attempt.errored"(event) {
-        counts.retrying += 1;
-        end(event);
-      },
-      "job.released"(event) {
-        const run = running.get(event.jobId);
-        if (event.handOver !== undefined) hasHandedOver = true;
-        else if (run !== undefined) givenBack.push(cutOff(run, false));
-        end(event);
-      },
-      "job.snoozed": end,
-      "job.waits": end,
-      "job.restarted": end,
-      "job.cancelled": end,
-      "lease.lost": end,
-    }),
+    event(event) {
+      if (isAttemptEnd(event)) end(event);
+      else hear(event);
+    },
     counts: () => ({ ...counts }),
     occurrences: () => occurrences,
     beginStop() {

@@ -32,7 +32,7 @@ export function oldRowsWorker(context: WorkerContext): WorkerFeature {
     isAtNews = true;
     const { rows, open } = await statements.convert(context.over("aside"));
     // The true due times may lie anywhere before the scan positions.
-    if (open > 0) context.claims.scanFully();
+    if (open > 0) context.loops.scanFully();
     return rows > 0;
   };
 

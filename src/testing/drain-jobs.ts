@@ -12,10 +12,10 @@ import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap, NoMessages } from "../registry/messages.js";
 import { MOST, type QueueLimits } from "../registry/queue-limits.js";
 import { createAlarm } from "../time/alarm.js";
-import { after } from "../time/clock.js";
+import { within } from "../time/deadline.js";
 import { createWorkerAlone } from "../worker/create-worker.js";
+import { nextDueOptions } from "../worker/served-jobs.js";
 import { servedBy, type WorkerOptions } from "../worker/worker-options.js";
-import { nextDueOptions } from "../worker/workload.js";
 import { createTestDrain, type TestDrain } from "./drain.js";
 import { createDrainLog, type DrainReport } from "./drain-log.js";
 import { createDrainTime } from "./drain-time.js";
@@ -131,7 +131,7 @@ export async function drainJobs<
   });
   await withMovableDate(async () => {
     try {
-      await within(timeoutMs, drain);
+      await runInTime(timeoutMs, drain);
     } finally {
       drain.end();
       await worker.stop({ gracePeriodMs: 0 });
@@ -169,14 +169,11 @@ function checkOptions({ runsScheduled, timeoutMs, db }: Checked): void {
     );
 }
 
-async function within(timeoutMs: number, drain: TestDrain): Promise<void> {
-  let callOff = (): void => {};
-  const deadline = new Promise<never>((_, reject) => {
-    callOff = after(timeoutMs, () => void drain.timedOut(timeoutMs).then(reject));
-  });
-  try {
-    await Promise.race([drain.run(), deadline]);
-  } finally {
-    callOff();
-  }
+async function runInTime(timeoutMs: number, drain: TestDrain): Promise<void> {
+  const drained = drain.run().then(() => true as const);
+  // The drain may still end while the jobs that are left are looked up.
+  const end =
+    (await within(timeoutMs, drained)) ??
+    (await Promise.race([drained, drain.timedOut(timeoutMs)]));
+  if (end !== true) throw end;
 }

@@ -5,7 +5,7 @@ import { findJobsLeft, type JobLeft, type JobsLeft } from "../queries/operate/fi
 import { findNextDue, type NextDueOptions } from "../queries/operate/find-next-due.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { Alarm } from "../time/alarm.js";
-import { pause } from "../time/clock.js";
+import { within } from "../time/deadline.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { WorkerQueue } from "../worker/worker-options.js";
 import { hasDueWork, type Workload } from "../worker/workload.js";
@@ -85,7 +85,7 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
       alarm.ring();
     },
     async timedOut(afterMs) {
-      const left = await Promise.race([jobsLeft().catch(() => undefined), pause(NAMES_MS)]);
+      const left = await within(NAMES_MS, jobsLeft()).catch(() => undefined);
       const isAnswered = left !== undefined && left.count > 0;
       const { first, count } = isAnswered ? left : heldOf(log);
       return timedOut(

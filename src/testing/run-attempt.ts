@@ -1,3 +1,4 @@
+import { captureContext } from "../context/capture-context.js";
 import type { PgDatabase } from "../drizzle/transaction.js";
 import type { AttemptErrorCode, QueueError } from "../errors.js";
 import type { EventError } from "../instrumentation/event-error.js";
@@ -11,15 +12,17 @@ import type { MessageMap } from "../registry/messages.js";
 import type { Progress } from "../tables/progress.js";
 import { after, monotonicMs } from "../time/clock.js";
 import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
-import { cancelFollowUpOf } from "../worker/attempt/follow-up.js";
+import { cancelFollowUpOf, followUpOf } from "../worker/attempt/follow-up.js";
 import { runEither } from "../worker/attempt/job-runner.js";
 import type { Outcome } from "../worker/attempt/outcome.js";
 import { checkProgress } from "../worker/attempt/progress-reports.js";
+import type { WorkerFeature } from "../worker/context.js";
+import { createCapacity } from "../worker/hold/capacity.js";
 import type { HeldJob } from "../worker/hold/held-job.js";
-import { createHoldings, type Holdings } from "../worker/hold/holdings.js";
+import { createHeldJobs } from "../worker/hold/held-jobs.js";
+import { createHoldings, type Holdings, type HoldingsContext } from "../worker/hold/holdings.js";
 import type { Settling } from "../worker/settle/settling.js";
 import { createSteps, type StepsParts } from "../worker/steps/create-steps.js";
-import { stepsOfError } from "../worker/steps/step-errors.js";
 import { mostValueBytes } from "../worker/steps/step-rules.js";
 import { ABORT_MS } from "../worker/stop-worker.js";
 import { commitInTest } from "./commit-in-test.js";
@@ -130,40 +133,30 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
       misuse = fakeTimers("runHandler() of a handler that takes steps");
       if (misuse !== undefined) throw misuse;
     },
-    leave: (held, outcome) => holdings.leave(held, outcome),
     emit,
   };
-  const holdings = createHoldings({
-    concurrency: 1,
-    shortestLeaseMs: attempt.definition.leaseMs,
-    maxPayloadBytes: maxResultBytes,
-    retention: "keep",
-    jobs: attempt.jobs,
-    workerId: "test",
+  const runJob = runEither({
+    isReadOnly: () => Promise.resolve(false),
     handlers,
-    runJob: runEither({
-      isReadOnly: () => Promise.resolve(false),
-      handlers,
-      ...commits,
-      steps: (held) => createSteps(stepsParts, held),
-      progress({ job }, given) {
-        progress.set(job.id, checkProgress(given));
-      },
-      maxResultBytes,
-      onUnreadable: undefined,
-      emit,
-    }),
-    yieldsTo: () => undefined,
-    isPaused: () => false,
-    isBounded: () => false,
-    canSettle: () => true,
-    onChange: () => undefined,
-    onClaimed: () => undefined,
-    onOrderedEnd: () => undefined,
-    onLeft: () => undefined,
+    ...commits,
+    steps: (held, holdings) => createSteps(stepsParts, held, holdings),
+    progress({ job }, given) {
+      progress.set(job.id, checkProgress(given));
+    },
+    maxResultBytes,
+    onUnreadable: undefined,
     emit,
+    hearsEachJob: true,
   });
-  holdings.take(claimOf(claimed), monotonicMs(), 1);
+  const context = contextOf(attempt, emit);
+  const followUps: WorkerFeature = {
+    settleRules: {
+      followUpOf: (held, error) =>
+        context.inContext(() => followUpOf({ jobs: attempt.jobs }, held, error)),
+    },
+  };
+  const holdings = createHoldings(context, [followUps], runJob);
+  holdings.offer(holdings.hold(claimOf(claimed), monotonicMs()), 1);
   // They run from the claim on.
   const running = holdings.running();
   if (running.length > 0) await untilEnded(attempt, holdings, running);
@@ -188,6 +181,28 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     };
   });
 }
+
+/** The context of a worker with one slot, and without a database. */
+const contextOf = (
+  { jobs, handlers, definition, maxResultBytes }: Attempt,
+  emit: (event: QueueEvent) => void,
+): HoldingsContext => ({
+  workerId: "test",
+  limits: {},
+  settings: { retention: { onDone: "keep" } },
+  held: createHeldJobs(jobs),
+  capacity: createCapacity(handlers, {
+    concurrency: 1,
+    shortestLeaseMs: definition.leaseMs,
+    maxPayloadBytes: maxResultBytes,
+  }),
+  connections: { canWrite: () => true },
+  loops: { notice: () => undefined, yieldsTo: () => undefined },
+  pauses: { isPaused: () => false },
+  emit,
+  hearsEachJob: true,
+  inContext: captureContext(),
+});
 
 const followUpOfCancel = ({ jobs, store }: Attempt, job: ClaimedJob): NewJob | undefined =>
   cancelFollowUpOf(
@@ -270,6 +285,6 @@ function endOf(
   if (hasTold("lease.lost")) return { outcome: { kind: "lost" }, followUp: undefined };
   if (settling === undefined) throw new TypeError("An attempt ended without an outcome.");
   const { held, outcome, item } = settling;
-  const step = "error" in outcome ? stepsOfError(held, outcome.error).step : undefined;
+  const step = "error" in outcome ? held.stepsOf(outcome.error).step : undefined;
   return { outcome, step, followUp: item.followUp };
 }

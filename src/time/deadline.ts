@@ -29,3 +29,16 @@ export async function withDeadline<T>(
     callOff();
   }
 }
+
+/** Waits for `promise`, but not longer than `timeoutMs`. Gives undefined when the time is up. */
+export async function within<T>(timeoutMs: number, promise: Promise<T>): Promise<T | undefined> {
+  let callOff = (): void => {};
+  const timeout = new Promise<undefined>((resolve) => {
+    callOff = after(timeoutMs, () => resolve(undefined));
+  });
+  try {
+    return await Promise.race([promise, timeout]);
+  } finally {
+    callOff();
+  }
+}

@@ -1,4 +1,4 @@
-import { after, monotonicMs } from "./clock.js";
+import { monotonicMs } from "./clock.js";
 
 /** How often the clocks are compared, in milliseconds. */
 const EVERY_MS = 10_000;
@@ -6,22 +6,27 @@ const EVERY_MS = 10_000;
 const HARMLESS_MS = 1_000;
 
 /**
- * Calls `onResumed` soon after the machine was suspended: its monotonic clock stood still, and so did every timer,
- * while the date went on.
+ * Creates the question whether the machine may have been suspended since it was last asked. During a suspension the
+ * monotonic clock stands still, and so does every timer, while the date goes on.
+ *
+ * @param harmlessMs By so much the date may jump ahead, as when it is corrected.
+ */
+export function createSuspensionCheck(harmlessMs: number): () => boolean {
+  let aheadMs = Date.now() - monotonicMs();
+  return () => {
+    const beforeMs = aheadMs;
+    aheadMs = Date.now() - monotonicMs();
+    return aheadMs - beforeMs > harmlessMs;
+  };
+}
+
+/**
+ * Calls `onResumed` soon after the machine was suspended.
  *
  * @returns A function that ends the watching.
  */
 export function watchSuspensions(onResumed: () => void): () => void {
-  let aheadMs = Date.now() - monotonicMs();
-  let callOff = (): void => {};
-  const watch = (): void => {
-    callOff = after(EVERY_MS, () => {
-      const beforeMs = aheadMs;
-      aheadMs = Date.now() - monotonicMs();
-      watch();
-      if (aheadMs - beforeMs > HARMLESS_MS) onResumed();
-    });
-  };
-  watch();
-  return () => callOff();
+  const wasSuspended = createSuspensionCheck(HARMLESS_MS);
+  const timer = setInterval(() => wasSuspended() && onResumed(), EVERY_MS);
+  return () => clearInterval(timer);
 }

@@ -6,16 +6,25 @@ import type { Connection } from "../postgres/connection.js";
 import type { Driver } from "../postgres/drivers/driver.js";
 import type { ClaimRequest } from "../queries/claim/claim-request.js";
 import type { ClaimAnswer, ClaimedJob } from "../queries/claim/claimed-row.js";
+import type { Settled } from "../queries/settle/settle.js";
 import type { ErrorClasses } from "../registry/error-classes.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap } from "../registry/messages.js";
 import type { QueueLimits } from "../registry/queue-limits.js";
 import type { TableNames } from "../tables/table-names.js";
 import type { CheckedHandlers } from "./attempt/check-handlers.js";
+import type { GuardedTransaction } from "./attempt/guarded-transaction.js";
 import type { Outcome } from "./attempt/outcome.js";
 import type { Work } from "./choose-connection.js";
 import type { Duties } from "./duties.js";
+import type { Capacity } from "./hold/capacity.js";
 import type { HeldJob } from "./hold/held-job.js";
+import type { HeldJobs } from "./hold/held-jobs.js";
+import type { Arrivals } from "./listen/arrivals.js";
+import type { PausedQueues } from "./listen/paused-queues.js";
+import type { LoopRequests } from "./loop-requests.js";
+import type { Pass, Pruner } from "./maintenance/pruning.js";
+import type { SettleRules } from "./settle/endings.js";
 import type { WorkerConnections } from "./worker-connections.js";
 import type { CheckedSettings } from "./worker-options.js";
 
@@ -43,8 +52,8 @@ export interface WorkerSetup {
   readonly follow: ((work: QueueWork) => void) | undefined;
   /** Enters the worker's async context. Needed wherever a handler, a request or a socket calls into the worker. */
   readonly inContext: InContext;
-  /** Whether somebody hears of the ordinary steps of each job. */
-  readonly hearsSteps: boolean;
+  /** Whether somebody hears that each job is claimed, started and done. These events take a tenth of a short job's time. */
+  readonly hearsEachJob: boolean;
 }
 
 /** What the parts of a running worker share. `createRun` makes it first, and gives it to every part. */
@@ -52,20 +61,24 @@ export interface WorkerContext extends WorkerSetup {
   readonly connections: WorkerConnections;
   /** Chooses the connection for a statement. */
   readonly over: (work: Work) => Connection;
+  readonly transact: GuardedTransaction;
   /** Tells of a statement that errored, unless the worker stops. */
   readonly report: (statement: string, error: unknown, retryInMs?: number) => void;
   readonly duties: Duties;
-  readonly claims: ClaimRequests;
+  readonly loops: LoopRequests;
+  readonly held: HeldJobs;
+  readonly capacity: Capacity;
+  readonly pauses: PausedQueues;
+  readonly arrivals: Arrivals;
+  readonly deadline: () => Deadline;
 }
 
-/** What any part of a worker may ask of the claim loop. */
-export interface ClaimRequests {
-  /** Looks at once for jobs that no notification has named. */
-  poll(): void;
-  /** Looks at once for jobs that may lie anywhere before the scan positions. */
-  scanFully(): void;
-  /** A job is due at `dueMs`, and a claim under way may not see it. */
-  expect(dueMs: number): void;
+/** When a worker aborts its handlers: at the end of its grace period, or of a drain's call. */
+export interface Deadline {
+  /** On the local clock; `Infinity` while no end is in sight. */
+  readonly atMs: number;
+  /** How long the worker of a drain had when it started, in milliseconds; `Infinity` for any other worker. */
+  readonly wholeMs: number;
 }
 
 /** A claim that the server has answered. */
@@ -75,21 +88,40 @@ export interface AnsweredClaim {
   readonly sentAtMs: number;
 }
 
+/** Claimed jobs that must not start. The database has cancelled them already, or queued them again. */
+export type RefusedJobs = ReadonlyMap<ClaimedJob, "cancel" | "release">;
+
 /**
  * How a feature takes part in a worker. Each feature has one function that makes this from the `WorkerContext`, and
- * adds its duties there. `createRun` lists these functions by hand.
+ * adds its duties there. `createRun` lists these functions by hand. The hooks stand in the order of a job's way.
  */
 export interface WorkerFeature {
   /** Runs after the check of the database and before the first claim. An error is reported, and the worker starts all the same. */
   beforeStart?(): Promise<void>;
+  /** The job names whose cancel this worker is to be notified of. */
+  readonly cancelNames?: readonly string[];
+  /** Hears a notification that is for all workers. */
+  onNotification?(payload: string): void;
+  /** Jobs may have been enqueued or ended elsewhere. */
+  onWake?(): void;
   /** Adds to a claim that is about to leave. */
   beforeClaim?(request: ClaimRequest): ClaimRequest;
-  /** Hears of a claim when its jobs are held. The handlers of `held` have not been called yet. */
-  afterClaim?(claim: AnsweredClaim, held: readonly HeldJob[]): void;
+  /** Checks the jobs of a claim before the worker holds them. If it rejects, the claim has errored. */
+  checkClaim?(answer: ClaimAnswer): Promise<RefusedJobs>;
+  /** Hears of a claim before its jobs are held. */
+  afterClaim?(claim: AnsweredClaim): void;
+  /** Gets the jobs of a claim that are about to be offered a slot. */
+  beforeRun?(jobs: readonly HeldJob[], claim: AnsweredClaim): void;
+  /** What is written beside each outcome. */
+  readonly settleRules?: Partial<SettleRules>;
   /**
    * Hears of each claimed job that leaves the worker, in whatever way.
    *
    * @param held Undefined if the worker has never held the job.
    */
   afterEnd?(job: ClaimedJob, end: Outcome["kind"], held?: HeldJob): void;
+  /** Hears the answer to each statement that has written outcomes. */
+  afterSettle?(settled: Settled): void;
+  /** Makes the passes that delete the feature's old rows. */
+  prunes?(pruner: Pruner): readonly Pass[];
 }

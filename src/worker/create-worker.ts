@@ -11,8 +11,8 @@ import { allNamesOf, byAllNames, jobsByAllNames } from "../registry/earlier-name
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap, NoMessages } from "../registry/messages.js";
 import { type CheckedHandlers, checkHandlers } from "./attempt/check-handlers.js";
-import { createRun, type Run } from "./run.js";
 import { enterWorker, leaveWorker } from "./running-workers.js";
+import { createRun, type Run } from "./start.js";
 import type { StopReport } from "./stop-worker.js";
 import {
   checkGrace,
@@ -199,7 +199,7 @@ function workerOf<
       emit,
       follow,
       inContext: (call) => inContext(call),
-      hearsSteps: given !== undefined,
+      hearsEachJob: given !== undefined,
     });
     run = begun;
     const { $client: client } = db as { readonly $client?: unknown };

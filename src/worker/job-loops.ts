@@ -1,80 +1,114 @@
-import type { Connection } from "../postgres/connection.js";
 import type { ClaimRequest } from "../queries/claim/claim-request.js";
 import type { ClaimAnswer } from "../queries/claim/claimed-row.js";
 import { findUnansweredJobs } from "../queries/claim/find-unanswered-jobs.js";
-import type { FollowUp } from "../queries/settle/follow-ups.js";
 import { settleJobs } from "../queries/settle/settle.js";
-import type { TableNames } from "../tables/table-names.js";
-import type { Alarm } from "../time/alarm.js";
 import { monotonicMs } from "../time/clock.js";
-import type { Work } from "./choose-connection.js";
-import { type ClaimInOrderOptions, claimInOrder } from "./claim/claim-in-order.js";
-import { type ClaimLoop, type ClaimLoopOptions, createClaimLoop } from "./claim/claim-loop.js";
-import type { ClaimPlan } from "./claim/claim-plan.js";
+import { type ClaimLoop, createClaimLoop } from "./claim/claim-loop.js";
+import type { ClaimPlans } from "./claim/claim-plans.js";
+import type { RefusedJobs, WorkerContext, WorkerFeature } from "./context.js";
 import type { Holdings } from "./hold/holdings.js";
+import type { LeaseKeeper } from "./hold/lease-keeper.js";
+import type { PausedQueues } from "./listen/paused-queues.js";
+import type { LoopAlarms } from "./loop-requests.js";
 import { sendClaims } from "./send-claims.js";
+import { dueAgainInMs, GIVEN_BACK, isGivenBack } from "./settle/endings.js";
 import { createSettleLoop } from "./settle/settle-loop.js";
-import { dueAgainInMs, GIVEN_BACK, isGivenBack } from "./settle/settlement.js";
 
 /** The two loops of a worker: one claims jobs, the other settles them. Neither waits for the other. */
 export interface JobLoops
-  extends Pick<ClaimLoop, "expect" | "wake" | "claimed" | "claimsHeld" | "hasUnansweredClaims"> {
-  /** Runs until `finish` has been called and every outcome is written, or until `end` is called. */
-  run(): Promise<void>;
-  /** There may be an outcome to write, or room for jobs, or a reason to claim. */
-  notice(): void;
-  finish(): void;
+  extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld" | "hasUnansweredClaims"> {
+  start(): void;
+  /** Learns which queues are paused. Gives back their jobs that have not started, and claims from those that go on. */
+  learnPauses(...told: Parameters<PausedQueues["learn"]>): void;
+  /** Claims no more. Resolves when every outcome is written. */
+  finish(): Promise<unknown>;
   /** Ends the loops once their statements have been answered. */
   end(): void;
 }
 
-export interface JobLoopsOptions extends ClaimInOrderOptions {
-  readonly workerId: string;
-  readonly tables: TableNames;
-  readonly createAlarm: () => Alarm;
-  readonly processedKeysMs: number | null;
-  /** Chooses the connection for a statement. */
-  readonly over: (work: Work) => Connection;
-  readonly plan: ClaimPlan;
+interface LoopParts {
+  readonly plan: ClaimPlans;
+  readonly alarms: LoopAlarms;
   readonly holdings: Holdings;
-  /** Adds to a claim what this worker knows of jobs that it cannot read. */
-  readonly completed: (request: ClaimRequest) => ClaimRequest;
-  /** Takes what was claimed by a statement sent at `sentAtMs`. */
-  readonly onClaimed: (answer: ClaimAnswer, sentAtMs: number, request: ClaimRequest) => void;
-  /** A job was enqueued for one that has failed. */
-  readonly onFollowUp: (followUp: FollowUp) => void;
-  readonly onError: (statement: string, error: unknown, retryInMs: number) => void;
+  readonly keeper: LeaseKeeper;
 }
 
 /** Creates the loops of one worker. */
-export function createJobLoops(options: JobLoopsOptions): JobLoops {
-  const { workerId, tables, createAlarm, over, plan, holdings } = options;
-  const settle = settleJobs(tables, options.processedKeysMs);
+export function createJobLoops(
+  context: WorkerContext,
+  features: readonly WorkerFeature[],
+  { plan, alarms, holdings, keeper }: LoopParts,
+): JobLoops {
+  const { workerId, tables, over, held, loops } = context;
+  const { processedKeysMs } = context.settings.retention;
+  const settle = settleJobs(tables, processedKeysMs);
   const find = findUnansweredJobs(tables);
+  let running: Promise<unknown> = Promise.resolve();
   let isOver = false;
   // After the end nobody waits for an outcome, and `worker.stopped` is to be the last event.
-  const onError: typeof options.onError = (statement, error, retryInMs) => {
-    if (!isOver) options.onError(statement, error, retryInMs);
+  const onError = (statement: string, error: unknown, retryInMs: number): void => {
+    if (!isOver) context.connections.report(statement, error, retryInMs);
   };
 
-  const sendClaim = sendClaims({
-    ...options,
-    settle,
-    sendAlong: (send) => outcomes.sendAlong(send),
-    onError,
+  const learnPauses: JobLoops["learnPauses"] = (...told) => {
+    const { paused, hasResumed } = context.pauses.learn(...told);
+    if (paused.size > 0) holdings.withdraw(paused);
+    // Jobs that were given back at the pause lie before the scan positions: they had been claimed.
+    if (hasResumed) loops.scanFully();
+  };
+
+  const settling = createSettleLoop({
+    alarm: alarms.settle,
+    outcomes: holdings.outcomes,
+    send: (items) => settle(over("short"), items),
+    onSettled(items, settled) {
+      for (const feature of features) feature.afterSettle?.(settled);
+      const settlements = items.map(({ settlement }) => settlement);
+      if (settlements.some(isGivenBack)) plan.scanFully();
+      // So a job that sleeps or is retried comes back on time. Any other worker learns that time from its claims.
+      loops.expect(monotonicMs() + dueAgainInMs(settlements));
+    },
+    onError: (error, retryInMs) => onError("settle", error, retryInMs),
   });
 
-  const claiming: ClaimLoopOptions = {
-    alarm: createAlarm(),
+  const { sendAlong } = settling;
+  const sendClaim = sendClaims({ tables, processedKeysMs, over, settle, sendAlong, onError });
+  const send = (request: ClaimRequest): Promise<() => ClaimAnswer> =>
+    sendClaim(features.reduce((asked, feature) => feature.beforeClaim?.(asked) ?? asked, request));
+
+  const checks = features.flatMap(({ checkClaim }) => checkClaim ?? []);
+  /** The plan still learns of the refused jobs of an answer, since its scan positions go by them. */
+  const refusedIn = new WeakMap<ClaimAnswer, RefusedJobs>();
+  const sendAndCheck = async (request: ClaimRequest): Promise<() => ClaimAnswer> => {
+    const answer = (await send(request))();
+    const refused = await Promise.all(checks.map((check) => check(answer)));
+    refusedIn.set(answer, new Map(refused.flatMap((jobs) => [...jobs])));
+    return () => answer;
+  };
+
+  const claiming = createClaimLoop({
+    alarm: alarms.claim,
     plan,
-    send: (request) => sendClaim(options.completed(request)),
+    send: checks.length === 0 ? send : sendAndCheck,
     room: holdings.room,
-    reserve: holdings.reserve,
-    onClaimed: options.onClaimed,
+    reserve: context.capacity.reserve,
+    onClaimed(whole, sentAtMs, request) {
+      const refused = refusedIn.get(whole);
+      const answer = refused ? holdings.leaveOut(whole, refused) : whole;
+      const claim = { request, answer, sentAtMs };
+      if (answer.paused !== undefined) learnPauses(answer.paused, sentAtMs, plan.queuesOf(request));
+      // Before any handler starts: one that blocks the event loop at once is to be noticed too.
+      if (answer.jobs.length + answer.ended.length > 0) keeper.watch();
+      context.arrivals.observe(answer.jobs.length);
+      for (const feature of features) feature.afterClaim?.(claim);
+      const jobs = holdings.hold(answer, sentAtMs);
+      for (const feature of features) feature.beforeRun?.(jobs, claim);
+      holdings.offer(jobs, request.free);
+    },
     unanswered: {
       find: (pairs, asked, kind) =>
-        find(over("slow"), { workerId, pairs, asked, held: holdings.ids(), kind }),
-      isHeld: holdings.has,
+        find(over("slow"), { workerId, pairs, asked, held: held.ids(), kind }),
+      isHeld: held.has,
       async giveBack(attempts) {
         const given = { settlement: GIVEN_BACK, recordsKey: false };
         await settle(
@@ -85,45 +119,27 @@ export function createJobLoops(options: JobLoopsOptions): JobLoops {
       },
     },
     onError,
-  };
-  const claims = createClaimLoop(claimInOrder(options, claiming));
-
-  const outcomes = createSettleLoop({
-    alarm: createAlarm(),
-    outcomes: holdings.outcomes,
-    send: (items) => settle(over("short"), items),
-    onSettled(items, followUps) {
-      for (const followUp of followUps) options.onFollowUp(followUp);
-      const settlements = items.map(({ settlement }) => settlement);
-      if (settlements.some(isGivenBack)) plan.scanFully();
-      const dueInMs = followUps.length > 0 ? 0 : dueAgainInMs(settlements);
-      claims.expect(monotonicMs() + dueInMs);
-    },
-    onError: (error, retryInMs) => onError("settle", error, retryInMs),
   });
 
   return {
-    async run() {
+    start() {
       // What the last claim has brought is given back.
-      await Promise.all([claims.run().then(outcomes.finish), outcomes.run()]);
+      running = Promise.all([claiming.run().then(settling.finish), settling.run()]);
     },
-    notice() {
-      claims.notice();
-      outcomes.notice();
-    },
-    expect: claims.expect,
-    wake: claims.wake,
-    claimed: claims.claimed,
-    claimsHeld: claims.claimsHeld,
-    hasUnansweredClaims: claims.hasUnansweredClaims,
+    learnPauses,
+    wake: claiming.wake,
+    claimed: claiming.claimed,
+    claimsHeld: claiming.claimsHeld,
+    hasUnansweredClaims: claiming.hasUnansweredClaims,
     finish() {
-      claims.finish();
-      outcomes.hurry();
+      claiming.finish();
+      settling.hurry();
+      return running;
     },
     end() {
       isOver = true;
-      claims.end();
-      outcomes.end();
+      claiming.end();
+      settling.end();
     },
   };
 }

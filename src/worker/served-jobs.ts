@@ -1,4 +1,10 @@
+import type { NextDueOptions } from "../queries/operate/find-next-due.js";
+import { STAYS_AWAY_MS } from "../queries/settle/unreadable-payloads.js";
 import type { JobMap } from "../registry/job-definition.js";
+import { hasOrderRules } from "../registry/order-rules.js";
+import { namesWithWhenCancelled } from "./attempt/follow-up.js";
+import { claimLimits } from "./claim/claim-limits.js";
+import type { WorkerSetup } from "./context.js";
 
 /** What the statements of a worker say of the jobs that it serves. */
 export interface ServedJobs {
@@ -8,8 +14,6 @@ export interface ServedJobs {
   /** Leases that differ from it, by the names of their jobs. */
   readonly leaseMsByName: Readonly<Record<string, number>>;
   readonly shortestLeaseMs: number;
-  /** Those that have a follow-up when they have failed; undefined where none has. */
-  readonly followed: readonly string[] | undefined;
 }
 
 /** Reads it from their definitions. */
@@ -17,12 +21,27 @@ export function servedJobs(jobs: JobMap, names: readonly string[]): ServedJobs {
   // In whole milliseconds, as the server takes them; never shorter than what the worker goes by.
   const leases = names.map((name) => [name, Math.ceil(jobs[name]?.leaseMs ?? 0)] as const);
   const common = leases[0]?.[1] ?? 0;
-  const followed = names.filter((name) => jobs[name]?.whenFailed !== undefined);
   return {
     names,
     leaseMs: common,
     leaseMsByName: Object.fromEntries(leases.filter(([, leaseMs]) => leaseMs !== common)),
     shortestLeaseMs: Math.min(...leases.map(([, leaseMs]) => leaseMs)),
-    followed: followed.length > 0 ? followed : undefined,
   };
 }
+
+/** What `findNextDue` has to know of a worker that serves these jobs of an app. */
+export const nextDueOptions = (
+  { jobs, limits, messages }: Pick<WorkerSetup, "jobs" | "limits" | "messages">,
+  { queues, names }: Pick<NextDueOptions, "queues" | "names">,
+): NextDueOptions => ({
+  queues,
+  names,
+  limits: claimLimits(limits, queues).map((limit) => ({
+    ...limit,
+    perKey: limits[limit.queue]?.perKey?.running,
+  })),
+  hasOrderRules: hasOrderRules(jobs),
+  hasMessages: Object.keys(messages).length > 0,
+  cancelNames: namesWithWhenCancelled(jobs, names),
+  staysAwayMs: STAYS_AWAY_MS,
+});

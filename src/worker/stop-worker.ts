@@ -1,9 +1,10 @@
-import { after, monotonicMs } from "../time/clock.js";
-import type { ProgressReports } from "./attempt/progress-reports.js";
-import type { Duties } from "./duties.js";
+import { monotonicMs } from "../time/clock.js";
+import { within } from "../time/deadline.js";
+import type { WorkerContext } from "./context.js";
 import type { Holdings } from "./hold/holdings.js";
 import type { LeaseKeeper } from "./hold/lease-keeper.js";
 import type { JobLoops } from "./job-loops.js";
+import type { WakeUp } from "./listen/wake-up.js";
 
 /** What became of the jobs that the worker held. */
 export interface StopReport {
@@ -16,16 +17,12 @@ export interface StopReport {
   readonly abandoned: readonly number[];
 }
 
-export interface StopOptions {
+/** The parts of a worker that its stop ends one after the other. */
+interface RunningParts {
   readonly holdings: Holdings;
   readonly loops: JobLoops;
-  /** Resolves when the loops have ended; undefined if they never began. */
-  readonly loopsEnded: Promise<void> | undefined;
-  readonly duties: Duties;
   readonly keeper: LeaseKeeper;
-  readonly reports: ProgressReports;
-  readonly close: (timeoutMs: number) => Promise<void>;
-  readonly gracePeriodMs: number;
+  readonly wakeUp: WakeUp | undefined;
 }
 
 /** How long handlers may still run after their abort, in milliseconds. */
@@ -48,12 +45,16 @@ const CLOSE_MS = 400;
  *
  * Each step has a time limit, so that a dead connection cannot hold it up.
  */
-export async function stopRun(options: StopOptions): Promise<StopReport> {
-  const { holdings, loops, duties, keeper } = options;
-  const untilMs = monotonicMs() + options.gracePeriodMs;
+export async function stopRun(
+  { connections, duties }: WorkerContext,
+  { holdings, loops, keeper, wakeUp }: RunningParts,
+  gracePeriodMs: number,
+): Promise<StopReport> {
+  const untilMs = monotonicMs() + gracePeriodMs;
+  connections.access.stop();
   duties.stop();
   holdings.close();
-  await within(options.gracePeriodMs, holdings.idle());
+  await within(gracePeriodMs, holdings.idle());
   if (holdings.running().length > 0) {
     holdings.abortAll();
     await within(ABORT_MS, holdings.idle());
@@ -64,26 +65,14 @@ export async function stopRun(options: StopOptions): Promise<StopReport> {
   const abandoned = [
     ...new Set(stuck.filter(({ hasRunEnded }) => !hasRunEnded).map(({ job }) => job.id)),
   ];
-  const reported = options.reports.finish();
-  loops.finish();
   await within(
     Math.max(0, untilMs - monotonicMs()) + SETTLE_MS,
-    Promise.all([options.loopsEnded, reported, ...cleanedUp]).then(() => undefined),
+    Promise.all([loops.finish(), ...cleanedUp]),
   );
   loops.end();
   keeper.stop();
   // After the last outcomes, so that other workers need not search for jobs that may run now.
   await within(SETTLE_MS, duties.finish());
-  await within(CLOSE_MS * 1.25, options.close(CLOSE_MS));
+  await within(CLOSE_MS * 1.25, connections.close(CLOSE_MS, wakeUp?.stop(CLOSE_MS)));
   return { released: holdings.released(), abandoned };
-}
-
-/** Waits for `promise`, but not longer than `timeoutMs`. */
-async function within(timeoutMs: number, promise: Promise<void>): Promise<void> {
-  let callOff = (): void => {};
-  const timeout = new Promise<void>((resolve) => {
-    callOff = after(timeoutMs, resolve);
-  });
-  await Promise.race([promise, timeout]);
-  callOff();
 }

@@ -14,6 +14,8 @@ export interface WorkerConnections extends OwnConnections {
   readonly hasTwo: boolean;
   /** The connection for a statement. */
   over(work: Work): Connection;
+  /** Whether writes get through to the server, as far as is known. */
+  canWrite(): boolean;
   /** Tells of a statement that errored. */
   report(statement: string, error: unknown, retryInMs?: number): void;
   /** Ends them; `listenClosed` resolves when somebody else has ended `listen`. */
@@ -47,6 +49,7 @@ export function createWorkerConnections(options: WorkerConnectionsOptions): Work
     ...own,
     hasTwo,
     over: (work) => chooseConnection(work, main, hasTwo ? listen : undefined),
+    canWrite: () => main.isConnected() && !access.isReadOnly(),
     report(statement, thrown, retryInMs = 0) {
       const error = eventError(thrown);
       // One event tells of a read-only server, not each statement that it would refuse.

@@ -1,10 +1,5 @@
-import type { NextDue, NextDueOptions, ServedJobs } from "../queries/operate/find-next-due.js";
-import { STAYS_AWAY_MS } from "../queries/settle/unreadable-payloads.js";
-import { hasOrderRules } from "../registry/order-rules.js";
-import { namesWithWhenCancelled } from "./attempt/follow-up.js";
-import { claimLimits } from "./claim/claim-limits.js";
-import type { WorkerSetup } from "./context.js";
-import type { Duties } from "./duties.js";
+import type { NextDue } from "../queries/operate/find-next-due.js";
+import type { WorkerContext } from "./context.js";
 import type { Holdings } from "./hold/holdings.js";
 import type { JobLoops } from "./job-loops.js";
 
@@ -26,16 +21,13 @@ export interface Workload extends Pick<Holdings, "releaseHandedOver"> {
   claimed(): { readonly claims: number; readonly jobs: number };
 }
 
-export interface WorkloadParts {
-  readonly holdings: Pick<Holdings, "hasWork" | "releaseHandedOver">;
-  readonly loops: Pick<JobLoops, "claimed" | "claimsHeld" | "hasUnansweredClaims">;
-  readonly duties: Pick<Duties, "hasWork" | "hurry">;
-  /** Has the worker claim at once. */
-  readonly poll: () => void;
-}
-
 /** Reads it from the parts of the worker. */
-export function createWorkload({ holdings, loops, duties, poll }: WorkloadParts): Workload {
+export function createWorkload(
+  context: WorkerContext,
+  holdings: Pick<Holdings, "hasWork" | "releaseHandedOver">,
+  loops: Pick<JobLoops, "claimed" | "claimsHeld" | "hasUnansweredClaims">,
+): Workload {
+  const { duties } = context;
   const hasWork = (): boolean =>
     holdings.hasWork() || loops.hasUnansweredClaims() || duties.hasWork();
   const whileIdle: Workload["whileIdle"] = async (look) => {
@@ -52,7 +44,7 @@ export function createWorkload({ holdings, loops, duties, poll }: WorkloadParts)
       const found = await whileIdle(look);
       if (found === undefined) return undefined;
       if (found.duties.length > 0) duties.hurry(found.duties);
-      else if (hasDueWork(found)) poll();
+      else if (hasDueWork(found)) context.loops.poll();
       return found;
     },
     hurry: () => duties.hurry(),
@@ -64,20 +56,3 @@ export function createWorkload({ holdings, loops, duties, poll }: WorkloadParts)
 /** Whether a job or a duty is due now. */
 export const hasDueWork = ({ jobsMs, nowMs }: NextDue): boolean =>
   jobsMs !== null && jobsMs <= nowMs;
-
-/** What `findNextDue` has to know of a worker that serves these jobs of an app. */
-export const nextDueOptions = (
-  { jobs, limits, messages }: Pick<WorkerSetup, "jobs" | "limits" | "messages">,
-  { queues, names }: ServedJobs,
-): NextDueOptions => ({
-  queues,
-  names,
-  limits: claimLimits(limits, queues).map((limit) => ({
-    ...limit,
-    perKey: limits[limit.queue]?.perKey?.running,
-  })),
-  hasOrderRules: hasOrderRules(jobs),
-  hasMessages: Object.keys(messages).length > 0,
-  cancelNames: namesWithWhenCancelled(jobs, names),
-  staysAwayMs: STAYS_AWAY_MS,
-});

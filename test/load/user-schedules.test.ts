@@ -4,7 +4,7 @@ import { expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/drizzle/executor.js";
 import { findNextDue } from "../../src/queries/operate/find-next-due.js";
 import { nextOccurrence } from "../../src/queries/schedules/next-occurrence.js";
-import { nextDueOptions } from "../../src/worker/workload.js";
+import { nextDueOptions } from "../../src/worker/served-jobs.js";
 import { enqueued, FIVE_YEARS, MOVE_BACK, queue } from "../scheduler/user-fixture.js";
 import { openCountedSession } from "../support/pages-read.js";
 import { openRoom } from "../worker/room.js";

@@ -3,7 +3,7 @@ import type { Executor } from "../../src/drizzle/executor.js";
 import { settleJobs } from "../../src/queries/settle/settle.js";
 import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
 import { tableNames } from "../../src/tables/table-names.js";
-import { GIVEN_BACK } from "../../src/worker/settle/settlement.js";
+import { GIVEN_BACK } from "../../src/worker/settle/endings.js";
 import { createDatabase } from "../support/database.js";
 
 test("one session prepares settling statements that differ only at the end of a long name", async () => {

@@ -5,7 +5,9 @@ import { tableNames } from "../../src/tables/table-names.js";
 import { createTestDrain } from "../../src/testing/drain.js";
 import { createDrainLog } from "../../src/testing/drain-log.js";
 import { createAlarm } from "../../src/time/alarm.js";
-import { createWorkload, nextDueOptions } from "../../src/worker/workload.js";
+import { nextDueOptions } from "../../src/worker/served-jobs.js";
+import { createWorkload } from "../../src/worker/workload.js";
+import { contextInTest } from "../support/worker-context.js";
 
 const served = nextDueOptions(
   { jobs: {}, limits: {}, messages: {} },
@@ -51,16 +53,15 @@ function drainWith(steps: readonly ((tell: Tell) => Partial<NextDue>)[]) {
     async [Symbol.asyncDispose]() {},
   };
   const tables = tableNames();
-  const workload = createWorkload({
-    holdings: { hasWork: () => log.held().length > 0, releaseHandedOver: () => undefined },
-    loops: {
+  const workload = createWorkload(
+    contextInTest(),
+    { hasWork: () => log.held().length > 0, releaseHandedOver: () => undefined },
+    {
       claimed: () => ({ claims: 0, jobs }),
       claimsHeld: () => claimsHeld,
       hasUnansweredClaims: () => false,
     },
-    duties: { hasWork: () => false, hurry: () => undefined },
-    poll: () => undefined,
-  });
+  );
   const parts = { worker, workload: () => workload, executor, tables, served, log, alarm };
   const time = { begin: () => Promise.resolve(), jump: () => Promise.resolve(false) };
   const drain = createTestDrain({ ...parts, time });

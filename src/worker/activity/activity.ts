@@ -1,43 +1,18 @@
 import { isAnswered } from "../../drizzle/sql-errors.js";
 import { mayHaveBeenSent } from "../../postgres/connection.js";
-import type { MinuteActivity } from "../../queries/activity/add-activity.js";
-import type { ClaimAnswer, ClaimedJob } from "../../queries/claim/claimed-row.js";
+
+import { activityThere } from "../../queries/activity/activity-there.js";
+import { addActivity, type MinuteActivity } from "../../queries/activity/add-activity.js";
+import { sumUpActivity } from "../../queries/activity/sum-up-activity.js";
+import type { ClaimedJob } from "../../queries/claim/claimed-row.js";
+import type { TableNames } from "../../tables/table-names.js";
+
 import { bucketOf } from "../../tables/time-buckets.js";
 import { monotonicMs } from "../../time/clock.js";
 import { createServerClock } from "../../time/server-clock.js";
-import type { Outcome } from "../attempt/outcome.js";
-import type { Duties } from "../duties.js";
-import type { HeldJob } from "../hold/held-job.js";
+import type { WorkerContext, WorkerFeature } from "../context.js";
+import { ENDINGS } from "../settle/endings.js";
 import { createTallies, type Tallies, type Tally } from "./tallies.js";
-
-/** Counts how attempts end. */
-export interface ActivityCounter {
-  /** The outcome of an attempt is written. */
-  ended(held: HeldJob, outcome: Outcome): void;
-}
-
-/**
- * Counts what a worker runs, and writes it to the activity table when a minute is over
- * (ADR 0032). While nothing runs, it sends nothing.
- */
-export interface Activity extends ActivityCounter {
-  /**
-   * Takes the answer to a claim that was sent at `sentAtMs`. It tells the server's time, and which
-   * attempts have lost their worker.
-   */
-  claimed(answer: ClaimAnswer, sentAtMs: number): void;
-}
-
-export interface ActivityOptions {
-  readonly duties: Pick<Duties, "add">;
-  /** Whether there is a table that this worker may write to. */
-  readonly isThere: () => Promise<boolean>;
-  /** Adds to the rows of a minute that begins at `minuteMs` on the server's clock. */
-  readonly add: (minuteMs: number, ended: readonly MinuteActivity[]) => Promise<void>;
-  /** Sums up what is over, and deletes what is old. */
-  readonly sumUp: () => Promise<void>;
-  readonly onError: (error: unknown, retryInMs: number) => void;
-}
 
 /** What is written in one statement. */
 interface Batch {
@@ -55,16 +30,21 @@ const BATCH = 1_000;
 /** So many batches are kept while the server does not take them. */
 const MOST_KEPT = 20;
 
-/** What an outcome counts as. Any other kind leaves the job as it was, or is an operator's doing. */
-const COUNTS_AS: Readonly<Partial<Record<Outcome["kind"], "done" | "failed" | "retried">>> = {
-  done: "done",
-  committed: "done",
-  fail: "failed",
-  retry: "retried",
-};
+const activityStatements = (tables: TableNames) => ({
+  isThere: activityThere(tables, ["select", "insert", "update", "delete"]),
+  add: addActivity(tables),
+  sumUp: sumUpActivity(tables),
+});
 
-/** Creates it for one worker. */
-export function createActivity(options: ActivityOptions): Activity {
+/**
+ * Counts what a worker runs, and adds the duty that writes it to the activity table when a minute is over (ADR 0032).
+ * While nothing runs, it sends nothing. The jobs of a test are not counted.
+ */
+export function activityWorker(
+  { tables, isAlone, over, duties, report }: WorkerContext,
+  statements = activityStatements(tables),
+): WorkerFeature {
+  if (isAlone) return {};
   const clock = createServerClock();
   /** Undefined until the first minute is to be written. */
   let isThere: boolean | undefined;
@@ -78,10 +58,10 @@ export function createActivity(options: ActivityOptions): Activity {
 
   const send = async (batch: Batch): Promise<void> => {
     try {
-      isThere ??= await options.isThere();
-      if (isThere) await options.add(batch.minuteMs, batch.ended);
+      isThere ??= await statements.isThere(over("aside"));
+      if (isThere) await statements.add(over("aside"), batch.minuteMs, batch.ended);
     } catch (error) {
-      options.onError(error, MINUTE_MS);
+      report("write activity", error, MINUTE_MS);
       // If its answer was lost, it may be written, and must not be added twice.
       const isUnwritten = isThere === undefined || isAnswered(error) || !mayHaveBeenSent(error);
       if (isUnwritten) unwritten.push(batch);
@@ -97,7 +77,9 @@ export function createActivity(options: ActivityOptions): Activity {
       ({ minuteMs }) => (minuteMs / MINUTE_MS) % MINUTES_PER_SUM === turn,
     );
     if (isThere && isTurn)
-      await options.sumUp().catch((error: unknown) => options.onError(error, MINUTE_MS));
+      await statements
+        .sumUp(over("aside"))
+        .catch((error: unknown) => report("write activity", error, MINUTE_MS));
     if (unwritten.length > 0) writeIn(MINUTE_MS);
   };
 
@@ -111,7 +93,7 @@ export function createActivity(options: ActivityOptions): Activity {
     if (writeAtMs === Number.POSITIVE_INFINITY) writeAtMs = monotonicMs() + delayMs;
   };
 
-  const ring = options.duties.add({
+  const ring = duties.add({
     name: "write activity",
     async run() {
       if (monotonicMs() >= writeAtMs) await writeNow();
@@ -133,21 +115,20 @@ export function createActivity(options: ActivityOptions): Activity {
   };
 
   return {
-    claimed({ nowUs, tookMs, jobs, ended }, sentAtMs) {
+    afterClaim({ answer: { nowUs, tookMs, jobs }, sentAtMs }) {
       // A claim by id does not tell the time.
       if (nowUs > 0) clock.set(nowUs / 1_000, tookMs, sentAtMs);
       if (isThere === false) return;
       for (const job of jobs) if (job.isRecovered) tallyOf(job).retried += 1;
-      // One with a follow-up is still to be settled, and counts then.
-      for (const job of ended) if (job.outcome === "failed") tallyOf(job).failed += 1;
     },
-    ended({ job, startedAtMs, tookMs }, { kind }) {
-      const end = COUNTS_AS[kind];
-      if (end === undefined || isThere === false) return;
+    afterEnd(job, end, held) {
+      const { countsAs } = ENDINGS[end];
+      if (countsAs === undefined || isThere === false) return;
       const tally = tallyOf(job);
-      tally[end] += 1;
-      // Its handler was not called, since the job's key was processed before.
-      if (startedAtMs === 0) return;
+      tally[countsAs] += 1;
+      // No handler was called here if a scan has ended the job, or if its idempotency key was processed before.
+      if (held === undefined || held.startedAtMs === 0) return;
+      const { startedAtMs, tookMs } = held;
       countIn(tally.took, tookMs ?? monotonicMs() - startedAtMs);
       // A job that was recovered had begun before.
       if (!job.isRecovered) countIn(tally.waited, clock.at(startedAtMs) - dueMs(job));

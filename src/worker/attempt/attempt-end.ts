@@ -1,4 +1,4 @@
-import { isQueueError } from "../../errors.js";
+import { isAttemptError, isQueueError } from "../../errors.js";
 import { attemptEventError } from "../../instrumentation/event-error.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { isCausedByReadOnly } from "../../queries/server/read-only-server.js";
@@ -17,16 +17,12 @@ export interface AttemptOptions {
    */
   readonly onUnreadable: ((held: HeldJob, error: unknown) => void) | undefined;
   readonly emit: ((event: QueueEvent) => void) | undefined;
-  /**
-   * Whether to send events for the ordinary steps of each job. They take a tenth of a short job's
-   * time. @default true
-   */
-  readonly hearsSteps?: boolean | undefined;
+  readonly hearsEachJob: boolean;
 }
 
 /** Tells that a handler starts. */
-export function tellStart({ emit, hearsSteps = true }: AttemptOptions, held: HeldJob): void {
-  if (hearsSteps) emit?.({ type: "job.started", ...eventAttempt(held) });
+export function tellStart({ emit, hearsEachJob }: AttemptOptions, held: HeldJob): void {
+  if (hearsEachJob) emit?.({ type: "job.started", ...eventAttempt(held) });
 }
 
 /**
@@ -74,6 +70,40 @@ function judge({ onUnreadable }: AttemptOptions, thrown: unknown, held: HeldJob)
   onUnreadable(held, outcome.error);
   return outcome;
 }
+
+/** Notes a call of `commit` among those of its handler. */
+export function trackCommit(
+  commits: Promise<unknown>[],
+  running: Promise<unknown>,
+): Promise<unknown> {
+  commits.push(running);
+  // `isCommitted` handles the error. Until then it must not count as unhandled, which would end the process.
+  running.catch(() => undefined);
+  return running;
+}
+
+/**
+ * Tells whether one of a handler's commits has completed any of its jobs. A commit that it did not await counts too.
+ *
+ * @throws what ended the last commit, if none has.
+ */
+export async function isCommitted(
+  options: AttemptOptions,
+  jobs: readonly HeldJob[],
+  commits: readonly Promise<unknown>[],
+): Promise<boolean> {
+  const results = await Promise.allSettled(commits);
+  const errors: unknown[] = results.flatMap((result) =>
+    result.status === "rejected" ? [result.reason] : [],
+  );
+  const committed = jobs.find(({ commit }) => commit === "committed");
+  if (committed !== undefined)
+    for (const error of errors.filter(isSecondCommit)) reportLate(options, committed, error);
+  else if (errors.length > 0) throw errors.findLast((error) => !isSecondCommit(error)) ?? errors[0];
+  return committed !== undefined;
+}
+
+const isSecondCommit = (error: unknown): boolean => isAttemptError(error, "COMMITTED_TWICE");
 
 /** Tells of an error that came after the job was done. */
 export function reportLate({ emit }: AttemptOptions, held: HeldJob, error: unknown): void {

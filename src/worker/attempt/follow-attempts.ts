@@ -8,8 +8,9 @@ import type { QueueWork, TraceContext } from "../../instrumentation/listener.js"
 import { monotonicMs } from "../../time/clock.js";
 import type { Batch } from "../hold/batch.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
+import type { RunJob } from "../hold/holdings.js";
+import { isAttemptEnd } from "../settle/endings.js";
 import type { Outcome } from "./outcome.js";
-import type { RunJob } from "./run-job.js";
 
 type Emit = ((event: QueueEvent) => void) | undefined;
 
@@ -20,19 +21,6 @@ export interface FollowedAttempts {
   /** Wraps the function that runs a job, so that listeners can follow it. */
   readonly around: (runJob: RunJob) => RunJob;
 }
-
-const ENDS: ReadonlySet<string> = new Set<AttemptEndEvent["type"]>([
-  "job.done",
-  "attempt.errored",
-  "job.failed",
-  "job.snoozed",
-  "job.waits",
-  "job.restarted",
-  "job.released",
-  "job.cancelled",
-  "lease.lost",
-]);
-const isEnd = (event: QueueEvent): event is AttemptEndEvent => ENDS.has(event.type);
 
 /**
  * Names an attempt. The same job may be claimed again, with its next version, before the first
@@ -81,7 +69,7 @@ export function followAttempts(
   return {
     emit(event) {
       emit?.(event);
-      if (isEnd(event)) {
+      if (isAttemptEnd(event)) {
         open.get(keyOf(event))?.(event);
         open.delete(keyOf(event));
       } else if (event.type === "worker.stopped") {
@@ -89,11 +77,11 @@ export function followAttempts(
         open.clear();
       }
     },
-    around: (runJob) => (held, batch) => {
+    around: (runJob) => (held, batch, holdings) => {
       const { traceContext, isRecovered, place } = held.job;
       return followed(
         follow,
-        () => begin(held, () => runJob(held, batch)),
+        () => begin(held, () => runJob(held, batch, holdings)),
         (run) => ({
           type: "attempt",
           ...eventAttempt(held),

@@ -7,7 +7,6 @@ import { presentNameOf } from "../../registry/earlier-names.js";
 import type { CancelledJob, DoneStep, FailedJob } from "../../registry/follow-up-payloads.js";
 import type { JobMap } from "../../registry/job-definition.js";
 import type { HeldJob } from "../hold/held-job.js";
-import { stepsOfError } from "../steps/step-errors.js";
 import { storedError } from "./stored-error.js";
 
 /** The payload of the job that has ended was already checked when it was enqueued. */
@@ -29,7 +28,7 @@ export function followUpOf(
   const name = definition.whenFailed;
   if (name === undefined) return undefined;
   const { code, name: errorName, message } = storedError(thrown);
-  const { step } = stepsOfError(held, thrown);
+  const { step } = held.stepsOf(thrown);
   const failed: FailedJob = {
     id: job.id,
     name: definition.presentName ?? job.name,

@@ -1,28 +1,28 @@
 import { completeBatch } from "../../queries/settle/complete-batch.js";
 import { guardJob } from "../../queries/settle/guard-job.js";
 import { holdBatch } from "../../queries/settle/hold-batch.js";
-import type { TableNames } from "../../tables/table-names.js";
 import { createCommitBatch } from "../batch/commit-batch.js";
 import { createRunBatch, type RunBatchOptions } from "../batch/run-batch.js";
+import type { WorkerContext } from "../context.js";
 import type { Batch } from "../hold/batch.js";
 import type { HeldJob } from "../hold/held-job.js";
+import type { RunJob } from "../hold/holdings.js";
 import { resultText } from "./attempt-end.js";
 import { createCommit } from "./commit.js";
-import type { GuardedTransaction } from "./guarded-transaction.js";
 import type { Outcome } from "./outcome.js";
-import { createRunJob, type RunJob, type RunJobOptions } from "./run-job.js";
-
-export interface JobRunnerOptions extends Omit<RunJobOptions, "commit"> {
-  readonly tables: TableNames;
-  readonly processedKeysMs: number | null;
-  readonly transact: GuardedTransaction;
-}
+import { createRunJob, type RunJobOptions } from "./run-job.js";
 
 /** Creates the way of a worker's jobs through their handlers, `commit` included. */
-export function createJobRunner(options: JobRunnerOptions): RunJob {
-  const { tables, processedKeysMs, transact, maxResultBytes } = options;
+export function createJobRunner(
+  context: WorkerContext,
+  ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "onUnreadable">,
+): RunJob {
+  const { tables, transact, maxResultBytes } = context;
+  const { processedKeysMs } = context.settings.retention;
   return runEither({
-    ...options,
+    ...context,
+    ...ofFeatures,
+    isReadOnly: context.connections.access.ask,
     commit: createCommit({
       transact,
       guard: guardJob(tables, processedKeysMs),
@@ -46,5 +46,6 @@ export function runEither(options: RunJobOptions & RunBatchOptions): RunJob {
     return batch.ends.then((ends) => ends.get(held) as Outcome);
   };
   // Not "async": that would keep a frame for each job, and these are many.
-  return (held, batch) => (batch === undefined ? runAlone(held) : runTogether(held, batch));
+  return (held, batch, holdings) =>
+    batch === undefined ? runAlone(held, batch, holdings) : runTogether(held, batch);
 }

@@ -1,74 +1,63 @@
-import type { Executor } from "../../drizzle/executor.js";
 import { clean } from "../../instrumentation/read-error.js";
 import { checkNumber, invalidOption, refuseUnknownOptions } from "../../options/option-checks.js";
 import { type ReportedProgress, writeProgress } from "../../queries/progress/write-progress.js";
 import type { Progress, StoredProgress } from "../../tables/progress.js";
-import type { TableNames } from "../../tables/table-names.js";
-import { after, monotonicMs, pause } from "../../time/clock.js";
+import { monotonicMs, pause } from "../../time/clock.js";
+import type { WorkerContext } from "../context.js";
 import type { HeldJob } from "../hold/held-job.js";
 
 /** What handlers report of their jobs: one statement a second at most, for all jobs of a worker. */
-export interface ProgressReports {
+export interface ProgressWorker {
   /**
    * Notes a report. A later one of the same job takes its place.
    *
    * @throws {QueueError} `INVALID_OPTION` when it is not valid.
    */
   report(held: HeldJob, given: Progress): void;
-  /** Writes at once what is left, and nothing after that. Resolves when it is written, or cannot be. */
-  finish(): Promise<void>;
 }
 
 const EVERY_MS = 1_000;
-/** How soon a locked row is tried again when the worker stops. */
+/** How soon and how often a locked row is tried again when the worker stops or rests. */
 const LAST_MS = 20;
+const LAST_TRIES = 25;
 const MAX_NOTE_LENGTH = 200;
 
-/**
- * Creates the reports of one worker.
- *
- * @param connection Gives the connection for a short statement.
- */
-export function createProgressReports(
-  tables: TableNames,
-  connection: () => Executor,
-  onError: (statement: string, error: unknown, retryInMs: number) => void,
-): ProgressReports {
+/** Adds the duty that writes the reports of one worker. */
+export function progressWorker({ tables, over, duties, report }: WorkerContext): ProgressWorker {
   const write = writeProgress(tables);
   let news = new Map<HeldJob, StoredProgress>();
   let nextMs = 0;
-  let callOff: (() => void) | undefined;
-  let isOver = false;
-  /** One after the other: a report that has to be written again must not replace a later one. */
-  let sending = Promise.resolve();
 
+  /** @throws the error of the statement. The reports are kept then, and so are those of locked rows. */
   const send = async (): Promise<void> => {
     // The statement that has completed a job has written its last report.
-    const sent = [...news].filter(([held]) => !held.isDone);
+    let left = [...news].filter(([held]) => !held.isDone);
     news = new Map();
     nextMs = monotonicMs() + EVERY_MS;
-    if (sent.length === 0) return;
-    let left = sent;
+    if (left.length === 0) return;
     try {
-      const busy = await write(connection(), sent.map(reported));
-      left = sent.filter(([held]) => busy.includes(held.job.id));
-    } catch (error) {
-      if (isOver) return;
-      onError("progress", error, EVERY_MS);
+      const busy = await write(over("short"), left.map(reported));
+      left = left.filter(([held]) => busy.includes(held.job.id));
+    } finally {
+      news = new Map([...left, ...news]);
     }
-    news = new Map([...left, ...news]);
-    if (news.size > 0) schedule();
   };
 
-  const sendNext = (): void => {
-    callOff?.();
-    callOff = undefined;
-    sending = sending.then(send);
-  };
-
-  const schedule = (): void => {
-    if (!isOver) callOff ??= after(Math.max(0, nextMs - monotonicMs()), sendNext);
-  };
+  const ring = duties.add({
+    name: "progress",
+    async run() {
+      if (news.size > 0 && monotonicMs() >= nextMs)
+        await send().catch((error: unknown) => report("progress", error, EVERY_MS));
+      return news.size > 0 ? nextMs - monotonicMs() : Number.POSITIVE_INFINITY;
+    },
+    hasWork: () => false,
+    async flush() {
+      for (let tries = 0; tries < LAST_TRIES && news.size > 0; tries += 1) {
+        if (tries > 0) await pause(LAST_MS);
+        await send();
+      }
+    },
+  });
 
   return {
     report(held, given) {
@@ -76,19 +65,8 @@ export function createProgressReports(
       // What comes after the end of the attempt is about nothing any more.
       if (held.phase !== "running") return;
       held.progress = { ...progress, run: held.job.leaseVersion };
-      if (isOver) return;
+      if (news.size === 0) ring();
       news.set(held, held.progress);
-      schedule();
-    },
-    async finish() {
-      isOver = true;
-      for (;;) {
-        sendNext();
-        await sending;
-        if (news.size === 0) return;
-        // Its row is locked: the outcome of the attempt may just be written.
-        await pause(LAST_MS);
-      }
     },
   };
 }

@@ -1,17 +1,17 @@
-import { isAttemptError } from "../../errors.js";
 import type { Progress } from "../../tables/progress.js";
 import { monotonicMs } from "../../time/clock.js";
-import type { Batch } from "../hold/batch.js";
 import { defer, refuseInDeferred } from "../hold/deferred.js";
 import type { HeldJob } from "../hold/held-job.js";
+import type { Holdings, RunJob } from "../hold/holdings.js";
 import type { RunSteps } from "../steps/create-steps.js";
 import { takeSignal } from "../steps/watched-signal.js";
 import {
   type AttemptOptions,
   endOfReturn,
   endOfThrown,
-  reportLate,
+  isCommitted,
   tellStart,
+  trackCommit,
 } from "./attempt-end.js";
 import type { CheckedHandlers } from "./check-handlers.js";
 import type { CommitEffect, CommitJob } from "./commit.js";
@@ -22,16 +22,10 @@ export interface RunJobOptions extends AttemptOptions {
   readonly handlers: CheckedHandlers;
   readonly commit: CommitJob;
   /** Makes the steps of a run, for handlers that take any. */
-  readonly steps: (held: HeldJob) => RunSteps;
+  readonly steps: (held: HeldJob, holdings: Holdings) => RunSteps;
   /** Takes what handlers report of their jobs. */
   readonly progress: (held: HeldJob, progress: Progress) => void;
 }
-
-/**
- * Runs one attempt, and tells how it ended. Never rejects. Called for each job of a batch, which
- * share one call of their handler.
- */
-export type RunJob = (held: HeldJob, batch?: Batch) => Promise<Outcome>;
 
 /**
  * Creates the function that runs the handler of a job.
@@ -40,13 +34,13 @@ export type RunJob = (held: HeldJob, batch?: Batch) => Promise<Outcome>;
  * for each of its variables, which was a third of what a worker allocated for a short job.
  */
 export function createRunJob(options: RunJobOptions): RunJob {
-  return async (held) => {
+  return async (held, _, holdings) => {
     held.start(monotonicMs());
     tellStart(options, held);
-    const used: Used = { commits: [], steps: undefined };
+    const used: Used = { holdings, commits: [], steps: undefined };
     try {
       const returned = await callHandler(options, held, used);
-      if (hasEnds(used) && (await isCommitted(options, held, used))) return { kind: "committed" };
+      if (hasEnds(used) && (await endsByCommit(options, held, used))) return { kind: "committed" };
       return endOfReturn(options, held, returned);
     } catch (error) {
       await Promise.allSettled([...used.commits, used.steps?.run.finish("threw")]);
@@ -58,6 +52,8 @@ export function createRunJob(options: RunJobOptions): RunJob {
 
 /** What a handler has used of its context. */
 interface Used {
+  /** Its steps end the run there when the handler only waits. */
+  readonly holdings: Holdings;
   readonly commits: Promise<unknown>[];
   steps: RunSteps | undefined;
 }
@@ -73,14 +69,11 @@ function callHandler(options: RunJobOptions, held: HeldJob, used: Used): unknown
     throw new TypeError(`Job "${held.job.name}" has no handler of its own.`);
   const commit: CommitEffect = (effect) => {
     refuseInDeferred(held, "commit was called");
-    const running =
+    return trackCommit(
+      used.commits,
       used.steps?.run.commit((given) => options.commit(held, given), effect) ??
-      options.commit(held, effect);
-    used.commits.push(running);
-    // The error is handled below. Until then it must not count as unhandled, which would end the
-    // process.
-    running.catch(() => undefined);
-    return running;
+        options.commit(held, effect),
+    );
   };
   return handler(new Context(options, held, commit, used) as never);
 }
@@ -98,7 +91,7 @@ class Context {
     enumerable: true,
     get() {
       if (this.#used.steps === undefined) {
-        this.#used.steps = this.#steps(this.#held);
+        this.#used.steps = this.#steps(this.#held, this.#used.holdings);
         this.#used.steps.run.attempts.showOn(this.job);
       }
       return this.#used.steps.step;
@@ -128,27 +121,8 @@ class Context {
   }
 }
 
-/**
- * Whether a commit has completed the job: a commit that the handler did not await counts too.
- *
- * @throws what ended them, if none has.
- */
-async function isCommitted(
-  options: RunJobOptions,
-  held: HeldJob,
-  { commits, steps }: Used,
-): Promise<boolean> {
-  await steps?.run.finish("returned");
-  const results = await Promise.allSettled(commits);
-  const errors: unknown[] = results.flatMap((result) =>
-    result.status === "rejected" ? [result.reason] : [],
-  );
-  if (held.commit === "committed") {
-    for (const error of errors.filter(isSecondCommit)) reportLate(options, held, error);
-    return true;
-  }
-  if (errors.length > 0) throw errors.findLast((error) => !isSecondCommit(error)) ?? errors[0];
-  return false;
+/** Waits for the steps and commits that are still at work, and tells whether a commit has completed the job. */
+async function endsByCommit(options: RunJobOptions, held: HeldJob, used: Used): Promise<boolean> {
+  await used.steps?.run.finish("returned");
+  return isCommitted(options, [held], used.commits);
 }
-
-const isSecondCommit = (error: unknown): boolean => isAttemptError(error, "COMMITTED_TWICE");

@@ -5,8 +5,10 @@ import {
   type AttemptOptions,
   endOfReturn,
   endOfThrown,
+  isCommitted,
   reportLate,
   tellStart,
+  trackCommit,
 } from "../attempt/attempt-end.js";
 import type { CheckedBatch, CheckedHandlers } from "../attempt/check-handlers.js";
 import type { Outcome } from "../attempt/outcome.js";
@@ -80,7 +82,8 @@ async function callHandler(options: RunBatchOptions, members: readonly Member[])
     // A claim asks only for jobs that have a handler, and this one takes many.
     const { run } = options.handlers[name] as CheckedBatch;
     const returned = await run(new BatchContext(options, members, commits) as never);
-    return { returned, hasCommitted: await isCommitted(options, members, commits) };
+    const hasCommitted = await isCommitted(options, members.map(Member.heldOf), commits);
+    return { returned, hasCommitted };
   } catch (error) {
     await Promise.allSettled(commits);
     return { thrown: { error } };
@@ -109,12 +112,7 @@ class BatchContext {
       defer([first, ...members.slice(1).map(Member.heldOf)], cleanUp, options.emit);
     this.commit = (effect) => {
       refuseInDeferred(first, "commit was called");
-      const running = options.commitBatch(members, effect);
-      commits.push(running);
-      // Handled when the handler has ended. Until then it must not count as unhandled, which would
-      // end the process.
-      running.catch(() => undefined);
-      return running;
+      return trackCommit(commits, options.commitBatch(members, effect));
     };
     Object.defineProperty(this, "signal", BatchContext.#lazy);
   }
@@ -125,30 +123,6 @@ class BatchContext {
       `Job "${this.jobs[0]?.job.name}" has a batch handler, which takes no steps. Give the job a handler function.`,
     );
   }
-}
-
-/**
- * Whether a commit came through: one that the handler did not await counts too.
- *
- * @throws what ended them, if none has.
- */
-async function isCommitted(
-  options: RunBatchOptions,
-  members: readonly Member[],
-  commits: readonly Promise<unknown>[],
-): Promise<boolean> {
-  const results = await Promise.allSettled(commits);
-  const errors: unknown[] = results.flatMap((result) =>
-    result.status === "rejected" ? [result.reason] : [],
-  );
-  const committed = members.map(Member.heldOf).find(({ commit }) => commit === "committed");
-  if (committed === undefined) {
-    if (errors.length > 0) throw errors[0];
-    return false;
-  }
-  for (const error of errors)
-    if (isAttemptError(error, "COMMITTED_TWICE")) reportLate(options, committed, error);
-  return true;
 }
 
 /** Decides how one job ends. What the app has said of it alone counts more than what ended all. */

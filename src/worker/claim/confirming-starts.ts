@@ -1,26 +1,13 @@
-import type { Executor } from "../../drizzle/executor.js";
 import type { ClaimLimit, LimitedRequest } from "../../queries/claim/claim-within-limit.js";
-import type { ClaimAnswer } from "../../queries/claim/claimed-row.js";
 import {
   CALL_WITHIN_MS,
   type Confirmation,
   confirmStarts,
 } from "../../queries/claim/pending-starts.js";
-import type { TableNames } from "../../tables/table-names.js";
 import { monotonicMs, pause } from "../../time/clock.js";
-import type { Duties } from "../duties.js";
+import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { HeldJob } from "../hold/held-job.js";
-import type { Holdings } from "../hold/holdings.js";
-
-export interface ConfirmingStartsParts {
-  readonly tables: TableNames;
-  readonly duties: Duties;
-  readonly holdings: Holdings;
-  /** Gives the connection for a short statement. */
-  readonly connection: () => Executor;
-  /** Unused starts were removed, so jobs may start earlier than the last claim has told. */
-  readonly onUnused: () => void;
-}
+import type { ClaimPlans } from "./claim-plans.js";
 
 interface PendingClaim {
   readonly queue: string;
@@ -58,13 +45,13 @@ const confirmationOf = ({ claimUs, starts, jobs }: PendingClaim): Confirmation =
 });
 
 /**
- * Creates the function that hands the jobs of a claim to the holdings. If the claim was within a rate
- * limit, a duty confirms its starts once none of its jobs waits for a slot (`pending-starts.ts`).
+ * Tells the claim plan when a job has freed its room in a limit. If a claim was within a rate limit, a duty confirms
+ * its starts once none of its jobs waits for a slot (`pending-starts.ts`).
  */
-export function confirmingStarts(
-  parts: ConfirmingStartsParts,
-): (answer: ClaimAnswer, sentAtMs: number, request: LimitedRequest) => void {
-  const { tables, duties, holdings, connection, onUnused } = parts;
+export function limitsWorker(
+  { tables, duties, over, loops }: WorkerContext,
+  plan: ClaimPlans,
+): WorkerFeature {
   const confirm = confirmStarts(tables);
   const pending = new Set<PendingClaim>();
 
@@ -73,10 +60,11 @@ export function confirmingStarts(
     for (const queue of new Set(decided.map((claim) => claim.queue))) {
       const claims = decided.filter((claim) => claim.queue === queue);
       const confirmations = claims.map(confirmationOf);
-      const isConfirmed = await confirm(connection(), queue, confirmations);
+      const isConfirmed = await confirm(over("short"), queue, confirmations);
       for (const claim of claims)
         if (isConfirmed || monotonicMs() > claim.dueMs + GIVE_UP_MS) pending.delete(claim);
-      if (isConfirmed && confirmations.some(({ unused }) => unused > 0)) onUnused();
+      // Without the unused starts, jobs may start earlier than the last claim has told.
+      if (isConfirmed && confirmations.some(({ unused }) => unused > 0)) loops.poll();
     }
   };
 
@@ -99,14 +87,17 @@ export function confirmingStarts(
     },
   });
 
-  return (answer, sentAtMs, { free, limit }) => {
-    if (!limit?.starts || answer.jobs.length === 0)
-      return void holdings.take(answer, sentAtMs, free);
-    const callByMs = sentAtMs + answer.tookMs + CALL_WITHIN_MS;
-    const jobs = holdings.take(answer, sentAtMs, free, callByMs);
-    const dueMs = monotonicMs() + confirmsAfterMs(limit);
-    const starts = answer.jobs.length;
-    pending.add({ queue: limit.queue, claimUs: answer.nowUs, starts, jobs, dueMs, callByMs });
-    ring();
+  return {
+    beforeRun(jobs, { request, answer, sentAtMs }) {
+      const { limit }: LimitedRequest = request;
+      if (!limit?.starts || answer.jobs.length === 0) return;
+      const callByMs = sentAtMs + answer.tookMs + CALL_WITHIN_MS;
+      for (const held of jobs) held.callByMs = callByMs;
+      const dueMs = monotonicMs() + confirmsAfterMs(limit);
+      const starts = answer.jobs.length;
+      pending.add({ queue: limit.queue, claimUs: answer.nowUs, starts, jobs, dueMs, callByMs });
+      ring();
+    },
+    afterEnd: ({ queue }) => plan.freed(queue),
   };
 }

@@ -1,17 +1,15 @@
 import { attemptEventError } from "../../instrumentation/event-error.js";
-import type { QueueEvent } from "../../instrumentation/instrumentation.js";
-import { type ClaimRequest, extended } from "../../queries/claim/claim-request.js";
+import { extended } from "../../queries/claim/claim-request.js";
 import type { ClaimExtension } from "../../queries/claim/claim-shape.js";
 import { notJustTried, STAYS_AWAY_MS } from "../../queries/settle/unreadable-payloads.js";
 import { monotonicMs } from "../../time/clock.js";
+import type { WorkerContext, WorkerFeature } from "../context.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
 
 /** Keeps a worker away from jobs that it cannot read, so that those of another version find them. */
-export interface UnreadableJobs {
-  /** Such a job was met: it is told of, once. */
-  met(held: HeldJob, error: unknown): void;
-  /** Has a claim pass over these jobs, as long as there may be any. */
-  avoid(request: ClaimRequest): ClaimRequest;
+export interface UnreadableWorker extends WorkerFeature {
+  /** Hears of such a job, and tells of it once. Undefined in a test, which has no other workers: there the job fails. */
+  readonly met: ((held: HeldJob, error: unknown) => void) | undefined;
 }
 
 /** Has a claim pass over the jobs that this worker has just tried to read. */
@@ -21,9 +19,8 @@ export const AVOIDING: ClaimExtension = { name: "avoiding", filter: notJustTried
 const MOST_TOLD = 10_000;
 
 /** Starts with none known. */
-export function createUnreadableJobs(
-  emit: ((event: QueueEvent) => void) | undefined,
-): UnreadableJobs {
+export function unreadableWorker({ isAlone, emit }: WorkerContext): UnreadableWorker {
+  if (isAlone) return { met: undefined };
   const told = new Set<number>();
   let avoidsUntilMs = 0;
   return {
@@ -39,6 +36,7 @@ export function createUnreadableJobs(
         error: attemptEventError(error),
       });
     },
-    avoid: (request) => (monotonicMs() < avoidsUntilMs ? extended(request, AVOIDING) : request),
+    beforeClaim: (request) =>
+      monotonicMs() < avoidsUntilMs ? extended(request, AVOIDING) : request,
   };
 }

@@ -3,6 +3,7 @@ import type { EventAttempt } from "../../instrumentation/instrumentation.js";
 import type { ClaimedJob } from "../../queries/claim/claimed-row.js";
 import type { JobDefinition } from "../../registry/job-definition.js";
 import type { StoredProgress } from "../../tables/progress.js";
+import type { StoredError } from "../../tables/stored-error.js";
 
 /** `waiting` prefetched · `running` in its handler · `ending` on its way to be settled · `over` no longer ours. */
 export type Phase = "waiting" | "running" | "ending" | "over";
@@ -24,6 +25,9 @@ export interface WatchedSignal {
   noteUse(step?: string): void;
   isUsedBy(step: string): boolean;
 }
+
+/** What the stored error of an attempt says of steps. */
+export type StepsOfError = Pick<StoredError, "step" | "afterStep">;
 
 /** The functions that a run has given to `defer`. None of these promises rejects. */
 export interface Deferred {
@@ -61,6 +65,8 @@ export class HeldJob {
   isDone = false;
   /** How many functions of its steps run, or are being recorded. */
   stepsAtWork = 0;
+  /** Undefined until one of its steps throws. */
+  stepErrors: { stepsOf(error: unknown): StepsOfError } | undefined;
   /** Undefined until its handler asks for `signal`. */
   watchedSignal: WatchedSignal | undefined;
   /** Undefined until its handler calls `defer`, or is given up. */
@@ -105,6 +111,11 @@ export class HeldJob {
       if (this.#abortReason !== undefined) this.#controller.abort(this.#abortReason);
     }
     return this.#controller.signal;
+  }
+
+  /** Tells which of its steps an error came from, or came after. */
+  stepsOf(error: unknown): StepsOfError {
+    return this.stepErrors?.stepsOf(error) ?? {};
   }
 
   /** Its handler starts. Each transition tells whether it was allowed. */

@@ -6,8 +6,12 @@ import { HeldJob } from "./held-job.js";
 
 /** The jobs that a worker holds: each is here from its claim until it is settled, or another's. */
 export interface HeldJobs {
-  /** Takes hold of a claimed job; undefined where this worker does not know its name. */
-  add(job: ClaimedJob, sentAtMs: number): HeldJob | undefined;
+  /**
+   * Takes hold of a claimed job; undefined where this worker does not know its name.
+   *
+   * @param onReplaced Hears of an earlier attempt at the job, which this worker has lost by that claim.
+   */
+  add(job: ClaimedJob, sentAtMs: number, onReplaced: (held: HeldJob) => void): HeldJob | undefined;
   remove(held: HeldJob): void;
   all(): Iterable<HeldJob>;
   ids(): readonly number[];
@@ -35,13 +39,13 @@ const isWritten = ({ phase, job }: HeldJob, claimed: ClaimedJob): boolean =>
   claimed.createdMs === job.createdMs &&
   claimed.leaseVersion > job.leaseVersion;
 
-/** Starts with none; `onReplaced` hears of a job that this very worker has claimed anew, and no longer holds. */
-export function createHeldJobs(jobs: JobMap, onReplaced: (held: HeldJob) => void): HeldJobs {
+/** Starts with none. */
+export function createHeldJobs(jobs: JobMap): HeldJobs {
   const byId = new Map<number, HeldJob>();
   /** Those that may kill their process: mostly none. */
   const suspectedCrashers = new Set<HeldJob>();
   return {
-    add(job, sentAtMs) {
+    add(job, sentAtMs, onReplaced) {
       const definition = jobs[job.name];
       if (definition === undefined) return undefined;
       const former = byId.get(job.id);

@@ -1,57 +1,40 @@
-import { captureContext } from "../../context/capture-context.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { ClaimAnswer, ClaimedJob, EndedJob } from "../../queries/claim/claimed-row.js";
 import { monotonicMs } from "../../time/clock.js";
-import { batchSizesOf } from "../attempt/check-handlers.js";
-import { followUpOf } from "../attempt/follow-up.js";
 import type { Outcome } from "../attempt/outcome.js";
 import { type ClaimRoom, NO_ROOM } from "../claim/claim-room.js";
+import type { RefusedJobs, WorkerContext, WorkerFeature } from "../context.js";
+import { type DoneRetention, ENDINGS, type SettleRules, settledEvent } from "../settle/endings.js";
 import { createOutcomes, type Outcomes } from "../settle/outcomes.js";
 import type { Batch } from "./batch.js";
-import { createBatchRoom } from "./batch-room.js";
 import { runDeferred } from "./deferred.js";
 import { createForcedEnds, type ForcedEnds } from "./forced-ends.js";
 import { eventAttempt, type HeldJob } from "./held-job.js";
-import { createHeldJobs, type HeldJobs } from "./held-jobs.js";
-import type { HoldingsOptions } from "./holdings-options.js";
-import { createPrefetch } from "./prefetch.js";
-import { createSlots } from "./slots.js";
+import { createSlots, type Slots } from "./slots.js";
 
 /**
  * What a worker does with the jobs that it holds: it starts them, and takes their outcomes.
  * A lease that runs out changes nothing of that: what has ended is still written.
  */
 export interface Holdings
-  extends Pick<HeldJobs, "all" | "ids" | "has">,
+  extends Pick<Slots, "offer">,
     Pick<ForcedEnds, "timeOut" | "cancel" | "abandon"> {
   readonly outcomes: Outcomes;
-  /** Reserves places for so many jobs that a claim may bring; what it returns gives them back, once. */
-  reserve(jobs: number): () => void;
-  /**
-   * Takes what a claim gave that was sent at `sentAtMs` for so many free slots, and prefetched beyond them.
-   *
-   * @param callByMs A job is given back if its handler cannot be called by then.
-   * @returns The jobs whose handlers are called, now or when a slot is free.
-   */
-  take(
-    answer: ClaimAnswer,
-    sentAtMs: number,
-    claimedFor: number,
-    callByMs?: number,
-  ): readonly HeldJob[];
+  /** Ends the jobs of a claim that a feature has refused. @returns The answer without them. */
+  leaveOut(answer: ClaimAnswer, refused: RefusedJobs): ClaimAnswer;
+  /** Takes what a claim gave that was sent at `sentAtMs`. @returns The jobs that are to be offered a slot. */
+  hold(answer: ClaimAnswer, sentAtMs: number): readonly HeldJob[];
   /** Neither a job is held nor does a handler run. */
   isEmpty(): boolean;
   /** Whether an outcome is to be written, or will be. A handler does not count once it has lost its job or its lease, nor does a job that is kept after its hand-over. */
   hasWork(): boolean;
-  /** The places that nothing has reserved; none once `close` was called, or while too many outcomes wait. */
+  /** The room that no claim has reserved; none once `close` was called, or while too many outcomes wait. */
   room(): ClaimRoom;
   /** Whether a slot is free, reserved or not, and jobs are taken. */
   hasFreeSlot(): boolean;
-  /** How many jobs one claim may ask for, at present. */
-  mostClaimed(): number;
   /** Its lease has run out, or may have: its handler is told to end, and what has not started is given back. */
   expire(held: HeldJob, noticedBy: "renewal" | "deadline"): void;
-  /** Its handler does nothing but wait, and never returns. */
+  /** Ends the run of a handler that does nothing but wait, and never returns. The outcome is settled like any other. */
   leave(held: HeldJob, outcome: Outcome): void;
   /** Frees the slots of handlers that ignore their abort, and gives back what waits in vain for a slot. */
   freeUp(nowMs: number): void;
@@ -70,6 +53,28 @@ export interface Holdings
   running(): readonly HeldJob[];
 }
 
+/**
+ * Runs one attempt, and tells how it ended. Never rejects. Called for each job of a handler batch, which share one call
+ * of their handler. If the handler waits in a step, this never resolves, and the step calls `holdings.leave`.
+ */
+export type RunJob = (
+  held: HeldJob,
+  batch: Batch | undefined,
+  holdings: Holdings,
+) => Promise<Outcome>;
+
+/** The part of a worker's context that needs no database, so that `runHandler` can make it too. */
+export interface HoldingsContext
+  extends Pick<
+    WorkerContext,
+    "workerId" | "limits" | "held" | "capacity" | "emit" | "hearsEachJob" | "inContext"
+  > {
+  readonly settings: { readonly retention: { readonly onDone: DoneRetention } };
+  readonly connections: Pick<WorkerContext["connections"], "canWrite">;
+  readonly loops: Pick<WorkerContext["loops"], "notice" | "yieldsTo">;
+  readonly pauses: Pick<WorkerContext["pauses"], "isPaused">;
+}
+
 type Notice = Extract<QueueEvent, { readonly type: "lease.lost" }>["noticedBy"];
 
 const LAST_LEASE_EXPIRED = {
@@ -79,19 +84,14 @@ const LAST_LEASE_EXPIRED = {
 };
 
 /** Creates empty holdings. */
-export function createHoldings(options: HoldingsOptions): Holdings {
-  const {
-    concurrency,
-    jobs,
-    emit,
-    onChange,
-    hearsSteps = true,
-    inContext = captureContext(),
-  } = options;
-  const batchSizes = batchSizesOf(options.handlers ?? {});
-  const prefetch = createPrefetch(options);
-  const batchRoom = createBatchRoom(batchSizes, prefetch.most);
-  let reserved = 0;
+export function createHoldings(
+  context: HoldingsContext,
+  features: readonly WorkerFeature[],
+  runJob: RunJob,
+): Holdings {
+  const { held: heldJobs, capacity, loops, emit, hearsEachJob, inContext } = context;
+  const { batchSizes, prefetch } = capacity;
+  const endHooks = features.flatMap(({ afterEnd }) => afterEnd ?? []);
   let isClosed = false;
   // By id, since a claim that is under way at `close` may bring a job that has just been given back.
   const released = new Set<number>();
@@ -99,15 +99,29 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   /** Jobs for whose next step a drain has no time. It keeps them while it claims, or it would take them again. */
   const handedOver = new Map<HeldJob, Outcome>();
 
-  const unblock = ({ queue, orderingKey: key }: ClaimedJob): void => {
-    if (key !== null) options.onOrderedEnd({ queue, key });
+  /**
+   * The one way by which a claimed job leaves this worker. The features free its ordering key and its room in a limit,
+   * wake its parent, and count it.
+   */
+  const afterEnd = (
+    job: ClaimedJob,
+    kind: Outcome["kind"],
+    event: QueueEvent | undefined,
+    held?: HeldJob,
+  ): void => {
+    if (event !== undefined) emit?.(event);
+    if (held !== undefined) {
+      held.drop();
+      heldJobs.remove(held);
+    }
+    for (const hook of endHooks) hook(job, kind, held);
   };
 
-  const drop = (held: HeldJob): void => {
-    held.drop();
-    heldJobs.remove(held);
-    unblock(held.job);
-    options.onLeft(held.job);
+  const settled = (held: HeldJob, outcome: Outcome): void => {
+    const isDone = ENDINGS[outcome.kind].countsAs === "done";
+    held.isDone ||= isDone;
+    const isHeard = emit !== undefined && (hearsEachJob || !isDone);
+    afterEnd(held.job, outcome.kind, isHeard ? settledEvent(held, outcome) : undefined, held);
   };
 
   const tellLost = (held: HeldJob, noticedBy: Notice): void => {
@@ -117,18 +131,23 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   /** The job is another's: nothing of this attempt can be written any more. */
   const lose = (held: HeldJob, noticedBy: Notice): void => {
     if (held.phase === "over") return;
-    drop(held);
+    afterEnd(held.job, "lost", undefined, held);
     tellLost(held, noticedBy);
-    onChange();
+    loops.notice();
   };
 
-  const heldJobs = createHeldJobs(jobs, (held) => lose(held, "deadline"));
+  const replaced = (held: HeldJob): void => lose(held, "deadline");
+
+  const rules = features.reduce<SettleRules>(
+    (others, { settleRules }) => ({ ...others, ...settleRules }),
+    { retention: context.settings.retention.onDone },
+  );
   const outcomes = createOutcomes({
-    ...options,
-    followUpOf: (held, error) => inContext(() => followUpOf(options, held, error)),
+    ...rules,
     hasJobs: () => slots.hasJobs(),
-    onSettled: drop,
+    onSettled: settled,
     onLost: (held) => lose(held, "settle"),
+    emit,
   });
 
   const end = (held: HeldJob, outcome: Outcome): void => {
@@ -137,14 +156,14 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     if (outcome.kind === "release" && outcome.handOver === "deadline" && !isClosed)
       handedOver.set(held, outcome);
     else outcomes.add(held, outcome);
-    onChange();
+    loops.notice();
   };
 
   const releaseHandedOver = (): void => {
     if (handedOver.size === 0) return;
     for (const [held, outcome] of handedOver) outcomes.add(held, outcome);
     handedOver.clear();
-    onChange();
+    loops.notice();
   };
 
   /** Ends a run whose handler has ended or waits, after its deferred functions. */
@@ -158,7 +177,7 @@ export function createHoldings(options: HoldingsOptions): Holdings {
 
   // Not "async": that would keep a frame for each job, and these are many.
   const run = (held: HeldJob, batch?: Batch): Promise<void> =>
-    inContext(() => options.runJob(held, batch)).then((outcome) => {
+    inContext(() => runJob(held, batch, holdings)).then((outcome) => {
       prefetch.observe(held.returned(monotonicMs()), held.job.length, batch?.jobs.length);
       return endRun(held, outcome);
     });
@@ -167,7 +186,11 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     await Promise.all(batch.jobs.map((held) => run(held, batch)));
   };
 
-  const forced = createForcedEnds({ ...options, end });
+  const forced = createForcedEnds({
+    end,
+    isBounded: (queue) => context.limits[queue]?.running !== undefined,
+    canSettle: context.connections.canWrite,
+  });
 
   const giveBack = (held: HeldJob): void => {
     if (isClosed && !runningAtClose.has(held.job.id)) released.add(held.job.id);
@@ -175,85 +198,65 @@ export function createHoldings(options: HoldingsOptions): Holdings {
   };
 
   const slots = createSlots({
-    concurrency,
+    concurrency: capacity.concurrency,
     run: (held, batch) => (batch === undefined ? run(held) : runBatch(batch)),
     mostTogether: batchSizes.size > 0 ? ({ job }) => batchSizes.get(job.name) : undefined,
-    yieldsTo: options.yieldsTo,
+    yieldsTo: loops.yieldsTo,
     onStuck: forced.giveUp,
     onTooLate: giveBack,
-    onFree: onChange,
+    onFree: loops.notice,
     emit,
   });
 
   const hold = (job: ClaimedJob, sentAtMs: number): HeldJob | undefined => {
-    const held = heldJobs.add(job, sentAtMs);
+    const held = heldJobs.add(job, sentAtMs, replaced);
     if (held === undefined) return undefined;
     if (job.isRecovered) emit?.({ type: "lease.expired", ...eventAttempt(held), retried: true });
-    if (hearsSteps)
-      emit?.({ type: "job.claimed", ...eventAttempt(held), workerId: options.workerId });
-    if (isClosed || options.isPaused(job.queue)) giveBack(held);
+    if (hearsEachJob)
+      emit?.({ type: "job.claimed", ...eventAttempt(held), workerId: context.workerId });
+    if (isClosed || context.pauses.isPaused(job.queue)) giveBack(held);
     else if (job.isProcessed) end(held, { kind: "done", result: null, by: "already_processed" });
     return held.phase === "waiting" ? held : undefined;
   };
 
-  const tellEnded = (job: EndedJob, sentAtMs: number): void => {
+  /** A scan has found a lost job that was in its last attempt, or that somebody had asked to cancel. */
+  const endLost = (job: EndedJob, sentAtMs: number): void => {
     const attempt = eventAttempt({ job });
+    const error = LAST_LEASE_EXPIRED;
     emit?.({ type: "lease.expired", ...attempt, retried: false });
-    if (job.outcome === "failing") {
-      const held = heldJobs.add(job, sentAtMs);
-      if (held !== undefined)
-        end(held, { kind: "fail", error: LAST_LEASE_EXPIRED, isWritten: true });
-      return;
+    if (job.outcome === "cancelled") afterEnd(job, "cancel", cancelledEvent(job));
+    else if (job.outcome === "failed")
+      afterEnd(job, "fail", { type: "job.failed", ...attempt, error });
+    else {
+      const held = heldJobs.add(job, sentAtMs, replaced);
+      if (held !== undefined) end(held, { kind: "fail", error, isWritten: true });
     }
-    if (job.outcome === "cancelled") {
-      emit?.({ type: "job.cancelled", ...attempt });
-      options.onCancelled?.();
-    } else emit?.({ type: "job.failed", ...attempt, error: LAST_LEASE_EXPIRED });
-    unblock(job);
-    options.onLeft(job);
   };
 
-  return {
-    ...heldJobs,
+  const holdings: Holdings = {
     outcomes,
-    reserve(count) {
-      let held = count;
-      reserved += held;
-      return () => {
-        reserved -= held;
-        held = 0;
-      };
+    leaveOut(answer, refused) {
+      for (const [job, kind] of refused)
+        afterEnd(job, kind, kind === "cancel" ? cancelledEvent(job) : undefined);
+      return { ...answer, jobs: answer.jobs.filter((job) => !refused.has(job)) };
     },
-    take(answer, sentAtMs, claimedFor, callByMs) {
-      const { jobs: claimed, ended } = answer;
-      options.onClaimed(claimed.length);
-      batchRoom.learn(answer);
-      for (const job of ended) tellEnded(job, sentAtMs);
-      const taken = claimed.map((job) => hold(job, sentAtMs)).filter((held) => held !== undefined);
-      if (callByMs !== undefined) for (const held of taken) held.callByMs = callByMs;
-      slots.offer(taken, claimedFor);
-      return taken;
+    hold(answer, sentAtMs) {
+      capacity.batchRoom.learn(answer);
+      for (const job of answer.ended) endLost(job, sentAtMs);
+      return answer.jobs.map((job) => hold(job, sentAtMs)).filter((held) => held !== undefined);
     },
+    offer: slots.offer,
     isEmpty: () => heldJobs.isEmpty() && slots.running().length === 0,
     hasWork() {
       for (const held of heldJobs.all())
         if (!held.hasLostLease && !handedOver.has(held)) return true;
       return outcomes.size() > 0;
     },
-    room() {
-      if (isClosed || outcomes.isFull()) return NO_ROOM;
-      const free = slots.free();
-      return batchRoom.with({
-        free: Math.max(0, free - reserved),
-        prefetch: prefetch.room(slots.waiting() + Math.max(0, reserved - free)),
-        holdsSuspectedCrasher: heldJobs.hasSuspectedCrasher(),
-      });
-    },
+    room: () =>
+      isClosed || outcomes.isFull()
+        ? NO_ROOM
+        : capacity.room(slots.free(), slots.waiting(), heldJobs.hasSuspectedCrasher()),
     hasFreeSlot: () => !isClosed && !outcomes.isFull() && slots.free() > 0,
-    mostClaimed() {
-      const empty = { ...NO_ROOM, free: concurrency, prefetch: prefetch.room(0) };
-      return concurrency + batchRoom.with(empty).prefetch;
-    },
     expire(held, noticedBy) {
       if (held.phase === "waiting") end(held, { kind: "release" });
       else if (held.phase === "running") tellLost(held, noticedBy);
@@ -289,4 +292,10 @@ export function createHoldings(options: HoldingsOptions): Holdings {
     idle: slots.idle,
     running: slots.running,
   };
+  return holdings;
 }
+
+const cancelledEvent = (job: ClaimedJob): QueueEvent => ({
+  type: "job.cancelled",
+  ...eventAttempt({ job }),
+});

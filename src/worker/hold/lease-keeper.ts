@@ -1,8 +1,10 @@
-import type { QueueEvent } from "../../instrumentation/instrumentation.js";
-import type { LeaseToRenew, RenewAnswer } from "../../queries/claim/renew-leases.js";
+import { type RenewAnswer, renewLeases } from "../../queries/claim/renew-leases.js";
 import { after, monotonicMs } from "../../time/clock.js";
 import { createRetryPause } from "../../time/retry-pause.js";
+import { createSuspensionCheck } from "../../time/watch-suspensions.js";
+import type { WorkerContext } from "../context.js";
 import type { HeldJob } from "./held-job.js";
+import type { Holdings } from "./holdings.js";
 
 /**
  * Invariant: a handler runs under a lease that the server, too, holds valid;
@@ -33,49 +35,33 @@ const HARMLESS_JUMP_MS = 500;
 /** A turn of the event loop that is this late is worth an event. */
 const BLOCKED_MS = 1_000;
 
-export interface LeaseKeeperOptions {
-  /** The jobs that are held, as they are at each check. */
-  readonly held: () => Iterable<HeldJob>;
-  readonly renew: (leases: readonly LeaseToRenew[]) => Promise<ReadonlyMap<number, RenewAnswer>>;
-  /** The lease has run out, or may have; called again while the job is held. */
-  readonly onExpired: (held: HeldJob, noticedBy: "renewal" | "deadline") => void;
-  readonly onTimedOut: (held: HeldJob) => void;
-  readonly onCancelled: (held: HeldJob) => void;
-  /** Whether there is anything to look at; without, the keeper sleeps until it is told of a job. */
-  readonly isIdle: () => boolean;
-  /** The machine may have been suspended: connections may be dead that nobody knows of. */
-  readonly onJump: () => void;
-  /** Called at each tick, for what else goes by time. */
-  readonly onTick: (nowMs: number) => void;
-  readonly onError: (error: unknown, retryInMs: number) => void;
-  readonly emit: ((event: QueueEvent) => void) | undefined;
-}
-
 export interface LeaseKeeper {
   /** Jobs have been claimed: looks at them from now on. */
   watch(): void;
   stop(): void;
 }
 
-/** Creates the keeper of a worker's leases. */
-export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
-  const { onExpired, onTimedOut, onCancelled, emit } = options;
+/** Creates the keeper of a worker's leases. It is no duty: it has to tick while the worker stops, and while a renewal hangs. */
+export function createLeaseKeeper(
+  context: WorkerContext,
+  holdings: Pick<Holdings, "isEmpty" | "expire" | "timeOut" | "cancel" | "freeUp">,
+  sendRenewal = renewLeases(context.tables),
+): LeaseKeeper {
+  const { emit } = context;
+  const { renewal } = context.connections;
+  const wasSuspended = createSuspensionCheck(HARMLESS_JUMP_MS);
   let callOff: (() => void) | undefined;
   let isStopped = false;
   let isRenewing = false;
   const pause = createRetryPause(PAUSE);
   let dueMs = 0;
-  /** By how much the date is ahead of the monotonic clock. */
-  let aheadMs = Date.now() - monotonicMs();
   let jumpedAtMs = Number.NEGATIVE_INFINITY;
 
   const compareClocks = (): void => {
-    const nowMs = monotonicMs();
-    const isJump = Date.now() - nowMs - aheadMs > HARMLESS_JUMP_MS;
-    aheadMs = Date.now() - nowMs;
-    if (!isJump) return;
-    jumpedAtMs = nowMs;
-    options.onJump();
+    if (!wasSuspended()) return;
+    jumpedAtMs = monotonicMs();
+    // The connection may be dead, and nobody would know.
+    renewal.renew();
   };
 
   /** Whether its lease may have run out while the machine was suspended. Somebody may as well have set the date: only the server knows. */
@@ -86,9 +72,9 @@ export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
   const inspect = (held: HeldJob, nowMs: number): number => {
     const { leaseMs, timeoutMs } = held.definition;
     const ageMs = nowMs - held.leasedAtMs;
-    if (ageMs >= leaseMs && needsLease(held)) onExpired(held, "deadline");
+    if (ageMs >= leaseMs && needsLease(held)) holdings.expire(held, "deadline");
     else if (held.phase === "running" && nowMs - held.startedAtMs >= (timeoutMs ?? Infinity))
-      onTimedOut(held);
+      holdings.timeOut(held);
     return ageMs / leaseMs;
   };
 
@@ -101,7 +87,7 @@ export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
     const lateMs = monotonicMs() - dueMs;
     if (lateMs > BLOCKED_MS) emit?.({ type: "event_loop.blocked", blockedMs: Math.round(lateMs) });
     callOff = undefined;
-    if (isStopped || options.isIdle()) return;
+    if (isStopped || holdings.isEmpty()) return;
     compareClocks();
     arm();
     // After a blocked event loop timers come first; answers to renewals may have arrived and not been read.
@@ -112,8 +98,8 @@ export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
   const check = (): void => {
     if (isStopped) return;
     const nowMs = monotonicMs();
-    const checked = [...options.held()].map((held) => ({ held, share: inspect(held, nowMs) }));
-    options.onTick(nowMs);
+    const checked = [...context.held.all()].map((held) => ({ held, share: inspect(held, nowMs) }));
+    holdings.freeUp(nowMs);
     // No renewal brings back what has run out.
     const used = checked.filter(
       ({ held, share }) => needsLease(held) && !held.hasLostLease && share < 1,
@@ -132,7 +118,8 @@ export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
     let goesOn = false;
     const sentAtMs = monotonicMs();
     try {
-      const answers = await options.renew(
+      const answers = await sendRenewal(
+        renewal,
         ageing.map(({ job, definition }) => ({
           id: job.id,
           leaseVersion: job.leaseVersion,
@@ -147,7 +134,7 @@ export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
       goesOn = ageing.length === MAX_RENEWALS && busy < ageing.length;
       emit?.({ type: "leases.renewed", count: ageing.length - busy, busy });
     } catch (error) {
-      options.onError(error, pause.errored());
+      context.report("renew", error, pause.errored());
     } finally {
       isRenewing = false;
       if (goesOn) setImmediate(check);
@@ -162,12 +149,12 @@ export function createLeaseKeeper(options: LeaseKeeperOptions): LeaseKeeper {
         return;
       case "cancelled":
         held.leasedAtMs = sentAtMs;
-        return onCancelled(held);
+        return holdings.cancel(held);
       case "busy":
         return;
       case "lost":
         // What is being settled, or has just been committed, ends its own lease.
-        if (held.phase !== "ending" && held.commit === "none") onExpired(held, "renewal");
+        if (held.phase !== "ending" && held.commit === "none") holdings.expire(held, "renewal");
         return;
     }
   };

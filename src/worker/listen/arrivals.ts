@@ -1,11 +1,21 @@
 import { monotonicMs } from "../../time/clock.js";
 
+/** A new job that a notification names. */
+export interface NamedJob {
+  readonly id: number;
+  readonly queue: string;
+}
+
 /** Watches how often jobs arrive, to choose between being notified and polling. */
 export interface Arrivals {
   /** Tells that jobs were claimed. */
   observe(count: number): void;
   /** Whether polling is cheaper than a notification for each commit. */
   isFrequent(): boolean;
+  /** Until `untilMs` a job may arrive whose enqueue has not seen that this worker waits for a notification. */
+  mayBeUntoldUntil(untilMs: number): void;
+  /** Whether polls are to follow each other closely: arrivals are frequent, or may be untold. */
+  pollsClosely(): boolean;
   /** The mean time between two jobs lately, in milliseconds. */
   gapMs(): number;
 }
@@ -24,6 +34,7 @@ export function createArrivals(now: () => number = monotonicMs): Arrivals {
   let count = 0;
   let perSecond = 0;
   let isFrequent = false;
+  let untoldUntilMs = Number.NEGATIVE_INFINITY;
 
   /** Closes the seconds that have passed. */
   const roll = (): void => {
@@ -45,6 +56,13 @@ export function createArrivals(now: () => number = monotonicMs): Arrivals {
     isFrequent() {
       roll();
       return isFrequent;
+    },
+    mayBeUntoldUntil(untilMs) {
+      untoldUntilMs = untilMs;
+    },
+    pollsClosely() {
+      roll();
+      return isFrequent || now() < untoldUntilMs;
     },
     gapMs() {
       roll();

@@ -1,29 +1,22 @@
-import type { Executor } from "../../drizzle/executor.js";
-import type { Connection } from "../../postgres/connection.js";
 import { LOOK_HOLDS_MS } from "../../queries/enqueue/enqueue-parts.js";
 import { CONTROLS_CHANGED } from "../../queries/operate/queue-controls.js";
-import type { Registered, WorkerRegistration } from "../../queries/server/register-worker.js";
-import { CANCELLED } from "../../queries/settle/cancel-follow-ups.js";
-import { MESSAGE_SENT } from "../../queries/steps/send-message.js";
-import { CHILD_CANCELLED } from "../../queries/steps/wake-parents.js";
+import { announceRest } from "../../queries/server/announce-rest.js";
+import { workerRow } from "../../queries/server/register-worker.js";
 import { after, monotonicMs } from "../../time/clock.js";
-import { withDeadline } from "../../time/deadline.js";
+import { within } from "../../time/deadline.js";
 import { createRetryPause } from "../../time/retry-pause.js";
 import { timing } from "../../time/timing.js";
+import type { WorkerContext, WorkerFeature } from "../context.js";
+import type { Holdings } from "../hold/holdings.js";
+import type { JobLoops } from "../job-loops.js";
+import type { NamedJob } from "./arrivals.js";
 
-/** A new job that a notification names. */
-export interface NamedJob {
-  readonly id: number;
-  readonly queue: string;
-}
+export type { NamedJob };
 
 /** Being woken by an enqueue, as far as that is worth it; polling goes on behind it. */
 export interface WakeUp {
-  start(): void;
   /** Ends listening and takes the worker's row away. */
   stop(timeoutMs: number): Promise<void>;
-  /** Whether polls are to follow each other closely: nobody notifies, or some may not have seen that they should. */
-  pollsClosely(): boolean;
   /** Whether a rest may be announced: enqueues notify this worker, or nobody can, as behind a pooler. */
   mayAnnounceRest(): boolean;
   /**
@@ -32,39 +25,11 @@ export interface WakeUp {
    * @returns Since when they do; Infinity: they do not; undefined: nobody can.
    */
   announceRest(forMs: number): Promise<number | undefined>;
-  /** Sees at once to connection and row. */
-  look(): void;
 }
 
-export interface WakeUpOptions {
-  readonly connection: Connection;
-  readonly channel: string;
-  readonly registration: Omit<WorkerRegistration, "isWaiting" | "queues">;
-  /** The queues of which a new job is worth a notification. */
-  readonly openQueues: () => readonly string[];
-  /** Hears now and then which queues are paused. */
-  readonly onPaused: (queues: readonly string[], sentAtMs: number) => void;
-  readonly register: (executor: Executor, registration: WorkerRegistration) => Promise<Registered>;
-  readonly unregister: (executor: Executor, workerId: string) => Promise<void>;
-  /** Tells whether the worker is notified while it rests for so long. */
-  readonly announceRest: (executor: Executor, workerId: string, forMs: number) => Promise<boolean>;
-  /** Whether the worker rests: then nothing is sent, and a connection that is lost stays so. */
-  readonly isResting: () => boolean;
-  /** Whether a notification would be of use: arrivals are rare and a slot is free. */
-  readonly wantsNotifications: () => boolean;
-  /** Whether jobs arrive so often that polling closely replaces notifications. */
-  readonly arrivalsAreFrequent: () => boolean;
-  /** A job was enqueued, or several, of which nothing is known here. */
-  readonly onWake: (job?: NamedJob) => void;
-  /** A message was sent to jobs that wait. */
-  readonly onMessage: () => void;
-  /** An operator has cancelled a job that a step may wait for. */
-  readonly onChildCancelled: () => void;
-  /** An operator has cancelled a job, which may have a follow-up. */
-  readonly onCancelled: () => void;
-  /** Jobs may be there that nobody tells of. */
-  readonly onPoll: () => void;
-  readonly onError: (error: unknown, retryInMs: number) => void;
+interface WokenParts {
+  readonly holdings: Pick<Holdings, "hasFreeSlot">;
+  readonly loops: Pick<JobLoops, "wake" | "learnPauses">;
 }
 
 /** The flag changes at most this often: each change is a row version for every enqueue to step over. */
@@ -75,9 +40,29 @@ const COMMIT_LAG_MS = 1_000 + 2 * LOOK_HOLDS_MS;
 const FORGOTTEN_MS = 20_000;
 const PAUSE = { firstMs: 500, maxMs: 2_000 };
 
-/** Creates the wake-up of one worker. */
-export function createWakeUp(options: WakeUpOptions): WakeUp {
-  const { connection, registration } = options;
+/**
+ * Creates the wake-up of one worker, with the duty that keeps its session listening and its row up to date.
+ *
+ * @returns Undefined behind a pooler, where nobody would hear anything.
+ */
+export function createWakeUp(
+  context: WorkerContext,
+  features: readonly WorkerFeature[],
+  { holdings, loops }: WokenParts,
+  row = workerRow(context.tables),
+): WakeUp | undefined {
+  const { workerId, tables, names, settings, pauses, arrivals, report } = context;
+  if (settings.throughPooler === true) return undefined;
+  const connection = context.connections.listen;
+  const announce = announceRest(tables);
+  const registration = {
+    workerId,
+    served: settings.queues,
+    names,
+    cancelNames: features.flatMap(({ cancelNames = [] }) => cancelNames),
+    // Enqueues of jobs that are due before its next poll notify a worker.
+    pollIntervalMs: settings.databaseSleepMs ?? settings.pollIntervalMs,
+  };
   let isStopped = false;
   let isListening = false;
   let isWaiting = false;
@@ -93,44 +78,57 @@ export function createWakeUp(options: WakeUpOptions): WakeUp {
   /** Whether a pooler keeps notifications away. */
   let isDeaf = false;
   const pause = createRetryPause(PAUSE);
-  let isUpdating = false;
-  let callOff: (() => void) | undefined;
   /** With what a notification begins that tells this worker of a job: its id and queue follow. */
-  const toUs = `${registration.workerId} `;
+  const toUs = `${workerId} `;
 
-  const listen = async (): Promise<void> => {
-    isListening = await connection.listen(options.channel, (payload) => {
-      if (payload === registration.workerId) return options.onWake();
-      if (payload.startsWith(toUs)) {
-        const end = payload.indexOf(" ", toUs.length);
-        const id = Number(payload.slice(toUs.length, end));
-        return options.onWake({ id, queue: payload.slice(end + 1) });
-      }
-      if (payload === MESSAGE_SENT) return options.onMessage();
-      if (payload === CHILD_CANCELLED) return options.onChildCancelled();
-      if (payload === CANCELLED) return options.onCancelled();
-      if (payload !== CONTROLS_CHANGED) return;
-      isOutdated = true;
-      options.onPoll();
+  const tellFeatures = (): void => {
+    for (const feature of features) feature.onWake?.();
+  };
+
+  /** Jobs may be there that nobody tells of. */
+  const poll = (): void => {
+    context.loops.poll();
+    tellFeatures();
+  };
+
+  // PGlite delivers a notification in the async context of its sender.
+  const wake = (job?: NamedJob): void =>
+    context.inContext(() => {
+      loops.wake(job);
+      tellFeatures();
     });
-    isDeaf = !isListening;
+
+  const hear = (payload: string): void => {
+    if (payload === workerId) wake();
+    else if (payload.startsWith(toUs)) {
+      const end = payload.indexOf(" ", toUs.length);
+      wake({ id: Number(payload.slice(toUs.length, end)), queue: payload.slice(end + 1) });
+    } else if (payload === CONTROLS_CHANGED) {
+      isOutdated = true;
+      poll();
+    } else for (const feature of features) feature.onNotification?.(payload);
+  };
+
+  const stopWaiting = (): void => {
+    isWaiting = false;
+    arrivals.mayBeUntoldUntil(Number.NEGATIVE_INFINITY);
   };
 
   /** Writes the row, and tells whether enqueues may not have seen until now that this worker waits. */
   const write = async (waits: boolean): Promise<boolean> => {
     // The row is being taken away: one written now would stay.
     if (isStopped) return false;
-    const told = options.openQueues();
+    const told = pauses.open();
     const sentAtMs = monotonicMs();
     isOutdated = false;
-    const { isListening: stillListens, paused } = await options.register(connection, {
+    const { isListening: stillListens, paused } = await row.register(connection, {
       ...registration,
       queues: told,
       isWaiting: waits,
     });
     const isMore = told.some((queue) => !queues.includes(queue));
     queues = told;
-    options.onPaused(paused, sentAtMs);
+    loops.learnPauses(paused, sentAtMs);
     if (!stillListens) {
       isListening = false;
       throw new Error("The session no longer listens.");
@@ -140,88 +138,81 @@ export function createWakeUp(options: WakeUpOptions): WakeUp {
     const isNews = !isStopped && waits && (isMore || !isWaiting || wasForgotten);
     if (isNews) {
       waitingSinceMs = nowMs;
+      arrivals.mayBeUntoldUntil(nowMs + COMMIT_LAG_MS);
       callOffLatePoll();
-      callOffLatePoll = after(COMMIT_LAG_MS, options.onPoll);
+      callOffLatePoll = after(COMMIT_LAG_MS, poll);
     }
     lastPingMs = nowMs;
     seenUntilMs = nowMs;
-    isWaiting = waits;
+    if (waits) isWaiting = true;
+    else stopWaiting();
     return isNews;
   };
 
   /** Whether the row tells anything else than what is to be told. */
   const isOther = (waits: boolean): boolean =>
-    waits !== isWaiting || isOutdated || !isAlike(options.openQueues(), queues);
+    waits !== isWaiting || isOutdated || !isAlike(pauses.open(), queues);
 
-  /** Brings connection, channel and row to what they should be; the next second tries again what failed. */
+  /** Brings connection, channel and row to what they should be. */
   const update = async (): Promise<void> => {
     // The claims use this connection too, and may have made it anew.
     const isNew = !isListening || !connection.isListening();
-    if (isNew) await listen();
-    // Behind a pooler nobody would hear: without a row no enqueue notifies in vain.
-    if (!isListening) {
-      isWaiting = false;
-      return;
+    if (isNew) {
+      // Without a session that listens, other workers may have taken the row away.
+      stopWaiting();
+      isListening = await connection.listen(tables.channel, hear);
+      isDeaf = !isListening;
     }
-    const waits = options.wantsNotifications();
+    // Behind a pooler nobody would hear: without a row no enqueue notifies in vain.
+    if (!isListening) return;
+    // A notification is of use if arrivals are rare and a slot is free.
+    const waits = !arrivals.isFrequent() && holdings.hasFreeSlot();
     const isTurned = isNew || isOther(waits);
     const isDue = isTurned || monotonicMs() - lastPingMs >= timing.checkEveryMs;
     const isNews = isDue && (await write(waits));
     // What was sent while nobody listened, or committed while no notification was asked for, is not told
     // again; and who is not notified any more is to poll closely from now on.
-    if (isTurned || isNews) options.onPoll();
+    if (isTurned || isNews) poll();
     pause.succeeded();
   };
 
-  const everySecond = (): void => {
-    callOff = after(SECOND_MS, everySecond);
-    if (isUpdating || options.isResting() || monotonicMs() < pause.untilMs()) return;
-    isUpdating = true;
-    update()
-      .catch((error: unknown) => {
+  context.duties.add({
+    name: "listen",
+    async run() {
+      try {
+        await update();
+        return SECOND_MS;
+      } catch (error) {
         isListening = false;
-        isWaiting = false;
+        stopWaiting();
+        // The pause is longer than that of other duties, since each try may open a connection.
         const retryInMs = pause.errored();
-        if (!isStopped) options.onError(error, retryInMs);
-      })
-      .finally(() => {
-        isUpdating = false;
-      });
-  };
-
-  const pollsClosely = (): boolean =>
-    options.arrivalsAreFrequent() || (isWaiting && monotonicMs() - waitingSinceMs < COMMIT_LAG_MS);
+        report("listen", error, retryInMs);
+        return Math.max(SECOND_MS, retryInMs);
+      }
+    },
+    hasWork: () => false,
+  });
 
   return {
-    start: everySecond,
     async stop(timeoutMs) {
       isStopped = true;
-      callOff?.();
       callOffLatePoll();
       if (connection.isConnected()) {
-        const unregistered = options.unregister(connection, registration.workerId);
-        await withDeadline(timeoutMs, "unregister", unregistered).catch((error: unknown) =>
-          options.onError(error, 0),
-        );
+        // Other workers take away a row that stays.
+        await within(timeoutMs, row.unregister(connection, workerId)).catch(() => undefined);
       }
       await connection.close(timeoutMs);
     },
-    pollsClosely,
     mayAnnounceRest: () =>
-      !isUpdating && (isDeaf || (isWaiting && connection.isListening() && !pollsClosely())),
+      isDeaf || (isWaiting && connection.isListening() && !arrivals.pollsClosely()),
     async announceRest(forMs) {
       if (isDeaf) return undefined;
-      const isNotified = await options.announceRest(connection, registration.workerId, forMs);
+      const isNotified = await announce(connection, workerId, forMs);
       if (isNotified) seenUntilMs = monotonicMs() + forMs;
       // The row is gone, say: the next second writes it anew.
-      else isWaiting = false;
+      else stopWaiting();
       return isNotified ? waitingSinceMs : Number.POSITIVE_INFINITY;
-    },
-    look() {
-      // Without a session that listens, other workers may have taken the row away.
-      if (!connection.isListening()) isWaiting = false;
-      callOff?.();
-      everySecond();
     },
   };
 }

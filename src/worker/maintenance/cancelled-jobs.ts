@@ -1,25 +1,18 @@
 import type { Executor } from "../../drizzle/executor.js";
 import { isDataError } from "../../drizzle/sql-errors.js";
+import { failLostJobs } from "../../queries/claim/fail-lost-jobs.js";
 import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { DueDuty } from "../../queries/operate/find-next-due.js";
-import { type AwaitingJob, cancelFollowUps } from "../../queries/settle/cancel-follow-ups.js";
+import {
+  type AwaitingJob,
+  CANCELLED,
+  cancelFollowUps,
+} from "../../queries/settle/cancel-follow-ups.js";
 import type { FollowUp } from "../../queries/settle/follow-ups.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
-import {
-  cancelFollowUpOf,
-  type FollowUpAdmission,
-  namesWithWhenCancelled,
-} from "../attempt/follow-up.js";
-import type { WorkerSetup } from "../context.js";
-import type { Duties } from "../duties.js";
-
-export interface CancelledJobsOptions
-  extends FollowUpAdmission,
-    Pick<WorkerSetup, "tables" | "names" | "settings"> {
-  readonly duties: Pick<Duties, "add">;
-  readonly connection: () => Executor;
-  readonly onFollowUp: (followUp: FollowUp) => void;
-}
+import { cancelFollowUpOf, followUpOf, namesWithWhenCancelled } from "../attempt/follow-up.js";
+import type { WorkerContext, WorkerFeature } from "../context.js";
+import type { OrderingWorker } from "./ordering.js";
 
 type Followed = AwaitingJob & { readonly followUp: NewJob };
 
@@ -28,17 +21,49 @@ const BATCH = 20;
 /** A search ends when so many jobs were locked or refused. */
 const MOST_PASSED = 1_000;
 
+/** Enqueues the follow-up of a failed job in the statement that settles it, and that of a cancelled job by a duty. */
+export function followUpsWorker(context: WorkerContext, ordering: OrderingWorker): WorkerFeature {
+  const { jobs, names } = context;
+  const enqueued = ({ id, name, queue, orderingKey: key, created }: FollowUp): void => {
+    context.emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
+    if (key !== null) ordering.unblock({ queue, key });
+    context.loops.expect(monotonicMs());
+  };
+  const ofFailed: WorkerFeature = {
+    beforeClaim: failLostJobs(names.filter((name) => jobs[name]?.whenFailed !== undefined)),
+    settleRules: {
+      followUpOf: (held, error) => context.inContext(() => followUpOf(context, held, error)),
+    },
+    afterSettle: ({ followUps }) => followUps.forEach(enqueued),
+  };
+  const cancelNames = namesWithWhenCancelled(jobs, names);
+  if (cancelNames.length === 0) return ofFailed;
+  const searchNow = followUpCancelledJobs(context, cancelNames, enqueued);
+  return {
+    ...ofFailed,
+    cancelNames,
+    onNotification(payload) {
+      if (payload === CANCELLED) searchNow();
+    },
+    afterEnd(_, end) {
+      if (end === "cancel") searchNow();
+    },
+  };
+}
+
 /**
  * Adds the duty that enqueues the follow-ups of cancelled jobs. It searches with each poll, since
- * any process may cancel a job. A worker that serves no job with `whenCancelled` has no such duty.
+ * any process may cancel a job.
  *
  * @returns A function to call when a job was cancelled: a search follows at once.
  */
-export function followUpCancelledJobs(options: CancelledJobsOptions): () => void {
-  const { connection } = options;
-  const names = namesWithWhenCancelled(options.jobs, options.names);
-  if (names.length === 0) return () => undefined;
-  const statements = cancelFollowUps(options.tables, names);
+function followUpCancelledJobs(
+  context: WorkerContext,
+  names: readonly string[],
+  enqueued: (followUp: FollowUp) => void,
+): () => void {
+  const connection = (): Executor => context.over("aside");
+  const statements = cancelFollowUps(context.tables, names);
   const startedAtMs = monotonicMs();
   let isStopped = false;
   /** Whether there is work for the next search, and whether this search has work. */
@@ -57,7 +82,7 @@ export function followUpCancelledJobs(options: CancelledJobsOptions): () => void
     const steps = await statements.steps(connection(), ids);
     return jobs.flatMap((job) => {
       const own = steps.filter(({ jobId }) => jobId === job.id);
-      const followUp = cancelFollowUpOf(options, job, own);
+      const followUp = cancelFollowUpOf(context, job, own);
       return followUp === undefined ? [] : [{ ...job, followUp }];
     });
   };
@@ -73,7 +98,7 @@ export function followUpCancelledJobs(options: CancelledJobsOptions): () => void
   ): Promise<readonly number[]> => {
     try {
       const { marked, followUps } = await statements.enqueue(connection(), jobs);
-      for (const followUp of followUps) options.onFollowUp(followUp);
+      for (const followUp of followUps) enqueued(followUp);
       return marked;
     } catch (error) {
       if (!isDataError(error)) throw error;
@@ -103,14 +128,14 @@ export function followUpCancelledJobs(options: CancelledJobsOptions): () => void
     hasNews = true;
   };
 
-  const ring = options.duties.add({
+  const ring = context.duties.add({
     name: "follow up cancelled jobs" satisfies DueDuty,
     async run() {
       isAtNews = hasNews;
       hasNews = false;
       await search();
       isAtNews = false;
-      return hasNews ? 0 : jittered(options.settings.pollIntervalMs);
+      return hasNews ? 0 : jittered(context.settings.pollIntervalMs);
     },
     hasWork: () => hasNews || isAtNews,
     hurry,

@@ -1,34 +1,31 @@
+import { readError } from "../../instrumentation/read-error.js";
+import type { ClaimAnswer } from "../../queries/claim/claimed-row.js";
 import type { DueDuty } from "../../queries/operate/find-next-due.js";
-import type { KeySearch, OrderingKey } from "../../queries/ordering/unblock-heads.js";
+import { checkOrder } from "../../queries/ordering/check-order.js";
+import {
+  type Claims,
+  type OrderingKey,
+  unblockHeads,
+} from "../../queries/ordering/unblock-heads.js";
+import { hasOrderRules } from "../../registry/order-rules.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
-import type { Duties } from "../duties.js";
+import { UncheckedClaimError } from "../claim/claim-errors.js";
+import type { RefusedJobs, WorkerContext, WorkerFeature } from "../context.js";
 
 /**
  * Sees to it that a job that waits for an earlier one of its ordering key comes to
  * run: at once when that one ends here, and by a search through all keys for
  * whatever else ended it, and for jobs that were committed too late to be seen.
  */
-export interface Ordering {
-  /** A job of this key has left the hands of this worker. */
-  ended(key: OrderingKey): void;
-  /** Some job of some key may have ended elsewhere: a search is to follow, as soon as it may. */
-  searchSoon(): void;
+export interface OrderingWorker extends WorkerFeature {
+  /** Frees the next job of this ordering key, if none is before it. */
+  unblock(key: OrderingKey): void;
 }
 
-export interface OrderingOptions {
-  readonly duties: Pick<Duties, "add">;
-  /** Frees the next jobs of these keys. */
-  readonly unblock: (
-    keys: readonly OrderingKey[],
-  ) => Promise<{ readonly freed: number; readonly again: readonly OrderingKey[] }>;
-  /** The same for up to so many keys behind one. */
-  readonly search: (after: OrderingKey | null, limit: number) => Promise<KeySearch>;
-  /** How often to search, in milliseconds. */
-  readonly intervalMs: number;
-  /** There are jobs to claim. */
-  readonly onFreed: () => void;
-}
-
+/** A worker whose jobs have ordering keys searches all keys once in so many polls. */
+const POLLS_PER_SEARCH = 10;
+/** How often any other worker searches, in milliseconds: a deploy may have taken the keys from the definitions. */
+const RARE_SEARCH_MS = 60_000;
 /** So many keys go in one statement. */
 const BATCH = 1_000;
 /** A job that was enqueued behind the one that ended may not have been committed then: its key is looked at again so much later. */
@@ -49,9 +46,14 @@ interface Batch {
 
 const NONE: Batch = { ended: [], again: [] };
 
-/** Creates the duty for ordering keys. */
-export function createOrdering(options: OrderingOptions): Ordering {
-  const { intervalMs } = options;
+/** Adds the duty for ordering keys. */
+export function orderingWorker(
+  context: WorkerContext,
+  heads = unblockHeads(context.tables, hasOrderRules(context.jobs)),
+): OrderingWorker {
+  const { jobs, names, over, loops, capacity } = context;
+  const usesKeys = names.some((name) => jobs[name]?.orderingKey !== undefined);
+  const intervalMs = usesKeys ? context.settings.pollIntervalMs * POLLS_PER_SEARCH : RARE_SEARCH_MS;
   /** Keys to look at now. */
   let keys = new Map<string, OrderingKey>();
   /** Keys to look at once more, the first of them first. */
@@ -70,6 +72,13 @@ export function createOrdering(options: OrderingOptions): Ordering {
 
   const add = (key: OrderingKey): void => void keys.set(`${key.queue}\0${key.key}`, key);
 
+  /** How this worker claims, so that it finds what it frees. One claim may be under way, and another may leave before that is written. */
+  const claims = (): Claims => ({
+    pairs: loops.pairs(),
+    names,
+    inFront: 2 * capacity.mostClaimed(),
+  });
+
   const dueAgain = (nowMs: number): readonly OrderingKey[] => {
     const due = later.findIndex(({ dueMs }) => dueMs > nowMs);
     const count = Math.min(BATCH, due < 0 ? later.length : due);
@@ -86,10 +95,10 @@ export function createOrdering(options: OrderingOptions): Ordering {
   /** Each key is looked at twice at most: whatever takes longer the search finds. */
   const free = async ({ ended, again }: Batch): Promise<void> => {
     isFreeing = ended.length > 0;
-    const answer = await options.unblock([...ended, ...again]).finally(() => {
+    const answer = await heads.ofKeys(over("aside"), [...ended, ...again], claims()).finally(() => {
       isFreeing = false;
     });
-    if (answer.freed > 0) options.onFreed();
+    if (answer.freed > 0) loops.expect(monotonicMs());
     const isNew = new Set(ended);
     const dueMs = monotonicMs() + AGAIN_MS;
     later.push(...answer.again.filter((key) => isNew.has(key)).map((key) => ({ key, dueMs })));
@@ -103,7 +112,8 @@ export function createOrdering(options: OrderingOptions): Ordering {
     }
     // Whoever asks from now on is to have another one: this one may not see what that is for.
     if (cursor === null) pauseMs = jittered(intervalMs);
-    const { seen, freed, held, next } = await options.search(cursor, BATCH);
+    const range = { after: cursor, limit: BATCH };
+    const { seen, freed, held, next } = await heads.search(over("aside"), range, claims());
     const nowMs = monotonicMs();
     cursor = next;
     if (next === null && hurried === "searching") hurried = undefined;
@@ -114,7 +124,7 @@ export function createOrdering(options: OrderingOptions): Ordering {
         ? nowMs
         : nowMs + Math.max(MIN_REST_MS, (nowMs - sentAtMs) * REST);
     searchAtMs = next === null ? Math.max(restedAtMs, nowMs + pauseMs) : restedAtMs;
-    if (freed > 0) options.onFreed();
+    if (freed > 0) loops.expect(monotonicMs());
   };
 
   /** Sends one statement, or tells how long until there is one to send. */
@@ -136,7 +146,7 @@ export function createOrdering(options: OrderingOptions): Ordering {
     return 0;
   };
 
-  const ring = options.duties.add({
+  const ring = context.duties.add({
     name: "unblock" satisfies DueDuty,
     run,
     hasWork: () => isFreeing || keys.size > 0 || hurried !== undefined,
@@ -149,15 +159,41 @@ export function createOrdering(options: OrderingOptions): Ordering {
     },
   });
 
+  const unblock = (key: OrderingKey): void => {
+    add(key);
+    ring();
+  };
+
   return {
-    ended(key) {
-      add(key);
-      ring();
+    unblock,
+    ...(hasOrderRules(jobs) && { checkClaim: checkingOrder(context) }),
+    afterEnd({ queue, orderingKey: key }) {
+      if (key !== null) unblock({ queue, key });
     },
-    searchSoon() {
+    // A job of some key may have ended elsewhere, so a search follows as soon as it may.
+    onWake() {
+      if (!usesKeys) return;
       pauseMs = 0;
       searchAtMs = Math.min(searchAtMs, restedAtMs);
       ring();
     },
+  };
+}
+
+/** Creates the check of claimed jobs against the order rules. A job that is not next is blocked again, or cancelled (ADR 0040). */
+function checkingOrder({
+  tables,
+  over,
+}: WorkerContext): (answer: ClaimAnswer) => Promise<RefusedJobs> {
+  const check = checkOrder(tables);
+  return async ({ jobs }) => {
+    const ordered = jobs.filter(({ orderingKey }) => orderingKey !== null);
+    if (ordered.length === 0) return new Map();
+    const { mayStart, cancelled } = await check(over("short"), ordered).catch((cause: unknown) => {
+      const message = `The order of claimed jobs could not be checked: ${readError(cause).message}`;
+      throw new UncheckedClaimError(message, { cause });
+    });
+    const refused = ordered.filter(({ id }) => !mayStart.has(id));
+    return new Map(refused.map((job) => [job, cancelled.has(job.id) ? "cancel" : "release"]));
   };
 }

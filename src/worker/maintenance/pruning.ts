@@ -1,4 +1,20 @@
-import type { OldRow } from "../../queries/operate/prune-rows.js";
+import type { Executor } from "../../drizzle/executor.js";
+import type { QueueEvent } from "../../instrumentation/instrumentation.js";
+import type { OldRow, OldRows, oldJobs } from "../../queries/operate/prune-rows.js";
+import type { CheckedRetention } from "./retention.js";
+
+/** Deletes old rows of one kind, until none is left that can go. */
+export type Pass = () => Promise<void>;
+
+/** Makes the passes of one worker. */
+export interface Pruner {
+  readonly connection: Executor;
+  isStopped(): boolean;
+  /** @param event Tells that so many rows were deleted. */
+  rows(rows: OldRows, event: (count: number) => QueueEvent): Pass;
+  /** One pass for each outcome whose jobs are not kept for ever. It leaves jobs that a row of the app refers to. */
+  jobs(ageMs: CheckedRetention["jobsMs"], rowsOf: typeof oldJobs): readonly Pass[];
+}
 
 /** Deletes rows of one kind that have outlived their retention. */
 export interface Pruning {

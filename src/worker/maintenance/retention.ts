@@ -1,7 +1,7 @@
 import { QueueError } from "../../errors.js";
 import { invalidOption, refuseUnknownOptions } from "../../options/option-checks.js";
 import type { JobOutcome } from "../../tables/job-states.js";
-import type { DoneRetention } from "../settle/settlement.js";
+import type { DoneRetention } from "../settle/endings.js";
 
 /** A time that rows are kept for. */
 export interface Days {

@@ -18,13 +18,11 @@ export interface Rest {
   createAlarm(): Alarm;
   /** There was something to do, or there will be: the worker stays awake for a while. */
   stir(): void;
-  start(): void;
+  start(options: RestOptions): void;
   stop(): void;
 }
 
 export interface RestOptions {
-  /** How far apart the polls of a resting worker are, in milliseconds. */
-  readonly pollMs: number;
   /** Whether the worker has work in this process. */
   readonly hasWork: () => boolean;
   /** Whether the server takes writes, and whoever enqueues a job can tell. */
@@ -46,16 +44,20 @@ const QUIET_SHARE = 0.1;
 /** How often it looks whether it has something to do; that is no statement. */
 const LOOK_MS = 250;
 
-/** Creates the rest of one worker, which begins awake. */
-export function createRest(options: RestOptions): Rest {
-  const quietMs = Math.min(MOST_QUIET_MS, options.pollMs * QUIET_SHARE);
+/**
+ * Creates the rest of one worker, which begins awake.
+ *
+ * @param pollMs How far apart the polls of a resting worker are, in milliseconds.
+ */
+export function createRest(pollMs: number): Rest {
+  const quietMs = Math.min(MOST_QUIET_MS, pollMs * QUIET_SHARE);
   const pause = createRetryPause({ firstMs: Math.min(1_000, quietMs), maxMs: MOST_QUIET_MS });
   const looks = createAlarm();
   let end = createAlarm();
   const loops = new Set<{ isAsleep: boolean; readonly ring: () => void }>();
   let isResting = false;
-  /** Whether somebody was told of the rest: it may not come about. */
-  let isTold = false;
+  /** Tells that the rest is over. Undefined until its beginning was told: it may not come about. */
+  let onAwake: RestOptions["onAwake"] | undefined;
   let isStopped = false;
   let unwatch = (): void => {};
   let stirredAtMs = monotonicMs();
@@ -64,14 +66,14 @@ export function createRest(options: RestOptions): Rest {
   const wake = (by: Awakening): boolean => {
     if (!isResting || isStopped) return false;
     isResting = false;
-    if (isTold) options.onAwake(by);
-    isTold = false;
+    onAwake?.(by);
+    onAwake = undefined;
     for (const { ring } of loops) ring();
     end.ring();
     return true;
   };
 
-  const rest = async (): Promise<void> => {
+  const rest = async (options: RestOptions): Promise<void> => {
     // From here on no loop begins anything: what comes now is seen by `prepare`, or rings.
     isResting = true;
     const dueInMs = await options.prepare(stirredAtMs).catch((error: unknown) => {
@@ -85,9 +87,9 @@ export function createRest(options: RestOptions): Rest {
     }
     if (!isResting || isStopped) return;
     pause.succeeded();
-    const nextPollMs = untilNextMark(options.pollMs);
+    const nextPollMs = untilNextMark(pollMs);
     const restMs = Math.min(dueInMs, nextPollMs);
-    isTold = true;
+    onAwake = options.onAwake;
     end = createAlarm();
     options.onResting(restMs);
     await end.sleep(restMs);
@@ -96,14 +98,14 @@ export function createRest(options: RestOptions): Rest {
     wake("time");
   };
 
-  const run = async (): Promise<void> => {
+  const run = async (options: RestOptions): Promise<void> => {
     while (!isStopped) {
       // After an awakening, the loops are at work by then.
       await looks.sleep(LOOK_MS);
       if (options.hasWork()) stirredAtMs = monotonicMs();
       const hasWaited = monotonicMs() >= Math.max(stirredAtMs + quietMs, pause.untilMs());
       const isAsleep = [...loops].every((loop) => loop.isAsleep);
-      if (!isStopped && hasWaited && isAsleep && options.isReady()) await rest();
+      if (!isStopped && hasWaited && isAsleep && options.isReady()) await rest(options);
     }
   };
 
@@ -132,9 +134,9 @@ export function createRest(options: RestOptions): Rest {
       stirredAtMs = monotonicMs();
       wake("use");
     },
-    start() {
+    start(options) {
       unwatch = watchSuspensions(() => void wake("time"));
-      void run();
+      void run(options);
     },
     stop() {
       isStopped = true;

@@ -3,11 +3,10 @@ import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { mayHaveBeenSent } from "../../postgres/connection.js";
 import type { SettleAnswer } from "../../queries/settle/unsettled.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
-import type { ActivityCounter } from "../activity/activity.js";
 import type { Outcome } from "../attempt/outcome.js";
 import type { HeldJob } from "../hold/held-job.js";
+import { type SettleRules, settleItemOf } from "./endings.js";
 import { createRefusedOutcomes } from "./refused-outcomes.js";
-import { type SettleRules, settledEvent, settleItemOf } from "./settlement.js";
 import { BUSY_MS, type SettleBatch, type Settling, stillOurs, textLength } from "./settling.js";
 
 /**
@@ -56,38 +55,24 @@ const MAX_BUSY_MS = 1_000;
 export interface OutcomesOptions extends SettleRules {
   /** Whether others are about to end: an outcome then waits for them. */
   readonly hasJobs: () => boolean;
-  /** The job has left this worker's hands. */
-  readonly onSettled: (held: HeldJob) => void;
-  /** A job has ended as cancelled. */
-  readonly onCancelled?: (() => void) | undefined;
-  readonly activity?: ActivityCounter | undefined;
+  /** The outcome is written. */
+  readonly onSettled: (held: HeldJob, outcome: Outcome) => void;
   /** The job is another's. */
   readonly onLost: (held: HeldJob) => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
-  /** Whether somebody hears of the ordinary steps of each job: their events take a tenth of a short job's time. @default true */
-  readonly hearsSteps?: boolean | undefined;
 }
 
 /** Starts with none. */
 export function createOutcomes(options: OutcomesOptions): Outcomes {
-  const { hasJobs, activity, onSettled, onLost, emit, hearsSteps = true } = options;
+  const { hasJobs, onSettled, onLost } = options;
   let gathered: Settling[] = [];
   let gatheringSinceMs = 0;
   /** Those whose rows were locked. */
   let busy: Settling[] = [];
 
-  const tell = (held: HeldJob, outcome: Outcome): void => {
-    const isDone = outcome.kind === "done" || outcome.kind === "committed";
-    held.isDone ||= isDone;
-    activity?.ended(held, outcome);
-    if (hearsSteps || !isDone) emit?.(settledEvent(held, outcome));
-    if (outcome.kind === "cancel") options.onCancelled?.();
-    onSettled(held);
-  };
-
   /** That a commit has succeeded is told before its row goes. */
   const finish = ({ held, outcome }: Settling): void => {
-    if (outcome.kind !== "committed") tell(held, outcome);
+    if (outcome.kind !== "committed") onSettled(held, outcome);
   };
   const lose = ({ held, outcome }: Settling): void => {
     if (outcome.kind !== "committed") onLost(held);
@@ -160,7 +145,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
 
   return {
     add(held, outcome) {
-      if (outcome.kind === "committed") tell(held, outcome);
+      if (outcome.kind === "committed") onSettled(held, outcome);
       const item = settleItemOf(held, outcome, options);
       if (item === undefined) return;
       if (gathered.length === 0) gatheringSinceMs = monotonicMs();

@@ -12,7 +12,7 @@ import { eventError } from "../../instrumentation/event-error.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
 import { putOffUntilMended } from "../attempt/outcome.js";
-import { type SettleRules, settleItemOf } from "./settlement.js";
+import { type SettleRules, settleItemOf } from "./endings.js";
 import { type SettleBatch, type Settling, stillOurs } from "./settling.js";
 
 /**

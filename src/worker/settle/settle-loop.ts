@@ -10,8 +10,6 @@ import type { SettleBatch } from "./settling.js";
 export interface SettleLoop {
   /** Runs until `finish` has been called and every outcome is written, or until `end` is called. */
   run(): Promise<void>;
-  /** There may be an outcome to write. */
-  notice(): void;
   /**
    * A statement is about to leave, and what has gathered leaves with it, by `send`. If a batch is under way,
    * only a full one does: otherwise jobs that end faster than one batch after the other can tell would pile up.
@@ -25,11 +23,12 @@ export interface SettleLoop {
 }
 
 export interface SettleLoopOptions {
+  /** Rings when there may be an outcome to write. */
   readonly alarm: Alarm;
   readonly outcomes: Outcomes;
   readonly send: (items: readonly SettleItem[]) => Promise<Settled>;
   /** A batch was written: some of its jobs may be queued again, and others enqueued for those that have failed. */
-  readonly onSettled: (items: readonly SettleItem[], followUps: Settled["followUps"]) => void;
+  readonly onSettled: (items: readonly SettleItem[], settled: Settled) => void;
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
@@ -46,10 +45,10 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
   const settle = async (batch: SettleBatch, send: SettleLoopOptions["send"]): Promise<void> => {
     const items = batch.map(({ item }) => item);
     try {
-      const { unsettled, followUps } = await send(items);
+      const settled = await send(items);
       pause.succeeded();
-      outcomes.answered(batch, unsettled);
-      options.onSettled(items, followUps);
+      outcomes.answered(batch, settled.unsettled);
+      options.onSettled(items, settled);
     } catch (error) {
       if (!outcomes.errored(batch, error)) options.onError(error, pause.errored());
     }
@@ -77,7 +76,6 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
       const isDone = (): boolean => isFinishing && outcomes.size() === 0 && !isAlong;
       while (!isOver && !isDone()) await step();
     },
-    notice: alarm.ring,
     sendAlong(send) {
       const nowMs = monotonicMs();
       if (isAlong || isSending !== outcomes.fillsBatch() || nowMs < pause.untilMs()) return;

@@ -12,6 +12,7 @@ import { parsePayload, readStored } from "../../registry/parse-payload.js";
 import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
 import { refuseInDeferred } from "../hold/deferred.js";
 import type { HeldJob } from "../hold/held-job.js";
+import type { Holdings } from "../hold/holdings.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
 import { childResult, resultOfOne } from "./child-result.js";
 import { dueOf, timeoutOf } from "./due-of.js";
@@ -46,9 +47,9 @@ export interface RunSteps {
 type Call<First> = (first: First, given?: StepTry) => unknown;
 
 /** Creates the steps of one run. */
-export function createSteps(parts: StepsParts, held: HeldJob): RunSteps {
+export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings): RunSteps {
   const { jobs, messages, maxValueBytes } = parts;
-  const run = new StepRun(held, parts);
+  const run = new StepRun(held, parts, holdings);
 
   const textOf = (name: string, value: unknown): string | null => {
     const text = stepValueText(name, value, maxValueBytes);

@@ -1,8 +1,8 @@
 import { errorKind, StepFailedError } from "../../errors.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import type { NewError, StepName } from "../../queries/steps/change-steps.js";
-import type { StoredError } from "../../tables/stored-error.js";
 import { monotonicMs } from "../../time/clock.js";
+import type { StepsOfError } from "../hold/held-job.js";
 import { eventAttempt, type HeldJob, isLastAttempt } from "../hold/held-job.js";
 import {
   chainOf,
@@ -79,20 +79,6 @@ const stays = (thrown: Thrown): boolean => isFinal(thrown) || thrown.interest.is
 /** Whether the function took another step after the error. */
 const wentOn = ({ step, next }: Thrown): boolean =>
   next !== undefined && next !== idOf("step", step);
-
-/** Those of the attempts that are being settled. */
-const ofAttempts = new WeakMap<HeldJob, StepErrors>();
-
-/**
- * What the stored error of an attempt says of steps. A requeue has to know how a function came to its error (ADR 0044):
- *
- * - If one of its steps threw `FailJob`, the requeue runs that step again, and no failure that the function had handled.
- * - If it took other steps after a step's error and then gave up, these may have undone earlier ones.
- */
-export const stepsOfError = (
-  held: HeldJob,
-  error: unknown,
-): Pick<StoredError, "step" | "afterStep"> => ofAttempts.get(held)?.stepsOf(error) ?? {};
 
 /**
  * The errors that the steps of one run have thrown (ADR 0047).
@@ -326,8 +312,13 @@ export class StepErrors {
     ];
   }
 
-  /** See {@link stepsOfError}. */
-  stepsOf(error: unknown): Pick<StoredError, "step" | "afterStep"> {
+  /**
+   * What the stored error of an attempt says of steps. A requeue has to know how a function came to its error (ADR 0044):
+   *
+   * - If one of its steps threw `FailJob`, the requeue runs that step again, and no failure that the function had handled.
+   * - If it took other steps after a step's error and then gave up, these may have undone earlier ones.
+   */
+  stepsOf(error: unknown): StepsOfError {
     const chain = chainOf(error);
     return {
       step: this.#thrown.findLast((each) => chain.has(each.error))?.step,
@@ -358,7 +349,7 @@ export class StepErrors {
     this.#counts.set(step, (this.#counts.get(step) ?? 0) + 1);
     await this.#order.turn(position, true);
     thrown.interest.position = position - 0.5;
-    ofAttempts.set(this.#held, this);
+    this.#held.stepErrors = this;
     this.#thrown.push(thrown);
     this.#inHand = thrown;
     thrown.isOfLastAttempt ||= isLastAttempt(this.#held.job);

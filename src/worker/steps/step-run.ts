@@ -7,6 +7,7 @@ import { inBackground, monotonicMs } from "../../time/clock.js";
 import type { CommitEffect } from "../attempt/commit.js";
 import { type Outcome, outcomeOf } from "../attempt/outcome.js";
 import { attemptError, eventAttempt, type HeldJob } from "../hold/held-job.js";
+import type { Holdings } from "../hold/holdings.js";
 import { harmless } from "./harmless.js";
 import { idOf, KnownSteps, type KnownStepsParts } from "./known-steps.js";
 import { RunAttempts } from "./run-attempts.js";
@@ -28,8 +29,6 @@ import { handOverFor } from "./time-for-steps.js";
 import { createValueOrder } from "./value-order.js";
 
 export interface StepRunParts extends KnownStepsParts, StepErrorsParts {
-  /** Ends the run of a job whose handler does not end by itself, since it waits. */
-  readonly leave: (held: HeldJob, outcome: Outcome) => void;
   /** May refuse a step by throwing. */
   readonly beforeStep?: () => void;
   readonly follow?: ((work: QueueWork) => void) | undefined;
@@ -87,6 +86,7 @@ export class StepRun {
   readonly attempts: RunAttempts;
   readonly #held: HeldJob;
   readonly #parts: StepRunParts;
+  readonly #holdings: Holdings;
   /** The steps of this run, but for those that have thrown. */
   readonly #names = new Set<string>();
   #hasSteps = false;
@@ -103,9 +103,10 @@ export class StepRun {
   /** Whether the run has ended without its handler; `waits` if that was for a wait. */
   #left: "waits" | "ended" | undefined;
 
-  constructor(held: HeldJob, parts: StepRunParts) {
+  constructor(held: HeldJob, parts: StepRunParts, holdings: Holdings) {
     this.#held = held;
     this.#parts = parts;
+    this.#holdings = holdings;
     this.steps = new KnownSteps(held, parts, this.order);
     this.errors = new StepErrors(held, parts, this.steps, this.order);
     this.waits = createRunWaits(held, this.steps, this.work, this.order);
@@ -454,7 +455,7 @@ export class StepRun {
     this.#left = how;
     this.waits.stop();
     clearInterval(this.#unwinding);
-    this.#parts.leave(this.#held, outcome);
+    this.#holdings.leave(this.#held, outcome);
   }
 
   #outcome(): Outcome {

@@ -1,14 +1,7 @@
 import { monotonicMs } from "../../time/clock.js";
 import type { HandOver } from "../attempt/outcome.js";
+import type { Deadline } from "../context.js";
 import type { HeldJob } from "../hold/held-job.js";
-
-/** When a worker aborts its handlers: at the end of its grace period, or of a drain's call. */
-export interface Deadline {
-  /** On the local clock; `Infinity` while no end is in sight. */
-  readonly atMs: number;
-  /** How long the worker of a drain had when it started, in milliseconds; `Infinity` for any other worker. */
-  readonly wholeMs: number;
-}
 
 /** What a run knows of its job's steps. */
 export interface StepTimes {

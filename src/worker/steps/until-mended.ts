@@ -2,8 +2,9 @@ import { isSequenceBehind } from "../../drizzle/sql-errors.js";
 import { eventError } from "../../instrumentation/event-error.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
 import { after, monotonicMs } from "../../time/clock.js";
+import type { Deadline } from "../context.js";
 import type { HeldJob } from "../hold/held-job.js";
-import { abortsAtMs, type Deadline } from "./time-for-steps.js";
+import { abortsAtMs } from "./time-for-steps.js";
 
 export interface UntilMendedParts {
   readonly deadline: () => Deadline;

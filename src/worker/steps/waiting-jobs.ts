@@ -1,16 +1,19 @@
 import type { DueDuty } from "../../queries/operate/find-next-due.js";
-import type { Delivery } from "../../queries/steps/deliver-messages.js";
+import { deliverMessages } from "../../queries/steps/deliver-messages.js";
+import { stepsInUse } from "../../queries/steps/steps-in-use.js";
+import { wakeForgotten, wakeParents, wakeWatched } from "../../queries/steps/wake-parents.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
 import { createRetryPause } from "../../time/retry-pause.js";
-import type { Duties } from "../duties.js";
-import { createWatchedSteps, type WatchedStepsOptions } from "./watched-steps.js";
+import type { WorkerContext } from "../context.js";
+import type { HeldJob } from "../hold/held-job.js";
+import { createWatchedSteps } from "./watched-steps.js";
 
 /**
  * Wakes jobs that wait in a step: when the last of their children has ended, and when a message has come. What
  * nobody has woken is found once a minute, whatever was lost.
  *
- * If nobody uses steps, this asks once at its start and sends nothing else: a scan tells when that changes. If the app
- * declares messages, it asks once a minute, since these have to be pruned.
+ * Until the worker knows that anybody uses steps, it only asks that: at its start, and then once a minute. If the app
+ * declares messages, it asks with each poll, so that no message waits for the answer.
  */
 export interface WaitingJobs {
   /** Whether there are steps, as far as is known. */
@@ -27,33 +30,34 @@ export interface WaitingJobs {
   searchSoon(): void;
 }
 
-export interface WaitingJobsOptions extends WatchedStepsOptions {
-  readonly duties: Pick<Duties, "add">;
-  /** Whether there are any steps or messages. */
-  readonly inUse: () => Promise<boolean>;
-  /** Answers the steps whose jobs are locked, and have to be woken later. */
-  readonly wakeParents: (stepIds: readonly number[]) => Promise<readonly number[]>;
-  /** The steps of which this worker holds an open job. They cannot be over yet, and the end of that job is told too. */
-  readonly stepsInHand: () => ReadonlySet<number | null>;
-  readonly deliver: (after: number) => Promise<Delivery>;
-  /** How often to look for messages, in milliseconds: not every worker hears notifications. Infinity where the app declares none. */
-  readonly messagePollMs: number;
-  /** Wakes jobs that nobody has woken, part by part. Tells where it goes on, or null at its end. */
-  readonly search: (after: number) => Promise<number | null>;
-  /** Called once, when `isInUse` becomes true. */
-  readonly onInUse: () => void;
-}
-
 const NEVER = Number.POSITIVE_INFINITY;
 const MINUTE_MS = 60_000;
 /** A search that somebody asks for rests for so many times as long as the last one took. */
 const REST = 9;
 
-/** Creates the duty for one worker. */
-export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
-  const { messagePollMs } = options;
+const declaresMessages = ({ messages }: WorkerContext): boolean => Object.keys(messages).length > 0;
+
+const waitingStatements = (context: WorkerContext) => ({
+  inUse: stepsInUse(context.tables, declaresMessages(context)),
+  wakeParents: wakeParents(context.tables),
+  wakeWatched: wakeWatched(context.tables),
+  deliver: deliverMessages(context.tables),
+  search: wakeForgotten(context.tables),
+});
+
+/** Adds the duty for one worker. */
+export function createWaitingJobs(
+  context: WorkerContext,
+  statements = waitingStatements(context),
+): WaitingJobs {
+  const { over } = context;
+  const { pollIntervalMs } = context.settings;
+  /** How often to look for messages: not every worker hears notifications. */
+  const messagePollMs = declaresMessages(context) ? pollIntervalMs : NEVER;
   const lockedPause = createRetryPause();
-  const watched = createWatchedSteps(options);
+  const watched = createWatchedSteps(pollIntervalMs, (ids) =>
+    statements.wakeWatched(over("aside"), ids),
+  );
   let ended = new Set<number>();
   let nextAskMs = 0;
   let isInUse = false;
@@ -69,17 +73,17 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
   const use = (): void => {
     if (isInUse) return;
     isInUse = true;
-    options.onInUse();
     ring();
   };
 
-  const wakeParents = async (): Promise<void> => {
+  const wakeEnded = async (): Promise<void> => {
     if (ended.size === 0) return;
-    const inHand = options.stepsInHand();
+    // A step cannot be over while this worker holds one of its open jobs, whose end is told too.
+    const inHand = new Set([...context.held.all()].filter(isOpen).map(({ job }) => job.parentId));
     let ids: readonly number[] = [...ended].filter((id) => !inHand.has(id));
     ended = new Set();
     try {
-      if (ids.length > 0) ids = await options.wakeParents(ids);
+      if (ids.length > 0) ids = await statements.wakeParents(over("aside"), ids);
     } finally {
       for (const id of ids) ended.add(id);
     }
@@ -90,7 +94,7 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
     hasMessages = false;
     nextPollMs = monotonicMs() + jittered(messagePollMs);
     for (let after: number | null = 0; after !== null && !isStopped; ) {
-      const { last, hasLeftOut } = await options.deliver(after);
+      const { last, hasLeftOut } = await statements.deliver(over("aside"), after);
       after = last;
       hasMessages ||= hasLeftOut;
     }
@@ -101,20 +105,20 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
     if (beganMs < nextSearchMs) return;
     nextSearchMs = beganMs + jittered(MINUTE_MS);
     for (let after: number | null = 0; after !== null && !isStopped; )
-      after = await options.search(after);
+      after = await statements.search(over("aside"), after);
     restedAtMs = monotonicMs() + (monotonicMs() - beganMs) * REST;
   };
 
   const ask = async (): Promise<void> => {
     if (isInUse || monotonicMs() < nextAskMs) return;
-    if (await options.inUse()) use();
-    nextAskMs = messagePollMs < NEVER ? monotonicMs() + jittered(MINUTE_MS) : NEVER;
+    if (await statements.inUse(over("aside"))) use();
+    nextAskMs = monotonicMs() + jittered(Math.min(messagePollMs, MINUTE_MS));
   };
 
   const run = async (): Promise<number> => {
     isAtNews = hasNews;
     hasNews = false;
-    await wakeParents();
+    await wakeEnded();
     if (monotonicMs() >= watched.dueMs()) await watched.look();
     await ask();
     if (isInUse) {
@@ -130,7 +134,7 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
     return dueMs - monotonicMs();
   };
 
-  const ring = options.duties.add({
+  const ring = context.duties.add({
     name: "wake waiting jobs" satisfies DueDuty,
     run,
     hasWork: () => hasNews || isAtNews,
@@ -142,7 +146,7 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
       isStopped = true;
     },
     async flush() {
-      await wakeParents();
+      await wakeEnded();
       await watched.look();
     },
   });
@@ -175,3 +179,7 @@ export function createWaitingJobs(options: WaitingJobsOptions): WaitingJobs {
     },
   };
 }
+
+/** After a commit or an abort, a job may have ended while its handler goes on. */
+const isOpen = ({ commit, abortReason }: HeldJob): boolean =>
+  commit === "none" && abortReason === undefined;

@@ -12,17 +12,18 @@ export interface WatchedSteps {
   look(): Promise<void>;
 }
 
-export interface WatchedStepsOptions {
-  /** Wakes the jobs of these steps as far as their waits are over. Answers the steps that have not ended. */
-  readonly wakeWatched: (stepIds: readonly number[]) => Promise<readonly number[]>;
-  readonly watchPollMs: number;
-}
-
 /** How long a step is watched, in milliseconds. */
 const WATCH_MS = 60_000;
 
-/** Creates them for one worker. */
-export function createWatchedSteps(options: WatchedStepsOptions): WatchedSteps {
+/**
+ * Creates them for one worker.
+ *
+ * @param wake Wakes the jobs of these steps as far as their waits are over. Answers the steps that have not ended.
+ */
+export function createWatchedSteps(
+  pollMs: number,
+  wake: (stepIds: readonly number[]) => Promise<readonly number[]>,
+): WatchedSteps {
   /** Until when each step is watched. */
   const watched = new Map<number, number>();
   let nextMs = 0;
@@ -33,9 +34,9 @@ export function createWatchedSteps(options: WatchedStepsOptions): WatchedSteps {
       const nowMs = monotonicMs();
       for (const [id, untilMs] of watched) if (untilMs < nowMs) watched.delete(id);
       if (watched.size === 0) return;
-      nextMs = nowMs + jittered(options.watchPollMs);
+      nextMs = nowMs + jittered(pollMs);
       const ids = [...watched.keys()];
-      const open = new Set(await options.wakeWatched(ids));
+      const open = new Set(await wake(ids));
       for (const id of ids) if (!open.has(id)) watched.delete(id);
     },
   };

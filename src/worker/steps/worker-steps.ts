@@ -1,72 +1,41 @@
-import type { Executor } from "../../drizzle/executor.js";
-import type { QueueEvent } from "../../instrumentation/instrumentation.js";
-import type { QueueWork } from "../../instrumentation/listener.js";
-import type { ErrorClasses } from "../../registry/error-classes.js";
-import type { JobMap } from "../../registry/job-definition.js";
-import type { MessageMap } from "../../registry/messages.js";
-import type { QueueLimits } from "../../registry/queue-limits.js";
-import type { TableNames } from "../../tables/table-names.js";
-import type { GuardedTransaction } from "../attempt/guarded-transaction.js";
-import type { Duties } from "../duties.js";
+import { oldChildren } from "../../queries/operate/prune-rows.js";
+import { pruneMessages, pruneSteps } from "../../queries/steps/prune-steps.js";
+import { MESSAGE_SENT } from "../../queries/steps/send-message.js";
+import { CHILD_CANCELLED } from "../../queries/steps/wake-parents.js";
+import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { HeldJob } from "../hold/held-job.js";
-import type { CheckedSettings } from "../worker-options.js";
+import type { Holdings } from "../hold/holdings.js";
+import type { Pass, Pruner } from "../maintenance/pruning.js";
 import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
 import { createEnqueueChildren } from "./enqueue-children.js";
 import { mostValueBytes } from "./step-rules.js";
 import { stepStatements } from "./step-statements.js";
-import { createWaitingJobs, type WaitingJobs } from "./waiting-jobs.js";
-import { waitingStatements } from "./waiting-statements.js";
+import { createWaitingJobs } from "./waiting-jobs.js";
 
-export interface WorkerStepsOptions extends Pick<StepsParts, "leave" | "connection" | "deadline"> {
-  readonly tables: TableNames;
-  readonly jobs: JobMap;
-  readonly limits: QueueLimits;
-  readonly messages: MessageMap;
-  readonly maxResultBytes: number;
-  readonly maxStepBytes: number;
-  readonly errorClasses: ErrorClasses;
-  readonly settings: CheckedSettings;
-  readonly duties: Duties;
-  readonly transact: GuardedTransaction;
-  /** Gives the connection for what no claim is to wait for. */
-  readonly aside: () => Executor;
-  /** Gives the jobs that the worker holds. */
-  readonly held: () => Iterable<HeldJob>;
-  /** Called once, when the worker learns that there are steps. */
-  readonly onInUse: () => void;
-  readonly emit: ((event: QueueEvent) => void) | undefined;
-  readonly follow: ((work: QueueWork) => void) | undefined;
-}
-
-/** The steps of a worker's jobs. */
-export interface WorkerSteps {
+/** Gives handlers their steps, wakes the jobs that wait in one, and deletes what is left of them. */
+export interface StepsWorker extends WorkerFeature {
   /** The steps of one run of a handler. */
-  of(held: HeldJob): RunSteps;
-  readonly waiting: WaitingJobs;
+  ofRun(held: HeldJob, holdings: Holdings): RunSteps;
 }
 
-/** Wires them together for one worker. */
-export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
-  const { tables, messages, maxResultBytes } = options;
-  const { pollIntervalMs } = options.settings;
-  const hasMessages = Object.keys(messages).length > 0;
-  const waiting = createWaitingJobs({
-    duties: options.duties,
-    messagePollMs: hasMessages ? pollIntervalMs : Number.POSITIVE_INFINITY,
-    stepsInHand: () => new Set([...options.held()].filter(isOpen).map(({ job }) => job.parentId)),
-    watchPollMs: pollIntervalMs,
-    onInUse: options.onInUse,
-    ...waitingStatements(tables, options.aside, hasMessages),
+/** How long messages are kept, taken or not, in days: a job may begin to wait for them later. */
+const MESSAGE_DAYS = 30;
+
+/** Creates the steps of one worker. */
+export function stepsWorker(context: WorkerContext): StepsWorker {
+  const { tables, settings, maxResultBytes } = context;
+  const connection = context.connections.main;
+  const waiting = createWaitingJobs(context);
+  const statements = stepStatements(tables, settings.retention.keepsJournal, connection);
+  const enqueue = createEnqueueChildren({
+    ...context,
+    connection,
+    maxPayloadBytes: maxResultBytes,
   });
-  const statements = stepStatements(
-    tables,
-    options.settings.retention.keepsJournal,
-    options.connection,
-  );
-  const enqueue = createEnqueueChildren({ ...options, maxPayloadBytes: maxResultBytes });
   const parts: StepsParts = {
-    ...options,
-    maxValueBytes: options.maxStepBytes,
+    ...context,
+    connection,
+    maxValueBytes: context.maxStepBytes,
     maxBytesOfJob: mostValueBytes(maxResultBytes),
     unlistedClasses: new Set(),
     statements: {
@@ -84,9 +53,37 @@ export function createWorkerSteps(options: WorkerStepsOptions): WorkerSteps {
       return enqueued;
     },
   };
-  return { of: (held) => createSteps(parts, held), waiting };
+  return {
+    ofRun: (held, holdings) => createSteps(parts, held, holdings),
+    onNotification(payload) {
+      if (payload === MESSAGE_SENT) waiting.messageSent();
+      if (payload === CHILD_CANCELLED) waiting.searchSoon();
+    },
+    afterEnd({ parentId }) {
+      if (parentId !== null) waiting.childEnded(parentId);
+    },
+    prunes(pruner) {
+      const pass = pruningSteps(context, pruner);
+      return [async () => (waiting.isInUse() ? pass() : undefined)];
+    },
+  };
 }
 
-/** After a commit or an abort, a job may have ended while its handler goes on. */
-const isOpen = ({ commit, abortReason }: HeldJob): boolean =>
-  commit === "none" && abortReason === undefined;
+/** Creates the pass that deletes old children, the steps of deleted jobs, and old messages. */
+function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass {
+  const children = pruner.jobs(settings.retention.childrenMs, oldChildren);
+  const orphanedSteps = pruneSteps(tables);
+  const oldMessages = pruneMessages(tables);
+  let lastStep = 0;
+  return async () => {
+    for (const pass of children) await pass();
+    for (let goesOn = true; goesOn && !pruner.isStopped(); ) {
+      const { last, deleted } = await orphanedSteps(pruner.connection, lastStep);
+      lastStep = last;
+      // Where nothing is to be deleted, the rest has time until the next minute: 100,000 jobs may sleep.
+      goesOn = last > 0 && deleted > 0;
+    }
+    for (let goesOn = true; goesOn && !pruner.isStopped(); )
+      goesOn = (await oldMessages(pruner.connection, MESSAGE_DAYS)) > 0;
+  };
+}

@@ -2,13 +2,13 @@ import { defineJob } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import type { MinuteActivity } from "../../../src/queries/activity/add-activity.js";
-import type { ClaimedJob, EndedJob } from "../../../src/queries/claim/claimed-row.js";
+import type { ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
 import { percentileMs } from "../../../src/tables/time-buckets.js";
-import { type ActivityOptions, createActivity } from "../../../src/worker/activity/activity.js";
+import { activityWorker } from "../../../src/worker/activity/activity.js";
 import type { Outcome } from "../../../src/worker/attempt/outcome.js";
 import { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { claimAnswer, claimedJob } from "../../support/claims.js";
-import { dutiesInTest } from "../../support/duties.js";
+import { claimAnswer, claimedJob, claimRequest } from "../../support/claims.js";
+import { contextInTest } from "../../support/worker-context.js";
 
 /** The server's clock is an hour ahead of this machine's. */
 const SERVER_AHEAD_MS = 3_600_000;
@@ -26,28 +26,29 @@ afterEach(() => vi.useRealTimers());
 const definition = defineJob({ payload: z.object({}) });
 const done: Outcome = { kind: "done", result: null, by: "handler" };
 
+type Statements = NonNullable<Parameters<typeof activityWorker>[1]>;
+
 /** An activity that has heard the server's time. It writes to a list. */
-function start(change: Partial<ActivityOptions> = {}) {
+function start(change: Partial<Statements> = {}) {
   const written: { readonly at: string; readonly ended: readonly MinuteActivity[] }[] = [];
-  const errors: unknown[] = [];
   const summedUp: number[] = [];
-  const { duties } = dutiesInTest();
-  const activity = createActivity({
-    duties,
+  const context = contextInTest();
+  const { duties, errors } = context;
+  const activity = activityWorker(context, {
     isThere: async () => true,
-    add: async (minuteMs, ended) => {
+    add: async (_, minuteMs, ended) => {
       written.push({ at: new Date(minuteMs).toISOString().slice(11, 19), ended });
     },
     sumUp: async () => void summedUp.push(new Date(Date.now() + SERVER_AHEAD_MS).getUTCMinutes()),
-    onError: (error) => errors.push(error),
     ...change,
   });
   duties.start();
-  const claim = (answer: { jobs?: readonly ClaimedJob[]; ended?: readonly EndedJob[] } = {}) =>
-    activity.claimed(
-      claimAnswer({ nowUs: (Date.now() + SERVER_AHEAD_MS) * 1_000, tookMs: 0, ...answer }),
-      performance.now(),
-    );
+  const claim = (jobs: readonly ClaimedJob[] = []) =>
+    activity.afterClaim?.({
+      request: claimRequest(),
+      answer: claimAnswer({ nowUs: (Date.now() + SERVER_AHEAD_MS) * 1_000, tookMs: 0, jobs }),
+      sentAtMs: performance.now(),
+    });
   claim();
   /** Ends an attempt that was due `waitedMs` before it began, and took `tookMs`. */
   const end = (outcome: Outcome = done, waitedMs = 0, tookMs = 0) => {
@@ -56,7 +57,7 @@ function start(change: Partial<ActivityOptions> = {}) {
     const held = new HeldJob(job, definition, 0);
     held.start(performance.now() - tookMs);
     held.returned(performance.now());
-    activity.ended(held, outcome);
+    activity.afterEnd?.(job, outcome.kind, held);
   };
   const sums = () =>
     written.flatMap(({ at, ended }) =>
@@ -136,17 +137,11 @@ test("tells waits by the server's clock, and how long handlers ran", async () =>
 });
 
 test("counts attempts whose worker is gone, when their jobs are found", async () => {
-  const { duties, claim, written } = start();
+  const { activity, duties, claim, written } = start();
   const gone = { ...claimedJob({ isRecovered: true }) };
-  claim({
-    jobs: [claimedJob(), gone],
-    ended: [
-      { ...gone, outcome: "failed" },
-      { ...gone, outcome: "cancelled" },
-      // It is settled as failed by this worker, and counted then.
-      { ...gone, outcome: "failing" },
-    ],
-  });
+  claim([claimedJob(), gone]);
+  activity.afterEnd?.(gone, "fail");
+  activity.afterEnd?.(gone, "cancel");
   await duties.flush();
   expect(written).toMatchObject([
     { ended: [{ done: 0, failed: 1, retried: 1, waited: [], took: [] }] },
@@ -155,7 +150,7 @@ test("counts attempts whose worker is gone, when their jobs are found", async ()
 
 describe("if the table", () => {
   test("is not there, it asks once, and says nothing", async () => {
-    const isThere = vi.fn<ActivityOptions["isThere"]>(async () => false);
+    const isThere = vi.fn<Statements["isThere"]>(async () => false);
     const { end, sums, errors } = start({ isThere });
     for (const _minute of [1, 2, 3]) {
       end();
@@ -167,7 +162,7 @@ describe("if the table", () => {
 
   test("cannot be looked for, nothing is lost", async () => {
     const lost = new Error("Connection terminated unexpectedly");
-    const isThere = vi.fn<ActivityOptions["isThere"]>().mockRejectedValueOnce(lost);
+    const isThere = vi.fn<Statements["isThere"]>().mockRejectedValueOnce(lost);
     const { end, sums } = start({ isThere: isThere.mockResolvedValue(true) });
     end();
     await vi.advanceTimersByTimeAsync(5 * MINUTE_MS);
@@ -176,19 +171,19 @@ describe("if the table", () => {
 
   test("does not take a minute, it comes with the next one", async () => {
     const refused = Object.assign(new Error("lock timeout"), { code: "55P03" });
-    const add = vi.fn<ActivityOptions["add"]>().mockRejectedValueOnce(refused).mockResolvedValue();
+    const add = vi.fn<Statements["add"]>().mockRejectedValueOnce(refused).mockResolvedValue();
     const { end, errors } = start({ add });
     end();
     await vi.advanceTimersByTimeAsync(5 * MINUTE_MS);
     expect(errors).toEqual([refused]);
-    const minutes = add.mock.calls.map(([minuteMs]) => minuteMs - NOON_MS);
+    const minutes = add.mock.calls.map(([, minuteMs]) => minuteMs - NOON_MS);
     expect(minutes).toEqual([0, 0]);
     expect(vi.getTimerCount()).toBe(0);
   });
 
   test("may have taken a minute, it does not come again", async () => {
     const lost = new Error("Connection terminated unexpectedly");
-    const add = vi.fn<ActivityOptions["add"]>().mockRejectedValueOnce(lost).mockResolvedValue();
+    const add = vi.fn<Statements["add"]>().mockRejectedValueOnce(lost).mockResolvedValue();
     const { end, errors } = start({ add });
     end();
     await vi.advanceTimersByTimeAsync(5 * MINUTE_MS);

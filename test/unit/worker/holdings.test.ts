@@ -1,11 +1,13 @@
 import { defineJob, defineJobs, type QueueEvent } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import type { ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
+import type { ClaimAnswer, ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
 import type { Outcome } from "../../../src/worker/attempt/outcome.js";
+import type { WorkerFeature } from "../../../src/worker/context.js";
 import type { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { createHoldings, type Holdings } from "../../../src/worker/hold/holdings.js";
+import { createHoldings, type Holdings, type RunJob } from "../../../src/worker/hold/holdings.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
+import { type ContextChange, contextInTest } from "../../support/worker-context.js";
 
 const claimed = (leaseVersion: number) =>
   claimedJob({
@@ -22,29 +24,62 @@ interface Stuck {
   readonly holdings: Holdings;
 }
 
-const options = () => ({
-  concurrency: 2,
-  shortestLeaseMs: 30_000,
-  maxPayloadBytes: 65_536,
-  retention: "keep" as const,
-  jobs: defineJobs({ report: defineJob({ payload: z.object({}) }) }),
-  workerId: "w",
-  yieldsTo: () => undefined,
-  isPaused: () => false,
-  isBounded: () => false,
-  canSettle: () => true,
-  onChange: () => undefined,
-  onClaimed: () => undefined,
-  onOrderedEnd: () => undefined,
-  onLeft: () => undefined,
-  emit: undefined,
+/** Holdings with the jobs that they hold, which take a claim as the claim loop has them do. */
+function holdingsWith({ runJob, ...change }: ContextChange & { readonly runJob: RunJob }) {
+  const context = contextInTest(change);
+  const ends: string[] = [];
+  const feature: WorkerFeature = { afterEnd: ({ id }, end) => void ends.push(`${id} ${end}`) };
+  const holdings = createHoldings(context, [feature], runJob);
+  const take = (answer: ClaimAnswer, sentAtMs: number, free: number): readonly HeldJob[] => {
+    const jobs = holdings.hold(answer, sentAtMs);
+    holdings.offer(jobs, free);
+    return jobs;
+  };
+  return { ...holdings, all: context.held.all, ids: context.held.ids, take, ends };
+}
+
+test("features hear once of each job that leaves the worker, in whatever way", async () => {
+  const events: string[] = [];
+  const holdings = holdingsWith({
+    async runJob(held) {
+      held.start(performance.now());
+      return { kind: held.job.id === 1 ? "committed" : "cancel" };
+    },
+    hearsEachJob: false,
+    emit: (event) => void events.push(`${"jobId" in event && event.jobId} ${event.type}`),
+  });
+  const job = (id: number): ClaimedJob => claimedJob({ id });
+  const [cancelled, blocked] = [job(6), job(7)];
+  const answer = claimAnswer({
+    jobs: [job(1), job(2), job(3), cancelled, blocked],
+    ended: [
+      { ...job(4), outcome: "failed" },
+      { ...job(5), outcome: "cancelled" },
+    ],
+  });
+  const refused = new Map([
+    [cancelled, "cancel"],
+    [blocked, "release"],
+  ] as const);
+  holdings.take(holdings.leaveOut(answer, refused), 0, 3);
+  await holdings.idle();
+  holdings.outcomes.answered(holdings.outcomes.take(Infinity) ?? [], new Map([[3, "lost"]]));
+  expect(holdings.ends.toSorted().join()).toBe(
+    "1 committed,2 cancel,3 lost,4 fail,5 cancel,6 cancel,7 release",
+  );
+  expect(
+    events
+      .filter((event) => event.includes("job."))
+      .toSorted()
+      .join(),
+  ).toBe("2 job.cancelled,4 job.failed,5 job.cancelled,6 job.cancelled");
+  expect(holdings.ids()).toEqual([]);
 });
 
 test("a job that this very worker claims anew is told to end where it still runs", () => {
   const running: HeldJob[] = [];
   const events: QueueEvent[] = [];
-  const holdings = createHoldings({
-    ...options(),
+  const holdings = holdingsWith({
     // Never ends.
     runJob: (held) => {
       held.start(performance.now());
@@ -63,8 +98,7 @@ test("a job that this very worker claims anew is told to end where it still runs
 
 test("a job whose retry is claimed before its outcome was answered is not taken for lost", async () => {
   const events: QueueEvent[] = [];
-  const holdings = createHoldings({
-    ...options(),
+  const holdings = holdingsWith({
     runJob: async (held) => {
       held.start(performance.now());
       return { kind: "retry", delayMs: 0, error: {} };
@@ -81,9 +115,8 @@ test("a job whose retry is claimed before its outcome was answered is not taken 
 });
 
 test("a stop counts each job once, and none that had started, also if a late claim brings them again", async () => {
-  const holdings = createHoldings({
-    ...options(),
-    concurrency: 1,
+  const holdings = holdingsWith({
+    settings: { concurrency: 1 },
     async runJob(held) {
       held.start(performance.now());
       return { kind: "release" };
@@ -107,9 +140,8 @@ test.each([
   ["keeps its place until its handler has returned, where only so many may run", true],
 ])("a job that timed out %s", async (_, isBounded) => {
   let endHandler = (): void => {};
-  const holdings = createHoldings({
-    ...options(),
-    isBounded: () => isBounded,
+  const holdings = holdingsWith({
+    limits: isBounded ? { default: { running: 1 } } : {},
     runJob(held) {
       held.start(performance.now());
       return new Promise((resolve) => {
@@ -127,11 +159,10 @@ test.each([
 
 describe("a job whose lease has run out", () => {
   /** Holds one job whose handler ends when the test says so. */
-  function hold(change: Partial<Parameters<typeof createHoldings>[0]> = {}) {
+  function hold(change: ContextChange = {}) {
     const events: QueueEvent[] = [];
     let endHandler = (_outcome: Outcome): void => {};
-    const holdings = createHoldings({
-      ...options(),
+    const holdings = holdingsWith({
       runJob(running) {
         running.start(performance.now());
         return new Promise((resolve) => {
@@ -172,7 +203,7 @@ describe("a job whose lease has run out", () => {
   });
 
   test("is given back if it had not started", () => {
-    const { holdings, outcomes } = hold({ concurrency: 1 });
+    const { holdings, outcomes } = hold({ settings: { concurrency: 1 } });
     holdings.take(answerWith({ ...claimed(1), id: 2 }), 0, 0);
     for (const held of holdings.all())
       if (held.phase === "waiting") holdings.expire(held, "deadline");
@@ -181,7 +212,7 @@ describe("a job whose lease has run out", () => {
 
   test("waits for a handler that ignores its abort as long as the server is away", async () => {
     let isAway = true;
-    const { holdings, held, outcomes, end } = hold({ canSettle: () => !isAway });
+    const { holdings, held, outcomes, end } = hold({ connections: { canWrite: () => !isAway } });
     holdings.expire(held, "deadline");
     holdings.freeUp(0);
     holdings.freeUp(5_000);
@@ -199,8 +230,7 @@ describe("a job whose lease has run out", () => {
 test("a job is told done once, though its handler goes on long after its commit", async () => {
   const types: string[] = [];
   let endHandler = (): void => {};
-  const holdings = createHoldings({
-    ...options(),
+  const holdings = holdingsWith({
     runJob(held) {
       held.start(performance.now());
       held.commit = "committed";
@@ -225,8 +255,7 @@ test.each([
   ["its lease is lost", ({ held, holdings }: Stuck) => holdings.expire(held, "renewal")],
 ])("a job with whenCancelled stays with a handler that ignores the cancel until %s", (_, end) => {
   const payload = z.object({});
-  const holdings = createHoldings({
-    ...options(),
+  const holdings = holdingsWith({
     jobs: defineJobs({
       report: defineJob({ payload, timeoutMs: 60_000, whenCancelled: "undo" }),
       undo: defineJob({ payload: z.unknown() }),
@@ -249,8 +278,7 @@ test.each([
 
 test("a suspected crasher keeps others of its kind away until it has run for two seconds", () => {
   const running: HeldJob[] = [];
-  const holdings = createHoldings({
-    ...options(),
+  const holdings = holdingsWith({
     runJob: (held) => {
       held.start(performance.now());
       running.push(held);
@@ -266,9 +294,8 @@ test("a suspected crasher keeps others of its kind away until it has run for two
 
 test("while ten thousand outcomes cannot be written, there is no room for more jobs", async () => {
   const count = 10_000;
-  const holdings = createHoldings({
-    ...options(),
-    concurrency: count,
+  const holdings = holdingsWith({
+    settings: { concurrency: count },
     runJob: async (held) => {
       held.start(performance.now());
       return { kind: "done", result: null, by: "handler" };

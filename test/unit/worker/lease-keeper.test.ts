@@ -4,6 +4,7 @@ import { z } from "zod";
 import { HeldJob } from "../../../src/worker/hold/held-job.js";
 import { createLeaseKeeper } from "../../../src/worker/hold/lease-keeper.js";
 import { claimedJob } from "../../support/claims.js";
+import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
 beforeEach(() =>
   vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "performance", "Date"] }),
@@ -11,6 +12,35 @@ beforeEach(() =>
 afterEach(() => vi.useRealTimers());
 
 const job = claimedJob({ name: "note" });
+
+type Parts = Parameters<typeof createLeaseKeeper>;
+
+interface Given extends Partial<Parts[1]>, Partial<Pick<Parts[0], "report">> {
+  readonly held: () => readonly HeldJob[];
+  readonly renew: Parts[2];
+  /** Hears that the connection for renewals is made anew. */
+  readonly onJump?: () => void;
+}
+
+const nothing = (): void => {};
+
+const keeperWith = ({ held, renew, onJump = nothing, report = nothing, ...holdings }: Given) =>
+  createLeaseKeeper(
+    contextInTest({
+      held: { all: held },
+      report,
+      connections: { renewal: { ...quietConnection, renew: onJump } },
+    }),
+    {
+      isEmpty: () => false,
+      expire: nothing,
+      timeOut: nothing,
+      cancel: nothing,
+      freeUp: nothing,
+      ...holdings,
+    },
+    renew,
+  );
 
 test("renewals that error are tried again ever later, and the lease is given up when it is over", async () => {
   const held = new HeldJob(
@@ -22,24 +52,19 @@ test("renewals that error are tried again ever later, and the lease is given up 
   const lost: [HeldJob, string, number][] = [];
   let holds: HeldJob[] = [held];
   let calls = 0;
-  const keeper = createLeaseKeeper({
+  const keeper = keeperWith({
     held: () => holds,
     renew: () => {
       calls += 1;
       return Promise.reject(new Error("remaining connection slots are reserved"));
     },
-    onExpired: (gone, noticedBy) => {
+    expire: (gone, noticedBy) => {
       lost.push([gone, noticedBy, performance.now()]);
       gone.drop();
       holds = [];
     },
-    onTimedOut: () => undefined,
-    onCancelled: () => undefined,
-    isIdle: () => holds.length === 0,
-    onJump: () => undefined,
-    onTick: () => undefined,
-    onError: (_error, retryInMs) => waits.push(retryInMs),
-    emit: undefined,
+    isEmpty: () => holds.length === 0,
+    report: (_statement, _error, retryInMs = 0) => waits.push(retryInMs),
   });
   const startedAt = performance.now();
   keeper.watch();
@@ -60,19 +85,13 @@ test("renewals that error are tried again ever later, and the lease is given up 
 test("sleeps while nothing is held, and looks again when told of a job", async () => {
   let looks = 0;
   let isIdle = false;
-  const keeper = createLeaseKeeper({
+  const keeper = keeperWith({
     held: () => [],
     renew: () => Promise.resolve(new Map()),
-    onExpired: () => undefined,
-    onTimedOut: () => undefined,
-    onCancelled: () => undefined,
-    isIdle: () => isIdle,
-    onJump: () => undefined,
-    onTick: () => {
+    isEmpty: () => isIdle,
+    freeUp: () => {
       looks += 1;
     },
-    onError: () => undefined,
-    emit: undefined,
   });
   keeper.watch();
   keeper.watch();
@@ -100,20 +119,13 @@ function createKeeper(count: number) {
   const lost: HeldJob[] = [];
   const renewed: number[] = [];
   const answers: (() => void)[] = [];
-  const keeper = createLeaseKeeper({
+  const keeper = keeperWith({
     held: () => holds,
-    renew(leases) {
+    renew(_, leases) {
       renewed.push(leases.length);
       return new Promise((resolve) => answers.push(() => resolve(new Map())));
     },
-    onExpired: (gone) => lost.push(gone),
-    onTimedOut: () => undefined,
-    onCancelled: () => undefined,
-    isIdle: () => false,
-    onJump: () => undefined,
-    onTick: () => undefined,
-    onError: () => undefined,
-    emit: undefined,
+    expire: (gone) => lost.push(gone),
   });
   return { keeper, holds, lost, renewed, answers };
 }
@@ -169,22 +181,16 @@ describe("a date that has jumped ahead of the monotonic clock, as after the mach
     const expired: string[] = [];
     let renewals = 0;
     let jumps = 0;
-    const keeper = createLeaseKeeper({
+    const keeper = keeperWith({
       held: () => [held],
       renew() {
         renewals += 1;
         return Promise.resolve(new Map(answer && [[held.job.id, answer]]));
       },
-      onExpired: (_, noticedBy) => expired.push(noticedBy),
-      onTimedOut: () => undefined,
-      onCancelled: () => undefined,
-      isIdle: () => false,
+      expire: (_, noticedBy) => expired.push(noticedBy),
       onJump: () => {
         jumps += 1;
       },
-      onTick: () => undefined,
-      onError: () => undefined,
-      emit: undefined,
     });
     keeper.watch();
     await vi.advanceTimersByTimeAsync(100);

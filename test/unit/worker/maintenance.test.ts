@@ -1,9 +1,7 @@
 import type { QueueEvent } from "drizzle-queue";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import { tableNames } from "../../../src/tables/table-names.js";
 import { createMaintenance } from "../../../src/worker/maintenance/maintenance.js";
-import { checkRetention } from "../../../src/worker/maintenance/retention.js";
-import { dutiesInTest } from "../../support/duties.js";
+import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
 beforeEach(() => void vi.useFakeTimers());
 afterEach(() => void vi.useRealTimers());
@@ -12,24 +10,23 @@ afterEach(() => void vi.useRealTimers());
 async function triesWhereRefusedWith(code: string): Promise<number> {
   const events: QueueEvent[] = [];
   let tries = 0;
-  const maintenance = createMaintenance({
-    tables: tableNames(),
-    retention: checkRetention(),
-    connection: {
-      async run({ name }) {
-        if (name === "drizzle_queue_may_set_storage") return [{ may_be_set: true }];
-        if (name !== "drizzle_queue_set_storage") return [];
-        tries += 1;
-        throw Object.assign(new Error("no"), { code });
+  const context = contextInTest({
+    connections: {
+      main: {
+        ...quietConnection,
+        async run({ name }) {
+          if (name === "drizzle_queue_may_set_storage") return [{ may_be_set: true }];
+          if (name !== "drizzle_queue_set_storage") return [];
+          tries += 1;
+          throw Object.assign(new Error("no"), { code });
+        },
       },
     },
-    isAtOnce: false,
-    onError: (statement) => expect(statement).toBe("set storage"),
-    usesSteps: () => false,
+    report: (statement) => expect(statement).toBe("set storage"),
     emit: (event) => events.push(event),
   });
-  const { duties } = dutiesInTest();
-  duties.add(maintenance);
+  const { duties } = context;
+  duties.add(createMaintenance(context, []));
   duties.start();
   await vi.advanceTimersByTimeAsync(5 * 60_000);
   await duties.finish();

@@ -1,7 +1,9 @@
+import { defineJob, defineJobs } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
+import { z } from "zod";
 import type { KeySearch, OrderingKey } from "../../../src/queries/ordering/unblock-heads.js";
-import { createOrdering } from "../../../src/worker/maintenance/ordering.js";
-import { dutiesInTest } from "../../support/duties.js";
+import { orderingWorker } from "../../../src/worker/maintenance/ordering.js";
+import { contextInTest } from "../../support/worker-context.js";
 
 const keyOf = (key: string): OrderingKey => ({ queue: "default", key });
 const a = keyOf("a");
@@ -21,29 +23,28 @@ function createRun(answers: {
   const sinceMs = (): number => Math.round(performance.now() - startMs);
   const looks: { readonly keys: readonly OrderingKey[]; readonly atMs: number }[] = [];
   const searches: { readonly after: OrderingKey | null; readonly atMs: number }[] = [];
-  const { duties, errors } = dutiesInTest();
   let freed = 0;
+  const context = contextInTest({
+    jobs: defineJobs({ report: defineJob({ payload: z.object({}), orderingKey: () => "a" }) }),
+    loops: { expect: () => void (freed += 1) },
+  });
+  const { duties, errors } = context;
   const working = () =>
     new Promise<void>((resolve) => {
       if (answers.statementMs === undefined) resolve();
       else setTimeout(resolve, answers.statementMs);
     });
-  const ordering = createOrdering({
-    duties,
-    async unblock(keys) {
+  const ordering = orderingWorker(context, {
+    async ofKeys(_, keys) {
       looks.push({ keys, atMs: sinceMs() });
       await working();
       const again = (await answers.unblock?.(keys, looks.length)) ?? [];
       return { freed: keys.length - again.length, again };
     },
-    async search(after) {
+    async search(_, { after }) {
       searches.push({ after, atMs: sinceMs() });
       await working();
       return { seen: 0, freed: 0, held: 0, next: null, ...answers.search?.(searches.length) };
-    },
-    intervalMs: 10_000,
-    onFreed: () => {
-      freed += 1;
     },
   });
   duties.start();
@@ -73,9 +74,9 @@ describe("a job of a key that ended", () => {
   test("lets the next one be freed at once, with others in one statement", async () => {
     const run = createRun({});
     await vi.advanceTimersByTimeAsync(100);
-    run.ordering.ended(a);
-    run.ordering.ended(b);
-    run.ordering.ended(a);
+    run.ordering.unblock(a);
+    run.ordering.unblock(b);
+    run.ordering.unblock(a);
     await vi.advanceTimersByTimeAsync(5);
     expect(run.looks).toEqual([{ keys: [a, b], atMs: expect.closeTo(100, -1) }]);
     expect(run.freed()).toBe(1);
@@ -86,8 +87,8 @@ describe("a job of a key that ended", () => {
   test("is looked at once more where the next one is not there yet, and no more than that", async () => {
     const run = createRun({ unblock: async (keys) => keys.filter(({ key }) => key === "b") });
     await vi.advanceTimersByTimeAsync(100);
-    run.ordering.ended(a);
-    run.ordering.ended(b);
+    run.ordering.unblock(a);
+    run.ordering.unblock(b);
     await vi.advanceTimersByTimeAsync(5_000);
     expect(run.looks.map(({ keys }) => keys)).toEqual([[a, b], [b]]);
     expect((run.looks[1]?.atMs ?? 0) - (run.looks[0]?.atMs ?? 0)).toBeCloseTo(200, -1);
@@ -100,7 +101,7 @@ describe("a job of a key that ended", () => {
         return [];
       },
     });
-    run.ordering.ended(a);
+    run.ordering.unblock(a);
     await vi.advanceTimersByTimeAsync(200);
     expect(run.looks.map(({ keys }) => keys)).toEqual([[a], [a]]);
     expect(run.errors).toEqual([new Error("no")]);
@@ -110,7 +111,7 @@ describe("a job of a key that ended", () => {
   test("is looked at soon and once more, and searches go on, while others end all the time", async () => {
     const run = createRun({ statementMs: 20, unblock: async (keys) => keys });
     for (let n = 0; n < 2_500; n += 1) {
-      run.ordering.ended(keyOf(`${n}`));
+      run.ordering.unblock(keyOf(`${n}`));
       await vi.advanceTimersByTimeAsync(10);
     }
     const looksAt = (key: string) =>
@@ -126,7 +127,7 @@ describe("a job of a key that ended", () => {
   test("is looked at before the run ends", async () => {
     const run = createRun({});
     await vi.advanceTimersByTimeAsync(100);
-    run.ordering.ended(a);
+    run.ordering.unblock(a);
     const ended = run.duties.finish();
     await vi.advanceTimersByTimeAsync(5);
     await ended;
@@ -162,7 +163,7 @@ describe("the search", () => {
     const run = createRun({});
     await vi.advanceTimersByTimeAsync(1_000);
     for (let n = 0; n < 100; n += 1) {
-      run.ordering.searchSoon();
+      run.ordering.onWake?.();
       await vi.advanceTimersByTimeAsync(1);
     }
     expect(run.searches.length).toBeGreaterThanOrEqual(2);
@@ -172,7 +173,7 @@ describe("the search", () => {
   test("comes once more when it was asked for while one was under way", async () => {
     const run = createRun({ statementMs: 20 });
     await vi.advanceTimersByTimeAsync(10);
-    run.ordering.searchSoon();
+    run.ordering.onWake?.();
     await vi.advanceTimersByTimeAsync(5_000);
     expect(run.searches.map(({ atMs }) => atMs)).toEqual([
       expect.closeTo(0, -1),

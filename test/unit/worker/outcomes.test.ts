@@ -1,6 +1,7 @@
 import type { QueueEvent } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import type { SettleAnswer } from "../../../src/queries/settle/unsettled.js";
+import { ENDINGS, settledEvent } from "../../../src/worker/settle/endings.js";
 import { createOutcomes } from "../../../src/worker/settle/outcomes.js";
 import { heldJob as held } from "../../support/outcomes.js";
 
@@ -11,7 +12,11 @@ function createTestOutcomes(retention: "keep" | 0 = "keep", hasJobs = false) {
   const outcomes = createOutcomes({
     retention,
     hasJobs: () => hasJobs,
-    onSettled: (job) => settled.push(job.job.id),
+    onSettled(job, outcome) {
+      job.isDone ||= ENDINGS[outcome.kind].countsAs === "done";
+      events.push(settledEvent(job, outcome));
+      settled.push(job.job.id);
+    },
     onLost: (job) => lost.push(job.job.id),
     emit: (event) => events.push(event),
   });

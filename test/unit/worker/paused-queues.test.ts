@@ -7,8 +7,6 @@ function observed() {
   const pauses = createPausedQueues({
     workerId: "w",
     queues: ["mails", "reports"],
-    onPaused: (queues) => void told.push(`give back ${[...queues].join()}`),
-    onResumed: () => void told.push("look"),
     emit: (event: QueueEvent) =>
       void told.push(`${event.type} ${"queue" in event ? event.queue : ""}`),
   });
@@ -18,17 +16,12 @@ function observed() {
 test("a pause is told once, and so is its end", () => {
   const { pauses, told } = observed();
   pauses.learn([], 0);
-  pauses.learn(["mails"], 1);
-  pauses.learn(["mails"], 2);
-  expect(told).toEqual(["queue.paused mails", "give back mails"]);
+  expect(pauses.learn(["mails"], 1)).toEqual({ paused: new Set(["mails"]), hasResumed: false });
+  expect(pauses.learn(["mails"], 2)).toEqual({ paused: new Set(), hasResumed: false });
+  expect(told).toEqual(["queue.paused mails"]);
   expect([pauses.isPaused("mails"), pauses.open()]).toEqual([true, ["reports"]]);
-  pauses.learn(["reports"], 3);
-  expect(told.slice(2)).toEqual([
-    "queue.paused reports",
-    "queue.resumed mails",
-    "give back reports",
-    "look",
-  ]);
+  expect(pauses.learn(["reports"], 3)).toEqual({ paused: new Set(["reports"]), hasResumed: true });
+  expect(told.slice(1)).toEqual(["queue.paused reports", "queue.resumed mails"]);
   expect(pauses.open()).toEqual(["mails"]);
 });
 
@@ -37,7 +30,7 @@ test("an answer that was asked for before another one changes nothing after it",
   pauses.learn(["mails"], 5);
   pauses.learn([], 4);
   expect(pauses.isPaused("mails")).toBe(true);
-  expect(told).toHaveLength(2);
+  expect(told).toHaveLength(1);
   pauses.learn([], 5);
   expect(pauses.isPaused("mails")).toBe(false);
 });
@@ -46,7 +39,7 @@ test("an answer about some queues says nothing of the others", () => {
   const { pauses, told } = observed();
   pauses.learn(["mails"], 1);
   pauses.learn([], 2, ["reports"]);
-  expect([pauses.isPaused("mails"), told.length]).toEqual([true, 2]);
+  expect([pauses.isPaused("mails"), told.length]).toEqual([true, 1]);
   pauses.learn([], 3, ["mails"]);
   expect(pauses.isPaused("mails")).toBe(false);
 });

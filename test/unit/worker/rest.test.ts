@@ -5,7 +5,15 @@ const HOUR_MS = 3_600_000;
 
 beforeEach(() =>
   vi.useFakeTimers({
-    toFake: ["setTimeout", "clearTimeout", "setImmediate", "performance", "Date"],
+    toFake: [
+      "setTimeout",
+      "clearTimeout",
+      "setInterval",
+      "clearInterval",
+      "setImmediate",
+      "performance",
+      "Date",
+    ],
     now: Date.UTC(2026, 0, 1),
   }),
 );
@@ -15,16 +23,7 @@ afterEach(() => vi.useRealTimers());
 function open(options: Partial<RestOptions> = {}) {
   const told: (string | number)[] = [];
   const due: number[] = [];
-  const rest = createRest({
-    pollMs: HOUR_MS,
-    hasWork: () => false,
-    isReady: () => true,
-    prepare: async () => due.shift() ?? Number.POSITIVE_INFINITY,
-    onResting: (forMs) => void told.push(forMs),
-    onAwake: (by) => void told.push(by),
-    onError: () => expect.unreachable(),
-    ...options,
-  });
+  const rest = createRest(HOUR_MS);
   const alarm = rest.createAlarm();
   let rounds = 0;
   const loop = async (): Promise<void> => {
@@ -34,7 +33,15 @@ function open(options: Partial<RestOptions> = {}) {
     }
   };
   void loop();
-  rest.start();
+  rest.start({
+    hasWork: () => false,
+    isReady: () => true,
+    prepare: async () => due.shift() ?? Number.POSITIVE_INFINITY,
+    onResting: (forMs) => void told.push(forMs),
+    onAwake: (by) => void told.push(by),
+    onError: () => expect.unreachable(),
+    ...options,
+  });
   return { rest, alarm, told, due, rounds: () => rounds };
 }
 

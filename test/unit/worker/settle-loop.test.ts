@@ -12,8 +12,9 @@ const nothing = { unsettled: new Map(), followUps: [] };
 function createLoop(send: (items: readonly SettleItem[]) => Promise<typeof nothing>) {
   const outcomes = quietOutcomes();
   const errors: number[] = [];
+  const alarm = createAlarm();
   const loop = createSettleLoop({
-    alarm: createAlarm(),
+    alarm,
     outcomes,
     send,
     onSettled: () => undefined,
@@ -21,7 +22,7 @@ function createLoop(send: (items: readonly SettleItem[]) => Promise<typeof nothi
   });
   const end = (id: number): void => {
     outcomes.add(heldJob(id), done);
-    loop.notice();
+    alarm.ring();
   };
   return { loop, outcomes, errors, end };
 }

@@ -12,7 +12,7 @@ import { settleJobs } from "../../../src/queries/settle/settle.js";
 import type { Settlement } from "../../../src/queries/settle/settle-jobs.js";
 import { tableNames } from "../../../src/tables/table-names.js";
 import { createScanPositions } from "../../../src/worker/claim/scan-positions.js";
-import { GIVEN_BACK } from "../../../src/worker/settle/settlement.js";
+import { GIVEN_BACK } from "../../../src/worker/settle/endings.js";
 
 /** Somebody who takes one step after the other, each of them one statement. */
 export interface Actor {

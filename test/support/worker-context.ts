@@ -1,0 +1,68 @@
+import { defineJob, defineJobs } from "drizzle-queue";
+import { z } from "zod";
+import type { Connection } from "../../src/postgres/connection.js";
+import { tableNames } from "../../src/tables/table-names.js";
+import { createAlarm } from "../../src/time/alarm.js";
+import type { WorkerContext } from "../../src/worker/context.js";
+import { createDuties } from "../../src/worker/duties.js";
+import { createCapacity } from "../../src/worker/hold/capacity.js";
+import { createHeldJobs } from "../../src/worker/hold/held-jobs.js";
+import { createArrivals } from "../../src/worker/listen/arrivals.js";
+import { createPausedQueues } from "../../src/worker/listen/paused-queues.js";
+import { checkRetention } from "../../src/worker/maintenance/retention.js";
+
+/** A connection that is always there, and answers no rows. */
+export const quietConnection: Connection = {
+  run: async () => [],
+  listen: async () => true,
+  isConnected: () => true,
+  isFree: () => true,
+  isListening: () => true,
+  renew: () => undefined,
+  close: async () => undefined,
+};
+
+/** What a test changes of a context. Of the parts that are named, it gives only what it changes. */
+export type ContextChange = Partial<Omit<WorkerContext, Nested>> & {
+  readonly [Part in Nested]?: Partial<WorkerContext[Part]>;
+};
+type Nested = "settings" | "connections" | "loops" | "held";
+
+/** The context of a worker without a database, and the errors that it reports. Its duties have not been started. */
+export function contextInTest(change: ContextChange = {}): WorkerContext & { errors: unknown[] } {
+  const errors: unknown[] = [];
+  const { report = (_, error) => void errors.push(error) } = change;
+  const { jobs = defineJobs({ report: defineJob({ payload: z.object({}) }) }) } = change;
+  const { concurrency = 2, queues = ["default"] } = change.settings ?? {};
+  const nothing = (): undefined => undefined;
+  const [main, listen, renewal] = [quietConnection, quietConnection, quietConnection];
+  const context: ContextChange = {
+    workerId: "w",
+    tables: tableNames(),
+    jobs,
+    names: Object.keys(jobs),
+    limits: {},
+    messages: {},
+    hearsEachJob: true,
+    inContext: (call) => call(),
+    over: () => main,
+    report,
+    duties: createDuties({ createAlarm, onError: report }),
+    capacity: createCapacity({}, { concurrency, shortestLeaseMs: 30_000, maxPayloadBytes: 65_536 }),
+    pauses: createPausedQueues({ workerId: "w", queues, emit: undefined }),
+    arrivals: createArrivals(),
+    ...change,
+    settings: { queues, pollIntervalMs: 1_000, retention: checkRetention(), ...change.settings },
+    connections: { main, listen, renewal, canWrite: () => true, ...change.connections },
+    loops: {
+      pairs: () => [],
+      yieldsTo: nothing,
+      notice: nothing,
+      poll: nothing,
+      expect: nothing,
+      ...change.loops,
+    },
+    held: { ...createHeldJobs(jobs), ...change.held },
+  };
+  return { ...(context as WorkerContext), errors };
+}
