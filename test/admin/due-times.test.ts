@@ -1,0 +1,77 @@
+import { createAdmin } from "drizzle-queue/admin";
+import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { runCommand } from "../cli/command-line.js";
+import { browse, queue } from "../dashboard/fixture.js";
+import { openRoom, type Room } from "../worker/room.js";
+
+const admin = createAdmin({ queue });
+
+let room: Room;
+beforeAll(async () => {
+  room = await openRoom();
+});
+afterEach(() => room.clear());
+afterAll(() => room.close());
+
+async function insert(dueAt: string, waitsFor: string | null = null): Promise<number> {
+  const [row] = await room.rows<{ id: number }>(
+    `insert into queue_jobs (queue, name, payload, available_at, unshifted_at, waits_for)
+     values ('default', 'report', '{}', ${dueAt}, ${dueAt}, $1) returning id::int`,
+    [waitsFor],
+  );
+  return row?.id ?? 0;
+}
+
+async function printed(...args: string[]): Promise<string> {
+  const { output, errors } = await runCommand(args, { databaseUrl: room.url });
+  expect(errors).toBe("");
+  return output.replaceAll(/\s+/g, " ");
+}
+
+async function page(path: string): Promise<string> {
+  const { status, text } = await browse(room).get(path);
+  expect(status).toBe(200);
+  return text;
+}
+
+test("due times of any year, and infinite ones, are listed in their order and shown", async () => {
+  const times = ["-infinity", "2120-01-01Z", "2520-01-01Z", "9999-01-01Z", "infinity", "infinity"];
+  const ids: number[] = [];
+  for (const time of times) ids.push(await insert(`'${time.replace("Z", " 00:00Z")}'`));
+  const listed: [id: number, year: number][] = [];
+  let after: string | undefined;
+  do {
+    const { jobs, next } = await admin.listJobs(room.db, { status: "queued", limit: 1, after });
+    for (const { id, availableAt } of jobs) listed.push([id, availableAt.getUTCFullYear()]);
+    after = next ?? undefined;
+  } while (after !== undefined);
+  const years = [-271_821, 2120, 2520, 9999, 275_760, 275_760];
+  expect(listed).toEqual(ids.map((id, nth) => [id, years[nth]]));
+  expect(await admin.countJobs(room.db)).toMatchObject([{ due: 1, scheduled: 5 }]);
+  const shown = [await printed("status"), await printed("jobs"), await printed("doctor")];
+  shown.push(await page(""), await page("/jobs?status=queued"));
+  for (const id of ids) shown.push(await printed("job", String(id)), await page(`/jobs/${id}`));
+  expect(shown.join("\n")).not.toMatch(/NaN|Invalid Date|Infinity|27[15]\d{3}/);
+  expect(await printed("job", String(ids[1]))).toMatch(/due 2120-01-01 00:00:00 UTC \(in \d+ years\)/);
+});
+
+test.each([
+  ["snooze", "now() + interval '1 hour'", "the end of a snooze"],
+  ["message", "'infinity'", "a message"],
+])("a job that waits says so everywhere: %s", async (waitsFor, dueAt, text) => {
+  const id = await insert(dueAt, waitsFor);
+  expect(await admin.getJob(room.db, id)).toMatchObject({ waitsFor });
+  expect((await admin.explainJob(room.db, id))?.[0]?.text).toContain(`It waits for ${text}`);
+  expect(await printed("job", String(id))).toMatch(new RegExp(`UTC \\(.*?\\) waits for ${text}`));
+  expect(await printed("jobs")).toMatch(new RegExp(`waits for last error .* ${waitsFor}`));
+  expect(await page(`/jobs/${id}`)).toContain(`Waits for ${text}`);
+  expect(await page("/jobs?status=queued")).toContain(`0 of 10 ${waitsFor}`);
+});
+
+test("a job that is due or has ended waits for nothing, whatever it waited for last", async () => {
+  const due = await insert("now()", "retry");
+  const cancelled = await insert("'infinity'", "message");
+  await admin.cancel(room.db, cancelled);
+  expect(await admin.getJob(room.db, due)).toMatchObject({ waitsFor: null });
+  expect(await admin.getJob(room.db, cancelled)).toMatchObject({ waitsFor: null });
+});
