@@ -17,7 +17,7 @@ import { template } from "../queries/template.js";
 import { hasEnded, hasLiveLease, hasStatus, isOpen, NEVER } from "../row/states.js";
 import { unshiftedAt } from "../row/transitions.js";
 import type { TableNames } from "../tables/table-names.js";
-import { isOldRow, trueDueAt, trueLimitKey } from "./true-times.js";
+import { hasDurableProgress, isOldRow, trueDueAt, trueLimitKey } from "./true-times.js";
 
 /** So many rows are converted in one statement. */
 const PAGE = 1_000;
@@ -72,6 +72,7 @@ const convertText = `
       unshifted_at = ${unshiftedAt("old.due_at")},
       fair_key = ${trueLimitKey("")},
       limit_key = null,
+      progress = case when ${hasDurableProgress()} then progress || '{"isDurable": true}' else progress end,
       line_checked_at = case when limit_key is not null or line_checked_at is not null then statement_timestamp() end,
       waits_for = ${waitsFor}
     from (select * from open union all select * from ended) as old

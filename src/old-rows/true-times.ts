@@ -51,3 +51,10 @@ export function trueDueAt(job: string): string {
 
 /** The job's limit key, whichever release has written it. A row has both keys if this release has replaced its debounced job. */
 export const trueLimitKey = (job: string): string => `coalesce(${job}fair_key, ${job}limit_key)`;
+
+/**
+ * The job's progress is that of a durable function, for which 0.2.0 has no mark but the year. A role that follows progress
+ * may read no other column that tells.
+ */
+export const hasDurableProgress = (): string =>
+  `(available_at >= ${year(2110)} and available_at < ${year(2310)})`;

@@ -5,7 +5,7 @@
  * `job` is the name of the table with its dot, as in `isOpen("parent.")`. Without it the nearest table is meant. The
  * conditions of partial indexes have the words of `schema/jobs.ts`, or PostgreSQL would not use the index.
  */
-import { trueDueAt, trueLimitKey } from "../old-rows/true-times.js";
+import { hasDurableProgress, trueDueAt, trueLimitKey } from "../old-rows/true-times.js";
 import type { JobOutcome, JobState } from "../tables/job-states.js";
 
 const NOW = "statement_timestamp()";
@@ -24,6 +24,9 @@ export const hasStatus = (status: JobState, job = ""): string => `${job}status =
 /** The same as {@link hasEnded}, for a role that may read only `status`. */
 export const hasFinalStatus = (job = ""): string => `${job}status not in ('queued', 'running')`;
 
+/** The job has failed or was cancelled, so it may be requeued. */
+export const hasEndedBadly = (job = ""): string => `${job}outcome in ('failed', 'cancelled')`;
+
 /** The job has ended in this way. Together with {@link hasEnded} it fits the index of outcomes. */
 export const hasOutcome = (outcome: JobOutcome, job = ""): string => `${job}outcome = '${outcome}'`;
 
@@ -32,8 +35,11 @@ export const hasOutcome = (outcome: JobOutcome, job = ""): string => `${job}outc
 /** The value of `blockers` for a job that waits for an earlier job of its ordering key. Other open jobs have 0. */
 export const BLOCKED = 1;
 
+/** No earlier job of its ordering key holds the job back. Alone, this fits no index. */
+export const isUnblocked = (job = ""): string => `${job}blockers = 0`;
+
 /** The job is open and not blocked: it runs, is due, or is due later. The index of ready jobs holds these. */
-export const isReady = (job = ""): string => `${isOpen(job)} and ${job}blockers = 0`;
+export const isReady = (job = ""): string => `${isOpen(job)} and ${isUnblocked(job)}`;
 
 /** The job waits for an earlier job of its ordering key. The index of next jobs holds these. */
 export const isBlocked = (job = ""): string => `${isOpen(job)} and ${job}blockers = ${BLOCKED}`;
@@ -43,7 +49,7 @@ export const isBlocked = (job = ""): string => `${isOpen(job)} and ${job}blocker
  * head can fail, so no statement that fails a job has to know of this. A skip ends the hold by setting `blockers`.
  */
 export const isHolder = (job = ""): string =>
-  `${job}holds_key and ${hasOutcome("failed", job)} and ${job}blockers = 0`;
+  `${job}holds_key and ${hasOutcome("failed", job)} and ${isUnblocked(job)}`;
 
 // When a job is due.
 
@@ -63,6 +69,9 @@ export const isDueLater = (job = ""): string => `${job}available_at > ${NOW}`;
 export const waitsWithoutEnd = (job = ""): string => `${job}available_at = ${NEVER}`;
 
 // Whether a worker has a job.
+
+/** A worker has claimed the job. Its lease may have run out. */
+export const hasLease = (job = ""): string => `${job}lease_until is not null`;
 
 /** No worker has claimed the job since it was queued. */
 export const hasNoLease = (job = ""): string => `${job}lease_until is null`;
@@ -101,6 +110,10 @@ export const shownDueAt = (job = ""): string => trueDueAt(job);
 
 /** The job's limit key. Null if it has none. */
 export const shownLimitKey = (job = ""): string => trueLimitKey(job);
+
+/** The job's progress is a durable function's. The mark is in the value, since a role that follows progress may not read steps. */
+export const keepsProgress = (): string =>
+  `(progress -> 'isDurable' = 'true' or ${hasDurableProgress()})`;
 
 /** The job's due time has come, as operators see it. */
 const isShownDue = (job: string): string => `${shownDueAt(job)} <= ${NOW}`;

@@ -52,7 +52,9 @@ test("due times of any year, and infinite ones, are listed in their order and sh
   shown.push(await page(""), await page("/jobs?status=queued"));
   for (const id of ids) shown.push(await printed("job", String(id)), await page(`/jobs/${id}`));
   expect(shown.join("\n")).not.toMatch(/NaN|Invalid Date|Infinity|27[15]\d{3}/);
-  expect(await printed("job", String(ids[1]))).toMatch(/due 2120-01-01 00:00:00 UTC \(in \d+ years\)/);
+  expect(await printed("job", String(ids[1]))).toMatch(
+    /due 2120-01-01 00:00:00 UTC \(in \d+ years\)/,
+  );
 });
 
 test.each([

@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { hasNoLease, hasStatus, isDue } from "../../row/states.js";
+import { hasNoLease, hasStatus, isDue, isUnblocked } from "../../row/states.js";
 import { toRunning } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { microsecondsOf } from "../fence.js";
@@ -18,7 +18,7 @@ set ${toRunning(leaseEndFrom("$leases::text::jsonb"))}
 where ctid = any(array(
   select ctid from only {jobs}
   -- "queued", not "finished_at is null": otherwise a query plan that was made on an empty table may look through the index of open jobs.
-  where id = any($ids::text::bigint[]) and ${hasStatus("queued")} and blockers = 0 and ${HAS_NO_LIMIT_KEY}
+  where id = any($ids::text::bigint[]) and ${hasStatus("queued")} and ${isUnblocked()} and ${HAS_NO_LIMIT_KEY}
     and queue = any($queues::text::text[]) and name = any($names::text::text[])
     and ${isDue()} and ${hasNoLease()}
     and attempts < max_attempts and expired_leases < 2

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, fenceOf } from "../fence.js";
 import { integerList } from "../list-literals.js";
@@ -26,8 +27,8 @@ const text = `
     from unnest($ids::text::bigint[], $versions::text::int[], $claimed_us::text::float8[]) as item(id, version, claimed_us)
     left join lateral (
       select id from {jobs}
-      where id = item.id and ${fenceOf("item.version", "item.claimed_us")} and status = 'running'
-        and lease_until > statement_timestamp()
+      where id = item.id and ${fenceOf("item.version", "item.claimed_us")} and ${hasStatus("running")}
+        and ${hasLiveLease()}
       for no key update skip locked
     ) as job on true
   ),
@@ -43,8 +44,8 @@ const text = `
   -- A scalar subquery with a limit: "exists" may be planned as a hash of the whole table.
   select lease.id, coalesce((
     select 'busy' from {jobs} as job
-    where job.id = lease.id and ${fenceOf("lease.version", "lease.claimed_us")} and job.status = 'running'
-      and job.lease_until > statement_timestamp()
+    where job.id = lease.id and ${fenceOf("lease.version", "lease.claimed_us")} and ${hasStatus("running", "job.")}
+      and ${hasLiveLease("job.")}
     limit 1
   ), 'lost')
   from lease where job_id is null`;

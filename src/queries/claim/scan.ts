@@ -1,4 +1,4 @@
-import { hasLostLease, hasNoLease } from "../../row/states.js";
+import { hasLease, hasLostLease, hasNoLease } from "../../row/states.js";
 import { MAY_RUN_AGAIN, toRecovered } from "../../row/transitions.js";
 import { attemptFacts, boundedHistory } from "../settle/bounded-history.js";
 import {
@@ -18,10 +18,10 @@ import { claimedRow, recoveredRow } from "./claimed-row.js";
 export const IS_LOST = `${hasLostLease()} and (locked_by <> $worker or id <> all($held::text::bigint[]))`;
 
 /** How often the job's lease has run out, this time included. From two on, the job may be what kills its workers. */
-export const expiredLeases = `expired_leases + (lease_until is not null)::int`;
+export const expiredLeases = `expired_leases + (${hasLease()})::int`;
 
 /** A queued job without an attempt left is ended in the same way as a lost job. */
-const needsRecovery = "lease_until is not null or attempts >= max_attempts";
+const needsRecovery = `${hasLease()} or attempts >= max_attempts`;
 
 /**
  * The columns of a found job that {@link takenParts} reads. A job `may_wait` if it needs no free slot: it may be prefetched,

@@ -1,4 +1,5 @@
 import { codeOf, type JobError, ofAnotherJob } from "../../errors.js";
+import { hasStatus } from "../../row/states.js";
 
 /** The error with which a job has failed, followed by its causes. None of them has a `cause`. */
 export type ErrorChain = readonly JobError[];
@@ -10,7 +11,7 @@ export type ErrorChain = readonly JobError[];
  * @param maxLength SQL: after how many characters a message is cut.
  */
 export const errorChain = (maxLength = "2000"): string => `
-  case when status = 'failed' and error_history is not null then (
+  case when ${hasStatus("failed")} and error_history is not null then (
     with recursive chain as (
       select error_history -> -1 as error, 0 as depth
       union all

@@ -1,8 +1,7 @@
 import { insertSql, type Shape } from "../../row/insert.js";
+import { DEBOUNCED, NEVER_CHECKED } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
-import { DEBOUNCED } from "../operate/outdated-jobs.js";
 import { blockersOf } from "../ordering/ordering.js";
-import { NEVER_CHECKED } from "../settle/unreadable-payloads.js";
 import { hashOf, placesOf, tooLate } from "./enqueue-parts.js";
 import { wakeForOne } from "./insert-job.js";
 import { HAS_ROUNDED_NUMBER, inJavaScriptForm } from "./payload-numbers.js";

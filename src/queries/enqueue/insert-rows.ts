@@ -1,6 +1,5 @@
 import { insertSql, type Shape, type Source } from "../../row/insert.js";
-import { BLOCKED } from "../../row/states.js";
-import { DEBOUNCED } from "../operate/outdated-jobs.js";
+import { BLOCKED, DEBOUNCED } from "../../row/states.js";
 import { blockersOf } from "../ordering/ordering.js";
 import { hashOf, placesOf } from "./enqueue-parts.js";
 import { replacedPart, waitingPart } from "./replace-waiting.js";

@@ -1,5 +1,5 @@
 import { type Shape } from "../../row/insert.js";
-import { BLOCKED } from "../../row/states.js";
+import { hasStatus, isDue, isUnblocked } from "../../row/states.js";
 import { debounceTo, lineCheckedAt } from "../../row/transitions.js";
 import { firstOf, HAS_OLD_SNAPSHOT, lastWaitingOf } from "../ordering/ordering.js";
 
@@ -27,7 +27,7 @@ export const waitingPart = (condition = ""): string => `
     cross join lateral (
       select id from {jobs}
       where id = coalesce((${lastWaitingOf(queue, key)}), (${firstOf(queue, key, 0)}))
-        and name = given.name and status = 'queued' and lease_version = 0
+        and name = given.name and ${hasStatus("queued")} and lease_version = 0
       for no key update skip locked
     ) as job
     -- Only the first job of a key in this batch may replace the waiting job. The others come after
@@ -52,7 +52,7 @@ export function replacedPart(
   const due = `case
       -- A job that is due keeps its place. Otherwise, enqueues that never pause would put it off
       -- for ever.
-      when job.blockers <> ${BLOCKED} and available_at <= statement_timestamp() and job.priority = waiting.priority then available_at
+      when ${isUnblocked("job.")} and ${isDue()} and job.priority = waiting.priority then available_at
       -- Never before now: workers have moved their scan positions past that.
       else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp()))
     end`;

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { hasEnded, hasOutcome } from "../../row/states.js";
 import { JOB_OUTCOMES, type JobOutcome } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { instant, instantOrNull } from "../operate/stored-job.js";
@@ -67,7 +68,7 @@ const LATEST = "order by finished_at desc, id desc limit $limit::int + 1";
 
 const latestOf = (table: string, own: string, conditions: readonly string[]): string => `(
   select id, name, queue, idempotency_key, ordering_key, outcome, attempts, created_at, started_at, finished_at, ${own}
-  from ${table} where ${["finished_at is not null", ...conditions].join(" and ")} ${LATEST}
+  from ${table} where ${[hasEnded(), ...conditions].join(" and ")} ${LATEST}
 )`;
 
 /** One statement reads both tables, so a job that moves meanwhile is seen once. Each part follows an index. */
@@ -75,7 +76,7 @@ function textOf(alternatives: readonly (readonly string[])[]): string {
   const parts = alternatives.flatMap((conditions) => [
     latestOf("{journal}", "coalesce(reused_id, id) as job_id, worker", conditions.map(inJournal)),
     ...JOB_OUTCOMES.map((outcome) =>
-      latestOf("{jobs}", "id, locked_by", [`outcome = '${outcome}'`, ...conditions]),
+      latestOf("{jobs}", "id, locked_by", [hasOutcome(outcome), ...conditions]),
     ),
   ]);
   return `

@@ -1,4 +1,4 @@
-import { isHolder } from "../../row/states.js";
+import { hasStatus, isHolder, isOpen } from "../../row/states.js";
 import { TO_CANCELLED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
@@ -27,11 +27,11 @@ export type CancelAnswer = "cancelled" | "requested" | "ended" | "busy" | "missi
 /** Has workers search for the jobs that have waited for these. Several steps may wait for one job, and its row names only one. */
 const tellOfChildren = `(
   select count(pg_notify('{channel}', '${CHILD_CANCELLED}')) from (select from {workers} where ${IS_ALIVE} limit 1) as worker
-  where exists (select from changed where status = 'cancelled' and parent_id is not null)
+  where exists (select from changed where ${hasStatus("cancelled")} and parent_id is not null)
 )`;
 
 const text = `
-  with ${lockedItems(`(finished_at is null or ${isHolder()})`)},
+  with ${lockedItems(`(${isOpen()} or ${isHolder()})`)},
   changed as (
     update {jobs} as job
     set ${TO_CANCELLED}
@@ -39,15 +39,15 @@ const text = `
     returning id, status, queue, name, ordering_key, parent_id
   )
   select item.id::text as id, coalesce(
-    case when ${isChanged("status = 'cancelled'")} then 'cancelled' when ${isChanged("status = 'running'")} then 'requested' end,
-    (select case when finished_at is null or ${isHolder()} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
+    case when ${isChanged(hasStatus("cancelled"))} then 'cancelled' when ${isChanged(hasStatus("running"))} then 'requested' end,
+    (select case when ${isOpen()} or ${isHolder()} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
     'missing'
-  ) as answer, ${wakeForKeysOf("select * from changed where status = 'cancelled'")} as woken,
-    ${tellOfChildren} as told, ${tellOfCancels("select distinct name from changed where status = 'cancelled'")} as told_of_cancels,
+  ) as answer, ${wakeForKeysOf(`select * from changed where ${hasStatus("cancelled")}`)} as woken,
+    ${tellOfChildren} as told, ${tellOfCancels(`select distinct name from changed where ${hasStatus("cancelled")}`)} as told_of_cancels,
     ${ownTransaction},
     -- Once, not in each row.
     case when item.id = (select min(id) from item) then (
-      select string_agg(distinct parent_id::text, ',') from changed where status = 'cancelled'
+      select string_agg(distinct parent_id::text, ',') from changed where ${hasStatus("cancelled")}
     ) end as parents
   from item`;
 

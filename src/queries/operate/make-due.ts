@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { isDueLater } from "../../row/states.js";
+import { hasStatus, isDueLater, isOpen } from "../../row/states.js";
 import { dueAt } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList } from "../list-literals.js";
@@ -11,7 +11,7 @@ const text = `
     -- The version must be the same: a job that was claimed since may have been snoozed.
     join unnest($ids::text::bigint[], $versions::text::int[]) with ordinality as given (id, version, place)
       on job.id = given.id and job.lease_version = given.version
-    where finished_at is null and status = 'queued' and ${isDueLater()}
+    where ${isOpen()} and ${hasStatus("queued")} and ${isDueLater()}
     for no key update of job skip locked
   )
   update {jobs} as job

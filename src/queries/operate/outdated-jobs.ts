@@ -1,15 +1,10 @@
+import { hasEnded, hasOutcome, isDebounced } from "../../row/states.js";
 import { headLock } from "../ordering/ordering.js";
 
 /**
  * Requeueing a debounced job can do harm: it holds data that was the latest when it was enqueued.
  * If it ran again after a later job of its ordering key, it would bring the old data back.
  */
-
-/**
- * The input hash of a debounced job, which marks its row. The job has no idempotency key, so it
- * needs no real hash.
- */
-export const DEBOUNCED = "''::bytea";
 
 /** How many of the latest jobs are checked for gaps in their ids. */
 const LATEST = 1_000;
@@ -49,7 +44,7 @@ export const outdatedParts = (readsJournal: boolean): string => `
     select id, queue, name, ordering_key, finished_at, ${headLock("queue", "ordering_key")} as is_held
     from {jobs}
     where id = any(array(select job_id from item where job_id is not null)) and ordering_key is not null
-      and (input_hash = ${DEBOUNCED} or name = any($debounced::text::text[]))
+      and (${isDebounced()} or name = any($debounced::text::text[]))
   ),
   later as materialized (
     select queue, ordering_key, max(id) as id from ${knownJobs(readsJournal)} as known
@@ -71,7 +66,7 @@ export const outdatedParts = (readsJournal: boolean): string => `
   kept as materialized (
     select name, (
       select finished_at from ${knownJobs(readsJournal)} as done
-      where outcome = 'done' and finished_at is not null and done.name = named.name
+      where ${hasOutcome("done")} and ${hasEnded()} and done.name = named.name
       order by finished_at limit 1
     ) as since
     from (select distinct name from debounced) as named

@@ -1,6 +1,6 @@
 import type { Executor, Value } from "../../drizzle/executor.js";
 import { mayRead } from "../../row/installed.js";
-import { isDue } from "../../row/states.js";
+import { hasEnded, hasEndedBadly, isDue, isOpen } from "../../row/states.js";
 import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
@@ -132,7 +132,7 @@ const places = `
   ),
   overtaking as materialized (
     select ordered.id, head.id as head_id, head.is_due, (
-      select id from {jobs} where id = head.id and finished_at is null and started_at is null limit 1
+      select id from {jobs} where id = head.id and ${isOpen()} and started_at is null limit 1
       for no key update skip locked
     ) is not null as is_locked
     from ordered cross join lateral (
@@ -189,7 +189,7 @@ const jobChanges = `
     set ${block("id in (select id from overtaken)")},
       ${dueAt("statement_timestamp()", "null", `id in (${idsOf("'wake'")})`)},
       parent_id = case when id in (${idsOf("'keep'")}) then ${newParent} else parent_id end
-    where finished_at is null and id = any(array(
+    where ${isOpen()} and id = any(array(
       select id from overtaken union ${idsOf("'wake', 'keep'")} except ${idsOf("'replace'")}
     ))
     returning queue, name
@@ -247,7 +247,7 @@ const changedLines = `
   ) as changed group by queue, name`;
 
 const text = (readsJournal: boolean): string => `
-  with ${lockedItems("finished_at is not null and outcome in ('failed', 'cancelled')")},
+  with ${lockedItems(`${hasEnded()} and ${hasEndedBadly()}`)},
   ${outdatedParts(readsJournal)},
   sources as materialized (
     select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint)

@@ -1,3 +1,4 @@
+import { hasEnded, hasStatus, isOpen, isUnblocked } from "../../row/states.js";
 import { dueAt } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
@@ -37,7 +38,7 @@ const waiting = `
   )`;
 
 const text = `
-  with ${lockedItems("finished_at is null and status = 'queued'")},
+  with ${lockedItems(`${isOpen()} and ${hasStatus("queued")}`)},
   chosen as materialized (select job_id as id from item where job_id is not null),
   ${waiting},
   woken_up as (${sleepsEnded("select id from chosen")}),
@@ -50,8 +51,8 @@ const text = `
   )
   select item.id::text as id, coalesce(
     case when item.id in (select id from waiting) then 'waits' end,
-    case when ${isChanged("blockers = 0")} then 'due' when ${isChanged("blockers <> 0")} then 'blocked' end,
-    (select case when finished_at is not null then 'ended' when status = 'running' then 'running' else 'busy' end
+    case when ${isChanged(isUnblocked())} then 'due' when ${isChanged(`not ${isUnblocked()}`)} then 'blocked' end,
+    (select case when ${hasEnded()} then 'ended' when ${hasStatus("running")} then 'running' else 'busy' end
       from {jobs} where id = item.id limit 1),
     'missing'
   ) as answer, ${wakeFor("select queue, name, count(*) as jobs from changed group by queue, name")} as woken,

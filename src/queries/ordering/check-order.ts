@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { BLOCKED } from "../../row/states.js";
+import { BLOCKED, hasStatus } from "../../row/states.js";
 import { block, TO_QUEUED } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, fenceOfList, listValues } from "../fence.js";
@@ -40,11 +40,11 @@ const text = `
     set ${TO_QUEUED}, ${block()},
       attempts = attempts - 1, started_at = case when attempts > 1 then started_at end
     where id = any(array(select id from checked where not may_start))
-      and status = 'running' and ${isClaimed}
+      and ${hasStatus("running")} and ${isClaimed}
     returning id, status
   )
   select id, 'starts' as verdict from checked where may_start
-  union all select id, status from put_back where status = 'cancelled'`;
+  union all select id, status from put_back where ${hasStatus("cancelled")}`;
 
 /** The ids of the jobs that may start, and of those that have ended since somebody has asked to cancel them. */
 export interface CheckedOrder {

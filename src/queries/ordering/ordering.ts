@@ -1,4 +1,4 @@
-import { BLOCKED } from "../../row/states.js";
+import { BLOCKED, isBlocked, isReady } from "../../row/states.js";
 
 /**
  * Jobs of one queue that share an ordering key run one after the other.
@@ -69,12 +69,12 @@ export const firstOf = (
  */
 export const lastWaitingOf = (queue: string, key: string): string => `
   select id from {jobs}
-  where finished_at is null and blockers = ${BLOCKED} and queue = ${queue} and ordering_key >= ${key} and ordering_key <= ${key}
+  where ${isBlocked()} and queue = ${queue} and ordering_key >= ${key} and ordering_key <= ${key}
   order by ordering_key desc, id desc limit 1`;
 
 /** SQL for all open jobs of a key: its head, or the blocked jobs. Ask for them in the order of the index, as above. */
 export const openOf = (queue: string, key: string, blockers: 0 | typeof BLOCKED): string => `{jobs}
-  where finished_at is null and blockers = ${blockers} and ordering_key is not null
+  where ${blockers === BLOCKED ? isBlocked() : isReady()} and ordering_key is not null
     and (queue, ordering_key) >= (${queue}, ${key}) and (queue, ordering_key) <= (${queue}, ${key})`;
 
 /**

@@ -1,5 +1,5 @@
 import type { Executor, Row, Value } from "../../drizzle/executor.js";
-import { BLOCKED } from "../../row/states.js";
+import { BLOCKED, hasNoLease, isBlocked, isDue, isReady } from "../../row/states.js";
 import { unblock } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type ClaimPair, pairValues, requestedPairs } from "../claim/claim-request.js";
@@ -56,9 +56,9 @@ const places = `
   places as materialized (
     select place.queue, place.priority, place.is_served, (
       select available_at from {jobs} as job
-      where job.queue = place.queue and job.priority = place.priority and finished_at is null and blockers = 0
-        and (available_at, id) > (place.position_at, place.position_id) and available_at <= statement_timestamp()
-        and lease_until is null
+      where job.queue = place.queue and job.priority = place.priority and ${isReady()}
+        and (available_at, id) > (place.position_at, place.position_id) and ${isDue()}
+        and ${hasNoLease()}
       order by available_at, id offset $in_front::int limit 1
     ) as due_at
     from (
@@ -117,7 +117,7 @@ const unblockParts = (hasRules: boolean): string => `
       -- The conditions on the key matter too: with stale statistics, the plan would search the
       -- whole index of blocked jobs for their ids.
       select id, priority, name from {jobs}
-      where queue = next.queue and ordering_key = next.key and finished_at is null and blockers = ${BLOCKED} and id = next.id
+      where queue = next.queue and ordering_key = next.key and ${isBlocked()} and id = next.id
         and ${headLock("next.queue", "next.key")}
       for no key update skip locked
     ) as job on true
@@ -151,7 +151,7 @@ const ofKeys = (hasRules: boolean): string => `
 
 const waitingAfter = (queue: string, key: string): string => `
   select queue, ordering_key as key from {jobs}
-  where finished_at is null and blockers = ${BLOCKED} and (queue, ordering_key) > (${queue}, ${key})
+  where ${isBlocked()} and (queue, ordering_key) > (${queue}, ${key})
   order by queue, ordering_key limit 1`;
 
 /**

@@ -1,3 +1,4 @@
+import { keepsProgress } from "../../row/states.js";
 import type { Progress } from "../../tables/progress.js";
 
 /**
@@ -5,11 +6,10 @@ import type { Progress } from "../../tables/progress.js";
  *
  * No claim and no retry clears the column, so that jobs without progress cost nothing. Instead, what
  * an earlier attempt has reported does not count once the next one has begun. A durable function goes on
- * where it was, so its progress stays until the next report. The mark for that is in the value, since a role that
- * follows progress may not read steps.
+ * where it was, so its progress stays until the next report.
  */
 export const presentProgress = `
-  case when started_at is not null and (progress -> 'run' = to_jsonb(lease_version) or progress -> 'isDurable' = 'true') then progress end`;
+  case when started_at is not null and (progress -> 'run' = to_jsonb(lease_version) or ${keepsProgress()}) then progress end`;
 
 /** Reads the stored JSON, which may have been written by hand. */
 export function readProgress(json: unknown): Progress | null {

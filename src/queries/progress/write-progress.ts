@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen } from "../../row/states.js";
 import type { StoredProgress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, fenceOfList, listValues } from "../fence.js";
@@ -10,7 +11,7 @@ export interface ReportedProgress extends Attempt {
   readonly progress: StoredProgress;
 }
 
-const isReported = `id = any($report_ids::text::bigint[]) and finished_at is null and ${fenceOfList("report")}`;
+const isReported = `id = any($report_ids::text::bigint[]) and ${isOpen()} and ${fenceOfList("report")}`;
 
 const text = `
   with reported as materialized (select $reports::text::jsonb as by_id),

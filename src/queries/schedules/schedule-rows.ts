@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList, textList } from "../list-literals.js";
 import { lowered } from "../server/limit-transaction.js";
@@ -52,7 +53,7 @@ const noteText = `
   where schedule.name = free.name`;
 
 const lockText = `
-  select exists (select from {jobs} where id = schedule.last_job_id and finished_at is null) as unfinished,
+  select exists (select from {jobs} where id = schedule.last_job_id and ${isOpen()}) as unfinished,
     -- The database's clock decides, not the scheduler's.
     ${inMs("statement_timestamp()")} as now,
     -- An enqueue may wait for another transaction with the same idempotency key. Meanwhile the

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList, textList } from "../list-literals.js";
 import { lowered } from "../server/limit-transaction.js";
@@ -54,7 +55,7 @@ const takeText = `
     'settings', settings, 'payload', payload, 'errors', errors,
     'lastDueMs', ${inMs(whole("last_due_at"))}::bigint,
     'nextDueMs', ${inMs(whole("next_due_at"))}::bigint,
-    'isUnfinished', coalesce((select finished_at is null from {jobs} where id = due.last_job_id), false),
+    'isUnfinished', coalesce((select ${isOpen()} from {jobs} where id = due.last_job_id), false),
     'nowMs', ${inMs("statement_timestamp()")}::bigint
   )::text as schedule, ${lowered("lock_timeout", "$wait_ms")} as waits
   from due order by next_due_at`;

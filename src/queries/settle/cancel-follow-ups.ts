@@ -1,5 +1,6 @@
 import type { Executor, Row } from "../../drizzle/executor.js";
 import { mayRead } from "../../row/installed.js";
+import { hasOutcome } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { composer } from "../compose.js";
 import { IS_ALIVE, type NewJob } from "../enqueue/enqueue-parts.js";
@@ -53,7 +54,7 @@ const isRenewedWithin = (days: number, name: string): string =>
  * are compared since a requeue of 0.2.0 does not clear `followed_up_at`.
  */
 export const lacksFollowUp = (job: string): string =>
-  `${job}.outcome = 'cancelled' and (${job}.followed_up_at is null or ${job}.followed_up_at < ${job}.cancel_requested_at)`;
+  `${hasOutcome("cancelled", `${job}.`)} and (${job}.followed_up_at is null or ${job}.followed_up_at < ${job}.cancel_requested_at)`;
 
 /**
  * SQL for whether the follow-up of `job` is still to be enqueued.

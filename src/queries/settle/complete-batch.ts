@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
@@ -33,8 +34,8 @@ const textOf = (isFull: boolean): string => `
     update {jobs} as job
     set ${toDone()}
       ${isFull ? stored : ""}
-    where ${IN_BATCH} and status = 'running'
-      and lease_until > statement_timestamp()
+    where ${IN_BATCH} and ${hasStatus("running")}
+      and ${hasLiveLease()}
     returning id${isFull ? ", name, idempotency_key, input_hash, result" : ""}
   )
   ${isFull ? `, recorded as (${recordProcessedKeys("completed")})` : ""}

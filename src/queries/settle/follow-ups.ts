@@ -1,4 +1,5 @@
 import { fieldsOf, type Shape, shapeOfJobs } from "../../row/insert.js";
+import { hasStatus } from "../../row/states.js";
 import { milliseconds, type NewJob } from "../enqueue/enqueue-parts.js";
 import { insertRowsParts } from "../enqueue/insert-rows.js";
 import type { Said } from "../said.js";
@@ -45,7 +46,7 @@ function followUpRows(settled: readonly string[], shape: Shape, end: End): strin
       ${milliseconds(read("maxDelayMs", "float8"))} as max_delay
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job
-      from (${settled.map((part) => `select id, status from ${part}`).join(" union all ")}) as ended where status = '${end}'
+      from (${settled.map((part) => `select id, status from ${part}`).join(" union all ")}) as ended where ${hasStatus(end)}
     ) as ${end}
     where job is not null`;
   if (!shape.includes("debounced")) return rows;

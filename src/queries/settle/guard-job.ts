@@ -1,5 +1,6 @@
 import type { Executor, Statement } from "../../drizzle/executor.js";
 import { serverMessage } from "../../drizzle/sql-errors.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../tables/progress.js";
 import type { TableNames } from "../../tables/table-names.js";
@@ -40,8 +41,8 @@ export interface Guard {
 const completeWith = (values: string): string => `
   update {jobs} as job
   set ${toDone()}${values}
-  where id = $id::bigint and ${FENCE} and status = 'running'
-    and lease_until > statement_timestamp()`;
+  where id = $id::bigint and ${FENCE} and ${hasStatus("running")}
+    and ${hasLiveLease()}`;
 const complete = completeWith(
   ", result = coalesce($result::text::jsonb, result), progress = coalesce($progress::text::jsonb, progress)",
 );

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, fenceOfList, listValues } from "../fence.js";
 import { readIntegers } from "../list-literals.js";
@@ -10,8 +11,8 @@ export const IN_BATCH = `id = any((select $batch_ids::text::bigint[])::bigint[])
 const text = `
   with batch as materialized (
     select id from {jobs}
-    where ${IN_BATCH} and status = 'running'
-      and lease_until > statement_timestamp()
+    where ${IN_BATCH} and ${hasStatus("running")}
+      and ${hasLiveLease()}
     -- A renewal may have a row for a moment: that is waited for, or its job would be left out.
     order by id for no key update
   )

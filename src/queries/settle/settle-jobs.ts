@@ -1,4 +1,5 @@
 import type { Shape } from "../../row/insert.js";
+import { hasStatus } from "../../row/states.js";
 import {
   countExpiredLease,
   dueAt,
@@ -113,7 +114,7 @@ function guarded(way: SettleWay): string {
   ${way}_item as materialized (
     select ctid from only {jobs}
     where id = any($${way}_ids::text::bigint[]) and ${fenceOfList(way)}
-      and status = '${status}'
+      and ${hasStatus(status)}
     for ${strength} skip locked
   )`;
 }
@@ -235,9 +236,9 @@ export function settleParts(shape: SettleShape): string {
   if (ways.includes("end"))
     answers.push(`
       select id, 'cancelled' from end_job as job
-      where status = 'cancelled' and ${ownText("status")} <> 'cancelled'`);
+      where ${hasStatus("cancelled")} and ${ownText("status")} <> 'cancelled'`);
   for (const way of ways.filter((way) => way === "leave" || way === "wait" || way === "restart"))
-    answers.push(`select id, status from ${way}_job where status <> 'queued'`);
+    answers.push(`select id, status from ${way}_job where not ${hasStatus("queued")}`);
   const failing = ways.filter(mayFail).map((way) => `${way}_job`);
   if (followUps) parts.push(followUpParts(failing, followUps));
   const wake = wakeForSettled(ways.includes("leave"), followUps !== undefined);

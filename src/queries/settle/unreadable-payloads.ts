@@ -1,3 +1,4 @@
+import { hasStatus, isFromSql } from "../../row/states.js";
 import { dueAt, endAttempt, unlessCancelled } from "../../row/transitions.js";
 import type { DuePiece } from "../next-due.js";
 import { attemptFacts } from "./bounded-history.js";
@@ -14,16 +15,6 @@ import { attemptFacts } from "./bounded-history.js";
 export const UNREADABLE_FOR_MS = 86_400_000;
 /** For so long a worker stays away from a job that it has tried, unless somebody changes the job. */
 export const STAYS_AWAY_MS = 300_000;
-
-/** The `payload_version` of a job from SQL. No version of the app has accepted its payload, so it waits for none. */
-export const NEVER_CHECKED = 0;
-
-/**
- * Whether the payload of the row at hand is still the one from SQL. A debounced enqueue that replaces
- * it cannot change `payload_version`, which the role of an app may not write. It sets `trace_context`
- * instead, without a tracer to JSON's null.
- */
-const isUnchecked = `payload_version = ${NEVER_CHECKED} and trace_context is null`;
 
 const entry = "(error_history -> -1)";
 
@@ -52,7 +43,7 @@ export const notJustTried = (
 
 /** Queued again, unless the payload came from SQL or the time is over. */
 const status = `
-  case when ${isUnchecked} then 'failed'
+  case when ${isFromSql()} then 'failed'
     when ${unreadableSince} <= statement_timestamp() - interval '${UNREADABLE_FOR_MS} milliseconds' then 'failed'
     else 'queued' end`;
 
@@ -84,7 +75,7 @@ export const leftToOthers = (history: string, error: string, errorLine: string):
  */
 export const newlyLeft = (part: string): string => `
   select queue, name, 10000 as jobs from ${part}
-  where status = 'queued' and ${unreadableBy} = 1 group by queue, name`;
+  where ${hasStatus("queued")} and ${unreadableBy} = 1 group by queue, name`;
 
 /** A worker leaves a job that was unreadable to other workers for so many milliseconds. */
 export const unreadableDue = (staysAwayMs: number): DuePiece => ({

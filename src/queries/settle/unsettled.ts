@@ -1,3 +1,4 @@
+import { hasStatus } from "../../row/states.js";
 import { fenceOfList } from "../fence.js";
 import type { Said } from "../said.js";
 
@@ -30,7 +31,7 @@ const alreadyEnded: Readonly<Record<SettleWay, string>> = {
   restart: "case job.status when 'cancelled' then 'was_cancelled' else 'settled' end",
   leave:
     "case job.status when 'cancelled' then 'was_cancelled' when 'failed' then 'failed' else 'settled' end",
-  end: "case when job.status = 'cancelled' then 'was_cancelled' else 'settled' end",
+  end: `case when ${hasStatus("cancelled", "job.")} then 'was_cancelled' else 'settled' end`,
 };
 
 /** Tells which items of one way were not settled, and why. */
@@ -39,7 +40,7 @@ export const unsettled = (way: SettleWay): string => `
     select case
       -- Null after a requeue, which has cleared started_at of an attempt that had ended.
       when not is_own then 'lost'
-      when job.status <> 'running' then ${alreadyEnded[way]}
+      when not ${hasStatus("running", "job.")} then ${alreadyEnded[way]}
       when is_own then 'busy'
       else 'lost'
     end from (select status, ${fenceOfList(way)} as is_own from {jobs} where id = item.id) as job

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen } from "../../row/states.js";
 import type { StepChildren } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
@@ -24,14 +25,14 @@ const text = `
   disowned as (
     update {jobs} set parent_id = null where id = any(array(
       select id from {jobs}
-      where parent_id = $id::bigint and finished_at is null
+      where parent_id = $id::bigint and ${isOpen()}
         and id not in (select unnest(($children::text::jsonb ->> 'ids')::bigint[]))
       for no key update skip locked
     ))
   ),
   found as materialized (
     select job.id from unnest($earlier::text::bigint[]) as known(id) cross join lateral (
-      select id from {jobs} where id = known.id and finished_at is null
+      select id from {jobs} where id = known.id and ${isOpen()}
         -- A step that has ended, or is forgotten, waits no more.
         and (select id from {steps} where id = parent_id and ended_at is null limit 1) is null
       limit 1

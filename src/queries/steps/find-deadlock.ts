@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { BLOCKED } from "../../row/states.js";
+import { isOpen, isUnblocked } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
@@ -25,12 +25,12 @@ const text = (children: string): string => `
     union
     select awaited.name, next.id from awaited
     cross join lateral (
-      select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1
+      select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and ${isOpen()} limit 1
     ) as job
     cross join lateral (
       select id from (${awaitedChildren("job.id")}) as child
       union all
-      select id from (${firstOf("job.queue", "job.ordering_key", 0)}) as head where job.blockers = ${BLOCKED}
+      select id from (${firstOf("job.queue", "job.ordering_key", 0)}) as head where not ${isUnblocked("job.")}
     ) as next
     where awaited.id <> $id::bigint
   )

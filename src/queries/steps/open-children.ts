@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { integerList, readIntegers } from "../list-literals.js";
 import { withoutJit } from "../operate/without-jit.js";
@@ -8,7 +9,7 @@ import { isOwnStep } from "./left-over.js";
 
 /** SQL for the jobs that a step has enqueued and that have not ended, by their index. */
 export const openChildrenOf = (step: string): string => `
-  select id from {jobs} as child where child.parent_id = ${step}.id and finished_at is null`;
+  select id from {jobs} as child where child.parent_id = ${step}.id and ${isOpen()}`;
 
 /** SQL for one of them: children mostly end in their order, so the first look from behind finds one. */
 export const openChildOf = (step: string): string =>
@@ -18,7 +19,7 @@ export const openChildOf = (step: string): string =>
 export const openJobsOf = (step: string): string => `
   select open.id, open.status from ${listedChildren(step)}
   cross join lateral (
-    select id, status from {jobs} where ${isListedChild(step)} and finished_at is null limit 1
+    select id, status from {jobs} where ${isListedChild(step)} and ${isOpen()} limit 1
   ) as open`;
 
 const text = `

@@ -1,4 +1,4 @@
-import { NEVER } from "../../row/states.js";
+import { hasStatus, isDueLater, NEVER } from "../../row/states.js";
 
 /** A job that ends its run to wait is due when the first of its open waits is over. That wait also gives its `waits_for`. */
 
@@ -24,7 +24,7 @@ export const firstWaitIsFor = (job: string): string =>
  * attempt, or was snoozed, has a time of its own.
  */
 export const isQueuedForWaits = (job: string): string => `
-  ${job}.status = 'queued' and ${job}.available_at > statement_timestamp()
+  ${hasStatus("queued", `${job}.`)} and ${isDueLater(`${job}.`)}
     and ${job}.available_at in (${NEVER}, ${firstWaitEnds(job)})`;
 
 /** SQL that ends the sleeps and pauses of jobs that do not run. The jobs still have to be made due. */

@@ -1,6 +1,6 @@
 import type { Executor, Row } from "../../drizzle/executor.js";
 import { mayRead } from "../../row/installed.js";
-import { isHolder } from "../../row/states.js";
+import { hasLiveLease, hasOutcome, hasStatus, isHolder } from "../../row/states.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { StoredError } from "../../tables/stored-error.js";
@@ -100,14 +100,14 @@ const IS_REPLACED = `(
 )`;
 
 /** Whether the journal says that the job `listed` was done. A processed key needs no look: a new step would find it. */
-const isJournaled = `(select outcome = 'done' from {journal} where id = listed.id limit 1)`;
+const isJournaled = `(select ${hasOutcome("done")} from {journal} where id = listed.id limit 1)`;
 
 /** The children of `step`. Its value tells of those that were done and are pruned. */
 const children = (readsJournal: boolean): string => `
   select json_build_object(
     'name', step.children ->> 'name',
     'ids', coalesce(json_agg(listed.id) filter (where ${IS_OVER} or $anew::boolean and (
-      status <> 'done' or listed.key is null and (
+      not ${hasStatus("done")} or listed.key is null and (
         select id from {steps} where job_id = child.id and kind = 'jobs' limit 1
       ) is not null
     )), '[]'),
@@ -215,13 +215,13 @@ const text = (readsJournal: boolean): string => `
     select found.* from unnest($ids::text::bigint[]) as given(id) cross join lateral (
       select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, ordering_key,
         ${IS_REPLACED} as is_replaced, (${isHolder()}) is true as is_holder,
-        status = 'cancelled' and (${lacksFollowUp("listed")}) is not true as is_followed_up,
-        case when status = 'failed' then error_history -> -1 end as error
+        ${hasStatus("cancelled")} and (${lacksFollowUp("listed")}) is not true as is_followed_up,
+        case when ${hasStatus("failed")} then error_history -> -1 end as error
       from {jobs} as listed where id = given.id limit 1
     ) as found
   ), ${parents}
   select coalesce(json_agg(json_build_object(
-    'id', id, 'name', name, 'status', status, 'version', version, 'isHeld', (lease_until > statement_timestamp()) is true,
+    'id', id, 'name', name, 'status', status, 'version', version, 'isHeld', (${hasLiveLease()}) is true,
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
     'isFollowedUp', is_followed_up, 'isHolder', is_holder, 'parentStepId', parent_id, 'waits', (${waits(readsJournal)}),
     'error', case when error is not null then

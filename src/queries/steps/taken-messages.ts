@@ -1,3 +1,5 @@
+import { hasStatus } from "../../row/states.js";
+
 /**
  * Invariant: a job hears each message once, however often it restarts (ADR 0045).
  *
@@ -65,7 +67,7 @@ const earlier = `
     left join lateral (
       select started_at, value from {steps} where job_id = job.id and kind = 'start' limit 1
     ) as start on true
-    where job.status = 'queued'
+    where ${hasStatus("queued", "job.")}
   )`;
 
 /** The entries that have ids, from earlier rounds or from this one. */

@@ -1,4 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
+import { isOpen } from "../../row/states.js";
 import { WAKE } from "../../row/transitions.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { wakeFor } from "../enqueue/enqueue-parts.js";
@@ -24,7 +25,7 @@ export const CHILD_CANCELLED = "children";
  */
 export const wakeJobs = (jobIds: string): string => `
   sleeping as materialized (
-    select id from {jobs} where id = any(array(${jobIds})) and finished_at is null
+    select id from {jobs} where id = any(array(${jobIds})) and ${isOpen()}
     -- A transaction of the app may hold a row for long: the others must not wait for it.
     for no key update skip locked
   ),
@@ -38,7 +39,7 @@ export const wakeJobs = (jobIds: string): string => `
 /** Whether `wakeJobs` has left out this job. */
 export const isLeftOut = (jobId: string): string => `(
   ${jobId} not in (select id from sleeping)
-  and (select id from {jobs} where id = ${jobId} and finished_at is null limit 1) is not null
+  and (select id from {jobs} where id = ${jobId} and ${isOpen()} limit 1) is not null
 )`;
 
 /** The number of jobs that were woken; workers that wait are told of them. */

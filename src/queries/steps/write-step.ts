@@ -1,4 +1,5 @@
 import type { Executor, Row, Value } from "../../drizzle/executor.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
 import type { StepKind } from "../../tables/step-kinds.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../fence.js";
@@ -48,8 +49,8 @@ export interface WriteHints {
 
 const held = (columns: string): string => `
     select ${columns}, cancel_requested_at is not null as is_cancelled from {jobs}
-    where id = $id::bigint and ${FENCE} and status = 'running'
-      and lease_until > statement_timestamp()
+    where id = $id::bigint and ${FENCE} and ${hasStatus("running")}
+      and ${hasLiveLease()}
     for no key update`;
 
 /**
