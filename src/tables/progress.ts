@@ -12,4 +12,6 @@ export interface Progress {
 export interface StoredProgress extends Progress {
   /** The lease version of the attempt that has reported it. */
   readonly run: number;
+  /** True if a durable function has reported it. Then it also counts in later runs, until the next report. */
+  readonly isDurable?: true;
 }

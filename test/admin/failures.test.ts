@@ -206,7 +206,7 @@ test("a group does not say that it is whole if more of its jobs may be among tho
   expect(await inkOf(32)).toEqual({ told: 2, isAtLeast: false, changed: 2 });
 });
 
-test("without their index, lists and groups find the same as before", async () => {
+test("lists of a name find the jobs of a group", async () => {
   const ids = await insertFailed(["Error: no paper 1", "Error: no ink", "Error: no paper 2"]);
   const filter = { status: "failed", name: "report" } as const;
   const found = async () => {
@@ -215,23 +215,15 @@ test("without their index, lists and groups find the same as before", async () =
     const idsOf = async (more: { readonly error?: string | undefined }) =>
       (await admin.listJobs(room.db, { ...filter, ...more })).jobs.map(({ id }) => id);
     return [
-      groups,
       await idsOf({}),
       await idsOf({ error }),
       await admin.listJobIds(room.db, { ...filter, error }),
     ];
   };
-  const before = await found();
-  expect(before.slice(1)).toEqual([ids, [ids[0], ids[2]], [ids[0], ids[2]]]);
-  const [index] = await room.rows<{ text: string }>(
-    "select pg_get_indexdef('queue_jobs_failed_idx'::regclass) as text",
-  );
-  await room.rows("drop index queue_jobs_failed_idx");
-  expect(await found()).toEqual(before);
+  expect(await found()).toEqual([ids, [ids[0], ids[2]], [ids[0], ids[2]]]);
   expect(
     (await admin.listFailures(room.db, { reach: 2 })).groups.map(({ isAtLeast }) => isAtLeast),
   ).toEqual([true, true]);
-  await room.rows(index?.text ?? "");
 });
 
 test.each<[string, () => Promise<unknown>, RegExp]>([

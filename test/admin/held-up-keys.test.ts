@@ -61,7 +61,7 @@ test("leaves out keys whose first job is due, has just begun, or that nobody wai
 });
 
 test("a job in a step holds up its key until that time", async () => {
-  await insertKey("step", "available_at = now() + interval '876576 hours' + interval '3 days'");
+  await insertKey("step", "available_at = now() + interval '3 days'");
   const [key] = await admin.listHeldUpKeys(room.db);
   const days = (Number(key?.head.availableAt) - Date.now()) / 86_400_000;
   expect(days).toBeGreaterThan(2.9);

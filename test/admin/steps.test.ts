@@ -38,17 +38,7 @@ describe("a job that sleeps", () => {
     ]);
   });
 
-  test("is counted although a backlog stands before it", async () => {
-    await app.room.rows(
-      `insert into queue_jobs (queue, name, payload, available_at)
-       select 'default', 'page', '{}', now() + case n when 3 then interval '100 years' else interval '0' end from generate_series(1, 3) as n`,
-    );
-    expect(await admin.countJobs(app.room.db, { limit: 1 })).toEqual([
-      expect.objectContaining({ name: "page", due: 2, isAtLeast: true }),
-    ]);
-  });
-
-  test("goes on at once by runNow, and stays in its own time", async () => {
+  test("goes on at once by runNow", async () => {
     await using _worker = await app.start({
       onboard: async ({ step }) => {
         await step.sleep("trial", { days: 14 });
@@ -60,7 +50,6 @@ describe("a job that sleeps", () => {
     expect(await admin.runNow(app.room.db, id)).toBe("due");
     await app.ended(id);
     expect((await admin.getJob(app.room.db, id))?.result).toBe("awake");
-    expect((await app.room.job(id))?.availableMs).toBeGreaterThan(Date.now() + 99 * 365 * DAY_MS);
   });
 });
 

@@ -62,13 +62,12 @@ test("due jobs before a job are counted behind any number that are not due", asy
   const before = async (id = 0) =>
     (await admin.explainJob(room.db, id))?.[0]?.text.replace(/^.*; /, "");
   await insert(10_000, 4, "1 day");
-  await insert(10_000, 4, "876600 hours");
   const [first] = await insert(1, 5, "-2 minutes");
   expect(await before(first?.id)).toBe("it is the next of its queue.");
-  // In step time: one of a higher priority, one that is due earlier, and one that is due later.
-  await insert(1, 4, "876575 hours");
-  await insert(1, 5, "876575 hours");
-  await insert(1, 5, "876576 hours");
+  // One of a higher priority, one that is due earlier, and one that is due later.
+  await insert(1, 4, "-1 hour");
+  await insert(1, 5, "-1 hour");
+  await insert(1, 5, "0 hours");
   const [last] = await insert(1, 5, "-1 minute");
   expect(await before(last?.id)).toBe("due jobs of its queue before it: 3.");
   await insert(10_001, 3, "-1 minute");

@@ -164,8 +164,8 @@ describe("a job with steps", () => {
   const insertFamily = async (): Promise<number[]> => {
     const rows = await room.rows<{ id: number }>(
       `insert into queue_jobs (queue, name, payload, available_at)
-       values ('default', 'onboard', '{}', now() + interval '200 years'), ('default', 'page', '{}', now() + interval '100 years'),
-         ('default', 'page', '{}', now() + interval '100 years') returning id::int`,
+       values ('default', 'onboard', '{}', 'infinity'), ('default', 'page', '{}', now()),
+         ('default', 'page', '{}', now()) returning id::int`,
     );
     const [parent, ...children] = rows.map(({ id }) => id);
     await room.rows(

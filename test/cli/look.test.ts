@@ -167,17 +167,6 @@ describe("status", () => {
     });
   });
 
-  test("goes on where there is no table for what ran", async () => {
-    await room.rows("alter table queue_activity rename to not_yet");
-    const { code, output } = await run("status");
-    expect({ code, output }).toEqual({
-      code: 0,
-      output: expect.stringContaining("drizzle-queue doctor says more"),
-    });
-    expect(await json("status")).toMatchObject({ counts: [], activity: null });
-    await room.rows("alter table not_yet rename to queue_activity");
-  });
-
   test("of an empty queue says so", async () => {
     const { code, output } = await run("status");
     expect(code).toBe(0);

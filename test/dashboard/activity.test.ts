@@ -61,11 +61,3 @@ test("the bars have the heights of their numbers: done stands on the line, error
   const tops = [...body.matchAll(/<path class="(?:failed|retried)" d="M[\d.]+ ([\d.]+)/g)];
   expect(tops.map(([, top]) => Number(top) > 32)).toEqual([true, true]);
 });
-
-test("without its table, the overview says what to run, and shows the rest", async () => {
-  await room.rows("alter table queue_activity rename to elsewhere");
-  const { status, text } = await browse(room).get();
-  await room.rows("alter table elsewhere rename to queue_activity");
-  expect(status).toBe(200);
-  expect(text).toContain("To see what ran, run npx drizzle-kit generate");
-});

@@ -122,7 +122,7 @@ test("a job that runs names its worker, and one that waits its next attempt", as
 test("steps and what they wait for are part of it, in the order in which they have ended", async () => {
   const [id = 0] = await insert(
     `(queue, name, payload, created_at, available_at)
-     values ('default', 'report', '{}', '2026-01-01 08:00Z', now() + interval '876576 hours' + interval '1 day')`,
+     values ('default', 'report', '{}', '2026-01-01 08:00Z', now() + interval '1 day')`,
   );
   await room.rows(
     `insert into queue_steps (job_id, kind, name, position, started_at, ended_at, due_at, message, key) values
@@ -138,7 +138,7 @@ test("steps and what they wait for are part of it, in the order in which they ha
 
 test("of a thousand steps the latest hundred moments are shown", async () => {
   const [id = 0] = await insert(
-    "(queue, name, payload, available_at) values ('default', 'report', '{}', now() + interval '876576 hours')",
+    "(queue, name, payload, available_at) values ('default', 'report', '{}', now())",
   );
   await room.rows(
     `insert into queue_steps (job_id, kind, name, position, started_at, ended_at)

@@ -37,7 +37,7 @@ beforeAll(async () => {
     [HOSTILE, JSON.stringify({ [HOSTILE]: LONG })],
   );
   // So it is in step time, and waits for the message and the jobs.
-  await room.rows("update queue_jobs set available_at = now() + interval '200 years' where id = 1");
+  await room.rows("update queue_jobs set available_at = 'infinity' where id = 1");
   await room.rows(
     `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
      values (1, date_trunc('minute', now() - interval '5 minutes'), $1, $1, 7, 1, 2, '{7}', '{0, 7}')`,

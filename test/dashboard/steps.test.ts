@@ -14,7 +14,7 @@ async function insertFamily(children: number): Promise<{ parent: number; child: 
   const [row] = await room.rows<{ parent: number; child: number }>(
     `with parent as (
        insert into queue_jobs (queue, name, payload, available_at)
-       values ('default', 'report', '{}', now() + interval '200 years') returning id
+       values ('default', 'report', '{}', 'infinity') returning id
      ), step as (
        insert into queue_steps (job_id, kind, name, position, ended_at, value, has_failed, message, key)
        select id, 'step', 'customer', 1, now(), '{"secret":"marker"}'::jsonb, false, null, null from parent
@@ -23,7 +23,7 @@ async function insertFamily(children: number): Promise<{ parent: number; child: 
        insert into queue_steps (job_id, kind, name) select id, 'jobs', 'letters' from parent returning id
      ), child as (
        insert into queue_jobs (queue, name, payload, available_at, parent_id)
-       select 'mails', 'mail', '{}', now() + interval '100 years', id from wait, generate_series(1, $1::int) returning id
+       select 'mails', 'mail', '{}', now(), id from wait, generate_series(1, $1::int) returning id
      )
      select parent.id::int as parent, (select min(id)::int from child) as child from parent`,
     [children],

@@ -147,7 +147,7 @@ describe("the roles of docs/schema.md", () => {
     const { rows } = await database.pool.query(`
       with parent as (
         insert into queue_jobs (queue, name, payload, lease_version, available_at)
-        values ('other', 'plain', '{}', 1, now() + interval '100 years') returning id
+        values ('other', 'plain', '{}', 1, 'infinity') returning id
       )
       insert into queue_steps (job_id, kind, name, children)
       select id, 'jobs', 'gone', '{"name": "plain", "count": 1, "ids": "{0}"}' from parent returning job_id::int`);
@@ -272,10 +272,10 @@ describe("the statements of docs/schema.md and docs/operating.md", () => {
     }
   });
 
-  test("a job with steps that holds up its ordering key is shown with the time that is meant", async () => {
+  test("a job that holds up its ordering key is shown with its due time", async () => {
     await database.pool.query(
       `insert into queue_jobs (queue, name, payload, ordering_key, blockers, available_at)
-       select 'held', 'plain', '{"n":1}', 'a', n, now() + interval '876576 hours' from generate_series(0, 1) as n`,
+       select 'held', 'plain', '{"n":1}', 'a', n, now() from generate_series(0, 1) as n`,
     );
     const heldUp = statements.find((statement) => statement.startsWith("select head.queue"));
     const { rows } = await database.pool.query<{ queue: string; due_at: Date }>(heldUp ?? "");

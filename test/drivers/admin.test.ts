@@ -99,9 +99,8 @@ test.each(DATABASES)(
         (${id}, 'step', 'first', '2030-01-01T08:00:00.123Z', 1, '"10.5"', null, null, '2030-01-01T08:00:00.123Z', null),
         (${id}, 'message', 'approved ada', null, null, null, 'approved', 'ada', '2030-01-01T08:00:00.123Z', '2030-01-01T08:00:00.123Z')`,
     );
-    // In step time: a hundred years later.
     await db.execute(
-      sql`update queue_jobs set available_at = timestamptz '2030-01-01T08:00:00.123Z' + interval '876576 hours' where id = ${id}`,
+      sql`update queue_jobs set available_at = timestamptz '2030-01-01T08:00:00.123Z' where id = ${id}`,
     );
     expect(await admin.getJob(db, id)).toMatchObject({ availableAt: at, hasSteps: true });
     const { steps, parent } = await admin.listSteps(db, id);

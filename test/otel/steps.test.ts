@@ -54,10 +54,9 @@ test("a job with steps has been due since the time that is meant", async () => {
   const queue = createQueue({ jobs, instrumentation: openTelemetry() });
   const { id } = await queue.enqueueNow(room.db, "onboard", {});
   await room.rows("insert into queue_steps (job_id, kind, name) values ($1, 'sleep', 'nap')", [id]);
-  await room.rows(
-    "update queue_jobs set available_at = now() - interval '1 hour' + interval '876576 hours' where id = $1",
-    [id],
-  );
+  await room.rows("update queue_jobs set available_at = now() - interval '1 hour' where id = $1", [
+    id,
+  ]);
   await using worker = createWorker({
     queue,
     db: room.db,

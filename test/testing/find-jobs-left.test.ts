@@ -92,7 +92,7 @@ test("a job whose wait is over is left, before a worker has woken it", async () 
   await room.clear();
   const [parent] = await room.rows<{ id: number }>(
     `with job as (
-       insert into queue_jobs (queue, name, payload, available_at) values ('default', 'first', '{}', now() + interval '200 years') returning id
+       insert into queue_jobs (queue, name, payload, available_at) values ('default', 'first', '{}', 'infinity') returning id
      ), step as (
        insert into queue_steps (job_id, kind, name, message, key) select id, 'message', 'approved', 'approved', 'ada' from job
      ) select id::int from job`,

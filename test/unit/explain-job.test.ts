@@ -51,7 +51,8 @@ const reasonsOf = (job: Partial<StoredJob>, around: Partial<JobCircumstances> = 
 const limit = { running: 4, maxRunning: 5, maxStarts: 100, perMs: 60_000, nextStartAt: null };
 const held = { status: "running", attempts: 1, lockedBy: "host:1:a" } as const;
 
-const AGES = 99 * 365 * 86_400;
+/** How a wait without a time-out is read. */
+const NEVER = new Date(8.64e15);
 const step: StoredStep = {
   kind: "message",
   name: "step",
@@ -110,11 +111,11 @@ test.each<[Partial<StoredJob>, Partial<JobCircumstances>, string[]]>([
     { waits: waiting({ ...step, kind: "sleep", name: "trial", dueAt: at(60) }, forMessage) },
     ['waits: It sleeps in step "trial" until .*', 'waits: .* message "approved" with key "ada".$'],
   ],
-  [{ availableAt: at(AGES) }, { waits: waiting(forMessage) }, ["waits: .* message "]],
+  [{ availableAt: NEVER }, { waits: waiting(forMessage) }, ["waits: .* message "]],
   [{ availableAt: at(5), attempts: 1 }, { waits: waiting(forMessage) }, ["scheduled: "]],
   [{ availableAt: at(-5) }, { waits: waiting(forMessage) }, ["due: "]],
   [
-    { availableAt: at(AGES) },
+    { availableAt: NEVER },
     { waits: waiting(forJobs(200, 7), forJobs(1, 1), forJobs(2, 0)) },
     [
       'waits: It waits for 7 of 200 jobs "page": 1, 2, 3, 4, 5 and others.',

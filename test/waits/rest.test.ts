@@ -51,7 +51,7 @@ describe("a worker that lets the database sleep", () => {
       ],
       [
         "a sleep of a step",
-        `${job}, available_at) values ('default', 'note', '{}', now() + interval '876576 hours 8 seconds')`,
+        `${job}, available_at) values ('default', 'note', '{}', now() + interval '8 seconds')`,
         true,
       ],
       [

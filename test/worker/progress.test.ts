@@ -154,6 +154,38 @@ test("another attempt forgets it, and a wait in a step does not", async () => {
   await shows(id, { note: "Asleep" });
 });
 
+test("a durable function with a limit key keeps it from run to run, also if it was reported before the first step", async () => {
+  const fair = createQueue({ jobs: queue.jobs, limits: { default: { perKey: { running: 1 } } } });
+  const [reported, resumed, goOn] = [createGate(), createGate(), createGate()];
+  const { id } = await fair.enqueueNow(room.db, "load", undefined, { limitKey: "acme" });
+  let runs = 0;
+  await using worker = createWorker({
+    queue: fair,
+    db: room.db,
+    instrumentation: room.spy.listener,
+    handlers: {
+      async load({ progress, step }) {
+        runs += 1;
+        if (runs === 1) {
+          progress({ done: 1 });
+          await reported.opened;
+        }
+        await step.sleep("nap", { days: 1 });
+        resumed.open();
+        await goOn.opened;
+      },
+    },
+  });
+  await worker.start();
+  await shows(id, { done: 1 });
+  reported.open();
+  await room.spy.next("job.waits");
+  await admin.runNow(room.db, id);
+  await resumed.opened;
+  await shows(id, { done: 1 });
+  goOn.open();
+});
+
 test("a report right before a stop is written", async () => {
   const [ready, stopping] = [createGate(), createGate()];
   const id = await enqueue();

@@ -59,16 +59,18 @@ export function progressWorker({ tables, over, duties, report }: WorkerContext):
     },
   });
 
-  return {
-    report(held, given) {
-      const progress = checkProgress(given);
-      // What comes after the end of the attempt is about nothing any more.
-      if (held.phase !== "running") return;
-      held.progress = { ...progress, run: held.job.leaseVersion };
-      if (news.size === 0) ring();
-      news.set(held, held.progress);
-    },
+  const keep = (held: HeldJob, progress: Progress): void => {
+    // A report after the end of the attempt is about nothing any more.
+    if (held.phase !== "running") return;
+    const run = held.job.leaseVersion;
+    held.progress = held.isDurable ? { ...progress, run, isDurable: true } : { ...progress, run };
+    // A report before the first step is written again, with the mark that keeps it for later runs.
+    if (!held.isDurable) held.onDurable = () => keep(held, progress);
+    if (news.size === 0) ring();
+    news.set(held, held.progress);
   };
+
+  return { report: (held, given) => keep(held, checkProgress(given)) };
 }
 
 const reported = ([{ job }, progress]: readonly [HeldJob, StoredProgress]): ReportedProgress => ({

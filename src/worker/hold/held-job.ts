@@ -55,6 +55,10 @@ export class HeldJob {
   tookMs: number | undefined;
   /** What its handler has reported last. It is written with the outcome or the commit, since the next report may be a second away. */
   progress: StoredProgress | undefined;
+  /** Whether its handler has taken a step in this run. */
+  isDurable = false;
+  /** Called when its handler takes the first step of this run. */
+  onDurable: (() => void) | undefined;
   /** Where the app's transaction that completes the job stands; `unknown`: its COMMIT got no answer. */
   commit: "none" | "committing" | "committed" | "unknown" = "none";
   /**

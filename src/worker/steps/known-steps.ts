@@ -390,6 +390,8 @@ export class KnownSteps {
   }
 
   async #load(): Promise<void> {
+    this.#held.isDurable = true;
+    this.#held.onDurable?.();
     const { connection, statements } = this.#parts;
     const steps = await resend(this.#held, () => statements.load(connection, this.#held.job));
     if (steps === undefined) throw this.#lost();
