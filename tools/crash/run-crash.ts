@@ -152,7 +152,9 @@ async function conduct(parts: Parts): Promise<void> {
   };
   const looking = lookEarly(parts, begun);
   try {
-    const deploys = level.beside && deployInPhases(fleet, level, server.url, end.signal);
+    const deploys =
+      level.beside &&
+      deployInPhases({ fleet, proxy, level, folder, url: server.url, signal: end.signal });
     fleet.start();
     await chaos(parts, nemesis, startedOnClock);
     const healedAtMs = Date.now();

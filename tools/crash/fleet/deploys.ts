@@ -2,8 +2,12 @@ import { execFileSync } from "node:child_process";
 import process from "node:process";
 import { setTimeout as pauseFor } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { groupBy } from "../checker/history.js";
 import type { Slot } from "../plan/fault.js";
 import type { Level } from "../plan/level.js";
+import { slots } from "../plan/make-plan.js";
+import { openPhase, PHASES } from "../plan/phases.js";
+import type { Proxy } from "../proxy/proxy.js";
 import type { Fleet } from "./fleet.js";
 import { connectDirectly } from "./server-faults.js";
 
@@ -24,40 +28,48 @@ export function enqueueFunctionOf(release: string): string {
   });
 }
 
-/** Each version gets workers that keep done jobs, and one that deletes them. */
-const firstTwo = (slot: Slot): boolean => Number(slot.slice(1)) <= 2;
+/** What a deploy acts on. */
+export interface DeployOptions {
+  readonly fleet: Fleet;
+  readonly proxy: Proxy;
+  readonly level: Level;
+  readonly folder: string;
+  /** The server, past the proxy. */
+  readonly url: string;
+  readonly signal: AbortSignal;
+}
 
 /**
- * Takes a fleet through an upgrade: 0.2.0 alone, both versions, ours alone, a rollback to 0.2.0, both again, and ours to
- * the end. Call it before the fleet starts.
+ * Takes a fleet through the phases of an upgrade. Call it before the fleet starts.
  *
  * The rollback lasts until the jobs that were open at its beginning have ended. Otherwise our workers would end what
  * 0.2.0 cannot, and nobody would notice.
  */
-export async function deployInPhases(
-  fleet: Fleet,
-  level: Level,
-  url: string,
-  signal: AbortSignal,
-): Promise<Rollback> {
-  const phase = async (runsOld: (slot: Slot) => boolean): Promise<void> => {
-    if (signal.aborted) return;
-    fleet.deploy(runsOld);
-    await pauseFor(level.chaosMs / 8);
+export async function deployInPhases(options: DeployOptions): Promise<Rollback> {
+  const { fleet, proxy, level, folder, url, signal } = options;
+  const workers = slots("w", level.workers);
+  const isAtWork = (slot: Slot): boolean => proxy.silentMs(slot, "main") < fleet.deployedMs(slot);
+  const until = async (isSo: () => boolean | Promise<boolean>): Promise<void> => {
+    const untilMs = performance.now() + level.quietMs;
+    while (!signal.aborted && performance.now() < untilMs && !(await isSo())) await pauseFor(200);
   };
-  await phase(() => true);
-  await phase(firstTwo);
-  await phase(() => false);
-  const open = await openJobs(url, signal);
-  await phase(() => true);
-  const untilMs = performance.now() + level.quietMs;
+  let open: readonly number[] = [];
   let left = open;
-  while (left.length > 0 && performance.now() < untilMs) {
-    await pauseFor(200);
-    left = (await openJobs(url, signal)).filter((id) => left.includes(id));
+  for (const [index, { runsOld, isRollback }] of PHASES.entries()) {
+    if (signal.aborted) break;
+    if (isRollback) left = open = await openJobs(url, signal);
+    fleet.deploy(runsOld);
+    const versions = [...groupBy(workers, runsOld).values()];
+    await until(() => versions.every((ofVersion) => ofVersion.some(isAtWork)));
+    openPhase(folder, index);
+    // The deploys take the rest of the time.
+    await pauseFor(level.chaosMs / (PHASES.length + 2));
+    if (!isRollback) continue;
+    await until(async () => {
+      left = (await openJobs(url, signal)).filter((id) => left.includes(id));
+      return left.length === 0;
+    });
   }
-  await phase((slot) => !firstTwo(slot));
-  await phase(() => false);
   return { open, left };
 }
 

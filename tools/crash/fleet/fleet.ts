@@ -18,6 +18,8 @@ export interface Fleet {
   signal(slot: Slot, signal: NodeJS.Signals, downMs?: number): boolean;
   /** Gives each slot the version that `runsOld` says, and replaces the processes that run the other one. */
   deploy(runsOld: (slot: Slot) => boolean): void;
+  /** For how long the slot's process has been up, in milliseconds; 0 if it is down or still runs the other version. */
+  deployedMs(slot: Slot): number;
   /** The workers that are up. */
   workers(): readonly Slot[];
   /** The process that is up at a place, with its incarnation. */
@@ -54,6 +56,8 @@ interface Member {
   incarnation: number;
   /** Whether its next process runs 0.2.0. */
   isOld: boolean;
+  /** When its process was started, if that runs the version that the slot is to have. */
+  deployedAtMs: number | undefined;
   child: ChildProcess | undefined;
   /** What we did to end it. */
   because: "kill" | "term" | null;
@@ -93,6 +97,7 @@ export function createFleet(options: FleetOptions): Fleet {
     const who = `${member.slot}.${member.incarnation}`;
     const child = spawnMember(options, member, who, url);
     member.child = child;
+    member.deployedAtMs = performance.now();
     member.because = null;
     member.isTermed = false;
     journal.write({ what: "spawn", who, isOld: member.isOld, atMs: Date.now() });
@@ -142,8 +147,15 @@ export function createFleet(options: FleetOptions): Fleet {
       for (const member of members.values()) {
         if (member.isOld === runsOld(member.slot)) continue;
         member.isOld = !member.isOld;
+        member.deployedAtMs = undefined;
         signal(member.slot, member.slot.startsWith("w") ? "SIGTERM" : "SIGKILL", 0);
       }
+    },
+    deployedMs(slot) {
+      const { child, deployedAtMs } = members.get(slot) ?? {};
+      return child === undefined || deployedAtMs === undefined
+        ? 0
+        : performance.now() - deployedAtMs;
     },
     workers: () => running().flatMap(({ slot }) => (slot.startsWith("w") ? [slot] : [])),
     who(slot) {
@@ -178,6 +190,7 @@ export function createFleet(options: FleetOptions): Fleet {
       slot,
       incarnation: 0,
       isOld: false,
+      deployedAtMs: undefined,
       child: undefined,
       because: null,
       isTermed: false,

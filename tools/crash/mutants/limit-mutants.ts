@@ -7,7 +7,7 @@ const PRIORITIES = "a retry of a job with a limit key";
 export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a claim starts jobs though the queue's row has changed since it began",
-    changes: [[" where place = (select ctid from {limits} where queue = $limited::text)", ""]],
+    changes: [["where row_version = (select ctid from {limits} where queue = $limited::text)", ""]],
     expects: ["K1"],
     scenario: TWO_CLAIMS,
   },
@@ -19,26 +19,19 @@ export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
   },
   {
     name: "a key has its places anew for each priority",
-    changes: [['where nth_of_key <= ${roomOf("key")}', "where true"]],
+    changes: [['where nth_of_key <= ${roomOf("key", shape)}', "where true"]],
     expects: ["K1"],
     scenario: PRIORITIES,
   },
   {
     name: "a claim in turns leaves alone what others have lost",
-    changes: [
-      [
-        "(lease_until is null or (lease_until <= statement_timestamp() and ${isNotHeldHere}))",
-        "lease_until is null",
-      ],
-    ],
+    changes: [["(${hasNoLease()} or (${IS_LOST}))", "lease_until is null"]],
     expects: ["I12"],
     scenario: "a late commit of a job with a limit key",
   },
   {
     name: "a job with a limit key that is due later never gets into line",
-    changes: [
-      ["set line_checked_at = statement_timestamp()", "set line_checked_at = line_checked_at"],
-    ],
+    changes: [["set ${CHECK_LINE}", "set line_checked_at = line_checked_at"]],
     expects: ["I12"],
     scenario: PRIORITIES,
   },

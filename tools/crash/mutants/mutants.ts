@@ -30,12 +30,7 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a scan takes running jobs whose lease is valid",
-    changes: [
-      [
-        "((select is_on from scan) and lease_until <= statement_timestamp() and ${isNotHeldHere})",
-        "true",
-      ],
-    ],
+    changes: [["((select is_on from scan) and ${IS_LOST})", "true"]],
     expects: ["F2"],
   },
   {
@@ -79,8 +74,8 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "recovery keeps the version",
     changes: [
       [
-        "lease_version = lease_version + 1, locked_by = $worker, started_at = statement_timestamp(),\n      ${leaseError}",
-        "locked_by = $worker, started_at = statement_timestamp(),\n      ${leaseError}",
+        '"lease_until is not null")}, «${newLease("$worker")}»',
+        "locked_by = $worker, started_at = statement_timestamp()",
       ],
     ],
     expects: ["F1", "I9"],
@@ -89,7 +84,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "attempts are counted at the failure, not at the claim",
     changes: [
       ["attempts = attempts + 1, lease_until", "lease_until"],
-      ["attempts = attempts + (${mayRunAgain})::int", "attempts = attempts"],
+      ["attempts = attempts + (${MAY_RUN_AGAIN})::int", "attempts = attempts"],
     ],
     expects: ["I9", "I5"],
   },
@@ -97,11 +92,12 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "an exhausted job runs on",
     changes: [
       ["attempts < max_attempts and cancel_requested_at", "cancel_requested_at"],
+      ["case when attempts < max_attempts then 'running' else 'failed' end", "'running'"],
       // Jobs with a follow-up end in another way.
       ["attempts >= max_attempts and cancel_requested_at is null and name", "false and name"],
       [
-        "attempts = attempts + (${mayRunAgain})::int",
-        "attempts = least(attempts + (${mayRunAgain})::int, max_attempts)",
+        "attempts = attempts + (${MAY_RUN_AGAIN})::int",
+        "attempts = least(attempts + (${MAY_RUN_AGAIN})::int, max_attempts)",
       ],
     ],
     expects: ["I5", "I9"],
@@ -151,7 +147,10 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "claims do not lock what they choose",
     changes: [
       ["wait for each other's rows. «for no key update skip locked»`", ""],
-      ["< 2 order by available_at, id limit $seen::int «for no key update skip locked»", ""],
+      [
+        "< 2 order by available_at, id limit ${shape.room.seen} «for no key update skip locked»",
+        "",
+      ],
       [">= 2 order by available_at, id limit 1 «for no key update skip locked»", ""],
     ],
     expects: ["F2"],
@@ -198,7 +197,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a claim takes jobs that wait for others of their ordering key",
-    changes: [["${of}.priority and finished_at is null «and blockers = 0»`", ""]],
+    changes: [["${pair}.priority and «${isReady()}»", "finished_at is null"]],
     expects: ["I8", "I9"],
   },
   {

@@ -8,6 +8,7 @@ import type { AckEntry } from "../ledger/entries.js";
 import { type Journal, openJournal, readJournal } from "../ledger/journal.js";
 import type { Level } from "../plan/level.js";
 import { customerOf, lineOf, makeOrders, type Order } from "../plan/orders.js";
+import { untilPhaseOf } from "../plan/phases.js";
 import type { Tx } from "./attempt.js";
 import { type CrashQueue, createCrashQueue, NASTY, PLENTY } from "./jobs.js";
 import { createMessages, type Messages } from "./send-messages.js";
@@ -49,7 +50,7 @@ export async function runProducer(surroundings: Surroundings): Promise<void> {
   const lanes = Array.from({ length: AT_ONCE }, (_, lane) =>
     left.filter((_order, place) => place % AT_ONCE === lane),
   );
-  await Promise.all(lanes.map((lane) => produce(producer, lane, surroundings.startedAtMs)));
+  await Promise.all(lanes.map((lane) => produce(producer, lane, surroundings)));
   await messages.finish();
   await Promise.race([pool.end(), pauseFor(500)]);
   process.exit(0);
@@ -83,10 +84,15 @@ const nosOf = (path: string): Set<number> => {
   return new Set(readJournal<AckEntry>(path).map((entry) => entry.no));
 };
 
-async function produce(producer: Producer, orders: readonly Order[], startedAtMs: number) {
+async function produce(
+  producer: Producer,
+  orders: readonly Order[],
+  { folder, level, startedAtMs }: Surroundings,
+) {
   let place = 0;
   while (place < orders.length) {
     const first = orders[place] as Order;
+    await untilPhaseOf(folder, level, first.atMs);
     const waitMs = startedAtMs + first.atMs - machineMs();
     if (waitMs > 0) await pauseFor(waitMs);
     const now = machineMs() - startedAtMs;
