@@ -1,4 +1,4 @@
-import { GRANTS, type Use } from "../tables/grants.js";
+import { GRANTS, type Grant, type Use } from "../tables/grants.js";
 
 /** The parts of a statement that explain its error. */
 export interface SentStatement {
@@ -26,26 +26,40 @@ export function privilegesFor(
   { name, text }: SentStatement,
   refusal: string,
 ): readonly string[] {
-  const tables = [...text.matchAll(/"([^"]+)"\."([^"]+)"/g)];
-  const [, schema] = tables[0] ?? [];
-  if (schema === undefined) return [];
-  const jobs = tables.find(([, , table]) => table?.endsWith("jobs"))?.[2];
-  if (refusal.includes(`${jobs}_id_seq`)) return [`usage on sequence "${schema}"."${jobs}_id_seq"`];
-  const refused = tables.find(([, , table = ""]) => refusal.includes(table))?.[0];
-  if (refused === undefined) return refusal.includes(schema) ? [`usage on schema "${schema}"`] : [];
-  const narrow = NARROW_USES.flatMap(([statement, use]) =>
-    statement.test(name) ? [...GRANTS[use]] : [],
-  ).flatMap(([suffix, privileges]) => {
-    const named = tables.find(([, , table]) => table?.endsWith(suffix));
-    return named === undefined ? [] : [`${privileges} on ${named[0]}`];
-  });
-  if (narrow.some((each) => each.endsWith(refused))) return narrow;
+  const tables = [...text.matchAll(/"([^"]+)"\."([^"]+)"/g)].map(([quoted, schema, table]) => ({
+    quoted,
+    schema: String(schema),
+    name: String(table),
+  }));
+  const named = (suffix: string) => tables.find((table) => table.name.endsWith(suffix));
+  const refused = tables.find((table) => refusal.includes(table.name));
+  if (refused === undefined) {
+    const schema = tables.find((table) => refusal.includes(table.schema))?.schema;
+    return schema === undefined ? [] : [`usage on schema "${schema}"`];
+  }
+  const sequence = `usage on sequence "${refused.schema}"."${named("jobs")?.name}_id_seq"`;
+  if (refusal.includes("jobs_id_seq")) return [sequence];
+  const narrow = NARROW_USES.filter(([statement]) => statement.test(name))
+    .flatMap(([, use]): readonly Grant[] => GRANTS[use])
+    .flatMap(([suffix, privileges]) => {
+      const table = named(suffix);
+      return table === undefined ? [] : [`${privileges} on ${table.quoted}`];
+    });
+  if (!narrow.some((each) => each.endsWith(refused.quoted)))
+    return [onWholeTable(text, refused.quoted)];
+  return text.includes("pg_get_serial_sequence") ? [...narrow, sequence] : narrow;
+}
+
+/** The privileges on a whole table by which a worker, a scheduler or an operator may run this SQL. */
+function onWholeTable(text: string, table: string): string {
+  const inserts = text.includes(`insert into ${table}`);
+  const locksRows = / for (no key update|update|key share|share)/.test(text);
+  const updates = text.includes(`update ${table}`) || (inserts && text.includes("do update"));
   const privileges = [
     "select",
-    text.includes(`insert into ${refused}`) && "insert",
-    // A statement that locks rows needs this privilege too.
-    /\bupdate\b|\bshare\b/.test(text) && "update",
-    text.includes(`delete from ${refused}`) && "delete",
+    inserts && "insert",
+    (updates || locksRows) && "update",
+    text.includes(`delete from ${table}`) && "delete",
   ];
-  return [`${privileges.filter(Boolean).join(", ")} on ${refused}`];
+  return `${privileges.filter(Boolean).join(", ")} on ${table}`;
 }
