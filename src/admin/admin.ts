@@ -96,7 +96,7 @@ export interface Admin<N extends string = string>
    * seconds. The last hour of a day, and the last day of a week, are not over yet.
    *
    * @throws {QueueError} `INVALID_OPTION` when `period` is none of the three, `TABLES_MISSING` when
-   * the app has not added the activity table yet.
+   * this role may not read the activity table.
    * @example
    * for (const { name, done, failed, tookMs } of await admin.activity(db, { period: "hour" }))
    *   console.log(name, done, failed, tookMs?.median);
@@ -166,8 +166,8 @@ export interface Admin<N extends string = string>
    * Lists jobs that have ended, the latest first: those that workers with `retention: { done: "journal" }`
    * have moved to the journal, and those that are still in the jobs table.
    *
-   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when there is no
-   * journal table that this role may read.
+   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role
+   * may not read the journal.
    * @example
    * const { entries } = await admin.listJournal(db, { name: "charge", idempotencyKey: "INV-7" });
    */
@@ -213,7 +213,7 @@ export interface Admin<N extends string = string>
   /**
    * Lists the schedules that `queue.schedule` has stored, by job name and key, without payloads.
    *
-   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` before the migration.
+   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role may not read user schedules.
    */
   readonly listUserSchedules: ListUserSchedules;
 }

@@ -51,8 +51,8 @@ export interface JobsCheck {
   /** One entry for each name in the table, sorted by it. */
   readonly names: readonly CheckedName[];
   /**
-   * The same for user schedules: here `jobs` counts schedules, and ids are theirs. Null if their table
-   * is missing, or this role may not read it.
+   * The same for user schedules: here `jobs` counts schedules, and ids are theirs. Null if this role
+   * may not read their table.
    */
   readonly userSchedules: readonly CheckedName[] | null;
   /** Queues of jobs or user schedules that no definition names. Workers need `queues` to serve them. */
@@ -80,7 +80,7 @@ const PAGE = { jobs: 1_000, bytes: 64 * 1024 * 1024 };
  * It only reads, in pages of at most 1,000 jobs, and locks no row.
  *
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or wrong, `TABLES_MISSING` before
- * the first migration. Errors of the database pass through.
+ * the migration. Errors of the database pass through.
  * @example
  * const { ok, names } = await checkJobs({ queue, db, handlers });
  * if (!ok) console.error(names.filter(({ unfit, hasHandler }) => unfit > 0 || !hasHandler));

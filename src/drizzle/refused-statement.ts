@@ -8,8 +8,10 @@ export interface SentStatement {
 
 /** The statements of an app whose role may read only some columns, by their names. */
 const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [
-  [/_insert_\w*jobs?$|_wake_for_job$/, "enqueue"],
+  [/_insert_\w*job|_wake_for_job$/, "enqueue"],
   [/_debounced_/, "debounce"],
+  [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
+  [/_within_bytes$/, "measure payloads"],
   [/_withdraw_jobs$/, "take back an enqueue batch"],
   [/_send_message$/, "send messages"],
   [/_look_at_jobs/, "wait for jobs"],

@@ -45,9 +45,11 @@ export const GRANTS = {
   debounce: [
     [
       "jobs",
-      "select (created_at, lease_version, priority), update (payload, priority, max_attempts, available_at, trace_context, fair_key)",
+      "select (created_at, lease_version, priority), update (payload, priority, max_attempts, available_at, trace_context)",
     ],
   ],
+  "debounce with limit keys": [["jobs", "update (fair_key, line_checked_at, unshifted_at)"]],
+  "measure payloads": [["jobs", "select (payload)"]],
   "take back an enqueue batch": [["jobs", "delete"]],
   "send messages": [["messages", "insert, select (id)"]],
   "wait for jobs": [

@@ -88,16 +88,6 @@ test("a failed job that holds its ordering key is skipped by either key, or canc
   );
 });
 
-test("an ordering key is cancelled before the migration of order rules", async () => {
-  const id = await enqueue(1);
-  await db.transaction(async (tx) => {
-    await tx.execute("alter table queue_jobs rename holds_key to not_migrated");
-    const answers = await admin.cancelMany(tx, { queue: "default", orderingKey: account });
-    expect(answers).toEqual([{ id, answer: "cancelled" }]);
-    await tx.execute("alter table queue_jobs rename not_migrated to holds_key");
-  });
-});
-
 test.each([
   ["cancel", { name: "pay", idempotencyKey: undefined }, "idempotencyKey must be"],
   ["cancel", { idempotencyKey: "k" }, "name must be"],

@@ -137,11 +137,6 @@ test("reads the user schedules that will be due again, in pages", async () => {
     ok: true,
     userSchedules: [{ jobs: 1 }],
   });
-  await db.transaction(async (tx) => {
-    await tx.execute("alter table queue_user_schedules rename to not_migrated");
-    expect(await checkJobs({ queue, db: tx })).toMatchObject({ ok: true, userSchedules: null });
-    await tx.execute("alter table not_migrated rename to queue_user_schedules");
-  });
 });
 
 test.each([

@@ -198,7 +198,7 @@ describe("roles with the grants of the previous manual", () => {
     const withJournal = startShop(present, roles.worker, world, { retention: { done: "journal" } });
     await expect(withJournal).rejects.toMatchObject({
       code: "TABLES_MISSING",
-      message: expect.stringContaining("Grant it select, insert, update, delete on"),
+      message: expect.stringContaining("This role may not write the journal."),
     });
     await using deployed = await startShop(present, roles.worker, world, {
       retention: { done: 0 },

@@ -67,26 +67,3 @@ test.for(VERSIONS)(
     expect((await pool.query(jobs)).rows).toEqual(before);
   },
 );
-
-test.for(VERSIONS)(
-  "on the tables of %s, a worker and a drain say which command to run",
-  async (version) => {
-    await using database = await createTablesOf(version);
-    const options = {
-      queue: appOn(present),
-      db: database.db,
-      only: ["plain"] as const,
-      handlers: { plain: () => undefined },
-      instrumentation: [],
-    };
-    const missing = {
-      code: "TABLES_MISSING",
-      message: expect.stringContaining("drizzle-kit generate"),
-    };
-    await using worker = present.worker.createWorker(options);
-    await expect(worker.start()).rejects.toMatchObject(missing);
-    await expect(createDrain({ ...options, maxDurationMs: 20_000 }).now()).rejects.toMatchObject(
-      missing,
-    );
-  },
-);

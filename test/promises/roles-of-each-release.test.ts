@@ -1,6 +1,6 @@
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { atMost, createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
-import { createAdmin } from "drizzle-queue/admin";
+import { checkJobs, createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
 import { createDrain } from "drizzle-queue/drain";
 import { createScheduler } from "drizzle-queue/scheduler";
@@ -124,7 +124,8 @@ const enqueueAll: Use = async (db) => {
   const names = ["digest", "charge", "sync", "post", "apply"] as const;
   for (const options of [{}, { delayMs: 60_000 }, { runAt: FAR }]) {
     const key = crypto.randomUUID();
-    for (const name of [...names, ...names]) await shop.enqueueNow(db, name as "digest", { key }, options);
+    for (const name of [...names, ...names])
+      await shop.enqueueNow(db, name as "digest", { key }, options);
     const items = [...names, ...names].map((name) => ({
       name,
       payload: { key: `${key}+` },
@@ -149,6 +150,14 @@ const debounce =
     expect(await queue.enqueueNow(db, "latest", 2)).toMatchObject({ created: false });
     await db.transaction((tx) => queue.enqueueMany(tx, [{ name: "latest", payload: 3 }]));
   };
+
+const debounceBesideFarJob: Use = (db) =>
+  db.transaction((tx) =>
+    shop.enqueueMany(tx, [
+      { name: "index", payload: { key: "a" } },
+      { name: "digest", payload: { key: "a" }, options: { runAt: FAR } },
+    ]),
+  );
 
 const send: Use = (db) => db.transaction((tx) => shop.send(tx, "approved", "waits", "yes"));
 
@@ -186,7 +195,8 @@ const work: Use = async (db) => {
   await shop.enqueueNow(owner, "order", "waits");
   await deployed.spy.next("job.waits");
   await send(owner);
-  for (const name of ["sync", "post"] as const) await shop.enqueueNow(owner, name as "digest", { key: "a" });
+  for (const name of ["sync", "post"] as const)
+    await shop.enqueueNow(owner, name as "digest", { key: "a" });
   await expect.poll(() => deployed.spy.all("job.done"), PATIENT).toHaveLength(6);
   await deployed.worker.stop();
   expect(deployed.spy.all().filter((event) => "error" in event)).toEqual([]);
@@ -223,6 +233,7 @@ const operate: Use = async (db) => {
     expect((await dashboard(new Request(`http://localhost/q${path}`))).status, path).toBe(200);
   for (const id of ids) expect(await admin.explainJob(db, id)).toBeDefined();
   expect(await grantsByDoctor(db)).toEqual([]);
+  expect(await checkJobs({ queue: shop, db })).toMatchObject({ userSchedules: null });
   await admin.listFullKeys(db);
   await admin.runNowMany(db, ids);
   await admin.cancelMany(db, ids);
@@ -288,6 +299,7 @@ describe("the error of a role without a grant prints the one by which it", () =>
     ["enqueues", [], (db) => shop.enqueueNow(db, "charge", { key: "a" })],
     ["enqueues many", WEB.slice(0, -1), enqueueAll],
     ["debounces", WEB, debounce()],
+    ["debounces beside a far job", DEBOUNCES, debounceBesideFarJob],
     ["sends messages", WEB, send],
     ["waits for jobs", WEB, wait],
     ["runs schedules", WEB, runSchedules],
@@ -302,7 +314,11 @@ describe("the error of a role without a grant prints the one by which it", () =>
 
   test.for<[string, readonly string[], Use]>([
     ["checks the bytes of a backlog", WEB, limitedBy({ bytes: 1_000_000 })],
-    ["pauses a queue", ["select on queue_jobs, queue_workers"], (db) => admin.pauseQueue(db, "other")],
+    [
+      "pauses a queue",
+      ["select on queue_jobs, queue_workers"],
+      (db) => admin.pauseQueue(db, "other"),
+    ],
     ["reads the journal", OPERATOR, (db) => admin.listJournal(db)],
   ])("%s", async ([, grants, use]) => {
     await expectMendedByError(use, await roleWith(grants));

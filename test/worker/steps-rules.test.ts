@@ -153,15 +153,6 @@ test.each(REFUSALS)("$what is refused, and writes nothing", async (refusal) => {
   expect(await room.rows("select id from queue_jobs")).toHaveLength(1);
 });
 
-test("before the migration, `send` says which command to run", async () => {
-  const database = await createEmptyDatabase();
-  onTestFinished(database.drop);
-  await database.pool.query(readFileSync(join(migrationsFolder, "0000_queue.sql"), "utf8"));
-  const db = drizzle(database.pool);
-  const error = saying("TABLES_MISSING", "run drizzle-kit generate and migrate");
-  await expect(approve("ada", db)).rejects.toMatchObject(error);
-});
-
 test("a step, a sleep and a job of one name are three steps", async () => {
   const { id } = await queue.enqueueNow(room.db, "onboard", "ada");
   await using _worker = await start(async ({ step }) => {

@@ -263,13 +263,11 @@ test("one whose schema refuses what it gets is there all the same, to be seen an
 test("where workers may not add jobs, a failure waits until they may, and the others' outcomes do not", async () => {
   await room.rows(`
     create role queue_worker login password 'secret';
-    grant select, update, delete on all tables in schema public to queue_worker;
-    grant insert on queue_workers, queue_processed_keys to queue_worker`);
+    grant all on all tables in schema public to queue_worker`);
   const url = new URL(room.url);
   url.username = "queue_worker";
   url.password = "secret";
   const pool = new pg.Pool({ connectionString: url.href });
-  const { id } = await queue.enqueueNow(room.db, "charge", { order: "a" });
   const worker = createWorker({
     queue,
     db: drizzle(pool),
@@ -278,6 +276,8 @@ test("where workers may not add jobs, a failure waits until they may, and the ot
     instrumentation: room.spy.listener,
   });
   await worker.start();
+  await room.rows("revoke insert on queue_jobs from queue_worker");
+  const { id } = await queue.enqueueNow(room.db, "charge", { order: "a" });
   const refused = await room.spy.next("statement.errored", ({ error }) => error.code === "42501");
   expect(refused.statement).toBe("settle");
   await queue.enqueueNow(room.db, "plain", { order: "a" });

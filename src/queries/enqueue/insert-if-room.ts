@@ -69,12 +69,12 @@ const ANSWER = `(
 
 /** Prepares the statements that check backlogs and insert at once. The check locks nothing. */
 export function insertIfRoom(tables: TableNames): InsertIfRoom {
-  const prepare = (bytes: string): BatchStatement => {
+  const prepare = (bytes: string, lastWords?: string): BatchStatement => {
     const gate = { parts: (newJobs: string) => backlogParts(newJobs, bytes), isOpen: HAS_ROOM };
-    return batchStatement(tables, (shape) => `${insertJobsSql(shape, gate)}, ${ANSWER}`);
+    return batchStatement(tables, (shape) => `${insertJobsSql(shape, gate)}, ${ANSWER}`, lastWords);
   };
   // A role that only enqueues may not read payloads, and need not unless bytes are limited.
-  const [ofJobs, ofBytes] = [prepare("0"), prepare(PAYLOAD_BYTES)];
+  const [ofJobs, ofBytes] = [prepare("0"), prepare(PAYLOAD_BYTES, "jobs_within_bytes")];
   return async (executor, jobs, checks) => {
     const statementFor = checks.some(({ maxBytes }) => maxBytes !== undefined) ? ofBytes : ofJobs;
     const values = { checks: JSON.stringify(checks), checkCount: checks.length };

@@ -45,15 +45,20 @@ select (select string_agg(case when id in (select id from written) then id::text
   ${WAKE_FOR_WRITTEN} as woken`;
 }
 
-/** Creates the statements for a set of tables. The text of each shape is prepared when it is first needed. */
+/**
+ * Creates the statements for a set of tables. The text of each shape is prepared when it is first needed.
+ *
+ * @param lastWords The end of their names.
+ */
 export function batchStatement(
   tables: TableNames,
   textOf: (shape: Shape) => string = insertJobsSql,
+  lastWords = "jobs",
 ): BatchStatement {
   const templates = new Map<string, Template>();
   return (jobs, moreValues) => {
     const shape = shapeOfJobs(jobs);
-    const name = ["insert", ...shape, "jobs"].join("_");
+    const name = ["insert", ...shape, lastWords].join("_");
     const prepared = templates.get(name) ?? template(name, textOf(shape), tables);
     templates.set(name, prepared);
     const values = batchValues(jobs[0] as NewJob, jobs);

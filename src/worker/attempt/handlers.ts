@@ -59,8 +59,7 @@ export interface HandlerContext<
    * Reports how far the job has come. `queue.watch`, the dashboard and the command line show it.
    *
    * Call it as often as you like: the latest report is written, at most once a second. It stays while the
-   * job waits, and is forgotten when another attempt starts from the beginning. Without the column for it,
-   * which a migration adds, a warning tells so once, and the job goes on.
+   * job waits, and is forgotten when another attempt starts from the beginning.
    *
    * @throws {QueueError} `INVALID_OPTION` when a number is negative or not finite, or `note` is no string.
    * @example
