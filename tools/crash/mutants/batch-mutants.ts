@@ -1,6 +1,6 @@
 import type { OrderMutant } from "./step-mutants.js";
 
-const HELD = "«and status = 'running' and lease_until > statement_timestamp()»";
+const HELD = '«and ${hasStatus("running")} and ${hasLiveLease()}»';
 const SCENARIO = "a batch of two jobs, and whoever takes over one of them";
 
 /** Faults at the statements of a batch, which the orders of statements show. */

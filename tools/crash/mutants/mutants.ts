@@ -23,8 +23,8 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
   {
     name: "a lease is renewed whatever the version",
     changes: [
-      ['and ${fenceOf("item.version", "item.claimed_us")} and status', "and status"],
-      ['and ${fenceOf("lease.version", "lease.claimed_us")} and job.status', "and job.status"],
+      ['and ${fenceOf("item.version", "item.claimed_us")}', ""],
+      ['and ${fenceOf("lease.version", "lease.claimed_us")}', ""],
     ],
     expects: ["F1"],
   },
@@ -57,12 +57,12 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a commit is accepted after its lease has run out",
-    changes: [["«and lease_until > statement_timestamp()»`; const complete =", ""]],
+    changes: [["«and ${hasLiveLease()}»`; const complete =", ""]],
     expects: ["F1"],
   },
   {
     name: "a lease that has run out is renewed",
-    changes: [["«and lease_until > statement_timestamp()» for no key update skip locked", ""]],
+    changes: [["«and ${hasLiveLease()}» for no key update skip locked", ""]],
     expects: ["F1"],
   },
   {
@@ -157,7 +157,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "an error given back uses no attempt",
-    changes: [["delayMs, isUncounted: isUncounted === true });", "delayMs, isUncounted: true });"]],
+    changes: [["...written(held, error), delayMs, «isUncounted» }", "isUncounted: true"]],
     expects: ["I12", "I5"],
   },
   {
@@ -202,7 +202,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "nobody frees the next job of an ordering key",
-    changes: [['«options.duties.add({» name: "unblock"', "((_) => () => {})({"]],
+    changes: [['«context.duties.add({» name: "unblock"', "((_) => () => {})({"]],
     expects: ["I12"],
   },
   {

@@ -12,7 +12,7 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     name: "a step is recorded whatever the version",
     changes: [
       [
-        "as is_cancelled from {jobs} where id = $id::bigint «and ${FENCE} and status = 'running' and lease_until > statement_timestamp()»",
+        'as is_cancelled from {jobs} where id = $id::bigint «and ${FENCE} and ${hasStatus("running")} and ${hasLiveLease()}»',
         "and status = 'running'",
       ],
     ],
@@ -70,7 +70,7 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
   {
     name: "a parent is woken inside of the statement that settles its child",
     changes: [
-      ["steps.waiting.childEnded(job.parentId)", "undefined"],
+      ["waiting.childEnded(parentId)", "undefined"],
       [
         "  if (recordsKeys) parts.push(",
         `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (recordsKeys) parts.push(`,
