@@ -21,7 +21,8 @@ export interface QueueLimit {
   readonly starts?: StartLimit | undefined;
   /**
    * What each key may use of the queue, whatever the others enqueue. Keys are what the `limitKey` of
-   * job definitions gives, mostly customers. Keys that have jobs take turns. Jobs without a key take none.
+   * job definitions gives, mostly customers. Keys that have jobs take turns. Jobs without a key
+   * take theirs together, and only `running` of the queue limits them.
    * @default any share
    */
   readonly perKey?: KeyLimit | undefined;

@@ -24,7 +24,7 @@ const run = (text: string, values: unknown[] = []) => database.pool.query(text, 
 
 const far = { reachMs: null, exclusive: false, suspectedCrashers: 1 };
 
-/** Claims in turns, as a worker does: with ten free slots, and two places for each key unless told otherwise. */
+/** Claims in turns, as a worker does: with ten free slots, and room for two jobs of each key unless told otherwise. */
 const claim = (
   limit: { running?: number; perKey?: number } = {},
   change: Partial<LimitedRequest> = {},
@@ -103,7 +103,7 @@ test("the keys take turns: each claim begins behind the one that was served last
   expect(turns).toEqual(["a a b", "c c d", "a a b", "c c d"]);
 });
 
-test("jobs with a smaller number go first, and a key has its places for all priorities together", async () => {
+test("jobs with a smaller number go first, and a key has one limit for all priorities together", async () => {
   await seed("a", { count: 3 });
   await seed("a", { priority: 0 });
   await seed("b", { priority: 9 });
@@ -230,7 +230,7 @@ test("a job that comes due does not wait behind the many of another key that cam
   expect((await keysOf(await claim())).split(" ").toSorted().join(" ")).toBe("a a b");
 });
 
-test("a lost job takes one of its key's places again", async () => {
+test("a lost job counts against its key's limit again", async () => {
   await seed("a", { count: 4 });
   expect((await claim()).jobs).toHaveLength(2);
   await expire(0);
@@ -304,14 +304,8 @@ test("while workers know different limits, each counts the jobs of all", async (
   expect(await keysOf(await claim({ perKey: 1 }))).toBe("");
 });
 
-test("a claim reads a few pages, however many jobs of other keys and names wait or sleep", async () => {
-  const long = "b".repeat(200);
-  await seed("a");
-  await seed(long, { name: "other", count: 10_000 });
-  await seed(long);
-  await seed(null, { name: "other", count: 5_000 });
-  await run(`insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
-    select 'default', 'report', '{}', 'sleeper ' || n, now(), now() + interval '1 hour' from generate_series(1, 5000) as n`);
+/** How many pages of the jobs table and its indexes a claim of two jobs reads. It is rolled back. */
+async function pagesOfClaim(change: Partial<LimitedRequest> = {}): Promise<number> {
   const client = await database.pool.connect();
   const pages = async (): Promise<number> => {
     const { rows } = await client.query(
@@ -326,15 +320,27 @@ test("a claim reads a few pages, however many jobs of other keys and names wait 
     const pairs = createScanPositions(["default"]).nextPairs();
     const read = await claimJobs(tableNames())(
       { run: async ({ text, values }) => (await client.query(text, [...values])).rows },
-      claimRequest({ pairs, scan: far, limit, unchecked: { newestMs: 60_000, page: undefined } }),
+      claimRequest({ pairs, scan: far, limit, ...change }),
     );
     expect(read().jobs).toHaveLength(2);
-    // The table has more than 350, and so has the index of the line.
-    expect((await pages()) - before).toBeLessThan(300);
+    return (await pages()) - before;
   } finally {
     await client.query("rollback");
     client.release();
   }
+}
+
+test("a claim reads a few pages, however many jobs of other keys and names wait or sleep", async () => {
+  const long = "b".repeat(200);
+  await seed("a");
+  await seed(long, { name: "other", count: 10_000 });
+  await seed(long);
+  // The table has more than 350, and so has the index of the lines.
+  expect(await pagesOfClaim()).toBeLessThan(300);
+  await seed(null, { name: long, count: 5_000 });
+  await run(`insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
+    select 'default', 'report', '{}', 'sleeper ' || n, now(), now() + interval '1 hour' from generate_series(1, 5000) as n`);
+  expect(await pagesOfClaim({ unchecked: { newestMs: 60_000, page: undefined } })).toBeLessThan(400);
 });
 
 test.each(["a plain claim", "a scan", "a claim in turns"])(

@@ -6,9 +6,9 @@ import { integerList } from "../list-literals.js";
 import { template } from "../template.js";
 
 /**
- * Invariant: a lease is moved only by whoever passes the fence and only
- * while it has not run out. A row that is locked (its own `commit` at work) is
- * not waited for and is not lost: it is answered "busy" and tried again.
+ * Invariant: only the worker that passes the fence renews a lease, and only while the lease has not run out.
+ *
+ * A renewal does not wait for a locked row, which mostly the job's own `commit` holds. It answers "busy", and is tried again.
  */
 
 /** A lease to renew. */
@@ -16,7 +16,11 @@ export interface LeaseToRenew extends Attempt {
   readonly leaseMs: number;
 }
 
-/** `busy`: locked, try again · `lost`: another's, ended or run out · `cancelled`: renewed, but somebody asks to end it. */
+/**
+ * - `busy`: the row is locked. Try again.
+ * - `lost`: the lease has run out, the job has ended, or another worker has the job.
+ * - `cancelled`: the lease is renewed, but somebody has asked to cancel the job.
+ */
 export type RenewAnswer = "busy" | "lost" | "cancelled";
 
 const text = `
@@ -50,7 +54,7 @@ const text = `
   ), 'lost')
   from lease where job_id is null`;
 
-/** Renews leases in one statement; the answer holds only those that were not simply renewed. */
+/** Renews leases in one statement. The answer names only the jobs whose leases were not simply renewed. */
 export function renewLeases(
   tables: TableNames,
 ): (

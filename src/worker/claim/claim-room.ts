@@ -4,9 +4,9 @@ export interface ClaimRoom {
   readonly free: number;
   /** Jobs that may be prefetched beyond the slots. */
   readonly prefetch: number;
-  /** If jobs may be prefetched only to fill batches: how many the handler of each name takes at once. */
+  /** If jobs may be prefetched only to fill handler batches: how many the handler of each name takes at once. */
   readonly batchSizes?: ReadonlyMap<string, number> | undefined;
-  /** If the worker has batch handlers: the room for the jobs that fill batches, and that for any jobs. */
+  /** If the worker has batch handlers: the room for the jobs that fill handler batches, and the room for any jobs. */
   readonly choices?: Readonly<Record<"forBatches" | "forAny", ClaimRoom>> | undefined;
   /** Whether a suspected crasher is held that has not run for long yet. */
   readonly holdsSuspectedCrasher: boolean;

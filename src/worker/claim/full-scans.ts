@@ -9,37 +9,40 @@ import type { ClaimError } from "./claim-errors.js";
 import type { ClaimRoom } from "./claim-room.js";
 import { firstUnsearched, leavesLostJobs } from "./scan-answers.js";
 
-/** When a full scan is due, and what the last one has left behind. */
+/** Decides when a full scan is due, by the jobs that the last scans have left behind. */
 export interface FullScans {
-  /** When one may leave, given that there is room. */
+  /** When a full scan may leave, if there is room for jobs. */
   leavesMs(room: ClaimRoom): number;
-  /** The same where it does not wait for the next poll, else never. */
+  /** The same time if the scan should not wait for the next poll. Otherwise never. */
   dueMs(room: ClaimRoom): number;
   /** Whether lost jobs are known to be there, and a slot is free for them. */
   isSure(room: ClaimRoom): boolean;
-  /** Whether the next one is expected to take long, and only looks: other claims then go on beside it. */
+  /** Whether the next full scan is expected to take long and to find nothing. Other claims then go on beside it. */
   isSlow(room: ClaimRoom): boolean;
-  /** Whether a slow one is under way. */
+  /** Whether a slow scan is under way. */
   hasSlow(): boolean;
+  /** A full scan leaves now. */
   leave(scan: Scan): void;
-  /** Learns from what a claim found, a scan or not. */
+  /** Learns from the answer to any claim. */
   learn(request: ClaimRequest, answer: ClaimAnswer, nowMs: number): void;
+  /** A full scan has errored. */
   forget(scan: Scan, error: ClaimError): void;
-  /** One is to leave as soon as it may. */
+  /** Asks for a full scan, which leaves as soon as it may. */
   ask(): void;
+  /** No full scan leaves before this time. */
   holdOff(untilMs: number): void;
   /** The priority of a job that was passed over and that only a scan sees, if any. */
   passedPriority(): number | undefined;
 }
 
 export interface FullScansOptions {
-  /** They are at least this far apart unless somebody asks for one. */
+  /** Full scans are at least this far apart, unless somebody asks for one. */
   readonly intervalMs: number;
   /** Whether there is another connection for a scan that takes long. */
   readonly hasOtherConnection: boolean;
 }
 
-/** After one that kept the server busy for so long, the next does not hold up other claims, in milliseconds. */
+/** If a full scan has kept the server busy for so many milliseconds, the next one is slow: other claims do not wait for it. */
 const SLOW_MS = 25;
 /**
  * The next scan of a kind is so many durations away, so that each kind takes a tenth of the time at most. Only the
@@ -49,24 +52,25 @@ export const PAUSE_FACTOR = 9;
 
 const NEVER = Number.POSITIVE_INFINITY;
 
-/** Starts with one that is due. */
+/** The first full scan is due at once. */
 export function createFullScans(options: FullScansOptions): FullScans {
   let isAsked = false;
-  /** When the next one may leave if somebody asks, and when it leaves though nobody does. */
+  /** When the next full scan may leave if somebody asks for it, and when it leaves unasked. */
   let restedMs = 0;
   let nextMs = 0;
-  /** What the last one took the server, and whether the server refused it. */
+  /** How long the last full scan took the server, and whether the server refused it. */
   let tookMs = 0;
   let isRefused = false;
   let slow: Scan | undefined;
-  /** Whether the last scan left lost jobs behind; from which priority on the last full one has not seen all of them. */
+  /** Whether the last scan has left lost jobs behind. */
   let leavesLost = false;
+  /** From which priority on the last full scan has not seen all lost jobs. */
   let unsearchedFrom = NEVER;
-  /** Whether it found a suspected crasher: these are taken one at a time. */
+  /** Whether the last full scan found a suspected crasher. There may be more, since a scan takes only one. */
   let leavesCrashers = false;
   let passedPriority: number | undefined;
 
-  /** Not where the next one may be refused, as the last one was. */
+  /** After a refused scan nothing is sure: the next one may be refused too. */
   const isSure = ({ free }: ClaimRoom): boolean =>
     free > 0 && passedPriority !== undefined && !isRefused;
 
@@ -87,7 +91,7 @@ export function createFullScans(options: FullScansOptions): FullScans {
     unsearchedFrom = firstUnsearched(pairs, answer);
     if (scan?.suspectedCrashers !== 0)
       leavesCrashers = [...answer.jobs, ...answer.ended].some(isSuspectedCrasher);
-    // What others found while a slow one was under way beside them, it does not know.
+    // A slow scan does not know which jobs the claims beside it have passed over.
     if (scan !== slow) passedPriority = undefined;
   };
 
@@ -100,7 +104,7 @@ export function createFullScans(options: FullScansOptions): FullScans {
       options.hasOtherConnection &&
       tookMs >= SLOW_MS &&
       room.free > 0 &&
-      // Where there is something to be fetched, it is to have all the room.
+      // A scan that will find jobs gets all the room.
       !leavesLost &&
       !isSure(room),
     hasSlow: () => slow !== undefined,
@@ -121,7 +125,7 @@ export function createFullScans(options: FullScansOptions): FullScans {
         if (scan === slow) slow = undefined;
       }
       passedPriority = passedPriorityOf(answer, true) ?? passedPriority;
-      // A job after its scan position is not to start before one of the same priority before it, which may be a lost one.
+      // Jobs after a scan position should not overtake lost jobs of their priority. So the next full scan leaves early.
       if (
         unsearchedFrom < NEVER &&
         takenInOrder(answer).some(({ priority }) => priority >= unsearchedFrom)
@@ -131,10 +135,10 @@ export function createFullScans(options: FullScansOptions): FullScans {
     forget(scan, error) {
       isAsked = true;
       if (!error.isRefused) {
-        // The next one does not depend on the other connection, which may be what failed.
+        // The next full scan leaves on the main connection, since the other one may have failed.
         if (scan === slow) tookMs = 0;
       } else {
-        // It would be refused again, for its length or for a row that it meets: plain claims are not to wait for that.
+        // The next scan may be refused too, for its length or for a row that it meets. Plain claims should not wait for that.
         restedMs = nextMs = restedAfterRefusalMs(error, options.intervalMs);
         tookMs = error.tookMs;
         isRefused = true;
@@ -148,14 +152,14 @@ export function createFullScans(options: FullScansOptions): FullScans {
     },
     holdOff(untilMs) {
       restedMs = nextMs = untilMs;
-      // The next one finds such jobs anyhow; to know of them would make it due at once.
+      // A known passed-over job would make a full scan due at once. The scan after the hold finds that job anyway.
       passedPriority = undefined;
     },
     passedPriority: () => passedPriority,
   };
 }
 
-/** How long a scan rests at least that the server refused at once, in milliseconds. */
+/** The shortest rest after a scan that the server has refused, in milliseconds. */
 const REFUSED_MS = 1_000;
 
 /** When the next scan may leave after one that was refused. */

@@ -7,12 +7,12 @@ import {
 import { isAfter } from "./scan-positions.js";
 
 /**
- * What the answer of a full scan tells of what it has not come to. It first takes what lies before the scan
- * positions of all queues of a priority, with the queues that have none yet, then what lies after them, then
- * goes on to the next priority.
+ * Tells from the answer of a scan which jobs the scan has not reached. Within a priority, a scan first takes
+ * the jobs before the scan positions of all queues, and the jobs of queues without a position. Then it takes the jobs
+ * after the positions, and goes on to the next priority.
  */
 
-/** Without a scan position yet, all that a queue holds may be older than what others have lost. */
+/** In a pair without a scan position, every job counts as lying before it. */
 function isBeforePosition(pairs: readonly ClaimPair[], job: ClaimedJob): boolean {
   const pair = pairs.find(
     ({ queue, priority }) => queue === job.queue && priority === job.priority,
@@ -20,7 +20,7 @@ function isBeforePosition(pairs: readonly ClaimPair[], job: ClaimedJob): boolean
   return !pair?.position || !isAfter(job.place, pair.position);
 }
 
-/** Whether it came back full of jobs that all lie before the scan positions: there may be more of them. */
+/** Whether the scan is full of jobs from before the scan positions. Then there may be more such jobs. */
 export function leavesLostJobs(pairs: readonly ClaimPair[], answer: ClaimAnswer): boolean {
   const taken = takenInOrder(answer);
   return (
@@ -31,7 +31,7 @@ export function leavesLostJobs(pairs: readonly ClaimPair[], answer: ClaimAnswer)
   );
 }
 
-/** From which priority on it has not seen all that lies before the scan positions. */
+/** From which priority on the scan has not seen all jobs before the scan positions. */
 export function firstUnsearched(pairs: readonly ClaimPair[], answer: ClaimAnswer): number {
   if (!answer.isFull) return Number.POSITIVE_INFINITY;
   const taken = takenInOrder(answer);

@@ -12,24 +12,24 @@ import {
 import { leavesLostJobs } from "./scan-answers.js";
 
 /**
- * Which claims are scans: those that also look before the scan positions, for late commits and lost jobs (ADR 0010).
+ * Decides which claims are scans. A scan also looks before the scan positions, for late commits and lost jobs (ADR 0010).
  *
  * A near scan reads the last ten seconds, a full scan everything.
  */
 export interface ScanPlan {
-  /** What scan a claim that leaves now is to be; undefined: a plain claim. */
+  /** The scan for a claim that leaves now. Undefined for a plain claim. */
   next(nowMs: number, room: ClaimRoom, hasBacklog: boolean): Scan | undefined;
   /** When a scan is due that does not wait for the next poll, given that there is room. */
   dueMs(room: ClaimRoom): number;
   /** Whether a slow scan is under way. */
   hasSlow(): boolean;
-  /** Learns from what a claim found, a scan or not, that was answered at `nowMs`. */
+  /** Learns from the answer to any claim, which came at `nowMs`. */
   learn(request: ClaimRequest, answer: ClaimAnswer, nowMs: number, hasBacklog: boolean): void;
   /** A scan errored. */
   forget(scan: Scan, error: ClaimError): void;
-  /** No scan leaves before that. */
+  /** No scan leaves before this time. */
   holdOff(untilMs: number): void;
-  /** There may be so many jobs, and some of them may have committed late: a near scan looks, and a full one if any is still missing. */
+  /** There may be so many jobs, and some of them may have committed late. A near scan looks for them. If one is still missing then, so does a full scan. */
   askForNear(jobs: number): void;
   /** Jobs may lie anywhere before the scan positions: a full scan looks as soon as it may. */
   askForFull(): void;
@@ -39,7 +39,7 @@ export interface ScanPlan {
 
 /** How far back a near scan looks: most late commits are found there at little cost. */
 const NEAR_REACH_MS = 10_000;
-/** Near scans are at least this far apart; while there is more to do than hands, lateness costs nothing. */
+/** Near scans are at least this far apart. Under a backlog a late job would have to wait anyway. */
 const NEAR_INTERVAL_MS = 50;
 const NEAR_INTERVAL_WITH_BACKLOG_MS = 500;
 /** How long a late commit waits for a near scan while its worker has nothing else to do. */
@@ -57,15 +57,16 @@ export function createScanPlan(options: FullScansOptions): ScanPlan {
   let isNearAsked = false;
   /** When the next near scan may leave. */
   let nearMs = 0;
-  /** How many jobs of those that were spoken of no claim has found yet, and how many of them the last claim was to find. */
+  /** How many announced jobs no claim has found yet. */
   let missing = 0;
+  /** How many of the missing jobs were announced before the last claim left. */
   let sought = 0;
 
   const mayTakeCrasher = (room: ClaimRoom): boolean =>
     !room.holdsSuspectedCrasher &&
-    // The slow one may have found one already.
+    // A slow scan may have found a suspected crasher already.
     !full.hasSlow() &&
-    // Where only prefetched jobs have room, one that is passed over gets the next slot that comes free.
+    // Without a free slot the suspected crasher is passed over, and gets the next slot that comes free.
     room.free + room.prefetch > 0;
 
   const learnOfNear = (
@@ -93,7 +94,7 @@ export function createScanPlan(options: FullScansOptions): ScanPlan {
       if (!isFullScan && nowMs < nearMs) return undefined;
       const scan = {
         reachMs: isFullScan ? null : NEAR_REACH_MS,
-        // No turns among workers where something is sure to be found.
+        // A scan that is sure to find jobs does not give way to the scans of other workers.
         exclusive: hasBacklog && !(isFullScan && full.isSure(room)),
         suspectedCrashers: mayTakeCrasher(room) ? 1 : 0,
         isSlow: isFullScan && full.isSlow(room),

@@ -7,20 +7,18 @@ import {
 } from "../../queries/claim/claimed-row.js";
 
 /**
- * A scan position belongs to one queue and priority of a worker: up to there
- * everything has been claimed. No claim walks again over the dead entries before
- * it, which stay while an old transaction is open (ADR 0010).
+ * A scan position belongs to one queue and priority of a worker. All jobs up to the position have been claimed. So no claim
+ * walks again over their dead index entries, which stay while an old transaction is open (ADR 0010).
  *
- * It is one process's shortcut and never a matter of correctness: what lies
- * below is found by the scans.
+ * A position is a shortcut of one process, and never decides whether a job is found: scans find the jobs before it.
  *
- * It is the exact place of a job, with its id, since all jobs of a bulk enqueue are
- * due at the same microsecond: a position between two times would not move among them.
+ * A position is the exact place of a job, with its id. All jobs of an enqueue batch are due at the same microsecond, so a
+ * time alone would not move among them.
  */
 
-/** How far behind the present a position stays: transactions that commit later than this are the scans'. */
+/** How far a position stays behind the present. The jobs of transactions that commit later than this are left to the scans. */
 const COMMIT_LAG_US = 1_000_000;
-/** No claim is under way for longer: a position that lies further ahead of its time was told by a clock that has been set back. */
+/** No claim is under way for longer. If a position lies further ahead, somebody has put the server's clock back. */
 const LONGEST_US = 10_000_000;
 
 /** Every priority, first to last. */
@@ -32,7 +30,7 @@ export interface ScanPositions {
   nextPairs(): readonly ClaimPair[];
   /** The same pairs, always in the same order. */
   pairs(): readonly ClaimPair[];
-  /** Raises positions by what a claim of `pairs` found. */
+  /** Raises the positions by the answer to a claim of `pairs`. */
   learn(pairs: readonly ClaimPair[], answer: ClaimAnswer): void;
 }
 
@@ -79,7 +77,7 @@ export function createScanPositions(queues: readonly string[]): ScanPositions {
   };
 }
 
-/** Leaves out each job that the next one makes needless to look at: under a backlog, all but one of hundreds. */
+/** Leaves out each job that is followed by a later job of its pair. Under a backlog, one job of hundreds is left. */
 const lastOfEachRun = (jobs: readonly ClaimedJob[]): readonly ClaimedJob[] =>
   jobs.filter((job, index) => !isOvertaken(job, jobs[index + 1]));
 
@@ -91,8 +89,8 @@ const isOvertaken = (job: ClaimedJob, next: ClaimedJob | undefined): boolean =>
   isAfter(next.place, job.place);
 
 /**
- * Tells which pairs were searched to their end before the last one that gave a job. A scan looks
- * before the scan positions of all queues of a priority first: of these none is known to be searched.
+ * Tells which pairs were searched to their end: those before the last pair that gave a job. A scan first looks
+ * before the scan positions of all queues of a priority. So no pair of that last priority is known to be searched.
  */
 function isSearchedBefore(
   pairs: readonly ClaimPair[],
@@ -110,8 +108,8 @@ const pairId = ({ queue, priority }: Omit<ClaimPair, "position">): string =>
   `${queue}\0${priority}`;
 
 /**
- * The furthest places that were claimed. Where lost jobs were taken there are often more, which
- * only scans see, and these look before the scan positions first: a lost job raises none.
+ * The furthest place that was claimed of each pair. A lost job raises no position: there are often more
+ * lost jobs, and a scan takes them all before it goes on behind the position.
  */
 function tipsOf(taken: readonly ClaimedJob[]): Map<string, Place> {
   const tips = new Map<string, Place>();
@@ -124,7 +122,7 @@ function tipsOf(taken: readonly ClaimedJob[]): Map<string, Place> {
   return tips;
 }
 
-/** A job that was passed over is still to be seen by the next claim. */
+/** The position stays before a job that was passed over, so that the next claim sees that job. */
 const lowest = (present: Place, passedOver: PassedOver | undefined): Place =>
   passedOver === undefined
     ? present
