@@ -36,7 +36,7 @@ export const countExpiredLease = (hasExpired: string): string =>
 
 /** Recovers a lost job for `$worker`: starts its next attempt, or ends a job that may not run again. */
 export const toRecovered = (leaseEnd: string): string => `
-  ${toStatus(unlessCancelled("case when attempts < max_attempts then 'running' else 'failed' end"))},
+  ${toStatus(`case when ${MAY_RUN_AGAIN} then 'running' else ${unlessCancelled("'failed'")} end`)},
   lease_until = case when ${MAY_RUN_AGAIN} then ${leaseEnd} end, attempts = attempts + (${MAY_RUN_AGAIN})::int,
   ${countExpiredLease("lease_until is not null")}, ${newLease("$worker")}`;
 

@@ -22,6 +22,7 @@ import {
   type BigInt53,
   type Bytes,
   bytes,
+  dueTime,
   type HasDefault,
   type Identity,
   type Instant,
@@ -179,7 +180,7 @@ function jobsColumns() {
     id: bigint("id", { mode: "number" }).primaryKey().generatedAlwaysAsIdentity(),
     // An enqueue writes statement_timestamp(). The default now() is the start of the caller's
     // transaction, which may be long ago.
-    availableAt: instant("available_at").notNull().defaultNow(),
+    availableAt: dueTime("available_at").notNull().defaultNow(),
     createdAt: instant("created_at").notNull().defaultNow(),
     maxAttempts: integer("max_attempts").notNull().default(10),
     payloadVersion: integer("payload_version").notNull().default(1),

@@ -7,6 +7,7 @@ import {
   type text,
   timestamp,
 } from "drizzle-orm/pg-core";
+import { MAX_DATE_MS } from "../row/states.js";
 
 // The type of an exported table would normally name inner types of the drizzle-orm version that
 // this package was built with. The aliases below use the drizzle-orm of the app instead. So one
@@ -76,6 +77,54 @@ export type Identity<B extends { generatedAlwaysAsIdentity: (...args: never) => 
 export const instant = <Name extends string>(name: Name) =>
   timestamp(name, { withTimezone: true, mode: "date" });
 
+/** Lets a builder make a column with other members. The column keeps its type, for drizzle-kit and for the compiler. */
+function withMembers<Builder extends object>(builder: Builder, members: object): Builder {
+  const { build } = builder as unknown as { readonly build: (table: unknown) => object };
+  return Object.assign(builder, {
+    build: (table: unknown) => Object.assign(build.call(builder, table), members),
+  });
+}
+
+/**
+ * Makes a `timestamptz` column that reads every value as a valid `Date`. `'infinity'` is the last
+ * time that a `Date` can hold, and that time is written as `'infinity'`.
+ *
+ * @internal As above.
+ */
+export const dueTime = <Name extends string>(name: Name) =>
+  withMembers(instant(name), {
+    // Drizzle 1.0 then hands over PostgreSQL's text, as 0.45 does.
+    codec: "timestamptz:string",
+    mapFromDriverValue(value: string | number | Date): Date {
+      const ms = typeof value === "string" ? parseTime(value) : Number(value);
+      return new Date(Math.max(-MAX_DATE_MS, Math.min(ms, MAX_DATE_MS)));
+    },
+    mapToDriverValue(value: Date | string): string {
+      if (typeof value === "string") return value;
+      if (Math.abs(value.getTime()) !== MAX_DATE_MS) return value.toISOString();
+      return value.getTime() > 0 ? "infinity" : "-infinity";
+    },
+  });
+
+const TIME = /^(\d+)(-\d\d-\d\d)[ T]([\d:.]+)([+-])(\d\d)(?::(\d\d))?(?::(\d\d))?( BC)?$/;
+
+/**
+ * Reads PostgreSQL's text of a time, as milliseconds since 1970. `Date` alone takes the year 50 for
+ * 1950, and refuses an offset with seconds, which most time zones had in 1880.
+ */
+function parseTime(text: string): number {
+  if (text.endsWith("infinity")) return text.startsWith("-") ? -MAX_DATE_MS : MAX_DATE_MS;
+  const parts = TIME.exec(text);
+  if (parts === null) return Date.parse(text);
+  const [, digits, day, time, sign, hours, minutes = 0, seconds = 0, era] = parts;
+  const year = era === undefined ? Number(digits) : 1 - Number(digits);
+  const isoYear = (year < 0 ? "-" : "+") + String(Math.abs(year)).padStart(6, "0");
+  const offsetMs = ((Number(hours) * 60 + Number(minutes)) * 60 + Number(seconds)) * 1_000;
+  const ms = Date.parse(`${isoYear}${day}T${time}Z`) + (sign === "+" ? -offsetMs : offsetMs);
+  // PostgreSQL has later years than JavaScript.
+  return Number.isNaN(ms) ? MAX_DATE_MS : ms;
+}
+
 /**
  * Makes a `jsonb` column whose values are read as the driver gives them.
  *
@@ -84,14 +133,8 @@ export const instant = <Name extends string>(name: Name) =>
  *
  * @internal As above.
  */
-export function json<Name extends string>(name: Name) {
-  const builder = jsonb(name);
-  const { build } = builder as unknown as { readonly build: (table: unknown) => object };
-  const mapFromDriverValue = (value: unknown): unknown => value;
-  return Object.assign(builder, {
-    build: (table: unknown) => Object.assign(build.call(builder, table), { mapFromDriverValue }),
-  }) as typeof builder;
-}
+export const json = <Name extends string>(name: Name) =>
+  withMembers(jsonb(name), { mapFromDriverValue: (value: unknown): unknown => value });
 
 /**
  * Makes a `bytea` column. Relational queries return bytes inside of JSON, as a hexadecimal text.

@@ -172,6 +172,7 @@ test("works with tables whose names look like its own marks", async () => {
   await room.pool.query(`create schema "${tables.schema}";
     create table ${tables.jobs} (like queue_jobs including all);
     create table ${tables.workers} (like queue_workers);
+    create table ${tables.limits} (like queue_limits);
     ${enqueueFunctionSql(tables, 100)}
     select "${tables.schema}"."${tables.prefix}enqueue"('note', '{}')`);
   expect(await room.rows(`select name from ${tables.jobs}`)).toEqual([{ name: "note" }]);

@@ -15,7 +15,7 @@ async function woken(): Promise<string[]> {
     (await database.pool.query(text, [...values])).rows;
   await wakeForgotten(tableNames())({ run }, 0);
   const { rows } = await database.pool.query<{ id: string }>(
-    "select id from queue_jobs where available_at < now() + interval '101 years' order by id",
+    "select id from queue_jobs where available_at <= now() order by id",
   );
   return rows.map(({ id }) => id);
 }
@@ -23,7 +23,7 @@ async function woken(): Promise<string[]> {
 test("two jobs that wait for one other are woken when that has ended, and not before", async () => {
   await database.pool.query(`
     insert into queue_jobs (id, queue, name, payload, available_at) overriding system value
-    select id, 'default', case id when 3 then 'other' else 'waits' end, '{}', now() + interval '200 years'
+    select id, 'default', case id when 3 then 'other' else 'waits' end, '{}', 'infinity'
     from generate_series(1, 3) as id`);
   await database.pool.query(`
     insert into queue_steps (job_id, kind, name, started_at, children)

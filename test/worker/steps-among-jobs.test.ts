@@ -3,7 +3,6 @@ import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
 import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { dueTime } from "../../src/queries/key-time.js";
 import { deliverMessages } from "../../src/queries/steps/deliver-messages.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { type Flow, queue, useFlows } from "./flow.js";
@@ -69,7 +68,7 @@ describe("a job that waits", () => {
     await app.approve();
     await deliverMessages(tableNames())(drizzleExecutor(app.room.db), 0);
     const due = await app.room.rows(
-      `select id::int from queue_jobs where ${dueTime()} <= now() order by ${dueTime()}`,
+      `select id::int from queue_jobs where available_at <= now() order by available_at`,
     );
     expect(due.map(({ id }) => id)).toEqual([...backlog, waiting]);
   });

@@ -1,7 +1,6 @@
 import { createQueue } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { describe, expect, test } from "vitest";
-import { dueTime } from "../../src/queries/key-time.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import { createGate } from "./room.js";
 
@@ -36,11 +35,11 @@ describe("a worker that started before any step was taken, in an app without mes
     await app.room.rows(`
       with parent as (
         insert into queue_jobs (queue, name, payload, available_at)
-        values ('default', 'flow', '"ada"', now() + interval '200 years') returning id
+        values ('default', 'flow', '"ada"', 'infinity') returning id
       )
       insert into queue_steps (job_id, kind, name, children)
       select id, 'jobs', 'child', '{"name": "child", "count": 1, "ids": "{999999}"}' from parent`);
-    const due = `select from queue_jobs where name = 'flow' and ${dueTime()} <= now()`;
+    const due = `select from queue_jobs where name = 'flow' and available_at <= now()`;
     await expect.poll(() => app.room.rows(due), { timeout: 10_000 }).toHaveLength(1);
   });
 });

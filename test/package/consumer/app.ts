@@ -81,6 +81,12 @@ const end = await runHandler({ queue, handlers, name: "greet", payload: { name: 
 const tested = end.kind === "done" ? end.result.text : end.kind;
 
 const rows: QueueJobRow[] = await db.select().from(queueJobs).where(eq(queueJobs.id, first.id));
+// The last Date is written as 'infinity', which Drizzle alone would read as an Invalid Date.
+const [parked] = await db
+  .update(queueJobs)
+  .set({ availableAt: new Date(8.64e15) })
+  .returning();
+if (parked?.availableAt.getTime() !== 8.64e15) throw new Error("'infinity' is not read back.");
 await pool.end();
 console.log(
   JSON.stringify({
