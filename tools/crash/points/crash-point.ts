@@ -106,18 +106,13 @@ const GUARD = /^update .*queue_jobs. as job set status = 'done'|^with guarded as
 const GUARDED_COMMIT = /^guarded commit/;
 /** What workers send for queues that have a limit, and for jobs that have a limit key. */
 const LIMIT_POINTS: readonly CrashPoint[] = [
-  { name: "limits: look for the columns of keys", by: "worker", statement: /^check_limit_keys/ },
-  {
-    name: "limits: claim of jobs without a key",
-    by: "worker",
-    statement: /^limited_(scan|claim(?!_in_turns))/,
-  },
+  { name: "limits: store the limits of keys", by: "worker", statement: /^store_key_limits/ },
   { name: "limits: claim in turns", by: "worker", statement: IN_TURNS },
   { name: "limits: a later one", by: "worker", statement: IN_TURNS, nth: 3 },
   {
     name: "limits: release of unanswered claims",
     by: "worker",
-    statement: /^find_unanswered_jobs_of_keys/,
+    statement: /^find_unanswered_limited_claim_in_turns/,
     after: { statement: IN_TURNS, deed: "answer-lost" },
   },
 ];
