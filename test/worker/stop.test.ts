@@ -250,11 +250,11 @@ describe("stop", () => {
     const [job] = await enqueue(1);
     await room.spy.next("job.started");
     proxy.swallow();
-    // The clock of the stop stands still two seconds after the grace period.
-    vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout"] });
+    // The clock goes on for the three seconds after the grace period that are promised, and no further.
+    vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "performance"] });
     onTestFinished(() => void vi.useRealTimers());
     const stopped = worker.stop({ gracePeriodMs: 500 });
-    await vi.advanceTimersByTimeAsync(2_500);
+    await vi.advanceTimersByTimeAsync(500 + 3_000);
     expect((await stopped).abandoned).toEqual([job?.id]);
     vi.useRealTimers();
     gate.open();
