@@ -52,7 +52,7 @@ export function userSchedulesIn(tables: TableNames, jobs: JobNames): ListUserSch
 }
 
 /** For pages and checks: only an app with user schedules grants their table to its roles. @throws any other error. */
-export function noneWithoutTable(error: unknown): readonly StoredUserSchedule[] {
+export function noneWithoutGrant(error: unknown): readonly StoredUserSchedule[] {
   if (isQueueError(error, "TABLES_MISSING")) return [];
   throw error;
 }

@@ -1,6 +1,6 @@
 import type { StoredUserSchedule } from "../admin/index.js";
 import { isOverdue } from "../admin/is-overdue.js";
-import { noneWithoutTable } from "../admin/user-schedules.js";
+import { noneWithoutGrant } from "../admin/user-schedules.js";
 import { html, type Markup } from "./html.js";
 import type { PageRequest } from "./page-request.js";
 import { filterOf } from "./selection.js";
@@ -13,7 +13,7 @@ export async function userScheduleList(request: PageRequest): Promise<Markup | u
   const { admin, db, query } = request;
   const key = query.get("key") || undefined;
   const find = (sought: string | undefined): Promise<readonly StoredUserSchedule[]> =>
-    admin.listUserSchedules(db, { key: sought, limit: SHOWN }).catch(noneWithoutTable);
+    admin.listUserSchedules(db, { key: sought, limit: SHOWN }).catch(noneWithoutGrant);
   let first = await find(key);
   // Spaces around a key mostly come with a paste, but the app may have stored them.
   if (first.length === 0 && key !== key?.trim()) first = await find(filterOf(query, "key"));

@@ -8,7 +8,7 @@ import type { Examined } from "./check.js";
 /** A role that has one of these grants is meant for its use, since no other use needs that grant. */
 const SIGNS: readonly (readonly [use: Use, sign: Grant])[] = [
   ["run jobs", ["workers", "insert"]],
-  ["debounce", ["jobs", "update (max_attempts)"]],
+  ["debounce with limit keys", ["jobs", "update (limit_key)"]],
 ];
 
 /** The roles that have a grant of their own on the jobs table, or on one of its columns. */

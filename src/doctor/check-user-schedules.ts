@@ -1,5 +1,5 @@
 import { type Finding, listText } from "../admin/report/finding.js";
-import { noneWithoutTable } from "../admin/user-schedules.js";
+import { noneWithoutGrant } from "../admin/user-schedules.js";
 import type { Examined } from "./check.js";
 
 const KINDS = [
@@ -20,7 +20,7 @@ const KINDS = [
 export async function checkUserSchedules({ admin, db }: Examined): Promise<readonly Finding[]> {
   const stuck = await admin
     .listUserSchedules(db, { stuck: true, limit: 1_000 })
-    .catch(noneWithoutTable);
+    .catch(noneWithoutGrant);
   return KINDS.flatMap(({ hasError, fact, remedy }): readonly Finding[] => {
     const ofKind = stuck.filter(({ lastError }) => (lastError !== null) === hasError);
     if (ofKind.length === 0) return [];

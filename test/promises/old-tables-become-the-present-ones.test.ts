@@ -3,14 +3,13 @@ import { join } from "node:path";
 import { generateDrizzleJson, generateMigration, pushSchema } from "drizzle-kit/api";
 import { is } from "drizzle-orm";
 import { PgTable } from "drizzle-orm/pg-core";
-import { createDrain } from "drizzle-queue/drain";
 import * as schema from "drizzle-queue/schema";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createFirstDatabase } from "./database-of-0.1.0.js";
 import { createSecondDatabase } from "./database-of-0.2.0.js";
-import { createTablesOf, migrationsOf } from "./released-tables.js";
-import { appOn, present, VERSIONS, type Version } from "./releases.js";
+import { migrationsOf } from "./released-tables.js";
+import { VERSIONS, type Version } from "./releases.js";
 
 const tables = Object.fromEntries(Object.entries(schema).filter(([, part]) => is(part, PgTable)));
 

@@ -27,7 +27,6 @@ describe.for(VERSIONS)("on the tables of %s, before the migration,", (version) =
     db: database.db,
     only: ["digest"] as const,
     handlers: { digest: () => undefined },
-    instrumentation: [],
   });
   const schedules = { tick: { job: "digest", payload, cron: "0 8 * * *" } } as const;
 

@@ -1,12 +1,7 @@
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
-import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
-import { createEmptyDatabase } from "../support/database.js";
-import { migrationsFolder } from "../support/migrations.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 
