@@ -15,8 +15,7 @@ import { dueAgainInMs, GIVEN_BACK, isGivenBack } from "./settle/endings.js";
 import { createSettleLoop } from "./settle/settle-loop.js";
 
 /** The two loops of a worker: one claims jobs, the other settles them. Neither waits for the other. */
-export interface JobLoops
-  extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld" | "hasUnansweredClaims"> {
+export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld"> {
   start(): void;
   /** Learns which queues are paused. Gives back their jobs that have not started, and claims from those that go on. */
   learnPauses(...told: Parameters<PausedQueues["learn"]>): void;
@@ -106,6 +105,7 @@ export function createJobLoops(
       holdings.offer(jobs, request.free);
     },
     unanswered: {
+      duties: context.duties,
       find: (pairs, asked, kind) =>
         find(over("slow"), { workerId, pairs, asked, held: held.ids(), kind }),
       isHeld: held.has,
@@ -130,7 +130,6 @@ export function createJobLoops(
     wake: claiming.wake,
     claimed: claiming.claimed,
     claimsHeld: claiming.claimsHeld,
-    hasUnansweredClaims: claiming.hasUnansweredClaims,
     finish() {
       claiming.finish();
       settling.hurry();

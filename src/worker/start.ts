@@ -11,7 +11,7 @@ import { createJobRunner } from "./attempt/job-runner.js";
 import { progressWorker } from "./attempt/progress-reports.js";
 import { watchFunctions } from "./attempt/watched-functions.js";
 import { checkDatabase } from "./check-database.js";
-import { inheritedPlans, limitedPlans } from "./claim/claim-limits.js";
+import { limitedPlans } from "./claim/claim-limits.js";
 import { createClaimPlans } from "./claim/claim-plans.js";
 import { limitsWorker } from "./claim/confirming-starts.js";
 import { unreadableWorker } from "./claim/unreadable-jobs.js";
@@ -81,7 +81,7 @@ export function createRun(given: WorkerSetup): Run {
     unreadable,
     ordering,
     followUpsWorker(context, ordering),
-    limitsWorker(context, plan),
+    limitsWorker(context, plan, planOptions),
     journalWorker(context),
     oldRowsWorker(context),
   ];
@@ -101,15 +101,14 @@ export function createRun(given: WorkerSetup): Run {
   return {
     workload,
     async start() {
-      const known = await checkDatabase(setup, connections.main).catch((error: unknown) => {
+      try {
+        await checkDatabase(setup, connections.main);
+        for (const feature of features) await feature.beforeStart?.();
+      } catch (error) {
         if (isFatal(error)) throw error;
         report("check tables", error);
-      });
-      for (const feature of features)
-        await feature.beforeStart?.().catch((error: unknown) => report("start", error));
+      }
       if (isStopping(lifetime)) return;
-      for (const inherited of inheritedPlans(planOptions, setup.limits, known ?? {}))
-        plan.add(inherited);
       const forgotten = workerRow(tables).forgetDead(connections.main);
       forgotten.catch((error) => report("forget dead workers", error));
       lifetime.wholeMs = setup.drainEndsAtMs() - monotonicMs();

@@ -25,11 +25,10 @@ export interface Workload extends Pick<Holdings, "releaseHandedOver"> {
 export function createWorkload(
   context: WorkerContext,
   holdings: Pick<Holdings, "hasWork" | "releaseHandedOver">,
-  loops: Pick<JobLoops, "claimed" | "claimsHeld" | "hasUnansweredClaims">,
+  loops: Pick<JobLoops, "claimed" | "claimsHeld">,
 ): Workload {
   const { duties } = context;
-  const hasWork = (): boolean =>
-    holdings.hasWork() || loops.hasUnansweredClaims() || duties.hasWork();
+  const hasWork = (): boolean => holdings.hasWork() || duties.hasWork();
   const whileIdle: Workload["whileIdle"] = async (look) => {
     const before = loops.claimed().jobs;
     const found = await look();

@@ -2,6 +2,7 @@ import type { ClaimPair, ClaimRequest } from "../../src/queries/claim/claim-requ
 import { createAlarm } from "../../src/time/alarm.js";
 import { createClaimLoop } from "../../src/worker/claim/claim-loop.js";
 import { claimAnswer, claimRequest } from "./claims.js";
+import { startedDuties } from "./worker-context.js";
 
 /** A queue with a scan position, the room of one slot, and a claim for them. */
 export const pair: ClaimPair = {
@@ -49,7 +50,12 @@ export function createLoop(given: Partial<LoopOptions>) {
       };
     },
     onClaimed: () => undefined,
-    unanswered: { find: async () => [], isHeld: () => false, giveBack: async () => undefined },
+    unanswered: {
+      duties: startedDuties(),
+      find: async () => [],
+      isHeld: () => false,
+      giveBack: async () => undefined,
+    },
     onError: () => undefined,
     ...given,
   });

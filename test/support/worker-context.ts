@@ -1,4 +1,5 @@
 import { defineJob, defineJobs } from "drizzle-queue";
+import { onTestFinished } from "vitest";
 import { z } from "zod";
 import type { Connection } from "../../src/postgres/connection.js";
 import { tableNames } from "../../src/tables/table-names.js";
@@ -66,3 +67,14 @@ export function contextInTest(change: ContextChange = {}): WorkerContext & { err
   };
   return { ...(context as WorkerContext), errors };
 }
+
+/** Duties of which each runs from the moment at which it is added, until the test ends. */
+export const startedDuties = (): Pick<WorkerContext["duties"], "add"> => ({
+  add(duty) {
+    const { duties } = contextInTest();
+    const ring = duties.add(duty);
+    duties.start();
+    onTestFinished(duties.finish);
+    return ring;
+  },
+});

@@ -59,7 +59,6 @@ function drainWith(steps: readonly ((tell: Tell) => Partial<NextDue>)[]) {
     {
       claimed: () => ({ claims: 0, jobs }),
       claimsHeld: () => claimsHeld,
-      hasUnansweredClaims: () => false,
     },
   );
   const parts = { worker, workload: () => workload, executor, tables, served, log, alarm };

@@ -3,7 +3,7 @@ import type { ClaimAnswer } from "../../queries/claim/claimed-row.js";
 import type { Alarm } from "../../time/alarm.js";
 import { monotonicMs } from "../../time/clock.js";
 import { createRetryPause } from "../../time/retry-pause.js";
-import type { NamedJob } from "../listen/wake-up.js";
+import type { NamedJob } from "../listen/arrivals.js";
 import { claimError, isAnswerLost } from "./claim-errors.js";
 import type { ClaimPlan } from "./claim-plan.js";
 import type { ClaimRoom } from "./claim-room.js";
@@ -19,16 +19,10 @@ import { createUnansweredClaims, type UnansweredSearch } from "./unanswered-clai
 export interface ClaimLoop {
   /** Runs until `finish` has been called and no claim is under way, or until `end` is called. */
   run(): Promise<void>;
-  /** There may be room for jobs, or a reason to claim. */
-  notice(): void;
-  /** A job is due at `dueMs` that a claim under way may not see. */
-  expect(dueMs: number): void;
   /** Somebody has enqueued a job, or several, of which nothing is known. */
   wake(job?: NamedJob): void;
   /** Resolves when the jobs of all claims that are under way now are held. */
   claimsHeld(): Promise<void>;
-  /** Whether the jobs of a claim whose answer was lost are still to be given back. */
-  hasUnansweredClaims(): boolean;
   finish(): void;
   /** Ends the loop once its claim has been answered. */
   end(): void;
@@ -37,6 +31,7 @@ export interface ClaimLoop {
 }
 
 export interface ClaimLoopOptions {
+  /** Rings when there may be room for jobs, or a reason to claim. */
   readonly alarm: Alarm;
   readonly plan: ClaimPlan;
   /** Sends a claim. Its answer is read when that is asked for, which takes time where it brings many jobs. */
@@ -164,12 +159,6 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
       while (!isOver && !(isFinishing && underWay.size === 0 && unanswered.isEmpty())) await step();
     },
     claimsHeld,
-    hasUnansweredClaims: () => !unanswered.isEmpty(),
-    notice: alarm.ring,
-    expect(dueMs) {
-      plan.expect(dueMs);
-      alarm.ring();
-    },
     wake(job) {
       if (job === undefined) {
         plan.wake();
@@ -185,7 +174,6 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
     },
     end() {
       isOver = true;
-      unanswered.end();
       alarm.ring();
     },
     claimed: () => ({ claims, jobs: claimedJobs }),

@@ -1,7 +1,7 @@
 import type { ClaimPair, ClaimRequest } from "../../queries/claim/claim-request.js";
 import { type ClaimAnswer, passedPriorityOf } from "../../queries/claim/claimed-row.js";
 import { jittered } from "../../time/clock.js";
-import type { NamedJob } from "../listen/wake-up.js";
+import type { NamedJob } from "../listen/arrivals.js";
 import type { ClaimError } from "./claim-errors.js";
 import type { ClaimRoom } from "./claim-room.js";
 import { closePollMs } from "./close-poll.js";

@@ -1,13 +1,17 @@
-import type { ClaimLimit, LimitedRequest } from "../../queries/claim/claim-within-limit.js";
+import type { LimitedRequest } from "../../queries/claim/claim-within-limit.js";
 import {
   CALL_WITHIN_MS,
   type Confirmation,
   confirmStarts,
 } from "../../queries/claim/pending-starts.js";
+import { storeKeyLimits } from "../../queries/claim/store-key-limits.js";
 import { monotonicMs, pause } from "../../time/clock.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { HeldJob } from "../hold/held-job.js";
+import { inheritedPlans } from "./claim-limits.js";
+import type { ClaimPlanOptions } from "./claim-plan.js";
 import type { ClaimPlans } from "./claim-plans.js";
+import { confirmsAfterMs } from "./limited-plan.js";
 
 interface PendingClaim {
   readonly queue: string;
@@ -22,12 +26,6 @@ interface PendingClaim {
   /** No handler of its jobs is called later. */
   readonly callByMs: number;
 }
-
-/**
- * How long a confirmation waits for further claims, so that they share its statement: a hundredth of
- * the window, 50 ms at most. The window is longer by as much.
- */
-export const confirmsAfterMs = ({ perMs }: ClaimLimit): number => Math.min((perMs ?? 0) / 100, 50);
 
 /** How soon a job that waits for a slot is looked at again, and a row that is locked, in milliseconds. */
 const AGAIN_MS = 10;
@@ -45,12 +43,13 @@ const confirmationOf = ({ claimUs, starts, jobs }: PendingClaim): Confirmation =
 });
 
 /**
- * Tells the claim plan when a job has freed its room in a limit. If a claim was within a rate limit, a duty confirms
- * its starts once none of its jobs waits for a slot (`pending-starts.ts`).
+ * Stores the limits of limit keys at the start, and tells the claim plan when a job has freed its room in a limit. If a
+ * claim was within a rate limit, a duty confirms its starts once none of its jobs waits for a slot (`pending-starts.ts`).
  */
 export function limitsWorker(
-  { tables, duties, over, loops }: WorkerContext,
+  { tables, limits, connections, duties, over, loops }: WorkerContext,
   plan: ClaimPlans,
+  planOptions: ClaimPlanOptions,
 ): WorkerFeature {
   const confirm = confirmStarts(tables);
   const pending = new Set<PendingClaim>();
@@ -88,6 +87,10 @@ export function limitsWorker(
   });
 
   return {
+    async beforeStart() {
+      const stored = await storeKeyLimits(tables, limits)(connections.main);
+      for (const inherited of inheritedPlans(planOptions, limits, stored)) plan.add(inherited);
+    },
     beforeRun(jobs, { request, answer, sentAtMs }) {
       const { limit }: LimitedRequest = request;
       if (!limit?.starts || answer.jobs.length === 0) return;

@@ -7,7 +7,6 @@ import {
 import { jittered } from "../../time/clock.js";
 import type { ClaimPlan } from "./claim-plan.js";
 import type { QueuePlan } from "./claim-plans.js";
-import { confirmsAfterMs } from "./confirming-starts.js";
 import { createLimitedRoom } from "./limited-room.js";
 
 /** If another worker's claim holds the queue's row, the next claim leaves 10 to 25 ms later. */
@@ -109,3 +108,9 @@ export function createLimitedPlan(
     },
   };
 }
+
+/**
+ * How long a confirmation waits for further claims, so that they share its statement: a hundredth of
+ * the window, 50 ms at most. The window is longer by as much.
+ */
+export const confirmsAfterMs = ({ perMs }: ClaimLimit): number => Math.min((perMs ?? 0) / 100, 50);

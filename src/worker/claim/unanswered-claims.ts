@@ -1,25 +1,25 @@
 import type { ClaimPair, ClaimRequest } from "../../queries/claim/claim-request.js";
 import type { ClaimKind } from "../../queries/claim/claim-shape.js";
 import type { Attempt } from "../../queries/fence.js";
-import { createAlarm } from "../../time/alarm.js";
 import { monotonicMs } from "../../time/clock.js";
 import { createRetryPause } from "../../time/retry-pause.js";
+import type { Duties } from "../duties.js";
 import { gaveUpAfterMs } from "./claim-errors.js";
 
 /**
  * Claims whose answers were lost. The server holds their jobs for this worker, which has never heard of
- * them: they are given back, one claim after the other, while new claims go on.
+ * them: they are given back, one claim after the other, while new claims go on. What is left when the worker has
+ * stopped is taken over by any worker once the leases have run out.
  */
 export interface UnansweredClaims {
   add(request: ClaimRequest): void;
   /** Whether the jobs of all are given back. */
   isEmpty(): boolean;
-  /** Gives up what is left: once the leases have run out, any worker takes these jobs over. */
-  end(): void;
 }
 
 /** What has to be known of a worker's other jobs. */
 export interface UnansweredSearch {
+  readonly duties: Pick<Duties, "add">;
   /** Finds the jobs that run in this worker's name, and that the worker does not hold. The claim has asked for `asked` jobs. */
   readonly find: (
     pairs: readonly ClaimPair[],
@@ -37,12 +37,11 @@ export interface UnansweredClaimsOptions extends UnansweredSearch {
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
-/** Starts with none. */
+/** Adds the duty, which starts with none. */
 export function createUnansweredClaims(options: UnansweredClaimsOptions): UnansweredClaims {
-  const alarm = createAlarm();
   const pause = createRetryPause();
   const claims: { readonly request: ClaimRequest; readonly untilMs: number }[] = [];
-  let isOver = false;
+  let retryAtMs = 0;
 
   const release = async (request: ClaimRequest): Promise<boolean> => {
     const sentAtMs = monotonicMs();
@@ -60,30 +59,32 @@ export function createUnansweredClaims(options: UnansweredClaimsOptions): Unansw
       const tookMs = gaveUpAfterMs(error, monotonicMs() - sentAtMs);
       const retryInMs = Math.max(pause.errored(), tookMs);
       options.onError(error, retryInMs);
-      await alarm.sleep(retryInMs);
+      retryAtMs = monotonicMs() + retryInMs;
       return false;
     }
   };
 
-  const run = async (): Promise<void> => {
-    for (let claim = claims[0]; claim !== undefined && !isOver; claim = claims[0]) {
+  const ring = options.duties.add({
+    name: "release strays",
+    async run() {
+      const [claim] = claims;
+      if (claim === undefined) return Number.POSITIVE_INFINITY;
+      if (monotonicMs() < retryAtMs) return retryAtMs - monotonicMs();
       const isOfOthers = monotonicMs() >= claim.untilMs;
       if (isOfOthers || (await release(claim.request))) claims.shift();
-    }
-    options.onEmpty();
-  };
+      if (claims.length === 0) options.onEmpty();
+      return 0;
+    },
+    hasWork: () => claims.length > 0,
+  });
 
   return {
     add(request) {
       const leaseMs = Math.max(request.leaseMs, ...Object.values(request.leaseMsByName));
       claims.push({ request, untilMs: monotonicMs() + leaseMs });
-      if (claims.length === 1) void run();
+      ring();
     },
     isEmpty: () => claims.length === 0,
-    end() {
-      isOver = true;
-      alarm.ring();
-    },
   };
 }
 

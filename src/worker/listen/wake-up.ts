@@ -11,8 +11,6 @@ import type { Holdings } from "../hold/holdings.js";
 import type { JobLoops } from "../job-loops.js";
 import type { NamedJob } from "./arrivals.js";
 
-export type { NamedJob };
-
 /** Being woken by an enqueue, as far as that is worth it; polling goes on behind it. */
 export interface WakeUp {
   /** Ends listening and takes the worker's row away. */

@@ -12,8 +12,8 @@ import { createWatchedSteps } from "./watched-steps.js";
  * Wakes jobs that wait in a step: when the last of their children has ended, and when a message has come. What
  * nobody has woken is found once a minute, whatever was lost.
  *
- * Until the worker knows that anybody uses steps, it only asks that: at its start, and then once a minute. If the app
- * declares messages, it asks with each poll, so that no message waits for the answer.
+ * Until the worker knows that anybody uses steps, it only asks that: at its start, and then once in 60 polls or once a
+ * minute. If the app declares messages, it asks with each poll, so that no message waits for the answer.
  */
 export interface WaitingJobs {
   /** Whether there are steps, as far as is known. */
@@ -32,6 +32,7 @@ export interface WaitingJobs {
 
 const NEVER = Number.POSITIVE_INFINITY;
 const MINUTE_MS = 60_000;
+const POLLS_PER_ASK = 60;
 /** A search that somebody asks for rests for so many times as long as the last one took. */
 const REST = 9;
 
@@ -54,6 +55,7 @@ export function createWaitingJobs(
   const { pollIntervalMs } = context.settings;
   /** How often to look for messages: not every worker hears notifications. */
   const messagePollMs = declaresMessages(context) ? pollIntervalMs : NEVER;
+  const askEveryMs = Math.min(messagePollMs, POLLS_PER_ASK * pollIntervalMs, MINUTE_MS);
   const lockedPause = createRetryPause();
   const watched = createWatchedSteps(pollIntervalMs, (ids) =>
     statements.wakeWatched(over("aside"), ids),
@@ -112,7 +114,7 @@ export function createWaitingJobs(
   const ask = async (): Promise<void> => {
     if (isInUse || monotonicMs() < nextAskMs) return;
     if (await statements.inUse(over("aside"))) use();
-    nextAskMs = monotonicMs() + jittered(Math.min(messagePollMs, MINUTE_MS));
+    nextAskMs = monotonicMs() + jittered(askEveryMs);
   };
 
   const run = async (): Promise<number> => {

@@ -4,6 +4,7 @@ import type { ClaimAnswer } from "../../../src/queries/claim/claimed-row.js";
 import { claimAnswer } from "../../support/claims.js";
 import { createLoop, type LoopOptions, planFor, request } from "../../support/loops.js";
 import { waitUntil } from "../../support/wait-until.js";
+import { startedDuties } from "../../support/worker-context.js";
 import { named } from "./claim-plan-fixture.js";
 
 const turn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
@@ -178,6 +179,7 @@ test("claims go on while the jobs of a lost one are looked for, and the end wait
     send,
     plan: planOf([request, request]),
     unanswered: {
+      duties: startedDuties(),
       find: () =>
         new Promise((resolve) => {
           find = resolve;

@@ -6,9 +6,11 @@ import {
 } from "../../../src/worker/claim/unanswered-claims.js";
 import { pair, request } from "../../support/loops.js";
 import { waitUntil } from "../../support/wait-until.js";
+import { startedDuties } from "../../support/worker-context.js";
 
 const create = (given: Partial<UnansweredClaimsOptions>) =>
   createUnansweredClaims({
+    duties: startedDuties(),
     find: async () => [],
     isHeld: () => false,
     giveBack: async () => undefined,
