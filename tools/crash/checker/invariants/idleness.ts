@@ -4,8 +4,8 @@ import type { Ledger } from "../../ledger/read-ledger.js";
 import { inquire, type Verdict } from "../verdict.js";
 
 /**
- * What an idle worker may send in a minute. Each second it looks for jobs, and for
- * messages, since the app declares some. A queue has limits for keys: there it looks for jobs with a key and for the others.
+ * What an idle worker may send in a minute. Each second it looks for jobs, for the jobs of the queue with
+ * limits per key, and for messages. After 0.2.0 has run beside it, it also looks for old rows.
  */
 const STATEMENTS_A_MINUTE = 255;
 
