@@ -1,5 +1,5 @@
 import { isObject } from "../options/option-checks.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
+import type { NewJob } from "../row/insert.js";
 
 /** The jobs of a batch that repeat an earlier job. */
 export interface BatchDuplicates {

@@ -3,9 +3,9 @@ import { drizzleExecutor, type PgExecutor, unsentQuery } from "../drizzle/execut
 import { isTransaction } from "../drizzle/transaction.js";
 import { QueueError } from "../errors.js";
 import { invalidOption } from "../options/option-checks.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { insertInBatch } from "../queries/enqueue/insert-in-batch.js";
 import type { JobMap } from "../registry/job-definition.js";
+import type { NewJob } from "../row/insert.js";
 import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./enqueue.js";
 import type { EnqueueOptions } from "./enqueue-options.js";
 import type { IdleWorkerCache } from "./idle-worker-cache.js";

@@ -1,7 +1,8 @@
 import { destinationOf } from "../drizzle/destination.js";
 import type { PgExecutor } from "../drizzle/executor.js";
-import { LOOK_HOLDS_MS, type NewJob } from "../queries/enqueue/enqueue-parts.js";
+import { LOOK_HOLDS_MS } from "../queries/enqueue/enqueue-parts.js";
 import { limitsClaims, type QueueLimits } from "../registry/queue-limits.js";
+import type { NewJob } from "../row/insert.js";
 
 /**
  * Remembers for a tenth of a second that no worker was idle, so that enqueues need not look for one

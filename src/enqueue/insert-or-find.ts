@@ -1,6 +1,6 @@
 import type { Executor } from "../drizzle/executor.js";
 import { QueueError } from "../errors.js";
-import type { InsertedJob, NewJob } from "../queries/enqueue/enqueue-parts.js";
+import type { InsertedJob } from "../queries/enqueue/enqueue-parts.js";
 import {
   fitsSingleInsert,
   insertJob,
@@ -10,6 +10,7 @@ import {
 import { type BatchStatement, insertJobs } from "../queries/enqueue/insert-jobs.js";
 import { withdrawJobs } from "../queries/enqueue/withdraw-jobs.js";
 import type { Template } from "../queries/template.js";
+import type { NewJob } from "../row/insert.js";
 import { type IdleWorkerCache, instant, isRecent } from "./idle-worker-cache.js";
 
 /** The statements of the enqueue functions, prepared for one set of tables. */

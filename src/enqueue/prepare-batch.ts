@@ -1,7 +1,7 @@
 import { QueueError } from "../errors.js";
 import { invalidOption, refuseUnknownOptions } from "../options/option-checks.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { JobMap } from "../registry/job-definition.js";
+import type { NewJob } from "../row/insert.js";
 import type { EnqueueItem } from "./enqueue.js";
 import { type Admission, prepareJob } from "./prepare-job.js";
 

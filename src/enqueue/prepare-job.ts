@@ -1,10 +1,10 @@
 import { invalidOption } from "../options/option-checks.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import { definitionOf } from "../registry/define-jobs.js";
 import { firstNameOf } from "../registry/earlier-names.js";
 import type { JobDefinition, JobMap } from "../registry/job-definition.js";
 import { type ParsedPayload, parsePayload } from "../registry/parse-payload.js";
 import type { QueueLimits } from "../registry/queue-limits.js";
+import type { NewJob } from "../row/insert.js";
 import { checkOptions, type EnqueueOptions, keyOf } from "./enqueue-options.js";
 import { NO_RULES, rulesOfJob } from "./rules-of-job.js";
 

@@ -1,6 +1,6 @@
 import { invalidOption, refusePromise } from "../options/option-checks.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { JobDefinition } from "../registry/job-definition.js";
+import type { NewJob } from "../row/insert.js";
 
 type Rules = Pick<NewJob, "holdsKey" | "sequenceNumber">;
 

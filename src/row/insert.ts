@@ -23,7 +23,7 @@ export interface NewJob {
   readonly holdsKey: true | null;
   readonly sequenceNumber: number | null;
   /** Whether its queue has a limit for each key. */
-  readonly isPerKey?: boolean;
+  readonly isPerKey: boolean;
   /** Null unless `isPerKey`. */
   readonly limitKey: string | null;
   /**
@@ -67,7 +67,7 @@ const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   ordered: (job) => job.orderingKey !== null,
   keyed: (job) => job.idempotencyKey !== null,
   ruled: (job) => job.holdsKey !== null || job.sequenceNumber !== null,
-  perKey: (job) => job.isPerKey === true,
+  perKey: (job) => job.isPerKey,
   limited: (job) => job.limitKey !== null,
   far: ({ runAt }) => runAt !== null && runAt >= SHIFTED_YEARS.from && runAt < SHIFTED_YEARS.before,
   traced: (job) => job.traceContext !== null,

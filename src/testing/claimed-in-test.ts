@@ -1,5 +1,5 @@
 import type { ClaimedJob } from "../queries/claim/claimed-row.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
+import type { NewJob } from "../row/insert.js";
 import { inJsonbOrder } from "./jsonb-text.js";
 
 /** The parts of a new job that its handler sees. */

@@ -1,8 +1,8 @@
 import { QueueError } from "../errors.js";
 import type { EventError } from "../instrumentation/event-error.js";
-import type { NewJob } from "../queries/enqueue/enqueue-parts.js";
 import type { JobDefinition, ResultOutput } from "../registry/job-definition.js";
 import { parseStored } from "../registry/parse-payload.js";
+import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../tables/progress.js";
 import type { Outcome } from "../worker/attempt/outcome.js";
 import { type StepWarning, withWarnings } from "./drain-log.js";

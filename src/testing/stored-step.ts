@@ -1,6 +1,6 @@
 import type { Executor } from "../drizzle/executor.js";
-import { MAX_VALUES_BYTES, type StepOfCancelled } from "../queries/settle/cancel-follow-ups.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "../queries/steps/child-ends.js";
+import { MAX_VALUES_BYTES, type StepOfCancelled } from "../queries/steps/read-cancelled-steps.js";
 import type { NewStep } from "../queries/steps/write-step.js";
 import { jsonbBytes } from "./jsonb-text.js";
 

@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import type { Executor, Row } from "../../src/drizzle/executor.js";
-import type { NewJob } from "../../src/queries/enqueue/enqueue-parts.js";
 import { settleJobs } from "../../src/queries/settle/settle.js";
 import type { SettleItem } from "../../src/queries/settle/settle-jobs.js";
+import type { NewJob } from "../../src/row/insert.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 

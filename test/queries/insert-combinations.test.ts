@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import type { NewJob } from "../../src/queries/enqueue/enqueue-parts.js";
 import { insertIfRoom } from "../../src/queries/enqueue/insert-if-room.js";
 import { batchStatement, insertJobs } from "../../src/queries/enqueue/insert-jobs.js";
+import type { NewJob } from "../../src/row/insert.js";
 import { queue } from "../worker/order-rules-fixture.js";
 import { openRoom, type Room } from "../worker/room.js";
 
@@ -42,7 +42,7 @@ const JOBS = OPTIONS.reduce<readonly NewJob[]>(
   (jobs, choices) => jobs.flatMap((job) => choices.map((choice) => ({ ...job, ...choice }))),
   [PLAIN],
 );
-const debounced = ({ isPerKey = false, limitKey }: NewJob, payload: string): NewJob => ({
+const debounced = ({ isPerKey, limitKey }: NewJob, payload: string): NewJob => ({
   ...PLAIN,
   orderingKey: "b",
   maxDelayMs: 0,

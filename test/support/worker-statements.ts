@@ -6,7 +6,6 @@ import { failLostJobs } from "../../src/queries/claim/fail-lost-jobs.js";
 import { findUnansweredJobs } from "../../src/queries/claim/find-unanswered-jobs.js";
 import type { UncheckedSearch } from "../../src/queries/claim/lines.js";
 import { renewLeases } from "../../src/queries/claim/renew-leases.js";
-import type { NewJob } from "../../src/queries/enqueue/enqueue-parts.js";
 import { findNextDue } from "../../src/queries/operate/find-next-due.js";
 import { oldJobs, oldProcessedKeys } from "../../src/queries/operate/prune-rows.js";
 import { unblockHeads } from "../../src/queries/ordering/unblock-heads.js";
@@ -14,6 +13,7 @@ import { cancelFollowUps } from "../../src/queries/settle/cancel-follow-ups.js";
 import { guardJob } from "../../src/queries/settle/guard-job.js";
 import { settleJobs } from "../../src/queries/settle/settle.js";
 import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
+import type { NewJob } from "../../src/row/insert.js";
 import { tableNames } from "../../src/tables/table-names.js";
 import { AVOIDING } from "../../src/worker/claim/unreadable-jobs.js";
 

@@ -1,6 +1,6 @@
-import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { BacklogSize, CheckedBacklog } from "../../queries/enqueue/insert-if-room.js";
 import type { BacklogLimit } from "../../registry/queue-limits.js";
+import type { NewJob } from "../../row/insert.js";
 
 /**
  * What a process knows of one backlog: its last measurement, and what may have been added since.

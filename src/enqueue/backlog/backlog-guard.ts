@@ -3,9 +3,10 @@ import { destinationOf } from "../../drizzle/destination.js";
 import { drizzleExecutor, type PgExecutor } from "../../drizzle/executor.js";
 import { QueueError } from "../../errors.js";
 import type { QueueEvent } from "../../instrumentation/instrumentation.js";
-import type { InsertedJob, NewJob } from "../../queries/enqueue/enqueue-parts.js";
+import type { InsertedJob } from "../../queries/enqueue/enqueue-parts.js";
 import { type CheckedBacklog, insertIfRoom } from "../../queries/enqueue/insert-if-room.js";
 import type { BacklogLimit, QueueLimits } from "../../registry/queue-limits.js";
+import type { NewJob } from "../../row/insert.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type EnqueueStatements, insertOrFindMany } from "../insert-or-find.js";
 import {

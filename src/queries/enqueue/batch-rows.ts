@@ -1,6 +1,7 @@
 import type { Value } from "../../drizzle/executor.js";
+import type { NewJob } from "../../row/insert.js";
 import { type Field, fieldsOf, parameterOf, type Shape } from "../../row/insert.js";
-import { dueAt, milliseconds, type NewJob } from "./enqueue-parts.js";
+import { dueAt, milliseconds } from "./enqueue-parts.js";
 
 /**
  * A batch of jobs is sent as the options of its first job, a list of payloads, and a list that says

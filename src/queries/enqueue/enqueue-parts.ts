@@ -1,7 +1,5 @@
 import type { JobState } from "../../tables/job-states.js";
 
-export type { NewJob } from "../../row/insert.js";
-
 /**
  * What an insert answers for a job: the new job, or the earlier job with the same idempotency key.
  */

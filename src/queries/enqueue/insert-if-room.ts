@@ -1,7 +1,8 @@
 import type { Executor } from "../../drizzle/executor.js";
+import type { NewJob } from "../../row/insert.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAYLOAD_BYTES, queuedJobs } from "../queued-jobs.js";
-import type { InsertedJob, NewJob } from "./enqueue-parts.js";
+import type { InsertedJob } from "./enqueue-parts.js";
 import { answersOf, type BatchStatement, batchStatement, insertJobsSql } from "./insert-jobs.js";
 
 /** A number of jobs, and what their payloads take in the table. */

@@ -1,7 +1,6 @@
 import type { Statement } from "../../drizzle/executor.js";
-import type { Shape } from "../../row/insert.js";
+import type { NewJob, Shape } from "../../row/insert.js";
 import type { TableNames } from "../../tables/table-names.js";
-import type { NewJob } from "./enqueue-parts.js";
 import {
   fitsSingleInsert,
   insertKeyless,

@@ -1,18 +1,11 @@
 import type { Executor, Statement } from "../../drizzle/executor.js";
+import type { NewJob } from "../../row/insert.js";
 import { insertSql, parameterOf, type Shape, type Source, shapeOfJobs } from "../../row/insert.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { blockersOf, HAS_OLD_SNAPSHOT } from "../ordering/ordering.js";
 import { type Template, template } from "../template.js";
-import {
-  dueAt,
-  hashOf,
-  type InsertedJob,
-  IS_ALIVE,
-  type NewJob,
-  placesOf,
-  tooLate,
-} from "./enqueue-parts.js";
+import { dueAt, hashOf, type InsertedJob, IS_ALIVE, placesOf, tooLate } from "./enqueue-parts.js";
 
 /**
  * How to look for an idle worker for a job that is due at once, as nearly every job is.

@@ -1,10 +1,11 @@
 import type { Executor, Row, Statement, Value } from "../../drizzle/executor.js";
+import type { NewJob } from "../../row/insert.js";
 import { type Shape, shapeOfJobs } from "../../row/insert.js";
 import type { JobState } from "../../tables/job-states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { type Template, template } from "../template.js";
 import { batchRows, batchValues } from "./batch-rows.js";
-import { type InsertedJob, IS_ALIVE, type NewJob, tooLate, wakeFor } from "./enqueue-parts.js";
+import { type InsertedJob, IS_ALIVE, tooLate, wakeFor } from "./enqueue-parts.js";
 import { type Gate, insertRowsParts, keylessPart } from "./insert-rows.js";
 
 /** Makes the statement for a batch of at least one job. */

@@ -1,15 +1,13 @@
-import type { Executor, Row } from "../../drizzle/executor.js";
+import type { Executor } from "../../drizzle/executor.js";
+import type { NewJob } from "../../row/insert.js";
 import { mayRead } from "../../row/installed.js";
 import { hasOutcome } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { composer } from "../compose.js";
-import { IS_ALIVE, type NewJob } from "../enqueue/enqueue-parts.js";
+import { IS_ALIVE } from "../enqueue/enqueue-parts.js";
 import { integerList, textList } from "../list-literals.js";
 import type { DuePiece } from "../next-due.js";
-import { withoutJit } from "../operate/without-jit.js";
-import { gatherChildEnds, valueText } from "../steps/child-ends.js";
-import { childIds } from "../steps/child-ids.js";
-import { isOwnStep } from "../steps/left-over.js";
+import { readCancelledSteps } from "../steps/read-cancelled-steps.js";
 import { template } from "../template.js";
 import {
   type FollowUp,
@@ -139,40 +137,6 @@ const findText = `
     from (${awaiting(FOUND, "id <> all($passed::text::bigint[])", "$most::int")}) as found
   )::text as jobs`;
 
-/** How large the values of a job's steps may be in its follow-up's payload, in bytes of JSON. */
-export const MAX_VALUES_BYTES = 1_024 * 1_024;
-
-/** Whether a value fits beside all smaller ones of its job. */
-const fits = (bytes: string): string =>
-  `sum(${bytes}) over (partition by job_id order by ${bytes}, id) <= ${MAX_VALUES_BYTES}`;
-
-const stepsText = `
-  with stored as materialized (
-    select own.* from unnest($ids::text::bigint[]) as given (id)
-    cross join lateral (select * from {steps} where job_id = given.id and kind in ('step', 'jobs') offset 0) as own
-    where ${isOwnStep("own")}
-  ),
-  step as materialized (
-    select id, job_id, kind, name, position, children, value, not has_failed as is_done from stored where position is not null
-    union all
-    -- The children may have ended while their parent waited for a worker.
-    select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
-    from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
-    left join lateral (${gatherChildEnds(false)}) as ended on true
-  ),
-  -- By their stored size first, so that large values are not read.
-  written as materialized (
-    select id, job_id, case when ${fits("pg_column_size(value)")} then ${valueText} end as text from step where is_done
-  ),
-  kept as materialized (
-    select id, case when ${fits("octet_length(text)")} then text end as text from written
-  )
-  select coalesce(json_agg(json_build_object(
-    'jobId', job_id, 'kind', kind, 'name', name, 'isDone', is_done, 'text', text, 'hasValue', value is not null,
-    'children', case when not is_done then ${childIds("step")} end
-  ) order by position, id), '[]')::text as steps
-  from step left join kept using (id)`;
-
 const enqueueText = `
   followed as (
     update {jobs} set followed_up_at = greatest(statement_timestamp(), cancel_requested_at)
@@ -200,19 +164,6 @@ export interface AwaitingJob {
   readonly mayHaveSteps: boolean;
 }
 
-/** A step of a cancelled job: a function, or a wait for children. */
-export interface StepOfCancelled {
-  readonly kind: "step" | "jobs";
-  readonly name: string;
-  /** Whether it has succeeded, with all its children. */
-  readonly isDone: boolean;
-  readonly hasValue: boolean;
-  /** Its value as JSON: for children, how they ended. Null if it has none, or if that is too large. */
-  readonly text: string | null;
-  /** The ids of its children, if it is not done. */
-  readonly children: readonly number[] | null;
-}
-
 /** The statements by which a worker follows up the cancelled jobs of some names. */
 export interface CancelFollowUps {
   /** Registers the names, or renews that. For a new name the option holds since `agoMs`. */
@@ -224,10 +175,7 @@ export interface CancelFollowUps {
     passed: readonly number[],
   ): Promise<{ readonly needsRegistration: boolean; readonly jobs: readonly AwaitingJob[] }>;
   /** Reads the steps of jobs, in the order of their ends. */
-  steps(
-    executor: Executor,
-    ids: readonly number[],
-  ): Promise<readonly (StepOfCancelled & { readonly jobId: number })[]>;
+  readonly steps: ReturnType<typeof readCancelledSteps>;
   /** Enqueues the follow-ups. Waits for no job's row: one that is locked or has changed is not `marked`. */
   enqueue(
     executor: Executor,
@@ -235,13 +183,10 @@ export interface CancelFollowUps {
   ): Promise<{ readonly marked: readonly number[]; readonly followUps: readonly FollowUp[] }>;
 }
 
-const parsed = <T>(row: Row | undefined, column: string): T => JSON.parse(String(row?.[column]));
-
 /** Prepares them for the names that have `whenCancelled`. */
 export function cancelFollowUps(tables: TableNames, names: readonly string[]): CancelFollowUps {
   const register = template("when_cancelled_since", registerText, tables);
   const find = template("find_cancelled", findText, tables);
-  const steps = template("read_cancelled_steps", withoutJit(stepsText, "steps"), tables);
   const run = composer(tables);
   const values = { cancel_names: textList(names), steps_table: tables.steps };
   return {
@@ -250,12 +195,12 @@ export function cancelFollowUps(tables: TableNames, names: readonly string[]): C
     },
     async find(executor, most, passed) {
       const [row] = await executor.run(find.bind({ ...values, most, passed: integerList(passed) }));
-      return { needsRegistration: row?.["needs_registration"] === true, jobs: parsed(row, "jobs") };
+      return {
+        needsRegistration: row?.["needs_registration"] === true,
+        jobs: JSON.parse(String(row?.["jobs"])),
+      };
     },
-    async steps(executor, ids) {
-      if (ids.length === 0) return [];
-      return parsed((await executor.run(steps.bind({ ids: integerList(ids) })))[0], "steps");
-    },
+    steps: readCancelledSteps(tables),
     async enqueue(executor, jobs) {
       const shape = shapeOfFollowUps(jobs.map(({ followUp }) => followUp));
       const inserts = followUpParts(["followed"], shape, "cancelled");

@@ -1,6 +1,7 @@
+import type { NewJob } from "../../row/insert.js";
 import { fieldsOf, type Shape, shapeOfJobs } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";
-import { milliseconds, type NewJob } from "../enqueue/enqueue-parts.js";
+import { milliseconds } from "../enqueue/enqueue-parts.js";
 import { insertRowsParts } from "../enqueue/insert-rows.js";
 import type { Said } from "../said.js";
 

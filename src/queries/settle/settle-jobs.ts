@@ -1,4 +1,4 @@
-import type { Shape } from "../../row/insert.js";
+import type { NewJob, Shape } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";
 import {
   countExpiredLease,
@@ -9,7 +9,6 @@ import {
   toWaiting,
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../tables/progress.js";
-import type { NewJob } from "../enqueue/enqueue-parts.js";
 import { type Attempt, fenceOfList } from "../fence.js";
 import { journaledColumns, writeJournal } from "../journal/write-journal.js";
 import { firstWaitEnds, firstWaitIsFor } from "../steps/open-waits.js";

@@ -1,11 +1,12 @@
-import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
-import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
-import type { AwaitingJob, StepOfCancelled } from "../../queries/settle/cancel-follow-ups.js";
+import { type Admission, hasPerKey, prepareJob } from "../../enqueue/prepare-job.js";
+import type { AwaitingJob } from "../../queries/settle/cancel-follow-ups.js";
 import type { ChildEnd } from "../../queries/steps/child-ends.js";
+import type { StepOfCancelled } from "../../queries/steps/read-cancelled-steps.js";
 import { definitionOf } from "../../registry/define-jobs.js";
 import { presentNameOf } from "../../registry/earlier-names.js";
 import type { CancelledJob, DoneStep, FailedJob } from "../../registry/follow-up-payloads.js";
 import type { JobMap } from "../../registry/job-definition.js";
+import type { NewJob } from "../../row/insert.js";
 import type { HeldJob } from "../hold/held-job.js";
 import { storedError } from "./stored-error.js";
 
@@ -102,6 +103,7 @@ function prepared(
       orderingKey: null,
       holdsKey: null,
       sequenceNumber: null,
+      isPerKey: hasPerKey(admission.limits, queue),
       limitKey: null,
       maxDelayMs: null,
       payload: JSON.stringify(ended),

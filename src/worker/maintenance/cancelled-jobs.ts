@@ -1,7 +1,6 @@
 import type { Executor } from "../../drizzle/executor.js";
 import { isDataError } from "../../drizzle/sql-errors.js";
 import { failLostJobs } from "../../queries/claim/fail-lost-jobs.js";
-import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { DueDuty } from "../../queries/operate/find-next-due.js";
 import {
   type AwaitingJob,
@@ -9,6 +8,7 @@ import {
   cancelFollowUps,
 } from "../../queries/settle/cancel-follow-ups.js";
 import type { FollowUp } from "../../queries/settle/follow-ups.js";
+import type { NewJob } from "../../row/insert.js";
 import { jittered, monotonicMs } from "../../time/clock.js";
 import { cancelFollowUpOf, followUpOf, namesWithWhenCancelled } from "../attempt/follow-up.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";

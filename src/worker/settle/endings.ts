@@ -4,8 +4,8 @@ import type {
   EventAttempt,
   QueueEvent,
 } from "../../instrumentation/instrumentation.js";
-import type { NewJob } from "../../queries/enqueue/enqueue-parts.js";
 import type { SettleItem, Settlement } from "../../queries/settle/settle-jobs.js";
+import type { NewJob } from "../../row/insert.js";
 import { monotonicMs } from "../../time/clock.js";
 import type { Outcome } from "../attempt/outcome.js";
 import { errorLine, storedError } from "../attempt/stored-error.js";
