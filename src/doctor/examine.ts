@@ -2,6 +2,7 @@ import type { Admin } from "../admin/admin.js";
 import type { Finding, FindingLevel } from "../admin/report/finding.js";
 import { checkWork } from "../admin/report/stuck-work.js";
 import { drizzleExecutor, type PgExecutor } from "../drizzle/executor.js";
+import { checkOldRows } from "../old-rows/operate.js";
 import { type ServerFacts, serverFacts } from "../queries/server/server-facts.js";
 import { tableFacts } from "../queries/server/table-facts.js";
 import { expectedTables, findMissing, grantsOf } from "../row/installed.js";
@@ -37,6 +38,7 @@ const CHECKS: readonly Check[] = [
   checkUserSchedules,
   checkSequences,
   checkAccess,
+  checkOldRows,
 ];
 
 const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];

@@ -87,7 +87,7 @@ const convertText = `
 export const MOST_COUNTED = 100_000;
 
 /** The statements about old rows. */
-export interface OldRows {
+export interface Conversion {
   /** Whether there are old rows: `none`, only such as workers have `leased`, or `some` to convert. Locks nothing. */
   look(executor: Executor): Promise<"none" | "leased" | "some">;
   /** Converts one page, and notifies idle workers of its open jobs. Waits for no lock. */
@@ -97,7 +97,7 @@ export interface OldRows {
 }
 
 /** Prepares the statements for a set of tables. */
-export function oldRows(tables: TableNames): OldRows {
+export function conversion(tables: TableNames): Conversion {
   const prepare = (name: string, text: string) => {
     const statement = template(name, text, tables).bind({});
     return async (executor: Executor) => (await executor.run(statement))[0] ?? {};

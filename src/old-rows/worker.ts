@@ -1,6 +1,6 @@
 import { jittered, monotonicMs } from "../time/clock.js";
 import type { WorkerContext, WorkerFeature } from "../worker/context.js";
-import { CONVERT_OLD_ROWS, oldRows } from "./sql.js";
+import { CONVERT_OLD_ROWS, conversion } from "./sql.js";
 
 /** After an old row was seen, 0.2.0 is taken to run beside this worker for so long, in milliseconds. */
 const BESIDE_MS = 600_000;
@@ -18,7 +18,7 @@ const MINUTE_MS = 60_000;
 export function oldRowsWorker(context: WorkerContext): WorkerFeature {
   const { pollIntervalMs } = context.settings;
   const quietMs = Math.min(pollIntervalMs * QUIET_POLLS, Math.max(pollIntervalMs, MINUTE_MS));
-  const statements = oldRows(context.tables);
+  const statements = conversion(context.tables);
   let seenAtMs = Number.NEGATIVE_INFINITY;
   /** Whether there is work for the next run, and whether this run has work. */
   let hasNews = true;
@@ -36,7 +36,7 @@ export function oldRowsWorker(context: WorkerContext): WorkerFeature {
     return rows > 0;
   };
 
-  context.duties.add({
+  const ring = context.duties.add({
     name: CONVERT_OLD_ROWS,
     async run() {
       isAtNews = hasNews;
@@ -52,5 +52,9 @@ export function oldRowsWorker(context: WorkerContext): WorkerFeature {
       hasNews = true;
     },
   });
-  return {};
+  return {
+    onWake(isOneJob) {
+      if (!isOneJob) ring();
+    },
+  };
 }

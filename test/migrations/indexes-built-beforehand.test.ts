@@ -1,42 +1,30 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { expect, test } from "vitest";
-import { codeBlocks, readPage } from "../docs/pages.js";
 import { createDatabase, createEmptyDatabase, type TestDatabase } from "../support/database.js";
 
-const blocks = codeBlocks(readPage("docs/upgrading.md"));
-const migrations = readdirSync("drizzle").filter((file) => file.endsWith(".sql"));
+const migrations = readdirSync("drizzle")
+  .filter((file) => file.endsWith(".sql"))
+  .map((file) => readFileSync(`drizzle/${file}`, "utf8"));
 
-async function definitionOf({ pool }: TestDatabase, index: string): Promise<unknown> {
+async function indexesOf({ pool }: TestDatabase): Promise<unknown> {
   const { rows } = await pool.query(
-    "select pg_get_indexdef(indexrelid) as text, indisvalid from pg_index where indexrelid = $1::regclass",
-    [index],
+    "select pg_get_indexdef(indexrelid) as text, indisvalid from pg_index where indrelid::regclass::text like 'queue\\_%' order by 1",
   );
   return rows;
 }
 
-test.for([
-  ["Durable functions", "queue_jobs_open_children_idx", "0001_steps.sql"],
-  ["Limits for keys", "queue_jobs_line_idx", "0005_limits-for-keys.sql"],
-] as const)(
-  "the index for %s that users build beforehand is the one of the migration",
-  async ([, index, file]) => {
-    const statements = blocks.find(({ code }) => code.includes(index))?.code ?? "";
-    const fresh = await createDatabase();
-    const upgraded = await createEmptyDatabase();
-    for (const earlier of migrations.slice(0, migrations.indexOf(file)))
-      await upgraded.pool.query(readFileSync(`drizzle/${earlier}`, "utf8"));
-    for (const statement of statements.split(";")) await upgraded.pool.query(statement);
-    const migration = readFileSync(`drizzle/${file}`, "utf8");
-    await expect(upgraded.pool.query(migration)).rejects.toMatchObject({
-      code: expect.stringMatching(/^42(P07|701)$/),
-    });
+test("the indexes of the latest migration can be cut out, and built concurrently after it", async () => {
+  const statements = (migrations.at(-1) ?? "").split("--> statement-breakpoint");
+  const indexes = statements.filter((statement) => statement.includes("CREATE INDEX"));
+  const others = statements.filter((statement) => !indexes.includes(statement));
+  const [fresh, upgraded] = [await createDatabase(), await createEmptyDatabase()];
+  for (const text of [...migrations.slice(0, -1), ...others]) await upgraded.pool.query(text);
+  expect(await indexesOf(upgraded)).not.toEqual(await indexesOf(fresh));
+  for (const index of indexes)
     await upgraded.pool.query(
-      migration
-        .replace(`CREATE INDEX "${index}"`, `CREATE INDEX IF NOT EXISTS "${index}"`)
-        .replace('ADD COLUMN "limit_key"', 'ADD COLUMN IF NOT EXISTS "limit_key"'),
+      index.replace("CREATE INDEX", "create index concurrently if not exists"),
     );
-    expect(await definitionOf(upgraded, index)).toEqual(await definitionOf(fresh, index));
-    await fresh.drop();
-    await upgraded.drop();
-  },
-);
+  expect(await indexesOf(upgraded)).toEqual(await indexesOf(fresh));
+  await fresh.drop();
+  await upgraded.drop();
+});

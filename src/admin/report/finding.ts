@@ -20,6 +20,7 @@ export type CheckName =
   | "failures"
   | "held_keys"
   | "backlog"
+  | "old_rows"
   | "paused_queues"
   | "schedules"
   | "autovacuum"

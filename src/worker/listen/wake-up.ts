@@ -79,8 +79,8 @@ export function createWakeUp(
   /** With what a notification begins that tells this worker of a job: its id and queue follow. */
   const toUs = `${workerId} `;
 
-  const tellFeatures = (): void => {
-    for (const feature of features) feature.onWake?.();
+  const tellFeatures = (isOneJob = false): void => {
+    for (const feature of features) feature.onWake?.(isOneJob);
   };
 
   /** Jobs may be there that nobody tells of. */
@@ -93,7 +93,7 @@ export function createWakeUp(
   const wake = (job?: NamedJob): void =>
     context.inContext(() => {
       loops.wake(job);
-      tellFeatures();
+      tellFeatures(job !== undefined);
     });
 
   const hear = (payload: string): void => {
