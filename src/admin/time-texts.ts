@@ -11,6 +11,8 @@ const UNITS = [
 /** Only the distance to an infinite time is so long, since that time is read as the latest or the earliest `Date`. */
 const AGES_MS = MAX_DATE_MS * 0.99;
 
+const isInfinite = (at: Date): boolean => Math.abs(Number(at)) === MAX_DATE_MS;
+
 /** Whether no time makes a job due: it waits without a time-out, or was put off for good. */
 export const isNever = (dueAt: Date): boolean => Number(dueAt) === MAX_DATE_MS;
 
@@ -34,15 +36,14 @@ export function distanceText(at: Date, now: Date): string {
 }
 
 /** Writes a time to the second: "2026-11-01 03:00:00 UTC". */
-export const utcText = (at: Date): string =>
-  `${at.toISOString().slice(0, -5).replace("T", " ")} UTC`;
+export function utcText(at: Date): string {
+  if (isInfinite(at)) return isNever(at) ? "the end of time" : "the beginning of time";
+  return `${at.toISOString().slice(0, -5).replace("T", " ")} UTC`;
+}
 
 /** Writes both: "2026-11-01 03:00:00 UTC (in 5 min)". */
 export function timeText(at: Date, now: Date): string {
   // The time of an error that was stored by hand may be anything.
   if (Number.isNaN(Number(at))) return "an unknown time";
-  // PostgreSQL's infinity is read as the latest time that a Date can hold.
-  if (Math.abs(Number(at)) === MAX_DATE_MS)
-    return at > now ? "the end of time" : "the beginning of time";
-  return `${utcText(at)} (${distanceText(at, now)})`;
+  return isInfinite(at) ? utcText(at) : `${utcText(at)} (${distanceText(at, now)})`;
 }

@@ -54,8 +54,6 @@ const openJobs = new WeakMap<object, Map<number, JobTime>>();
 
 /** So many jumps go to one job each. Each takes a round of the worker, so further ones go to many jobs at once. */
 const EXACT_JUMPS = 20;
-/** What is due later than this waits for somebody, and not for a time. */
-const FAR_MS = 50 * 365 * 86_400_000;
 /** A job that waits in a step is due with its wait, but the two times are written by two statements. */
 const SAME_TIME_MS = 1_000;
 /** A job is woken for a microsecond after its last start. That never comes if a fake `Date` stops the clock of PGlite. */
@@ -110,7 +108,7 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
 
   const stopsOf = (job: DueTime & { readonly isWoken: boolean }): readonly Stop[] => {
     const { id, leaseVersion, dueInMs, waitInMs } = job;
-    if (madeDue.has(versionOf(job)) || dueInMs > FAR_MS) return [];
+    if (madeDue.has(versionOf(job)) || dueInMs === Number.POSITIVE_INFINITY) return [];
     const stop = (kind: Stop["kind"], inMs: number): Stop => ({ id, leaseVersion, kind, inMs });
     if (job.isWoken) return [stop("wait", 0)];
     if (!passes) return [];
@@ -149,7 +147,7 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
       const jobs = await look(database);
       for (const job of jobs) scheduled.add(versionOf(job));
       // They run once, so that the report names those that still wait.
-      const withoutTime = jobs.filter(({ dueInMs }) => dueInMs > FAR_MS);
+      const withoutTime = jobs.filter(({ dueInMs }) => dueInMs === Number.POSITIVE_INFINITY);
       await makeDue(database.tables)(database.executor, withoutTime);
     },
     async jump(database, workload) {

@@ -44,6 +44,7 @@ test.each(DATABASES)(
       progress: null,
       errors: [],
       hasSteps: false,
+      waitsFor: null,
     });
     expect(await admin.countJobs(db)).toMatchObject([
       { queue: "default", name: "report", scheduled: 1 },

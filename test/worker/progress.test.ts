@@ -155,9 +155,12 @@ test("another attempt forgets it, and a wait in a step does not", async () => {
 });
 
 test("a durable function with a limit key keeps it from run to run, also if it was reported before the first step", async () => {
-  const fair = createQueue({ jobs: queue.jobs, limits: { default: { perKey: { running: 1 } } } });
+  const fair = createQueue({
+    jobs: defineJobs({ load: defineJob({ payload: z.void(), limitKey: () => "acme" }) }),
+    limits: { default: { perKey: { running: 1 } } },
+  });
   const [reported, resumed, goOn] = [createGate(), createGate(), createGate()];
-  const { id } = await fair.enqueueNow(room.db, "load", undefined, { limitKey: "acme" });
+  const { id } = await fair.enqueueNow(room.db, "load", undefined);
   let runs = 0;
   await using worker = createWorker({
     queue: fair,
@@ -183,6 +186,7 @@ test("a durable function with a limit key keeps it from run to run, also if it w
   await admin.runNow(room.db, id);
   await resumed.opened;
   await shows(id, { done: 1 });
+  expect(await admin.getJob(room.db, id)).toMatchObject({ status: "running", limitKey: "acme" });
   goOn.open();
 });
 

@@ -1,5 +1,5 @@
 import type { Executor } from "../../drizzle/executor.js";
-import { hasStatus, isOpen } from "../../row/states.js";
+import { hasStatus, isOpen, shownWaitsFor } from "../../row/states.js";
 import type { TableNames } from "../../tables/table-names.js";
 import { PAUSED } from "../claim/claim-request.js";
 import { textList } from "../list-literals.js";
@@ -12,7 +12,7 @@ import type { JobVersion } from "./make-due.js";
 export interface DueTime extends JobVersion {
   /** Since 1970, as its handler is told. */
   readonly createdMs: number;
-  /** Since 1970. */
+  /** Since 1970. Infinite if the job waits without a time-out, as is `dueInMs`. */
   readonly dueAtMs: number;
   readonly dueInMs: number;
   /** How long until the first of its waits is due; null: none has a time. */
@@ -35,8 +35,8 @@ const text = `
     'waitInMs', ${inMs(firstWait)} - ${inMs("statement_timestamp()")}
   )::text as found
   from {jobs} as job
-  -- 'infinity' means that the job was put off for good.
-  where ${isOpen()} and ${hasStatus("queued")} and isfinite(available_at)
+  -- A job that is never due and waits for nothing was put off for good.
+  where ${isOpen()} and ${hasStatus("queued")} and (isfinite(available_at) or ${shownWaitsFor()} in ('message', 'children'))
     and queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[]))
     -- No worker runs the job before the pause ends, and then its own time would be lost.
     and queue not in (${PAUSED})
@@ -50,6 +50,10 @@ export function listDueTimes(
   return async (executor, { queues, names }) => {
     const values = { queues: textList(queues), names: textList(names) };
     const rows = await executor.run(prepared.bind(values));
-    return rows.map(({ found }) => JSON.parse(String(found)));
+    return rows.map(({ found }) => {
+      // JSON has an infinite number as a text.
+      const job: DueTime = JSON.parse(String(found));
+      return { ...job, dueAtMs: Number(job.dueAtMs), dueInMs: Number(job.dueInMs) };
+    });
   };
 }
