@@ -313,16 +313,24 @@ async function pagesOfClaim(change: Partial<LimitedRequest> = {}): Promise<numbe
     );
     return rows[0].pages;
   };
-  try {
-    await client.query("begin; set local enable_seqscan = off; set local jit = off");
-    const before = await pages();
-    const limit = { queue: "default", running: 10, starts: null, perMs: null, perKey: 2 };
-    const pairs = createScanPositions(["default"]).nextPairs();
-    const read = await claimJobs(tableNames())(
-      { run: async ({ text, values }) => (await client.query(text, [...values])).rows },
+  const limit = { queue: "default", running: 10, starts: null, perMs: null, perKey: 2 };
+  const pairs = createScanPositions(["default"]).nextPairs();
+  const send = () =>
+    claimJobs(tableNames())(
+      {
+        run: async ({ name, text, values }) =>
+          (await client.query({ name, text, values: [...values] })).rows,
+      },
       claimRequest({ pairs, scan: far, limit, ...change }),
     );
-    expect(read().jobs).toHaveLength(2);
+  try {
+    await client.query(`begin; set local enable_seqscan = off; set local jit = off;
+      set local plan_cache_mode = force_generic_plan; savepoint planned`);
+    // Planning reads pages of every index, and a worker plans only once.
+    await send();
+    await client.query("rollback to planned");
+    const before = await pages();
+    expect((await send())().jobs).toHaveLength(2);
     return (await pages()) - before;
   } finally {
     await client.query("rollback");
@@ -340,7 +348,9 @@ test("a claim reads a few pages, however many jobs of other keys and names wait 
   await seed(null, { name: long, count: 5_000 });
   await run(`insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
     select 'default', 'report', '{}', 'sleeper ' || n, now(), now() + interval '1 hour' from generate_series(1, 5000) as n`);
-  expect(await pagesOfClaim({ unchecked: { newestMs: 60_000, page: undefined } })).toBeLessThan(400);
+  expect(await pagesOfClaim({ unchecked: { newestMs: 60_000, page: undefined } })).toBeLessThan(
+    300,
+  );
 });
 
 test.each(["a plain claim", "a scan", "a claim in turns"])(
