@@ -217,6 +217,37 @@ const DEBOUNCE_GRANTS = `
   grant select on queue_workers to app_web;
   grant usage on sequence queue_jobs_id_seq to app_web;`;
 
+test("a role with these grants enqueues into a queue with a limit for each key, for any year", async () => {
+  const payload = z.string();
+  const debounce = keepLatest({ delayMs: 0, maxDelayMs: 0 });
+  const fair = createQueue({
+    jobs: {
+      keyed: defineJob({ payload, limitKey: (key) => key }),
+      keyless: defineJob({ payload, orderingKey: (key) => key, debounce }),
+    },
+    limits: { default: { perKey: { running: 1 } } },
+  });
+  const options = { runAt: new Date("2320") };
+  await withRole(DEBOUNCE_GRANTS, (role) =>
+    room.db.transaction(async (tx) => {
+      await tx.execute(sql.raw(`set local role ${role}`));
+      await fair.enqueue(tx, "keyed", "a", options);
+      await fair.enqueueMany(tx, [{ name: "keyed", payload: "b", options }]);
+      for (const _ of ["inserts", "replaces"]) await fair.enqueue(tx, "keyless", "c");
+      await tx.execute(sql`select queue_enqueue('keyless', '"d"', run_at => '2320-01-01')`);
+    }),
+  );
+  const marks =
+    "select fair_key, line_checked_at is not null as is_marked from queue_jobs order by id";
+  expect(await room.rows(marks)).toEqual([
+    { fair_key: "a", is_marked: true },
+    { fair_key: "b", is_marked: true },
+    { fair_key: null, is_marked: true },
+    // The role may not read the limits. A worker marks this job.
+    { fair_key: null, is_marked: false },
+  ]);
+});
+
 /** Runs the job on a worker of another version, which cannot read its payload. */
 async function statusAfterOtherVersion(id: number): Promise<string | undefined> {
   await using worker = createWorker({
