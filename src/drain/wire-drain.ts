@@ -1,3 +1,4 @@
+import { isPermissionDenied } from "../drizzle/sql-errors.js";
 import type { PgDatabase } from "../drizzle/transaction.js";
 import { emitter } from "../instrumentation/emitter.js";
 import type { Instrumentation, Listeners } from "../instrumentation/listener.js";
@@ -8,6 +9,7 @@ import { findNextDue } from "../queries/operate/find-next-due.js";
 import { jobsByAllNames } from "../registry/earlier-names.js";
 import type { JobMap } from "../registry/job-definition.js";
 import type { MessageMap } from "../registry/messages.js";
+import { requireInstalled } from "../row/installed.js";
 import { createScheduler } from "../scheduler/create-scheduler.js";
 import { createAlarm } from "../time/alarm.js";
 import { createDrainWorker } from "../worker/create-worker.js";
@@ -66,7 +68,12 @@ export function wireDrain<
   });
   const executor = liveExecutor(db, driver);
   const run: DrainRun = createDrainRun({
-    look: (look) => find(executor, look),
+    look: (look) =>
+      find(executor, look).catch(async (error: unknown) => {
+        // The server names one table only, and the worker that would name all has not started yet.
+        if (isPermissionDenied(error)) await requireInstalled(executor, queue.tables, ["run jobs"]);
+        throw error;
+      }),
     worker,
     scheduler:
       schedules || userSchedules

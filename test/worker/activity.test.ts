@@ -1,10 +1,8 @@
-import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, FailJob, fixed, SnoozeJob } from "drizzle-queue";
 import { createAdmin, type JobActivity } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import pg from "pg";
-import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { openRoom, type Room } from "./room.js";
 
@@ -134,50 +132,6 @@ test("an attempt that was lost with its worker is counted by the one that finds 
   await room.spy.next("job.failed");
   await worker.stop();
   expect(await counted()).toEqual({ returns: [1, 1, 1] });
-});
-
-describe("a worker runs its jobs and says nothing", () => {
-  const runOne = async (db = room.db) => {
-    const worker = await start(db);
-    await enqueue("returns");
-    await room.spy.next("job.done");
-    await worker.stop();
-    expect(room.spy.all("statement.errored")).toEqual([]);
-  };
-
-  test("while its role may not write to the table", async () => {
-    const role = `old_worker_${crypto.randomUUID().slice(0, 8)}`;
-    await room.rows(`create role ${role} login password 'secret'`);
-    await room.rows(
-      `grant select, insert, update, delete on all tables in schema public to ${role}`,
-    );
-    await room.rows(`revoke insert on queue_activity from ${role}`);
-    const url = new URL(room.url);
-    url.username = role;
-    url.password = "secret";
-    const pool = new pg.Pool({ connectionString: url.href });
-    await runOne(drizzle(pool));
-    await pool.end();
-    await room.rows(`drop owned by ${role}`);
-    await room.rows(`drop role ${role}`);
-    expect(await counted()).toEqual({});
-  });
-
-  test("while the app has not added the table, and an operator hears what to do", async () => {
-    await room.rows("alter table queue_activity rename to not_yet");
-    await runOne();
-    await room.db.transaction(async (tx) => {
-      await expect(admin.activity(tx, { period: "hour" })).rejects.toMatchObject({
-        code: "TABLES_MISSING",
-        message: expect.stringMatching(
-          /"queue_activity".* drizzle-kit generate .* drizzle-kit migrate/,
-        ),
-      });
-      // The transaction goes on.
-      expect(await admin.countJobs(tx)).toEqual([]);
-    });
-    await room.rows("alter table not_yet rename to queue_activity");
-  });
 });
 
 test("the jobs of a test leave no figures", async () => {

@@ -18,7 +18,7 @@ export const MAY_WAIT_FOR_CHILDREN = `
 
 const mayRead = (table: string, columns: readonly string[]): string =>
   columns
-    .map((column) => `has_column_privilege(to_regclass(${table}::text), '${column}', 'select')`)
+    .map((column) => `has_column_privilege(${table}::text, '${column}', 'select')`)
     .join(" and ");
 
 /** A statement that names a column is refused to a role without a grant on it, and that ends the app's transaction. */

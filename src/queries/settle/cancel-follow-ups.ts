@@ -126,9 +126,7 @@ const registerText = `
 
 const FOUND = `json_build_object(
   'id', id, 'version', xmin::text, 'name', name, 'payload', payload, 'traceContext', trace_context::text,
-  'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null,
-  -- A worker whose jobs take no steps may have no privilege on their table.
-  'mayHaveSteps', lease_version > 0 and has_table_privilege($steps_table::text, 'select')
+  'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null
 ) as job`;
 
 const findText = `
@@ -161,7 +159,6 @@ export interface AwaitingJob {
   readonly traceContext: string | null;
   readonly hasStarted: boolean;
   readonly isReplaced: boolean;
-  readonly mayHaveSteps: boolean;
 }
 
 /** The statements by which a worker follows up the cancelled jobs of some names. */
@@ -188,7 +185,7 @@ export function cancelFollowUps(tables: TableNames, names: readonly string[]): C
   const register = template("when_cancelled_since", registerText, tables);
   const find = template("find_cancelled", findText, tables);
   const run = composer(tables);
-  const values = { cancel_names: textList(names), steps_table: tables.steps };
+  const values = { cancel_names: textList(names) };
   return {
     async register(executor, agoMs) {
       await executor.run(register.bind({ ...values, ago_ms: agoMs }));

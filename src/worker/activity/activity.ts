@@ -1,7 +1,6 @@
 import { isAnswered } from "../../drizzle/sql-errors.js";
 import { mayHaveBeenSent } from "../../postgres/connection.js";
 
-import { activityThere } from "../../queries/activity/activity-there.js";
 import { addActivity, type MinuteActivity } from "../../queries/activity/add-activity.js";
 import { sumUpActivity } from "../../queries/activity/sum-up-activity.js";
 import type { ClaimedJob } from "../../queries/claim/claimed-row.js";
@@ -31,7 +30,6 @@ const BATCH = 1_000;
 const MOST_KEPT = 20;
 
 const activityStatements = (tables: TableNames) => ({
-  isThere: activityThere(tables, ["select", "insert", "update", "delete"]),
   add: addActivity(tables),
   sumUp: sumUpActivity(tables),
 });
@@ -46,8 +44,6 @@ export function activityWorker(
 ): WorkerFeature {
   if (isAlone) return {};
   const clock = createServerClock();
-  /** Undefined until the first minute is to be written. */
-  let isThere: boolean | undefined;
   let minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined;
   let unwritten: Batch[] = [];
   let underWay = Promise.resolve();
@@ -58,12 +54,11 @@ export function activityWorker(
 
   const send = async (batch: Batch): Promise<void> => {
     try {
-      isThere ??= await statements.isThere(over("aside"));
-      if (isThere) await statements.add(over("aside"), batch.minuteMs, batch.ended);
+      await statements.add(over("aside"), batch.minuteMs, batch.ended);
     } catch (error) {
       report("write activity", error, MINUTE_MS);
       // If its answer was lost, it may be written, and must not be added twice.
-      const isUnwritten = isThere === undefined || isAnswered(error) || !mayHaveBeenSent(error);
+      const isUnwritten = isAnswered(error) || !mayHaveBeenSent(error);
       if (isUnwritten) unwritten.push(batch);
     }
   };
@@ -76,7 +71,7 @@ export function activityWorker(
     const isTurn = batches.some(
       ({ minuteMs }) => (minuteMs / MINUTE_MS) % MINUTES_PER_SUM === turn,
     );
-    if (isThere && isTurn)
+    if (isTurn)
       await statements
         .sumUp(over("aside"))
         .catch((error: unknown) => report("write activity", error, MINUTE_MS));
@@ -118,12 +113,11 @@ export function activityWorker(
     afterClaim({ answer: { nowUs, tookMs, jobs }, sentAtMs }) {
       // A claim by id does not tell the time.
       if (nowUs > 0) clock.set(nowUs / 1_000, tookMs, sentAtMs);
-      if (isThere === false) return;
       for (const job of jobs) if (job.isRecovered) tallyOf(job).retried += 1;
     },
     afterEnd(job, end, held) {
       const { countsAs } = ENDINGS[end];
-      if (countsAs === undefined || isThere === false) return;
+      if (countsAs === undefined) return;
       const tally = tallyOf(job);
       tally[countsAs] += 1;
       // No handler was called here if a scan has ended the job, or if its idempotency key was processed before.

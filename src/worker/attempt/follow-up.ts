@@ -48,7 +48,7 @@ export const namesWithWhenCancelled = (jobs: JobMap, names: readonly string[]): 
 /** Makes the job that `whenCancelled` asks for. Undefined if the definition names none. */
 export function cancelFollowUpOf(
   admission: FollowUpAdmission,
-  job: Omit<AwaitingJob, "version" | "mayHaveSteps">,
+  job: Omit<AwaitingJob, "version">,
   steps: readonly StepOfCancelled[],
 ): NewJob | undefined {
   const definition = definitionOf(admission.jobs, job.name);

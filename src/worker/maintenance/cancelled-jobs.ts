@@ -78,7 +78,7 @@ function followUpCancelledJobs(
   };
 
   const withFollowUps = async (jobs: readonly AwaitingJob[]): Promise<readonly Followed[]> => {
-    const ids = jobs.filter(({ mayHaveSteps }) => mayHaveSteps).map(({ id }) => id);
+    const ids = jobs.filter(({ hasStarted }) => hasStarted).map(({ id }) => id);
     const steps = await statements.steps(connection(), ids);
     return jobs.flatMap((job) => {
       const own = steps.filter(({ jobId }) => jobId === job.id);

@@ -35,7 +35,6 @@ function start(change: Partial<Statements> = {}) {
   const context = contextInTest();
   const { duties, errors } = context;
   const activity = activityWorker(context, {
-    isThere: async () => true,
     add: async (_, minuteMs, ended) => {
       written.push({ at: new Date(minuteMs).toISOString().slice(11, 19), ended });
     },
@@ -149,26 +148,6 @@ test("counts attempts whose worker is gone, when their jobs are found", async ()
 });
 
 describe("if the table", () => {
-  test("is not there, it asks once, and says nothing", async () => {
-    const isThere = vi.fn<Statements["isThere"]>(async () => false);
-    const { end, sums, errors } = start({ isThere });
-    for (const _minute of [1, 2, 3]) {
-      end();
-      await vi.advanceTimersByTimeAsync(2 * MINUTE_MS);
-    }
-    expect(isThere).toHaveBeenCalledTimes(1);
-    expect([sums(), errors]).toEqual([[], []]);
-  });
-
-  test("cannot be looked for, nothing is lost", async () => {
-    const lost = new Error("Connection terminated unexpectedly");
-    const isThere = vi.fn<Statements["isThere"]>().mockRejectedValueOnce(lost);
-    const { end, sums } = start({ isThere: isThere.mockResolvedValue(true) });
-    end();
-    await vi.advanceTimersByTimeAsync(5 * MINUTE_MS);
-    expect(sums()).toEqual([["12:00:00", 1, 0, 0]]);
-  });
-
   test("does not take a minute, it comes with the next one", async () => {
     const refused = Object.assign(new Error("lock timeout"), { code: "55P03" });
     const add = vi.fn<Statements["add"]>().mockRejectedValueOnce(refused).mockResolvedValue();
