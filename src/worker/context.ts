@@ -103,7 +103,7 @@ export interface WorkerFeature {
   /** Hears a notification that is for all workers. */
   onNotification?(payload: string): void;
   /** Jobs may have been enqueued or ended elsewhere. `isOneJob`: a notification has named one job. */
-  onWake?(isOneJob: boolean): void;
+  onWake?(isOneJob?: boolean): void;
   /** Adds to a claim that is about to leave. */
   beforeClaim?(request: ClaimRequest): ClaimRequest;
   /** Checks the jobs of a claim before the worker holds them. If it rejects, the claim has errored. */

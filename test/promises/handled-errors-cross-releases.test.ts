@@ -1,3 +1,4 @@
+import { readFileSync } from "node:fs";
 import { afterEach, beforeEach, expect, test } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
@@ -100,11 +101,17 @@ test("a worker of 0.2.0 goes on from the pause of a step", async () => {
   expect(log).toEqual(["card", "card"]);
 });
 
-test("a requeue by 0.2.0 gives a step new tries after its final failure", async () => {
+test("after the manual's statement for a rollback, a requeue by 0.2.0 gives a step new tries after its final failure", async () => {
   const id = await add("tries");
   await runUntil(present, "job.waits");
   await adminOn(present).runNow(database.db, id);
   await runUntil(present, "job.failed");
+  // Without the statement the job fails again, and repeats nothing.
+  await adminOn(previous).requeue(database.db, id);
+  await runUntil(previous, "job.failed");
+  const [, statement = ""] =
+    /### Roll back.*?```sql(.*?)```/s.exec(readFileSync("docs/upgrading.md", "utf8")) ?? [];
+  await database.pool.query(statement);
   await adminOn(previous).requeue(database.db, id);
   await runUntil(present, "job.waits");
   isDeclined = false;
