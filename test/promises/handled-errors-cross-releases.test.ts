@@ -108,7 +108,7 @@ test("after the manual's statement for a rollback, a requeue by 0.2.0 gives a st
   await runUntil(present, "job.failed");
   // Without the statement the job fails again, and repeats nothing.
   await adminOn(previous).requeue(database.db, id);
-  await runUntil(previous, "job.failed");
+  await runUntil(present, "job.failed");
   const [, statement = ""] =
     /### Roll back.*?```sql(.*?)```/s.exec(readFileSync("docs/upgrading.md", "utf8")) ?? [];
   await database.pool.query(statement);
