@@ -1,3 +1,4 @@
+import { setTimeout as sleep } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
@@ -60,6 +61,9 @@ test("a call is answered in time, though the database does not answer any more",
   proxy.swallow();
   expect(await called).toMatchObject({ done: 0, nextDueAt: expect.any(Date) });
 
+  // On a busy machine the answer comes before the worker's stop has ended, and a call would join that run.
+  await room.spy.next("worker.stopped");
+  await sleep(50);
   // The next call finds that out by itself.
   await expect(beforeTimerOf(maxDurationMs, drain.now())).rejects.toThrow("No answer after");
   await proxy.close();

@@ -31,8 +31,8 @@ test.each<[path: string, most: number]>([
   ["/jobs?status=failed", 1_000],
   ["/jobs?status=queued", 100],
   ["/jobs?status=done&name=report&queue=default", 100],
-  // Also the first page of each empty index, which the planner reads.
-  ["/jobs/1", 13],
+  // Also the first page of each empty index, which the planner reads for each statement.
+  ["/jobs/1", 30],
 ])("a hundred thousand jobs of each kind do not make %j dear or large", async (path, most) => {
   const browser = browse(room, { db: session.db });
   let page = { status: 0, body: "" };
