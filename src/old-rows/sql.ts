@@ -65,7 +65,8 @@ end`;
 
 const convertText = `
   with open as materialized (${page(isOpen(), `${PAGE}`)}),
-  ended as materialized (${page(hasEnded(), `${PAGE} - (select count(*) from open)`)}),
+  -- Without "is true", a query plan from outdated statistics reads all ended jobs by the index of outcomes.
+  ended as materialized (${page(`(${hasEnded()}) is true`, `${PAGE} - (select count(*) from open)`)}),
   converted as (
     update {jobs} as job
     set available_at = old.due_at,
