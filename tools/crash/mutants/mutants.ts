@@ -92,7 +92,6 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "an exhausted job runs on",
     changes: [
       ["attempts < max_attempts and cancel_requested_at", "cancel_requested_at"],
-      ["case when attempts < max_attempts then 'running' else 'failed' end", "'running'"],
       // Jobs with a follow-up end in another way.
       ["attempts >= max_attempts and cancel_requested_at is null and name", "false and name"],
       [
