@@ -101,6 +101,8 @@ test("for jobs without steps, a worker only asks once whether there are any", as
   await using worker = createWorker({
     ...common(),
     queue: createQueue({ jobs: queue.jobs }),
+    // It asks again after 60 polls.
+    pollIntervalMs: 1_000,
     only: ["child"],
     handlers: { child: (context) => ({ ...context }).commit(() => "done") },
   });
