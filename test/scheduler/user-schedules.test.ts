@@ -168,7 +168,7 @@ describe("a user schedule", () => {
     await runDue({ queue: other });
     expect(await room.rows("select * from queue_jobs order by name")).toMatchObject([
       { ordering_key: "ada!", payload: "ada" },
-      { limit_key: "ada!", payload: "ada" },
+      { fair_key: "ada!", payload: "ada" },
       { priority: 1, payload: null },
     ]);
   });
