@@ -282,15 +282,14 @@ describe.each([
         .poll(() => rowsOf("select from queue_steps where kind = 'message'"), PATIENT)
         .toHaveLength(1);
       // Without a notification, and with its long polls, the worker that holds the job does not deliver the message.
+      // The message is older than the job. So it only wakes the job, like one that comes just after the run's last look.
       await pool.query(
-        "insert into queue_messages (name, key, value) values ('go', 'listener', '\"it\"')",
+        "insert into queue_messages (name, key, value, sent_at) values ('go', 'listener', '\"it\"', now() - interval '1 minute')",
       );
       await using _other = await deploy(other, { pollIntervalMs: 20 });
       await expect
         .poll(() => rowsOf("select from queue_messages where delivered_at is null"), PATIENT)
         .toEqual([]);
-      // As if the message had come just after the run's last look.
-      await pool.query("delete from queue_messages");
     };
     {
       await using deployed = await deploy(one, { pollIntervalMs: 3_600_000 });
