@@ -10,7 +10,7 @@ ALTER TABLE "queue_steps" ADD COLUMN "job_created_at" timestamp with time zone;-
 ALTER TABLE "queue_steps" ADD COLUMN "races_lost" integer;--> statement-breakpoint
 ALTER TABLE "queue_steps" ADD COLUMN "after_position" integer;--> statement-breakpoint
 ALTER TABLE "queue_workers" ADD COLUMN "cancel_names" text[];--> statement-breakpoint
-CREATE INDEX "queue_jobs_in_line_idx" ON "queue_jobs" USING btree ("queue","priority",coalesce(fair_key, ''),"name","available_at","id") WHERE available_at <= line_checked_at and finished_at is null and blockers < 1;--> statement-breakpoint
+CREATE INDEX "queue_jobs_in_line_idx" ON "queue_jobs" USING btree (queue,priority,coalesce(fair_key, ''),name,available_at,id) WHERE available_at <= line_checked_at and finished_at is null and blockers < 1;--> statement-breakpoint
 CREATE INDEX "queue_jobs_before_line_idx" ON "queue_jobs" USING btree ("queue","priority","available_at","id") WHERE available_at > line_checked_at and finished_at is null and blockers < 1;--> statement-breakpoint
 CREATE INDEX "queue_jobs_old_rows_idx" ON "queue_jobs" USING btree ("finished_at","id") WHERE length(limit_key) > 0 or (available_at >= '2110-01-01 00:00+00' and available_at < '2640-01-01 00:00+00' and available_at is distinct from unshifted_at);--> statement-breakpoint
 CREATE INDEX "queue_jobs_cancelled_idx" ON "queue_jobs" USING btree ("name","finished_at") WHERE outcome = 'cancelled' and (followed_up_at is null or followed_up_at < cancel_requested_at);--> statement-breakpoint

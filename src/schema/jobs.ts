@@ -129,8 +129,17 @@ export function defineJobsTable<Name extends string>(
       .on(job.queue, job.name, job.finishedAt, job.id)
       .where(sql`outcome = 'failed'`),
     // The line of each limit key: its due jobs. Jobs without a key have a line of their own.
+    // All columns are written as expressions: drizzle-kit 0.31 reads them so if one is, and each
+    // `push` would build the index anew.
     index(`${tableName}_in_line_idx`)
-      .on(job.queue, job.priority, sql`coalesce(fair_key, '')`, job.name, job.availableAt, job.id)
+      .on(
+        sql`queue`,
+        sql`priority`,
+        sql`coalesce(fair_key, '')`,
+        sql`name`,
+        sql`available_at`,
+        sql`id`,
+      )
       .where(sql`available_at <= line_checked_at and finished_at is null and blockers < 1`),
     // The jobs that join their line when they are due.
     index(`${tableName}_before_line_idx`)

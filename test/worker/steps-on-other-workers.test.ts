@@ -27,21 +27,20 @@ describe("a worker that started before any step was taken, in an app without mes
     await using _forParents = await start("flow");
     expect(await app.result(await app.add())).toBe("x");
   });
+});
 
-  test("wakes a parent that nobody else is left to wake", async () => {
-    await using _early = await start("child");
-    await app.result(await app.add("warm", "child"));
-    // What a worker leaves that dies right after it has ended the last child.
-    await app.room.rows(`
+test("a worker that starts wakes a parent that nobody else is left to wake", async () => {
+  // What a worker leaves that dies right after it has ended the last child.
+  await app.room.rows(`
       with parent as (
         insert into queue_jobs (queue, name, payload, available_at)
         values ('default', 'flow', '"ada"', 'infinity') returning id
       )
       insert into queue_steps (job_id, kind, name, children)
       select id, 'jobs', 'child', '{"name": "child", "count": 1, "ids": "{999999}"}' from parent`);
-    const due = `select from queue_jobs where name = 'flow' and available_at <= now()`;
-    await expect.poll(() => app.room.rows(due), { timeout: 10_000 }).toHaveLength(1);
-  });
+  await using _worker = await app.start(() => null);
+  const due = `select from queue_jobs where name = 'flow' and available_at <= now()`;
+  await expect.poll(() => app.room.rows(due), { timeout: 10_000 }).toHaveLength(1);
 });
 
 test("a child runs though the steps of its parent are long gone", async () => {
