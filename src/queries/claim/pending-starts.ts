@@ -6,7 +6,7 @@ import { template } from "../template.js";
 /**
  * A rate limit is about the calls of handlers, and a claimed job may wait for a slot. So the starts of
  * a claim are *pending*: they count as if they happened right now, until their worker confirms that
- * it has called the handlers. From then on they count from that confirmation. It removes the starts of
+ * it has called the handlers. From then on they count from that confirmation, which also removes the starts of
  * jobs that were given back.
  *
  * `starts` has the time of the claim for each of them, as workers of 0.2.0 expect.
@@ -25,8 +25,8 @@ export const startsOf = (row: string): string => `
   from (select jsonb_array_elements_text(${row}.starts)::bigint as at) as start`;
 
 /**
- * SQL for `pending_starts` after a claim that has started jobs. Its time to call them begins when it
- * ends, since a scan may take long.
+ * SQL for `pending_starts` after a claim that has started jobs. The time to call their handlers begins when the
+ * claim ends, since a scan may take long.
  *
  * @param recent A table of the earlier starts that still count.
  */
@@ -60,7 +60,7 @@ export interface Confirmation {
 /**
  * Confirms the starts of claims.
  *
- * @returns False if the queue's row is locked. Then it has to be sent again.
+ * @returns False if the queue's row is locked. Then the confirmation has to be sent again.
  */
 export type ConfirmStarts = (
   executor: Executor,

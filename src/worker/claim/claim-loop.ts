@@ -10,16 +10,16 @@ import type { ClaimRoom } from "./claim-room.js";
 import { createUnansweredClaims, type UnansweredSearch } from "./unanswered-claims.js";
 
 /**
- * Invariant: each claim has reserved a place for every job that it may bring, from before it leaves until they
- * are held, or known to be lost. So any number of claims may be under way, and none has to know of another.
+ * Invariant: each claim reserves room for every job that it may bring. The reservation lasts until the jobs
+ * are held, or the claim has errored. So any number of claims may be under way, and none has to know of another.
  *
- * The loop sends one after the other. It does not wait for a slow scan, and under a backlog
+ * The loop sends one claim after the other. It does not wait for a slow scan, and under a backlog
  * the next claim leaves before the last answer is read.
  */
 export interface ClaimLoop {
   /** Runs until `finish` has been called and no claim is under way, or until `end` is called. */
   run(): Promise<void>;
-  /** Somebody has enqueued a job, or several, of which nothing is known. */
+  /** Somebody has enqueued this job. Without a job: several, of which nothing is known. */
   wake(job?: NamedJob): void;
   /** Resolves when the jobs of all claims that are under way now are held. */
   claimsHeld(): Promise<void>;
@@ -34,13 +34,13 @@ export interface ClaimLoopOptions {
   /** Rings when there may be room for jobs, or a reason to claim. */
   readonly alarm: Alarm;
   readonly plan: ClaimPlan;
-  /** Sends a claim. Its answer is read when that is asked for, which takes time where it brings many jobs. */
+  /** Sends a claim. Its answer is parsed when it is asked for, since that takes time with many jobs. */
   readonly send: (request: ClaimRequest) => Promise<() => ClaimAnswer>;
-  /** None while the worker stops. */
+  /** There is no room while the worker stops. */
   readonly room: () => ClaimRoom;
-  /** Reserves places for so many jobs; what it returns gives them back, once. */
+  /** Reserves room for so many jobs. The function that it returns ends the reservation. */
   readonly reserve: (jobs: number) => () => void;
-  /** Takes what was claimed by a statement sent at `sentAtMs`. */
+  /** Takes the jobs of a claim that was sent at `sentAtMs`. */
   readonly onClaimed: (answer: ClaimAnswer, sentAtMs: number, request: ClaimRequest) => void;
   readonly unanswered: UnansweredSearch;
   readonly onError: (statement: string, error: unknown, retryInMs: number) => void;
@@ -61,7 +61,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
   const underWay = new Set<Promise<void>>();
   /** The last claim that the loop has waited for. */
   let last = Promise.resolve();
-  /** The slow scan that is under way, if any, and has left slots to others. */
+  /** The slow scan under way, if it has left free slots to other claims. */
   let slowScan: Promise<void> | undefined;
   let named: NamedJob[] = [];
   let claims = 0;
@@ -69,7 +69,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
   let isFinishing = false;
   let isOver = false;
 
-  /** Beside a slow scan nothing is prefetched: it would take the slots that the scan has reserved. */
+  /** Beside a slow scan nothing is prefetched: prefetched jobs would take the slots that the scan has reserved. */
   const room = (): ClaimRoom =>
     slowScan === undefined
       ? options.room()
@@ -83,7 +83,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
 
   const take = (request: ClaimRequest, answer: ClaimAnswer, sentAtMs: number): void => {
     const nowMs = monotonicMs();
-    // The server's clock may have been set meanwhile; scans rest by how long it took.
+    // The server's clock may have been set meanwhile, and the rest after a scan goes by this duration.
     const tookMs = Math.min(answer.tookMs, nowMs - sentAtMs);
     plan.learn(request, { ...answer, tookMs }, nowMs);
     claimedJobs += answer.jobs.length + answer.ended.length;
@@ -100,8 +100,8 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
     try {
       const read = await answered;
       pause.succeeded();
-      // To read it takes a fifth of a claim's time (ADR 0011).
-      if (leavesUnread(request)) await nextTurn();
+      // Parsing the answer takes a fifth of a claim's time (ADR 0011).
+      if (leavesUnread(request)) await nextImmediate();
       const answer = read();
       free();
       take(request, answer, sentAtMs);
@@ -123,7 +123,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
     return { answered, held };
   };
 
-  /** Claims the jobs that notifications have named, beside the loop: it sleeps, and what has to wake up takes half a millisecond (ADR 0007). */
+  /** Claims the jobs that notifications have named, without the loop. Waking the loop takes half a millisecond (ADR 0007). */
   const claimNamed = (): void => {
     const jobs = named;
     named = [];
@@ -142,11 +142,11 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
     const present = room();
     const request = plan.next(nowMs, present);
     if (request === undefined) return alarm.sleep(plan.nextMs(present) - nowMs);
-    // What the last claim has brought is held by then: a scan leaves it alone, however late it gets to the server.
+    // A scan waits until the jobs of the last claim are held. So it never takes them for lost, however late it reaches the server.
     if (request.scan !== undefined) await last;
     const { answered, held } = claim(request);
     if (request.scan?.isSlow === true) {
-      // If it has taken the only free slot, prefetched jobs may run there: a worker with one slot would claim nothing.
+      // If the scan has reserved the only free slot, prefetching goes on. Otherwise a worker with one slot would claim nothing.
       if (request.free < present.free) slowScan = held;
       return;
     }
@@ -165,7 +165,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
         return alarm.ring();
       }
       named.push(job);
-      // The jobs of one transaction are named in one read, and leave together once that is over.
+      // The jobs of one transaction are named in one read, and share one claim after that read.
       if (named.length === 1) queueMicrotask(claimNamed);
     },
     finish() {
@@ -180,7 +180,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
   };
 }
 
-const nextTurn = (): Promise<void> => new Promise((resolve) => void setImmediate(resolve));
+const nextImmediate = (): Promise<void> => new Promise((resolve) => void setImmediate(resolve));
 
 /** Whether the next claim leaves before the answer of this claim is read, whatever that answer brings. */
 const leavesUnread = ({ hasBacklog, scan, goesAlone }: ClaimRequest): boolean =>

@@ -8,31 +8,31 @@ import { closePollMs } from "./close-poll.js";
 import { createScanPlan } from "./scan-plan.js";
 import { createScanPositions } from "./scan-positions.js";
 
-/** When to claim, how many jobs, and from where on. */
+/** Decides when to claim, how many jobs, and from which scan positions on. */
 export interface ClaimPlan {
-  /** What to ask for now; undefined when there is no room or no reason. */
+  /** The claim to send now. Undefined if there is no room for jobs, or no reason to claim. */
   next(nowMs: number, room: ClaimRoom): ClaimRequest | undefined;
-  /** The claim for new jobs that a notification has named; undefined where an ordinary one is to look for them. */
+  /** The claim for new jobs that a notification has named. Undefined if an ordinary claim has to look for them. */
   nextById(jobs: readonly NamedJob[], nowMs: number, room: ClaimRoom): ClaimRequest | undefined;
   /** When the next claim is due. */
   nextMs(room: ClaimRoom): number;
-  /** Learns from what a claim found that was answered at `nowMs`. */
+  /** Learns from the answer to a claim, which came at `nowMs`. */
   learn(request: ClaimRequest, answer: ClaimAnswer, nowMs: number): void;
-  /** A claim errored: whatever it was looking for must be looked for again. */
+  /** A claim has errored, so another claim has to look for the same jobs. */
   forget(request: ClaimRequest, error: ClaimError): void;
-  /** Somebody has enqueued a job of this queue that is due now or soon, or several of any. */
+  /** Somebody has enqueued a job of this queue that is due now or soon. Without a queue: several jobs of any queues. */
   wake(queue?: string): void;
-  /** There may be jobs that nobody tells of. */
+  /** There may be jobs that no notification has named. */
   poll(): void;
-  /** Jobs may have come to lie anywhere before the scan positions. */
+  /** Jobs may lie anywhere before the scan positions. */
   scanFully(): void;
-  /** Where claims look, and from which scan positions on. */
+  /** The queues and priorities that claims look at, with their scan positions. */
   pairs(): readonly ClaimPair[];
-  /** A job is due at `dueMs` that no claim has seen which has left so far. */
+  /** A job is due at `dueMs`, and the claims that have left so far may not see it. */
   expect(dueMs: number): void;
   /**
-   * The priority of a job that was passed over, if any: what was prefetched and is not more
-   * urgent leaves slots that come free to it. A line that is always refilled would let it wait for ever.
+   * The priority of a job that was passed over, if any. Prefetched jobs that are not more urgent leave
+   * the next free slot to that job. Otherwise it would wait for ever in a worker that always has prefetched jobs.
    */
   yieldsTo(): number | undefined;
 }
@@ -55,15 +55,15 @@ export interface ClaimPlanOptions {
   readonly arrivalGapMs?: () => number;
   /** The jobs that the worker holds, for scans. */
   readonly held: () => readonly number[];
-  /** Whether one of the queues is paused, as far as is known: a claim by ids would not tell that it is not any more. */
+  /** Whether one of the queues is known to be paused. A claim by ids would not tell of the end of the pause. */
   readonly hasPausedQueues: () => boolean;
 }
 
 const none = (): readonly number[] => [];
 
 /**
- * After an outage that was longer than a lease no worker looks for lost jobs for so long, in milliseconds: the others
- * are back within half of it, and write what has ended with them meanwhile.
+ * After an outage that was longer than a lease, no scan looks for lost jobs for so long, in milliseconds. The other workers
+ * are back within half of this time, and write the outcomes that they have kept.
  */
 const OTHERS_FIRST_MS = 5_000;
 
@@ -82,7 +82,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
   let isWoken = true;
   let hasBacklog = false;
   let nextPollMs = 0;
-  /** The earliest due time that no claim has seen which has left so far. */
+  /** The earliest due time of a job that the claims sent so far may not have seen. */
   let expectedMs = NEVER;
   /** The priority of a job that was passed over, and that the next claim sees. */
   let passedPriority: number | undefined;
@@ -112,14 +112,14 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
     scans.askForNear(jobs);
   };
 
-  /** Whether nothing else is to be done, or known to be there, than what a notification has named. */
+  /** Whether the worker has no other reason to claim than the jobs that a notification has named. */
   const isIdle = (nowMs: number): boolean =>
     !isWoken &&
     !hasBacklog &&
     !leavesDue &&
     yieldsTo() === undefined &&
     nowMs < Math.min(nextPollMs, expectedMs) &&
-    // Such a claim would put off polls that are to follow closely, and not see that a pause is over.
+    // A claim by ids would delay close polls, and would not see that a pause is over.
     !options.pollsClosely() &&
     !options.hasPausedQueues();
 
@@ -130,7 +130,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
       if (nowMs < nextMs(room)) return undefined;
       const scan = scans.next(nowMs, room, hasBacklog);
       const isSlow = scan?.isSlow === true;
-      // Another claim follows at once: what brought this one is not to wait for its answer.
+      // Another claim follows a slow scan at once, so that new jobs do not wait for its answer.
       if (isSlow) nextPollMs = nowMs;
       else {
         isWoken = false;
@@ -138,7 +138,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
       }
       return {
         ...alike,
-        // The other half is for the claims beside it.
+        // The other half of the free slots is for the claims beside a slow scan.
         free: isSlow ? Math.ceil(room.free / 2) : room.free,
         prefetch: isSlow ? 0 : room.prefetch,
         pairs: positions.nextPairs(),
@@ -151,7 +151,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
       };
     },
     nextById(jobs, nowMs, { free }) {
-      // Of more jobs than slots, their priorities say which go first.
+      // If there are more jobs than slots, an ordinary claim chooses among them by priority.
       if (jobs.length > free || !isIdle(nowMs)) return undefined;
       return {
         ...alike,
@@ -168,16 +168,16 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
     nextMs,
     learn(given, answer, nowMs) {
       awaySinceMs = undefined;
-      // It has not told when the next job is due, nor of those that committed late.
+      // A claim by ids tells neither when the next job is due, nor of jobs that committed late.
       if (given.ids.length > 0) return wake(given.ids.length - answer.jobs.length);
       const request = withoutPaused(given, answer);
       const isSlow = request.scan?.isSlow === true;
       positions.learn(request.pairs, answer);
-      // What a slow scan finds says nothing of the claims that went on meanwhile.
+      // The answer of a slow scan says nothing about the claims that went on meanwhile.
       passedPriority = passedPriorityOf(answer, false) ?? (isSlow ? passedPriority : undefined);
       leavesDue = answer.leavesDue || (leavesDue && isSlow);
       if (!isSlow) {
-        // One that is full of jobs it may not take must not be repeated at once.
+        // A claim that has found only jobs that it may not take is not repeated at once.
         hasBacklog = answer.isFull && answer.jobs.length + answer.ended.length > 0;
         nextPollMs = nowMs + Math.min(pollMs(answer), dueInMs(answer));
       }
@@ -204,7 +204,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
   };
 }
 
-/** What all claims of a worker ask for alike. */
+/** The values that all claims of a worker have in common. */
 export const claimOf = ({
   workerId,
   names,
@@ -217,12 +217,12 @@ export const claimOf = ({
   leaseMsByName,
 });
 
-/** What is paused was not looked at: its position stays where it is, and all that comes meanwhile lies above. */
+/** A claim does not look at a paused queue, so the scan positions of that queue stay where they are. */
 function withoutPaused(request: ClaimRequest, { paused }: ClaimAnswer): ClaimRequest {
   if (paused === undefined || paused.length === 0) return request;
   return { ...request, pairs: request.pairs.filter(({ queue }) => !paused.includes(queue)) };
 }
 
-/** How long until the next job is due that a claim has seen, in milliseconds. */
+/** How long until the next job is due, as a claim has told it, in milliseconds. */
 export const dueInMs = ({ nextDueUs, nowUs }: ClaimAnswer): number =>
   nextDueUs === null ? Number.POSITIVE_INFINITY : (nextDueUs - nowUs) / 1000;

@@ -17,17 +17,17 @@ interface PendingClaim {
   readonly queue: string;
   /** The time of the claim on the server. */
   readonly claimUs: number;
-  /** How many jobs it has brought. */
+  /** How many jobs the claim has brought. */
   readonly starts: number;
-  /** Those of them that were offered a slot. */
+  /** The jobs that were offered a slot. */
   readonly jobs: readonly HeldJob[];
-  /** When it is to be confirmed, on the local clock. */
+  /** When the starts are to be confirmed, on the local clock. */
   readonly dueMs: number;
-  /** No handler of its jobs is called later. */
+  /** No handler of these jobs is called later. */
   readonly callByMs: number;
 }
 
-/** How soon a job that waits for a slot is looked at again, and a row that is locked, in milliseconds. */
+/** How soon a confirmation is tried again if a job waits for a slot, or the queue's row is locked. In milliseconds. */
 const AGAIN_MS = 10;
 /** How long after it was due a confirmation is given up, since the queue's row is gone or stays locked, in milliseconds. */
 const GIVE_UP_MS = 2 * CALL_WITHIN_MS;

@@ -8,16 +8,16 @@ import { gaveUpAfterMs } from "./claim-errors.js";
 
 /**
  * Claims whose answers were lost. The server holds their jobs for this worker, which has never heard of
- * them: they are given back, one claim after the other, while new claims go on. What is left when the worker has
- * stopped is taken over by any worker once the leases have run out.
+ * them. The jobs are given back, one claim after the other, while new claims go on. If the worker stops before that,
+ * any worker takes the jobs over once their leases have run out.
  */
 export interface UnansweredClaims {
   add(request: ClaimRequest): void;
-  /** Whether the jobs of all are given back. */
+  /** Whether the jobs of all such claims are given back. */
   isEmpty(): boolean;
 }
 
-/** What has to be known of a worker's other jobs. */
+/** How the jobs of such a claim are found and given back. */
 export interface UnansweredSearch {
   readonly duties: Pick<Duties, "add">;
   /** Finds the jobs that run in this worker's name, and that the worker does not hold. The claim has asked for `asked` jobs. */
@@ -37,7 +37,7 @@ export interface UnansweredClaimsOptions extends UnansweredSearch {
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
-/** Adds the duty, which starts with none. */
+/** Adds the duty that gives the jobs back. */
 export function createUnansweredClaims(options: UnansweredClaimsOptions): UnansweredClaims {
   const pause = createRetryPause();
   const claims: { readonly request: ClaimRequest; readonly untilMs: number }[] = [];
@@ -47,8 +47,8 @@ export function createUnansweredClaims(options: UnansweredClaimsOptions): Unansw
     const sentAtMs = monotonicMs();
     try {
       const { free, prefetch, kind } = request;
-      const found = await options.find(placesOf(request), free + prefetch, kind);
-      // Among them is what other claims have just brought.
+      const found = await options.find(pairsToSearch(request), free + prefetch, kind);
+      // The search also finds the jobs that other claims have just brought.
       await options.claimsHeld();
       const unanswered = found.filter((attempt) => !options.isHeld(attempt));
       if (unanswered.length > 0) await options.giveBack(unanswered);
@@ -88,8 +88,8 @@ export function createUnansweredClaims(options: UnansweredClaimsOptions): Unansw
   };
 }
 
-/** Where the jobs of a claim may be: those of a scan also before the scan positions, and so those that a notification has named. */
-function placesOf({ pairs, scan, ids }: ClaimRequest): readonly ClaimPair[] {
+/** Where the jobs of a claim may be. A scan and a claim by ids also take jobs before the scan positions. */
+function pairsToSearch({ pairs, scan, ids }: ClaimRequest): readonly ClaimPair[] {
   if (scan === undefined && ids.length === 0) return pairs;
   return [...pairs, ...pairs.map((pair) => ({ ...pair, position: null }))];
 }

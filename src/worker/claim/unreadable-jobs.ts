@@ -6,7 +6,7 @@ import { monotonicMs } from "../../time/clock.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
 
-/** Keeps a worker away from jobs that it cannot read, so that those of another version find them. */
+/** Keeps a worker away from jobs that it cannot read, so that workers of another version find them. */
 export interface UnreadableWorker extends WorkerFeature {
   /** Hears of such a job, and tells of it once. Undefined in a test, which has no other workers: there the job fails. */
   readonly met: ((held: HeldJob, error: unknown) => void) | undefined;
@@ -15,10 +15,10 @@ export interface UnreadableWorker extends WorkerFeature {
 /** Has a claim pass over the jobs that this worker has just tried to read. */
 export const AVOIDING: ClaimExtension = { name: "avoiding", filter: notJustTried("available_at") };
 
-/** So many jobs are remembered as told. */
+/** So many jobs are remembered, so that none of them is told of twice. */
 const MOST_TOLD = 10_000;
 
-/** Starts with none known. */
+/** Claims are unchanged until the worker meets such a job. */
 export function unreadableWorker({ isAlone, emit }: WorkerContext): UnreadableWorker {
   if (isAlone) return { met: undefined };
   const told = new Set<number>();
