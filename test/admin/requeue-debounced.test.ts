@@ -184,7 +184,8 @@ test("a thousand debounced jobs among a hundred thousand others are requeued wit
   const read = await pagesOf(async () => {
     const answers = await admin.requeueMany(db, ids);
     expect(answers.filter(({ answer }) => answer !== "requeued")).toEqual([]);
-  }).finally(close);
+  });
+  await close();
   // The table has more than a thousand pages.
   expect(read / ids.length).toBeLessThan(100);
 });

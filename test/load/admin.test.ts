@@ -45,7 +45,8 @@ test("a hundred thousand jobs of one key are cancelled all at once, by a few pag
   const { db, pagesOf, close } = openCountedSession(room.url);
   const read = await pagesOf(async () => {
     expect(await admin.cancelMany(db, ids)).toHaveLength(100_000);
-  }).finally(close);
+  });
+  await close();
   expect(read / ids.length).toBeLessThan(100);
   // One statement, one time.
   expect(await room.rows("select distinct status, finished_at from queue_jobs")).toMatchObject([
