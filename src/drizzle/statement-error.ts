@@ -36,7 +36,7 @@ export function explained(error: unknown, statement: SentStatement): unknown {
   const code = (errorCode(met) ?? "") as string;
   printLess(met, code);
   // If the error comes from a trigger, the missing table is one of the app's.
-  if (!where && /^(42P01|42703|3F000)$/.test(code)) 
+  if (!where && /^(42P01|42703|3F000)$/.test(code))
     // Write the table's name as SQL does: "public"."queue_jobs".
     return tablesMissing(met.message.replace(/"(\w+)\./, '"$1"."'), met);
   if (!where && code === "23505" && OF_SEQUENCE.test(met.message)) return sequenceBehind(met);

@@ -106,7 +106,7 @@ async function runGrants(text: string, { name }: Role): Promise<void> {
 }
 
 /** Expects that a use is refused, and works once the GRANT of its error has run. */
-async function expectMendedByError(use: Use, role: Role): Promise<void> {
+async function mendByError(use: Use, role: Role): Promise<void> {
   const refusal = await use(role.db).catch((error: unknown) => error);
   expect(refusal).toMatchObject({ cause: { code: "42501" } });
   await runGrants((refusal as Error).message, role);
@@ -272,7 +272,7 @@ describe("with the grants of an earlier manual, a role", () => {
     ["debounces jobs with limit keys", DEBOUNCES_LIMITED, debounce(() => "tenant")],
   ])("%s", ([, grants, use]) => {
     test("after the GRANT that its error prints", async () => {
-      await expectMendedByError(use, await roleWith(grants));
+      await mendByError(use, await roleWith(grants));
       expect(await grantsByDoctor(owner)).toEqual([]);
     });
 
@@ -306,7 +306,7 @@ describe("the error of a role without a grant prints the one by which it", () =>
     ["checks a backlog", [], limitedBy({ jobs: 100 })],
   ])("%s, and still reads no payload", async ([, grants, use]) => {
     const role = await roleWith(grants);
-    await expectMendedByError(use, role);
+    await mendByError(use, role);
     await expect(role.db.execute("select payload from queue_jobs")).rejects.toMatchObject({
       cause: { code: "42501" },
     });
@@ -321,7 +321,7 @@ describe("the error of a role without a grant prints the one by which it", () =>
     ],
     ["reads the journal", OPERATOR, (db) => admin.listJournal(db)],
   ])("%s", async ([, grants, use]) => {
-    await expectMendedByError(use, await roleWith(grants));
+    await expect(mendByError(use, await roleWith(grants))).resolves.toBeUndefined();
   });
 });
 
