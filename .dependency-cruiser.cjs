@@ -101,7 +101,7 @@ const rooms = {
   },
   otel: { rooms: ["instrumentation", "options"], npm: ["@opentelemetry/api"] },
   admin: {
-    rooms: ["enqueue", "scheduler", "registry", "queries", "drizzle", "tables", "options"],
+    rooms: ["enqueue", "scheduler", "registry", "queries", "row", "drizzle", "tables", "options"],
     npm: [],
   },
   // It compares what is there with the definitions.

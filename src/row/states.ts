@@ -65,9 +65,6 @@ export const isDue = (job = ""): string => `${job}available_at <= ${NOW}`;
 /** The job's time has not come. */
 export const isDueLater = (job = ""): string => `${job}available_at > ${NOW}`;
 
-/** No time makes the job due: only a message, the end of its children, or an operator. */
-export const waitsWithoutEnd = (job = ""): string => `${job}available_at = ${NEVER}`;
-
 // Whether a worker has a job.
 
 /** A worker has claimed the job. Its lease may have run out. */
