@@ -191,7 +191,11 @@ async function watchAndStop(
 async function writeLedger({ folder, server }: Parts, facts: RunFacts): Promise<void> {
   writeFileSync(join(folder, "run.jsonl"), `${JSON.stringify(facts)}\n`);
   const client = await connectDirectly(server.url);
-  await exportLedger(client, folder).finally(() => client.end());
+  try {
+    await exportLedger(client, folder);
+  } finally {
+    await client.end();
+  }
 }
 
 /** How long a run goes on between two looks at its ledgers, in milliseconds. */

@@ -78,9 +78,10 @@ async function openJobs(url: string, signal: AbortSignal): Promise<number[]> {
   while (!signal.aborted) {
     try {
       const client = await connectDirectly(url, "crash watcher");
-      const { rows } = await client
-        .query<{ id: number }>("select id::int from public.queue_jobs where finished_at is null")
-        .finally(() => client.end());
+      const open = client.query<{ id: number }>(
+        "select id::int from public.queue_jobs where finished_at is null",
+      );
+      const { rows } = await open.finally(() => void client.end());
       return rows.map(({ id }) => id);
     } catch {
       await pauseFor(200);
