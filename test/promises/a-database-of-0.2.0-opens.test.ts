@@ -66,8 +66,8 @@ describe("on a database that 0.2.0 has filled, the present release", () => {
       ...job,
       progress: job?.progress ?? counted.get(job?.id ?? 0) ?? null,
       // 0.2.0 showed a wait without a time-out as one of a hundred years, and took a limit key for steps.
-      ...(counted.has(job?.id ?? 0) && { availableAt: new Date(8.64e15) }),
-      ...(job?.name === "sync" && { hasSteps: false }),
+      availableAt: counted.has(job?.id ?? 0) ? new Date(8.64e15) : job?.availableAt,
+      hasSteps: job?.hasSteps === true && job.name !== "sync",
     }));
     expect(await readBy(present)).toMatchObject({ ...read, jobs });
     const abandoned = await admin.getJob(database.db, idOf("is abandoned"));
