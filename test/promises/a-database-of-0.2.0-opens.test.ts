@@ -62,13 +62,15 @@ describe("on a database that 0.2.0 has filled, the present release", () => {
       [idOf("has a child"), { done: 0, of: 1 }],
       [idOf("fans out"), { done: 1, of: 2 }],
     ]);
-    const jobs = read.jobs.map((job) => ({
-      ...job,
-      progress: job?.progress ?? counted.get(job?.id ?? 0) ?? null,
-      // 0.2.0 showed a wait without a time-out as one of a hundred years, and took a limit key for steps.
-      availableAt: counted.has(job?.id ?? 0) ? new Date(8.64e15) : job?.availableAt,
-      hasSteps: job?.hasSteps === true && job.name !== "sync",
-    }));
+    const jobs = read.jobs
+      .filter((job) => job !== undefined)
+      .map((job) => ({
+        ...job,
+        progress: job.progress ?? counted.get(job.id) ?? null,
+        // 0.2.0 showed a wait without a time-out as one of a hundred years, and took a limit key for steps.
+        availableAt: counted.has(job.id) ? new Date(8.64e15) : job.availableAt,
+        hasSteps: job.hasSteps && job.name !== "sync",
+      }));
     expect(await readBy(present)).toMatchObject({ ...read, jobs });
     const abandoned = await admin.getJob(database.db, idOf("is abandoned"));
     expect(abandoned).toMatchObject({ status: "running", progress: { done: 1, of: 2 } });
