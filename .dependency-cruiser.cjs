@@ -6,13 +6,13 @@ const rooms = {
   time: { rooms: [], npm: [] },
   drizzle: { rooms: [], npm: ["drizzle-orm"] },
   tables: { rooms: ["options"], npm: [] },
-  schema: { rooms: ["tables"], npm: ["drizzle-orm"] },
+  schema: { rooms: ["row", "tables"], npm: ["drizzle-orm"] },
   registry: { rooms: ["options"], npm: ["zod"] },
   row: { rooms: ["tables"], npm: [] },
   queries: { rooms: ["row", "drizzle", "tables"], npm: [] },
   logging: { rooms: ["instrumentation", "options", "time"], npm: [] },
   enqueue: {
-    rooms: ["queries", "registry", "drizzle", "tables", "instrumentation", "options"],
+    rooms: ["row", "queries", "registry", "drizzle", "tables", "instrumentation", "options"],
     npm: [],
   },
   answers: {
@@ -36,6 +36,7 @@ const rooms = {
   },
   worker: {
     rooms: [
+      "row",
       "context",
       "enqueue",
       "postgres",
@@ -85,6 +86,7 @@ const rooms = {
   },
   testing: {
     rooms: [
+      "row",
       "drain",
       "worker",
       "enqueue",

@@ -37,6 +37,15 @@ describe("the indexes of the jobs table", () => {
   test("are these, over these columns", async () => {
     expect(await indexedColumns(database.pool, "queue_jobs")).toEqual(
       Object.entries({
+        queue_jobs_before_line_idx: [
+          "available_at",
+          "blockers",
+          "finished_at",
+          "id",
+          "line_checked_at",
+          "priority",
+          "queue",
+        ],
         queue_jobs_cancelled_idx: [
           "cancel_requested_at",
           "finished_at",
@@ -46,6 +55,17 @@ describe("the indexes of the jobs table", () => {
         ],
         queue_jobs_failed_idx: ["finished_at", "id", "name", "outcome", "queue"],
         queue_jobs_holder_idx: ["blockers", "holds_key", "id", "ordering_key", "outcome", "queue"],
+        queue_jobs_in_line_idx: [
+          "available_at",
+          "blockers",
+          "fair_key",
+          "finished_at",
+          "id",
+          "line_checked_at",
+          "name",
+          "priority",
+          "queue",
+        ],
         queue_jobs_line_idx: [
           "available_at",
           "blockers",
@@ -57,6 +77,7 @@ describe("the indexes of the jobs table", () => {
           "queue",
         ],
         queue_jobs_name_key_unique: ["idempotency_key", "name"],
+        queue_jobs_old_rows_idx: ["available_at", "finished_at", "id", "limit_key", "unshifted_at"],
         queue_jobs_open_children_idx: ["finished_at", "id", "parent_id"],
         queue_jobs_ordering_head_unique: ["blockers", "finished_at", "ordering_key", "queue"],
         queue_jobs_ordering_next_idx: ["blockers", "finished_at", "id", "ordering_key", "queue"],
