@@ -1,27 +1,31 @@
-import type { Answers } from "./answers/answers.js";
-import { createAnswers } from "./answers/create-answers.js";
-import type { createBacklogGuard } from "./enqueue/backlog/backlog-guard.js";
-import { createEnqueue } from "./enqueue/create-enqueue.js";
-import type { Enqueue } from "./enqueue/enqueue.js";
+import { emitter, follower, type Listeners } from "./base/instrumentation.js";
+import { checkInteger, checkListeners, refuseUnknownOptions } from "./base/options.js";
+import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
+import { defineJobs } from "./define/define-jobs.js";
+import type { JobMap } from "./define/job-definition.js";
+import { createEnqueue } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/idle-worker-cache.js";
-import { createSend, type SendMessage } from "./enqueue/send-message.js";
-import { emitter, follower } from "./instrumentation/emitter.js";
-import type { Listeners } from "./instrumentation/listener.js";
-import { checkInteger, checkListeners, refuseUnknownOptions } from "./options/option-checks.js";
-import { insertInBatch } from "./queries/enqueue/insert-in-batch.js";
-import { jobStatement, wakeForJobTemplate } from "./queries/enqueue/insert-job.js";
-import { batchStatement } from "./queries/enqueue/insert-jobs.js";
-import { withdrawJobsTemplate } from "./queries/enqueue/withdraw-jobs.js";
-import { sendMessageTemplate } from "./queries/steps/send-message.js";
-import { defineJobs } from "./registry/define-jobs.js";
-import { checkErrorClasses, type ErrorClasses } from "./registry/error-classes.js";
-import type { WithFollowUps } from "./registry/follow-up-payloads.js";
-import type { JobMap } from "./registry/job-definition.js";
-import { checkMessages, type MessageMap, type NoMessages } from "./registry/messages.js";
-import { checkLimits, type QueueLimits } from "./registry/queue-limits.js";
-import { createUserSchedules } from "./scheduler/users/create-user-schedules.js";
-import type { UserSchedules } from "./scheduler/users/user-schedules.js";
-import { type TableNames, type TablePlace, tableNames } from "./tables/table-names.js";
+import { batchStatement, insertInBatch } from "./enqueue/insert-many.js";
+import { jobStatement, wakeForJobTemplate } from "./enqueue/insert-one.js";
+import { withdrawJobsTemplate } from "./enqueue/insert-or-find.js";
+import type { Enqueue } from "./enqueue/types.js";
+import type { createBacklogGuard } from "./features/backlog/enqueue.js";
+import type { WithFollowUps } from "./features/follow-ups/define.js";
+import { checkLimits, type QueueLimits } from "./features/limits/define.js";
+import type { Answers } from "./features/results/define.js";
+import { createAnswers } from "./features/results/enqueue.js";
+import {
+  checkErrorClasses,
+  checkMessages,
+  createSend,
+  type ErrorClasses,
+  type MessageMap,
+  type NoMessages,
+  type SendMessage,
+  sendMessageTemplate,
+} from "./features/steps/messages.js";
+import type { UserSchedules } from "./features/user-schedules/define.js";
+import { createUserSchedules } from "./features/user-schedules/enqueue.js";
 
 /** The options of {@link createQueue}. */
 export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessages> {

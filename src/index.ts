@@ -1,26 +1,60 @@
 export type {
-  Answers,
-  JobEnd,
-  JobReference,
-  JobWatch,
-  WaitOptions,
-  WatchedJob,
-  WatchOptions,
-} from "./answers/answers.js";
+  AttemptEndEvent,
+  ConnectionRole,
+  EventAttempt,
+  EventJob,
+  EventOccurrence,
+  QueueEvent,
+} from "./base/events.js";
+export type {
+  EnqueuedJob,
+  Instrumentation,
+  Listeners,
+  QueueWork,
+  TraceContext,
+} from "./base/instrumentation.js";
+export type { EventError } from "./base/read-error.js";
 export { createQueue, type Queue, type QueueOptions } from "./create-queue.js";
-export type { PgExecutor, QueryOf } from "./drizzle/executor.js";
-export type { PgDatabase, PgTransaction, RequireTx, TxOf } from "./drizzle/transaction.js";
-export { type AtMostOptions, atMost } from "./enqueue/backlog/at-most.js";
+export type {
+  PgDatabase,
+  PgExecutor,
+  PgTransaction,
+  QueryOf,
+  RequireTx,
+  TxOf,
+} from "./db/executor.js";
+export type { TableNames, TablePlace } from "./db/table-names.js";
+export {
+  type ExponentialOptions,
+  exponential,
+  type FixedOptions,
+  fixed,
+} from "./define/backoff.js";
+export { changedShape, type ShapeChange } from "./define/changed-shape.js";
+export { defineJob, type JobSpec } from "./define/define-job.js";
+export { defineJobs } from "./define/define-jobs.js";
+export type {
+  Backoff,
+  Debounce,
+  JobDefinition,
+  JobKey,
+  JobMap,
+  JobSettings,
+  PayloadInput,
+  PayloadOutput,
+  ResultInput,
+  ResultOutput,
+  RetryContext,
+  RetryDecision,
+} from "./define/job-definition.js";
+export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
   BatchDatabase,
   Enqueue,
   Enqueued,
   EnqueueItem,
   PayloadOf,
-} from "./enqueue/enqueue.js";
-export type { EnqueueOptions } from "./enqueue/enqueue-options.js";
-export { type KeepLatestOptions, keepLatest } from "./enqueue/keep-latest.js";
-export type { SendMessage } from "./enqueue/send-message.js";
+} from "./enqueue/types.js";
 export {
   AttemptError,
   type AttemptErrorCode,
@@ -36,59 +70,40 @@ export {
   SnoozeJob,
   StepFailedError,
 } from "./errors.js";
-export type { EventError } from "./instrumentation/event-error.js";
-export type {
-  AttemptEndEvent,
-  ConnectionRole,
-  EventAttempt,
-  EventJob,
-  QueueEvent,
-} from "./instrumentation/instrumentation.js";
-export type {
-  EnqueuedJob,
-  Instrumentation,
-  Listeners,
-  QueueWork,
-  TraceContext,
-} from "./instrumentation/listener.js";
-export type { EventOccurrence } from "./instrumentation/scheduler-events.js";
-export {
-  type ExponentialOptions,
-  exponential,
-  type FixedOptions,
-  fixed,
-} from "./registry/backoff.js";
-export { changedShape, type ShapeChange } from "./registry/changed-shape.js";
-export { defineJob, type JobSpec } from "./registry/define-job.js";
-export { defineJobs } from "./registry/define-jobs.js";
+export { type AtMostOptions, atMost } from "./features/backlog/define.js";
+export { type KeepLatestOptions, keepLatest } from "./features/debounce/define.js";
 export {
   type CancelledJob,
   cancelledJob,
   type DoneStep,
   type FailedJob,
   failedJob,
-} from "./registry/follow-up-payloads.js";
+} from "./features/follow-ups/define.js";
 export type {
-  Backoff,
-  Debounce,
-  JobDefinition,
-  JobKey,
-  JobMap,
-  JobSettings,
-  PayloadInput,
-  PayloadOutput,
-  ResultInput,
-  ResultOutput,
-  RetryContext,
-  RetryDecision,
-} from "./registry/job-definition.js";
-export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./registry/messages.js";
-export type { BacklogLimit, QueueLimit, QueueLimits, StartLimit } from "./registry/queue-limits.js";
+  BacklogLimit,
+  QueueLimit,
+  QueueLimits,
+  StartLimit,
+} from "./features/limits/define.js";
+export type {
+  Answers,
+  JobEnd,
+  JobReference,
+  JobWatch,
+  WaitOptions,
+  WatchedJob,
+  WatchOptions,
+} from "./features/results/define.js";
+export type {
+  MessageInput,
+  MessageMap,
+  MessageOutput,
+  NoMessages,
+  SendMessage,
+} from "./features/steps/messages.js";
 export type {
   Scheduled,
   UserScheduleOptions,
   UserSchedules,
-} from "./scheduler/users/user-schedules.js";
-export type { JobOutcome, JobState } from "./tables/job-states.js";
-export type { Progress } from "./tables/progress.js";
-export type { TableNames, TablePlace } from "./tables/table-names.js";
+} from "./features/user-schedules/define.js";
+export type { JobOutcome, JobState, Progress } from "./row/types.js";

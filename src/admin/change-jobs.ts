@@ -1,21 +1,21 @@
-import type { Executor, PgExecutor } from "../drizzle/executor.js";
-import { isSerializationFailure } from "../drizzle/sql-errors.js";
-import { isTransaction } from "../drizzle/transaction.js";
-import type { ChangeAnswer, JobChange, Remark } from "../queries/operate/change-jobs.js";
-import { findByKey, type KeyRequest } from "../queries/operate/find-by-key.js";
-import { findKeyMates } from "../queries/operate/find-key-mates.js";
-import type { JobNames } from "../registry/earlier-names.js";
-import type { TableNames } from "../tables/table-names.js";
-import { checkId, checkIds, executorOf } from "./arguments.js";
-import { BATCH, batchesOf } from "./batches.js";
+import { type Executor, isTransaction, type PgExecutor } from "../db/executor.js";
+import { isSerializationFailure } from "../db/sql-errors.js";
+import type { TableNames } from "../db/table-names.js";
+import type { JobNames } from "../define/earlier-names.js";
+import { findKeyMates } from "../features/ordering/operate.js";
 import {
   type ByIdempotencyKey,
   type ByOrderingKey,
   byIdempotencyKey,
   byOrderingKey,
+  checkId,
+  checkIds,
+  executorOf,
   isByKey,
   USUAL_STATES,
-} from "./job-keys.js";
+} from "./arguments.js";
+import type { ChangeAnswer, JobChange, Remark } from "./sql/change-jobs.js";
+import { findByKey, type KeyRequest } from "./sql/find-by-key.js";
 
 /** The answer for one job. */
 export interface JobAnswer<A> extends Remark<A> {
@@ -148,4 +148,34 @@ async function changeJobs<A>(
     await round();
   }
   return ids.map((id) => answers.get(id) ?? { id, answer: "busy" });
+}
+
+/** How many jobs one statement changes. It may be more if they share an ordering key. */
+const BATCH = 1_000;
+
+/**
+ * Splits jobs into batches, one for each statement, and keeps their order.
+ *
+ * Jobs with the same ordering key stay in one batch. Otherwise, when a statement ends the first of
+ * them, workers could start the next one before the next statement reaches it.
+ *
+ * @param keyMates Lists of jobs that share an ordering key.
+ */
+function batchesOf(
+  ids: readonly number[],
+  keyMates: readonly (readonly number[])[],
+): readonly (readonly number[])[] {
+  const matesOf = new Map(keyMates.flatMap((mates) => mates.map((id) => [id, mates] as const)));
+  const left = new Set(ids);
+  const batches: number[][] = [[]];
+  for (const id of ids) {
+    // It was added with an earlier job of its key.
+    if (!left.has(id)) continue;
+    const together = (matesOf.get(id) ?? [id]).filter((mate) => left.delete(mate));
+    const last = batches.at(-1) ?? [];
+    if (last.length === 0 || last.length + together.length <= BATCH)
+      for (const mate of together) last.push(mate);
+    else batches.push(together);
+  }
+  return batches.filter((batch) => batch.length > 0);
 }

@@ -5,38 +5,33 @@ import {
   isObject,
   MAX_INT32,
   refuseUnknownOptions,
-} from "../options/option-checks.js";
-import { cancelJobs } from "../queries/operate/cancel-jobs.js";
-import { countJobs } from "../queries/operate/count-jobs.js";
-import { getJob } from "../queries/operate/get-job.js";
-import { jobCircumstances } from "../queries/operate/job-circumstances.js";
-import { listFullKeys } from "../queries/operate/limit-keys.js";
-import { listBacklogs } from "../queries/operate/list-backlogs.js";
-import { listFailures } from "../queries/operate/list-failures.js";
-import { listHeldUpKeys } from "../queries/operate/list-held-up-keys.js";
-import { listJobIds } from "../queries/operate/list-job-ids.js";
-import { listJobs } from "../queries/operate/list-jobs.js";
-import { listWorkers } from "../queries/operate/list-workers.js";
-import { queueControls } from "../queries/operate/queue-controls.js";
-import { runJobsNow } from "../queries/operate/run-jobs-now.js";
-import { skipJobs } from "../queries/operate/skip-jobs.js";
-import { scheduleControls } from "../queries/schedules/schedule-controls.js";
-import { listSteps } from "../queries/steps/list-steps.js";
-import { listOpenChildren } from "../queries/steps/open-children.js";
-import { allNamesOf } from "../registry/earlier-names.js";
-import type { TableNames } from "../tables/table-names.js";
-import { activityIn, checkPeriod } from "./activity.js";
+} from "../base/options.js";
+import type { TableNames } from "../db/table-names.js";
+import { allNamesOf } from "../define/earlier-names.js";
+import { activityIn, checkPeriod } from "../features/activity/operate.js";
+import { listBacklogs } from "../features/backlog/operate.js";
+import { listJournal } from "../features/journal/operate.js";
+import { listFullKeys } from "../features/limits/operate.js";
+import { listHeldUpKeys, skipJobs } from "../features/ordering/operate.js";
+import { scheduleControls } from "../features/schedules/operate.js";
+import { listOpenChildren } from "../features/steps/children-sql.js";
+import { listSteps } from "../features/steps/operate.js";
+import { userSchedulesIn } from "../features/user-schedules/operate.js";
+import { getJob } from "../row/read.js";
 import type { Admin } from "./admin.js";
 import { checkId, checkIds, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
-import { explainJob } from "./explain-job.js";
-import { checkFailuresFilter } from "./failures.js";
-import { checkFilter, checkSelection, writeCursor } from "./job-pages.js";
+import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from "./job-pages.js";
 import { createKeyLookup } from "./key-lookup.js";
-import { listJournal } from "./list-journal.js";
-import { createRequeue, modeOf } from "./requeue/requeue.js";
-import { requeueReasons } from "./requeue/requeue-reasons.js";
-import { userSchedulesIn } from "./user-schedules.js";
+import { explainJob } from "./report/explain-job.js";
+import { createRequeue, modeOf, requeueReasons } from "./requeue/requeue.js";
+import { cancelJobs, runJobsNow } from "./sql/change-jobs.js";
+import { countJobs } from "./sql/count-jobs.js";
+import { jobCircumstances } from "./sql/job-circumstances.js";
+import { listFailures } from "./sql/list-failures.js";
+import { listJobIds } from "./sql/list-job-ids.js";
+import { listJobs } from "./sql/list-jobs.js";
+import { listWorkers, queueControls } from "./sql/queue-controls.js";
 
 /** The parts of a job definition that are used here. */
 type AnyJobs = Readonly<

@@ -1,14 +1,10 @@
+import { checkInteger, checkText, invalidOption, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
-import {
-  checkInteger,
-  checkText,
-  invalidOption,
-  refuseUnknownOptions,
-} from "../options/option-checks.js";
-import type { JobPlace, JobsRequest } from "../queries/operate/job-place.js";
-import type { JobIdsRequest } from "../queries/operate/list-job-ids.js";
-import type { StoredJob } from "../queries/operate/stored-job.js";
-import { JOB_STATES, type JobState } from "../tables/job-states.js";
+import type { StoredJob } from "../row/read.js";
+import { JOB_STATES, type JobState } from "../row/types.js";
+import type { FailuresRequest } from "./sql/list-failures.js";
+import type { JobIdsRequest } from "./sql/list-job-ids.js";
+import type { JobPlace, JobsRequest } from "./sql/list-jobs.js";
 
 /** Selects jobs. */
 export interface JobSelection {
@@ -99,7 +95,7 @@ function checked(who: string, { status, name, queue, error }: JobSelection): Job
  *
  * @throws {QueueError} `INVALID_OPTION` when it is none.
  */
-export function kindOf(option: string, error: unknown): string {
+function kindOf(option: string, error: unknown): string {
   if (typeof error !== "string" || !/^[0-9a-f]{1,16}$/.test(error))
     throw invalidOption(option, "the `error` of a group that listFailures() gives", error);
   return String(BigInt.asIntN(64, BigInt(`0x${error}`)));
@@ -150,4 +146,33 @@ function readCursor(cursor: string, expected: readonly unknown[]): JobPlace {
 function isTime(at: unknown): boolean {
   if (typeof at !== "string" || !/^-?(\d{1,19}|infinity)$/.test(at)) return false;
   return at.endsWith("infinity") || (BigInt(at) >= EARLIEST_US && BigInt(at) <= LATEST_US);
+}
+
+/** Which failed jobs to group, and how far to look. */
+export interface FailuresFilter {
+  /** Only jobs of this name. @default any name */
+  readonly name?: string | undefined;
+  /** Only jobs of this queue. @default any queue */
+  readonly queue?: string | undefined;
+  /** Only the group that has this `error`. @default any error */
+  readonly error?: string | undefined;
+  /** How many groups are given: 1 to 1,000. @default 20 */
+  readonly limit?: number | undefined;
+  /**
+   * How many failed jobs are looked at: 1 to 1,000,000. If more have failed, it is the latest of each
+   * queue and name. @default 10_000
+   */
+  readonly reach?: number | undefined;
+}
+
+/** @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range. */
+export function checkFailuresFilter(filter: FailuresFilter = {}): FailuresRequest {
+  refuseUnknownOptions("listFailures()", filter, ["name", "queue", "error", "limit", "reach"]);
+  const { name, queue, error, limit = 20, reach = 10_000 } = filter;
+  if (name !== undefined) checkText("listFailures(): name", name);
+  if (queue !== undefined) checkText("listFailures(): queue", queue);
+  checkInteger("listFailures(): limit", limit, 1, 1_000);
+  checkInteger("listFailures(): reach", reach, 1, 1_000_000);
+  const kind = error === undefined ? null : kindOf("listFailures(): error", error);
+  return { name: name ?? null, queue: queue ?? null, kind, limit, reach };
 }

@@ -1,19 +1,18 @@
-import type { PgExecutor } from "../drizzle/executor.js";
-import { checkInteger, refuseUnknownOptions } from "../options/option-checks.js";
-import { findByKey } from "../queries/operate/find-by-key.js";
-import { getJob } from "../queries/operate/get-job.js";
-import type { StoredJob, StoredJobDetails } from "../queries/operate/stored-job.js";
-import type { JobNames } from "../registry/earlier-names.js";
-import type { TableNames } from "../tables/table-names.js";
-import { executorOf } from "./arguments.js";
+import { checkInteger, refuseUnknownOptions } from "../base/options.js";
+import type { PgExecutor } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
+import type { JobNames } from "../define/earlier-names.js";
+import { getJob, type StoredJob, type StoredJobDetails } from "../row/read.js";
 import {
   type ByIdempotencyKey,
   type ByOrderingKey,
   byIdempotencyKey,
   byOrderingKey,
+  executorOf,
   USUAL_STATES,
-} from "./job-keys.js";
+} from "./arguments.js";
 import type { NamedFilter } from "./job-pages.js";
+import { findByKey } from "./sql/find-by-key.js";
 
 /** The functions of `Admin` that find jobs by their keys. */
 export interface KeyLookup<N extends string> {

@@ -1,5 +1,5 @@
-import type { TableNames } from "../tables/table-names.js";
-import type { OpenQueue } from "./open-queue.js";
+import type { TableNames } from "../db/table-names.js";
+import type { OpenQueue } from "./connect.js";
 import type { Output } from "./output.js";
 
 /** An option, for `parseArgs` and for the help. */

@@ -1,7 +1,7 @@
+import { readFileSync } from "node:fs";
 import process from "node:process";
-import { readEnvFile, type Variables } from "./env-file.js";
-import { adoptTlsVariables } from "./tls-modes.js";
-import { UsageError } from "./usage-error.js";
+import { serverMessage } from "../db/sql-errors.js";
+import { UsageError } from "./arguments.js";
 
 const ADDRESS = /^postgres(ql)?:\/\//;
 const WAYS =
@@ -47,3 +47,83 @@ function missingIn(file: string, variables: Variables): string {
   const found = others.length === 0 ? "" : ` It has an address in ${others.join(" and ")}.`;
   return `--env: ${file} has no line DATABASE_URL=… that is not a comment.${found} Add that line, or say --url.`;
 }
+
+/** The variables of a file, by their names. */
+export type Variables = Readonly<Record<string, string>>;
+
+/**
+ * Reads the file of `--env` as dotenv does. Node's own parser loses the variable after a byte order
+ * mark, a line of spaces or an indented comment.
+ *
+ * @throws {UsageError} When the file cannot be read.
+ */
+export function readEnvFile(file: string): Variables {
+  try {
+    return variablesIn(readFileSync(file));
+  } catch (error) {
+    throw new UsageError(`--env: ${error instanceof Error ? error.message : String(error)}`);
+  }
+}
+
+const SPACE = String.raw`[^\S\n]`;
+const NAME = String.raw`^${SPACE}*(?:export${SPACE}+)?([\w.-]+)(?:${SPACE}*=|:${SPACE})${SPACE}*`;
+/** It may have several lines. Nothing but a comment follows its closing quote. */
+const QUOTED = String.raw`(["'\x60])((?:\\\2|(?!\2)[^])*)\2(?=${SPACE}*(?:#|$))`;
+const BARE = String.raw`([^#\n]*)`;
+const VARIABLE = new RegExp(`${NAME}(?:${QUOTED}|${BARE})`, "gm");
+
+/** Finds the variables in the bytes of such a file. Of two with one name, the later one counts. */
+export function variablesIn(bytes: Uint8Array): Variables {
+  const text = decoded(bytes).replace(/\r\n?/g, "\n");
+  return Object.fromEntries(
+    [...text.matchAll(VARIABLE)].map(([, name = "", quote, quoted = "", bare]) => [
+      name,
+      bare?.trim() ?? (quote === '"' ? quoted.replaceAll("\\n", "\n") : quoted),
+    ]),
+  );
+}
+
+/** Windows PowerShell writes UTF-16. Without a byte order mark, a zero byte gives that away. */
+function decoded(bytes: Uint8Array): string {
+  const [first, second] = bytes;
+  if (first === 0xff || second === 0) return new TextDecoder("utf-16le").decode(bytes);
+  if (first === 0xfe || first === 0) return new TextDecoder("utf-16be").decode(bytes);
+  return new TextDecoder().decode(bytes);
+}
+
+/**
+ * How the command line uses TLS. Undefined: as the URL says.
+ *
+ * - `try`: with TLS whatever the certificate, or without TLS if the server refuses it.
+ * - Any other text is a value of `sslmode`, which each driver reads in its own way.
+ */
+export type TlsMode = string | undefined;
+
+/** The variables by which drivers are told about TLS. */
+const TLS_VARIABLE = /^PG(SSL|CHANNELBINDING$|REQUIREAUTH$)/;
+
+/** Takes over what the app's `.env` file says about TLS, as the app does when it loads that file. */
+function adoptTlsVariables(variables: Readonly<Record<string, string | undefined>>): void {
+  for (const [name, value] of Object.entries(variables))
+    if (TLS_VARIABLE.test(name) && value) process.env[name] = value;
+}
+
+/** Writes `?ssl=require` of postgres.js as `?sslmode=require`, which both drivers understand. */
+export const withStandardTlsMode = (url: string): string =>
+  url.replace(/([?&])ssl=(?=allow|prefer|require|verify|disable)/, "$1sslmode=");
+
+/**
+ * Tells how to use TLS. The app may have another driver than the command line, so the variables of both count.
+ *
+ * If nothing is said, the app may have turned TLS on in its code. So TLS is tried first, as psql does.
+ */
+export function tlsModeFor(url: string): TlsMode {
+  if (/[?&]ssl\w*=[^&]/.test(url)) return undefined;
+  const said = process.env["PGSSLMODE"] || process.env["PGSSL"] || "try";
+  return said === "false" ? "disable" : said;
+}
+
+/** Whether the server has no TLS, or takes this login only without it. */
+export const refusesTls = (error: unknown): boolean =>
+  serverMessage(error).includes("pg_hba.conf") ||
+  /does not support SSL/.test(String((error as Error | undefined)?.cause ?? error));

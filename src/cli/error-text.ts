@@ -1,9 +1,9 @@
-import { refusalText } from "../admin/refusal-text.js";
-import { isAnswered } from "../drizzle/sql-errors.js";
-import { ROLE_REMEDY } from "../drizzle/statement-error.js";
+import { refusalText } from "../admin/report/texts.js";
+import { isAnswered } from "../db/sql-errors.js";
+import { ROLE_REMEDY } from "../db/statement-error.js";
 import { isQueueError } from "../errors.js";
+import { UsageError } from "./arguments.js";
 import { printable } from "./output.js";
-import { UsageError } from "./usage-error.js";
 
 /** What to do about an error, by its SQLSTATE or Node's code. */
 const REMEDIES: Readonly<Record<string, string>> = {

@@ -1,10 +1,8 @@
 import type { Admin, JobAnswer } from "../admin/index.js";
-import type { PgExecutor } from "../drizzle/executor.js";
+import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
-import type { PageRequest } from "./page-request.js";
-import type { Place } from "./paths.js";
-import { encodeResults } from "./result-text.js";
-import { selectionOf } from "./selection.js";
+import { encodeResults } from "./layout.js";
+import { type PageRequest, type Place, selectionOf } from "./request.js";
 
 type NameChange = (admin: Admin, db: PgExecutor, name: string) => Promise<readonly string[]>;
 

@@ -1,17 +1,20 @@
+import { QueueError } from "../errors.js";
 import { act } from "./act.js";
 import { activityPage } from "./activity-page.js";
 import { jobPage } from "./job-page.js";
 import { jobsPage } from "./jobs-page.js";
 import { layout } from "./layout.js";
-import { errorPage, messagePage } from "./message-page.js";
 import { overviewPage } from "./overview-page.js";
-import type { DashboardParts, Page, PageRequest } from "./page-request.js";
-import type { Paths, Place } from "./paths.js";
-import { readForm } from "./read-form.js";
-import { respond } from "./respond.js";
-import { isFromSameOrigin } from "./same-origin.js";
+import {
+  type DashboardParts,
+  type Page,
+  type PageRequest,
+  type Paths,
+  type Place,
+  statusOf,
+} from "./request.js";
+import { errorPage, messagePage, respond } from "./respond.js";
 import { schedulesPage } from "./schedules-page.js";
-import { statusOf } from "./selection.js";
 
 /** What the sender of a request may do, and where errors are reported. */
 export interface Asking {
@@ -87,4 +90,56 @@ function show(request: PageRequest, place: Place): Promise<Page> {
 function hereOf(paths: Paths, place: Place, query: URLSearchParams): string {
   const status = place.page === "jobs" ? statusOf(query) : undefined;
   return status === undefined ? paths.to(place) : paths.toJobs({ status });
+}
+
+/** The largest form, in bytes. Our own forms contain the ids of a thousand jobs at most. */
+const MAX_BYTES = 100_000;
+
+/**
+ * Reads the fields of a form. There are none if a body parser has read the request before.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when the form is incomplete or too large.
+ */
+async function readForm({ body, bodyUsed }: Request): Promise<URLSearchParams> {
+  if (body === null || bodyUsed) return new URLSearchParams();
+  const reader = body.getReader();
+  const decoder = new TextDecoder();
+  let text = "";
+  let bytes = 0;
+  for (let part = await next(reader); part !== undefined; part = await next(reader)) {
+    bytes += part.length;
+    // The rest is not cancelled: that would close the connection before the answer is sent.
+    if (bytes > MAX_BYTES) {
+      const message = `The form is larger than ${MAX_BYTES} bytes. No page of the dashboard sends such a one.`;
+      throw new QueueError("INVALID_OPTION", message);
+    }
+    text += decoder.decode(part, { stream: true });
+  }
+  return new URLSearchParams(text + decoder.decode());
+}
+
+async function next(reader: ReadableStreamDefaultReader<Uint8Array>) {
+  const { value } = await reader.read().catch((cause: unknown) => {
+    const message = "The form did not arrive whole. Send it again.";
+    throw new QueueError("INVALID_OPTION", message, { cause });
+  });
+  return value;
+}
+
+/**
+ * Tells whether a request comes from a page of the same origin. Otherwise another site could make
+ * the browser of a signed-in operator act.
+ *
+ * Over HTTPS and on localhost, browsers say so in `Sec-Fetch-Site`. Without it, `Origin` must name
+ * the requested host. A page cannot set these headers in a request to another origin. A request
+ * with neither header is refused, since every current browser sends one.
+ */
+function isFromSameOrigin({ headers, url }: Request): boolean {
+  const site = headers.get("sec-fetch-site");
+  if (site !== null) return site === "same-origin";
+  const origin = headers.get("origin");
+  if (origin === null || !URL.canParse(origin)) return false;
+  // Behind a proxy, the address may have another host than in the browser.
+  const hosts = [headers.get("host"), headers.get("x-forwarded-host"), new URL(url).host];
+  return hosts.includes(new URL(origin).host);
 }

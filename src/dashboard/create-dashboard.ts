@@ -1,21 +1,14 @@
 import { createAdmin } from "../admin/index.js";
-import type { PgExecutor } from "../drizzle/executor.js";
+import { emitter, type Listeners } from "../base/instrumentation.js";
+import { checkBoolean, checkFunction, isObject, refuseUnknownOptions } from "../base/options.js";
+import { eventError } from "../base/read-error.js";
+import type { PgExecutor } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
 import { isQueueError } from "../errors.js";
-import { emitter } from "../instrumentation/emitter.js";
-import { eventError } from "../instrumentation/event-error.js";
-import type { Listeners } from "../instrumentation/listener.js";
-import {
-  checkBoolean,
-  checkFunction,
-  isObject,
-  refuseUnknownOptions,
-} from "../options/option-checks.js";
-import type { TableNames } from "../tables/table-names.js";
 import { answer } from "./answer.js";
 import { layout } from "./layout.js";
-import { messagePage } from "./message-page.js";
-import { createPaths } from "./paths.js";
-import { respond } from "./respond.js";
+import { createPaths } from "./request.js";
+import { messagePage, respond } from "./respond.js";
 
 /**
  * What the sender of a request may do:

@@ -1,10 +1,9 @@
 import type { FailureGroup, FailureGroups, FailuresFilter } from "../admin/index.js";
-import { shellWord } from "../admin/shell-word.js";
-import { button } from "./button.js";
+import { shellWord } from "../admin/report/texts.js";
 import { html, type Markup, type Part } from "./html.js";
-import type { PageRequest } from "./page-request.js";
 import { quantity } from "./queue-table.js";
-import { moment } from "./times.js";
+import type { PageRequest } from "./request.js";
+import { button, moment } from "./widgets.js";
 
 /** So many names are written of a group. */
 const MOST_NAMES = 3;

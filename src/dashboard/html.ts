@@ -1,4 +1,4 @@
-import { harmlessText } from "../admin/harmless-text.js";
+import { harmlessText } from "../admin/report/texts.js";
 
 const MARKUP = Symbol("markup");
 

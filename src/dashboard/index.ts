@@ -1,4 +1,4 @@
-export { type NodeRequest, type NodeResponse, nodeListener } from "../http/node-listener.js";
+export { type NodeRequest, type NodeResponse, nodeListener } from "../base/node-listener.js";
 export {
   createDashboard,
   type Dashboard,

@@ -1,19 +1,14 @@
-import { fillPage } from "../admin/fill-page.js";
 import type { StoredJob } from "../admin/index.js";
-import { isNever } from "../admin/time-texts.js";
-import type { JobState } from "../tables/job-states.js";
+import { fillPage } from "../admin/report/fill-page.js";
+import { isNever } from "../admin/report/texts.js";
+import type { JobState } from "../row/types.js";
 import { MAX_LISTED } from "./act.js";
-import { button } from "./button.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { jobLink } from "./job-link.js";
 import { capital } from "./layout.js";
-import type { Page, PageRequest } from "./page-request.js";
-import type { JobsLink } from "./paths.js";
 import { quantity } from "./queue-table.js";
-import { selectionOf } from "./selection.js";
-import { STATE_ACTIONS } from "./state-actions.js";
-import { moment } from "./times.js";
+import { type JobsLink, type Page, type PageRequest, selectionOf } from "./request.js";
+import { button, jobLink, moment, STATE_ACTIONS } from "./widgets.js";
 
 const PAGE_SIZE = 50;
 /** How many failed jobs are looked at to group them. */

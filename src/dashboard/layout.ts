@@ -1,9 +1,7 @@
-import type { JobState } from "../tables/job-states.js";
+import { ALL_MEANINGS } from "../admin/report/change-meanings.js";
+import type { JobState } from "../row/types.js";
 import { html, type Markup, verbatim } from "./html.js";
-import type { Page } from "./page-request.js";
-import type { Paths } from "./paths.js";
-import { REFRESH_SCRIPT } from "./refresh-script.js";
-import { resultText } from "./result-text.js";
+import type { Page, Paths } from "./request.js";
 import { STYLE } from "./style.js";
 
 /** What the frame of a page needs to know. */
@@ -73,3 +71,96 @@ const notice = ({ told }: Navigation): Markup | undefined => {
 
 /** Writes the first letter as a capital. */
 export const capital = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
+
+/**
+ * The script of a page. If "Live" is ticked, it reloads the content every ten seconds, unless
+ * somebody is using the page. While the page is hidden it does nothing at all, not even wait: an
+ * idle database may go to sleep.
+ *
+ * A page sends up to ten statements, so an open one sends at most 60 a minute. A slow page is
+ * reloaded less often, so that it keeps the database busy for 2 % of the time at most.
+ *
+ * It is a text that runs in the browser, so no build step touches it.
+ */
+export const REFRESH_SCRIPT = `
+const label = document.querySelector("#live");
+const box = label.firstElementChild;
+const address = new URL(location);
+address.searchParams.delete("told");
+history.replaceState(null, "", address);
+label.hidden = false;
+box.checked = sessionStorage.getItem("live") === "on";
+const refresh = async () => {
+  const main = document.querySelector("main");
+  const isInUse = main.matches(":focus-within") || main.querySelector("input:checked, details[open]") || !getSelection().isCollapsed;
+  if (isInUse) return;
+  const response = await fetch(address, { redirect: "manual" });
+  const next = new DOMParser().parseFromString(await response.text(), "text/html");
+  if (!next.querySelector("#live")) return location.reload();
+  document.title = next.title;
+  main.replaceWith(next.querySelector("main"));
+};
+let timer;
+let isBusy = false;
+let dueMs = performance.now() + 10000;
+const wait = () => {
+  clearTimeout(timer);
+  if (box.checked && !document.hidden && !isBusy) timer = setTimeout(again, dueMs - performance.now());
+};
+const again = async () => {
+  const startMs = performance.now();
+  isBusy = true;
+  label.classList.toggle("lost", await refresh().then(() => false, () => true));
+  isBusy = false;
+  dueMs = performance.now() + Math.max(10000, 50 * (performance.now() - startMs));
+  wait();
+};
+box.onchange = () => {
+  sessionStorage.setItem("live", box.checked ? "on" : "off");
+  wait();
+};
+document.addEventListener("visibilitychange", wait);
+wait();
+`;
+
+/**
+ * The results of an action, as the next page shows them. The address contains only codes and
+ * counts, so nobody can make the page show another text.
+ */
+const ANSWERS: ReadonlyMap<string, string> = new Map([
+  ...Object.entries(ALL_MEANINGS).flatMap(([answer, { counted, despite }]): [string, string][] =>
+    despite === undefined
+      ? [[answer, counted]]
+      : [
+          [answer, counted],
+          [`despite_${answer}`, despite],
+        ],
+  ),
+  ["child", "enqueued by steps of these: they go on"],
+  ["paused", "paused"],
+  ["paused_unknown", "paused, but no job or worker has a queue of this name"],
+  ["resumed", "resumed"],
+  ["unchanged", "so before: nothing was changed"],
+]);
+
+/** Counts the results and encodes them for the address of the next page. */
+export function encodeResults(answers: readonly string[]): string {
+  const counts = new Map<string, number>();
+  for (const answer of answers) counts.set(answer, (counts.get(answer) ?? 0) + 1);
+  return [...counts].map(([answer, count]) => `${answer}-${count}`).join(".") || "none";
+}
+
+/** Writes the encoded results as a sentence. Undefined if there are none. */
+function resultText(told: string | null): string | undefined {
+  if (told === "none") return "No job was chosen.";
+  const parts = (told ?? "").split(".", ANSWERS.size).flatMap((part) => {
+    const [, answer = "", count = ""] = /^([a-z_]+)-([1-9]\d{0,5})$/.exec(part) ?? [];
+    const words = ANSWERS.get(answer);
+    return words === undefined ? [] : [{ count, words }];
+  });
+  const [first] = parts;
+  if (first === undefined) return undefined;
+  if (parts.length === 1 && first.count === "1")
+    return `${first.words.charAt(0).toUpperCase()}${first.words.slice(1)}.`;
+  return `${parts.map(({ count, words }) => `${count} ${words}`).join("; ")}.`;
+}

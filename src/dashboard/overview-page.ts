@@ -1,15 +1,13 @@
-import { fullKeyText } from "../admin/full-key-text.js";
 import type { FullKey, StoredWorker } from "../admin/index.js";
-import { stuckWork } from "../admin/report/stuck-work.js";
-import { lengthText } from "../admin/time-texts.js";
-import { activityList, periodLinks, periodOf } from "./activity-list.js";
+import { type Stuck, type StuckCase, stuckWork } from "../admin/report/stuck-work.js";
+import { lengthText } from "../admin/report/texts.js";
+import { fullKeyText } from "../features/limits/operate.js";
+import { activityList, periodLinks, periodOf } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import type { Page, PageRequest } from "./page-request.js";
-import { summarise, type Tally } from "./queue-summary.js";
-import { quantity, queueTable } from "./queue-table.js";
-import { stuckList } from "./stuck-list.js";
-import { moment } from "./times.js";
+import { quantity, queueTable, summarise, type Tally } from "./queue-table.js";
+import type { Page, PageRequest } from "./request.js";
+import { button, moment, wordMarkup } from "./widgets.js";
 
 /** How many jobs of each queue and priority are counted, and how many failed ones. */
 const COUNTED = 10_000;
@@ -109,4 +107,30 @@ function workerTable({ now }: PageRequest, workers: readonly StoredWorker[]): Ma
   )}</tbody>
 </table>
 ${left > 0 && html`<p class="none">And ${left} more.</p>`}`;
+}
+
+const MOST_SHOWN = 12;
+
+/** Lists what is stuck, and what a click would do about it. */
+function stuckList(request: PageRequest, stuck: readonly Stuck[]): Markup {
+  const all = stuck.flatMap(({ cases }) => cases);
+  const left = all.length - MOST_SHOWN;
+  return html`<h2 id="stuck">Stuck</h2>
+${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, MOST_SHOWN).map((each) => item(request, each))}</ul>`}
+${left > 0 && html`<p class="none">And ${left} more: <code>npx drizzle-queue doctor</code> lists them.</p>`}`;
+}
+
+function item(request: PageRequest, { isBad, why, remedy, offer }: StuckCase): Markup {
+  const { mayAct } = request;
+  const [whyText, remedyText] = [why, remedy].map((all) =>
+    all.map((word) => wordMarkup(request, word)),
+  );
+  return html`<li${isBad && html` class="bad"`}><div><p>${whyText}</p>${(offer === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>${mayAct && offer && form(offer)}</li>`;
+}
+
+function form({ field, value, actions }: NonNullable<StuckCase["offer"]>): Markup {
+  const buttons = actions.map(
+    ([action, text, label], nth) => html`${nth > 0 && " "}${button(action, text, label)}`,
+  );
+  return html`<form method="post"><input type="hidden" name="${field}" value="${value}">${buttons}</form>`;
 }

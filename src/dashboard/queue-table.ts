@@ -1,10 +1,10 @@
-import { lengthText } from "../admin/time-texts.js";
-import type { JobState } from "../tables/job-states.js";
-import { button } from "./button.js";
+import type { JobCounts, PausedQueue, StoredWorker } from "../admin/index.js";
+import { unservedJobs } from "../admin/report/stuck-work.js";
+import { lengthText } from "../admin/report/texts.js";
+import type { JobState } from "../row/types.js";
 import { html, type Markup } from "./html.js";
-import type { PageRequest } from "./page-request.js";
-import type { QueueSummary, Tally } from "./queue-summary.js";
-import { moment } from "./times.js";
+import type { PageRequest } from "./request.js";
+import { button, moment } from "./widgets.js";
 
 const numbers = new Intl.NumberFormat("en");
 
@@ -63,3 +63,107 @@ function cells({ paths, now }: PageRequest, tally: Tally, { isPaused, ...whose }
 }
 
 const ZERO = html`<span class="zero">0</span>`;
+
+/** The numbers of a queue, of one job name in it, or of all queues. */
+export interface Tally {
+  readonly due: number;
+  readonly oldestDueAt: Date | null;
+  readonly running: number;
+  readonly lost: number;
+  readonly scheduled: number;
+  readonly blocked: number;
+  readonly failed: number;
+  /** How many workers serve these jobs. */
+  readonly workers: number;
+  /** Whether jobs wait that no known worker serves. */
+  readonly isUnserved: boolean;
+  /** Which numbers may be higher, since not all jobs were counted. */
+  readonly isMore: { readonly open: boolean; readonly blocked: boolean; readonly failed: boolean };
+}
+
+/** The numbers of one queue. */
+export interface QueueSummary extends Tally {
+  readonly queue: string;
+  readonly pausedAt: Date | null;
+  readonly names: readonly (Tally & { readonly name: string })[];
+}
+
+/** The data from which the summary is made. */
+export interface QueueFacts {
+  readonly counts: readonly JobCounts[];
+  readonly paused: readonly PausedQueue[];
+  readonly workers: readonly StoredWorker[];
+  /** The queues of the app's job definitions, even those without jobs. */
+  readonly defined: readonly string[];
+  /** How many jobs of each queue and kind were counted at most. */
+  readonly limit: number;
+  /** How many failed jobs of all queues were counted at most. */
+  readonly failedLimit: number;
+}
+
+/** Sums up the jobs by queue and name, and for all queues. */
+export function summarise(facts: QueueFacts): { total: Tally; queues: readonly QueueSummary[] } {
+  const { counts, paused, workers, defined, limit, failedLimit } = facts;
+  const isMoreFailed = sum(counts, "failed") >= failedLimit;
+  const unserved = unservedJobs(counts, workers);
+  const tally = (rows: readonly JobCounts[], takers: readonly StoredWorker[]): Tally => ({
+    due: sum(rows, "due"),
+    oldestDueAt: oldest(rows),
+    running: sum(rows, "running"),
+    lost: sum(rows, "lost"),
+    scheduled: sum(rows, "scheduled"),
+    blocked: sum(rows, "blocked"),
+    failed: sum(rows, "failed"),
+    workers: takers.length,
+    isUnserved: takers.length === 0 && rows.some((count) => unserved.includes(count)),
+    isMore: {
+      open: rows.some(({ isAtLeast }) => isAtLeast) && open(rows) >= limit,
+      blocked: sum(rows, "blocked") >= limit,
+      failed: isMoreFailed,
+    },
+  });
+  const names = new Set([
+    ...defined,
+    ...counts.map(({ queue }) => queue),
+    ...paused.map(({ queue }) => queue),
+  ]);
+  const queues = [...names].sort().map((queue): QueueSummary => {
+    const rows = counts.filter((count) => count.queue === queue);
+    const takers = workers.filter(({ queues: theirs }) => theirs.includes(queue));
+    const whole = tally(rows, takers);
+    return {
+      ...whole,
+      queue,
+      pausedAt: paused.find((pause) => pause.queue === queue)?.pausedAt ?? null,
+      names: rows.map((count) => ({
+        ...tally(
+          [count],
+          takers.filter((worker) => worker.names.includes(count.name)),
+        ),
+        // Jobs that were not counted may have any name.
+        isMore: whole.isMore,
+        name: count.name,
+      })),
+    };
+  });
+  const isMore = {
+    open: queues.some((queue) => queue.isMore.open),
+    blocked: queues.some((queue) => queue.isMore.blocked),
+    failed: isMoreFailed,
+  };
+  return { total: { ...tally(counts, workers), isMore }, queues };
+}
+
+type Counted = "due" | "running" | "lost" | "scheduled" | "blocked" | "failed";
+
+const sum = (counts: readonly JobCounts[], what: Counted): number =>
+  counts.reduce((total, count) => total + count[what], 0);
+
+const open = (counts: readonly JobCounts[]): number =>
+  sum(counts, "due") + sum(counts, "running") + sum(counts, "lost") + sum(counts, "scheduled");
+
+const oldest = (counts: readonly JobCounts[]): Date | null =>
+  counts.reduce<Date | null>(
+    (first, { oldestDueAt: at }) => (at !== null && (first === null || at < first) ? at : first),
+    null,
+  );

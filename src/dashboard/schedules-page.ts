@@ -1,10 +1,9 @@
-import type { StoredSchedule } from "../admin/index.js";
-import { isOverdue } from "../admin/is-overdue.js";
-import { button } from "./button.js";
+import type { StoredSchedule, StoredUserSchedule } from "../admin/index.js";
+import { isOverdue } from "../features/schedules/operate.js";
+import { noneWithoutGrant } from "../features/user-schedules/operate.js";
 import { html, type Markup } from "./html.js";
-import type { Page, PageRequest } from "./page-request.js";
-import { moment } from "./times.js";
-import { userScheduleList } from "./user-schedule-list.js";
+import { filterOf, type Page, type PageRequest } from "./request.js";
+import { button, moment } from "./widgets.js";
 
 /** How far each schedule has come. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
@@ -38,5 +37,48 @@ ${isOverdue(schedule, now) && html`<span class="error">Nothing was enqueued: no 
 <td class="wide">${moment(lastDueAt, now)}</td>
 <td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
 ${mayAct && html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${button(action, label, `${label} ${name}`)}</form></td>`}
+</tr>`;
+}
+
+const SHOWN = 50;
+
+/** The user schedules of a key, otherwise those that are stuck and the first others. Nothing if the app has none. */
+async function userScheduleList(request: PageRequest): Promise<Markup | undefined> {
+  const { admin, db, query } = request;
+  const key = query.get("key") || undefined;
+  const find = (sought: string | undefined): Promise<readonly StoredUserSchedule[]> =>
+    admin.listUserSchedules(db, { key: sought, limit: SHOWN }).catch(noneWithoutGrant);
+  let first = await find(key);
+  // Spaces around a key mostly come with a paste, but the app may have stored them.
+  if (first.length === 0 && key !== key?.trim()) first = await find(filterOf(query, "key"));
+  if (first.length === 0 && key === undefined) return undefined;
+  const stuck =
+    key === undefined ? await admin.listUserSchedules(db, { stuck: true, limit: SHOWN }) : [];
+  const shown = [...stuck, ...first.filter(({ id }) => !stuck.some((other) => other.id === id))];
+  return html`<h2 id="users">User schedules</h2>
+<form class="filter"><label>Key <input name="key" value="${key}"></label><button>Find</button></form>
+${shown.length === 0 ? html`<p class="none">None has this key.</p>` : userScheduleListTable(request, shown)}
+${first.length === SHOWN && html`<p class="none">These are the first. Find others by their key.</p>`}`;
+}
+
+const userScheduleListTable = (
+  request: PageRequest,
+  schedules: readonly StoredUserSchedule[],
+): Markup => html`<table aria-labelledby="users">
+<thead><tr><th scope="col">Job and key</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Latest job</th></tr></thead>
+<tbody>${schedules.map((schedule) => userScheduleListRow(request, schedule))}</tbody>
+</table>`;
+
+function userScheduleListRow({ now, paths }: PageRequest, schedule: StoredUserSchedule): Markup {
+  const { name, key, cron, timeZone, nextDueAt, lastJobId, lastError } = schedule;
+  const trouble = isOverdue({ pausedAt: null, nextDueAt }, now)
+    ? "Nothing was enqueued: no scheduler with userSchedules: true knows this job."
+    : lastError;
+  return html`<tr>
+<th scope="row">${name} <small>${key}</small>
+${trouble !== null && html`<span class="error">${trouble}</span>`}</th>
+<td>${nextDueAt && moment(nextDueAt, now)}</td>
+<td class="wide"><code>${cron}</code> <small>${timeZone}</small></td>
+<td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
 </tr>`;
 }

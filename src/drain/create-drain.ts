@@ -1,15 +1,38 @@
-import { captureContext, listeningIn, workEndsWithRequest } from "../context/capture-context.js";
-import type { PgDatabase } from "../drizzle/transaction.js";
+import { captureContext, listeningIn, workEndsWithRequest } from "../base/async-context.js";
+import {
+  emitter,
+  followedInBackground,
+  follower,
+  type Instrumentation,
+  type Listeners,
+} from "../base/instrumentation.js";
+import { consoleWarnings } from "../base/logging.js";
+import type { AnswerRequest } from "../base/node-listener.js";
+import { checkFunction, checkInteger, MAX_INT32, refuseUnknownOptions } from "../base/options.js";
+import { eventError } from "../base/read-error.js";
+import { createAlarm } from "../base/time.js";
+import { driverOf } from "../db/drivers/driver-of.js";
+import type { PgDatabase } from "../db/executor.js";
+import { liveExecutor } from "../db/live-executor.js";
+import { isPermissionDenied } from "../db/sql-errors.js";
+import { jobsByAllNames } from "../define/earlier-names.js";
+import type { JobMap } from "../define/job-definition.js";
 import { isQueueError, QueueError } from "../errors.js";
-import { emitter, followedInBackground, follower } from "../instrumentation/emitter.js";
-import { eventError } from "../instrumentation/event-error.js";
-import { refuseUnknownOptions } from "../options/option-checks.js";
-import type { JobMap } from "../registry/job-definition.js";
-import type { MessageMap, NoMessages } from "../registry/messages.js";
-import { checkRequired } from "../worker/worker-options.js";
-import { answerRequests } from "./answer-requests.js";
-import { type CreateDrainOptions, checkCalls, OPTIONS } from "./drain-options.js";
-import { listenersOf, type WiredDrain, wireDrain } from "./wire-drain.js";
+import type { Schedules } from "../features/schedules/define.js";
+import type { MessageMap, NoMessages } from "../features/steps/messages.js";
+import { requireInstalled } from "../row/installed.js";
+import { createScheduler, type SchedulerQueue } from "../scheduler/create-scheduler.js";
+import { createDrainWorker } from "../worker/create-worker.js";
+import { findNextDue } from "../worker/find-next-due.js";
+import {
+  checkRequired,
+  servedBy,
+  type WorkerOptions,
+  type WorkerQueue,
+} from "../worker/options.js";
+import { nextDueOptions } from "../worker/served-jobs.js";
+import { createDrainRun, type DrainRun } from "./drain-run.js";
+import { createTally, type Tally } from "./tally.js";
 
 /** What a call of a drain did. As the answer to a request it is JSON, with the time as a text. */
 export interface DrainAnswer {
@@ -119,4 +142,197 @@ function inNameOfDrain<T>(act: () => T): T {
     const message = error.message.replace(/^create(Worker|Scheduler)\(\)/, "createDrain()");
     throw new QueueError(error.code, message, { issues: error.issues, cause: error.cause });
   }
+}
+
+/** The parts of a drain that its calls use. */
+export interface WiredDrain {
+  readonly run: DrainRun;
+  readonly tally: Tally;
+}
+
+/** How often the worker looks for new jobs while others run, in milliseconds. */
+const POLL_INTERVAL_MS = 250;
+/** In this share of a call, running handlers may end by themselves; never longer than this, in milliseconds. */
+const GRACE_SHARE = 0.05;
+const MOST_GRACE_MS = 2_000;
+
+/** Wires a drain together. Opens no connection. */
+function wireDrain<
+  M extends JobMap,
+  DB extends PgDatabase,
+  N extends keyof M & string,
+  S extends MessageMap,
+>(options: CreateDrainOptions<M, DB, N, S>): WiredDrain {
+  const { queue, db, schedules, userSchedules = false, maxDurationMs } = options;
+  const alarm = createAlarm();
+  const tally = createTally(alarm.ring);
+  const listeners = listenersOf(options);
+  const instrumentation = [tally, ...listeners];
+  const driver = driverOf("createDrain()", db);
+  const worker = createDrainWorker(
+    {
+      queue,
+      db,
+      handlers: options.handlers,
+      only: options.only,
+      queues: options.queues,
+      concurrency: options.concurrency,
+      retention: options.retention,
+      pollIntervalMs: POLL_INTERVAL_MS,
+      // Any connection string works then, and a short drain opens one connection.
+      throughPooler: driver.hasOwnConnections ? true : undefined,
+      instrumentation,
+    },
+    () => run.abortsAtMs(),
+  );
+  const scheduleNames = Object.keys(schedules ?? {});
+  const find = findNextDue(queue.tables, {
+    ...nextDueOptions(queue, servedBy(options)),
+    schedules: scheduleNames,
+    userSchedulesOf: userSchedules ? Object.keys(jobsByAllNames(queue.jobs)) : undefined,
+  });
+  const executor = liveExecutor(db, driver);
+  const run: DrainRun = createDrainRun({
+    look: (look) =>
+      find(executor, look).catch(async (error: unknown) => {
+        // The server names one table only, and the worker that would name all has not started yet.
+        if (isPermissionDenied(error)) await requireInstalled(executor, queue.tables, ["run jobs"]);
+        throw error;
+      }),
+    worker,
+    scheduler:
+      schedules || userSchedules
+        ? createScheduler({ queue, db, schedules: schedules ?? {}, userSchedules, instrumentation })
+        : undefined,
+    schedules: scheduleNames.length,
+    tally,
+    alarm,
+    maxDurationMs,
+    graceMs: Math.round(Math.min(MOST_GRACE_MS, maxDurationMs * GRACE_SHARE)),
+    emit: emitter(listeners),
+  });
+  return { run, tally };
+}
+
+/** Who hears the events of a drain. */
+const listenersOf = (options: {
+  readonly instrumentation?: Listeners | undefined;
+  readonly queue: { readonly instrumentation: Listeners | undefined };
+}): readonly Instrumentation[] =>
+  [options.instrumentation ?? options.queue.instrumentation ?? consoleWarnings].flat();
+
+export interface AnswerRequestsOptions {
+  /** Undefined: nobody may call. */
+  readonly authorize: ((request: Request) => boolean | Promise<boolean>) | undefined;
+  /** Runs the drain. Its answer is sent as JSON. */
+  readonly now: () => Promise<object>;
+  readonly onError: (error: unknown) => void;
+}
+
+const METHODS = ["GET", "POST"];
+
+const CLOSED =
+  "This drain answers no requests, since createDrain() has no authorize. Pass a function that checks who calls, such as a secret in a header.";
+const REFUSED = "authorize did not return true for this request.";
+const NO_SECRET =
+  "The header authorization has no secret: the variable that should hold it is not set.";
+const PREFETCHED = "This is a prefetch, which runs no jobs.";
+const ERRORED = "The drain errored. Its instrumentation has the reason.";
+
+/** Creates the function that answers requests. It runs the drain for those that are authorized. */
+function answerRequests({ authorize, now, onError }: AnswerRequestsOptions): AnswerRequest {
+  return async (request) => {
+    // Read before all else. While Next.js builds an app, it calls routes that do not look at their
+    // request, and keeps the answer for ever.
+    const { headers } = request;
+    if (authorize === undefined) return answer(403, { error: CLOSED });
+    if (lacksSecret(headers)) return answer(403, { error: NO_SECRET });
+    if ((await authorize(request)) !== true) return answer(403, { error: REFUSED });
+    // Frameworks pass HEAD on to the function for GET. Whoever sends it expects that nothing happens.
+    if (!METHODS.includes(request.method))
+      return answer(405, { error: `Use ${METHODS.join(" or ")}.` }, { allow: METHODS.join(", ") });
+    if (isPrefetch(headers)) return answer(503, { error: PREFETCHED });
+    try {
+      return answer(200, await now());
+    } catch (error) {
+      onError(error);
+      return answer(500, { error: ERRORED });
+    }
+  };
+}
+
+const answer = (status: number, body: object, headers: Record<string, string> = {}): Response =>
+  Response.json(body, { status, headers: { "cache-control": "no-store", ...headers } });
+
+/**
+ * Where the variable of a secret is not set, apps compare the header with "Bearer undefined", and
+ * would let in whoever sends that.
+ */
+const lacksSecret = (headers: Headers): boolean =>
+  /^bearer\s*(undefined|null)?$/i.test(headers.get("authorization") ?? "");
+
+/** Browsers and Next.js fetch links before anybody clicks them. */
+const isPrefetch = (headers: Headers): boolean =>
+  headers.has("next-router-prefetch") ||
+  ["sec-purpose", "purpose"].some((name) => headers.get(name)?.includes("prefetch"));
+
+/** The options of {@link createDrain}. */
+export interface CreateDrainOptions<
+  M extends JobMap,
+  DB extends PgDatabase,
+  N extends keyof M & string,
+  S extends MessageMap = NoMessages,
+> extends Pick<
+    WorkerOptions<M, DB, N, S>,
+    "db" | "handlers" | "only" | "queues" | "concurrency" | "retention" | "instrumentation"
+  > {
+  readonly queue: WorkerQueue<M, S> & SchedulerQueue<M>;
+  /**
+   * How long a call may take, in milliseconds: 5,000 to 2,147,483,647. Choose some seconds less than
+   * your platform allows.
+   *
+   * Three to five seconds before the end, no new job starts. Then the handlers that still run are
+   * aborted, and their jobs are given back without using an attempt. A durable function is handed over
+   * earlier, between two steps.
+   */
+  readonly maxDurationMs: number;
+  /** The schedules to run, as `createScheduler` takes them. @default none */
+  readonly schedules?: Schedules<NoInfer<M>> | undefined;
+  /** Whether to run the schedules that `queue.schedule` has stored. @default false */
+  readonly userSchedules?: boolean | undefined;
+  /**
+   * Decides whether a request may run the drain: only `true` lets it. If it throws, the error goes to
+   * your server. @default no request may, and only `now()` runs the drain
+   */
+  readonly authorize?: ((request: Request) => boolean | Promise<boolean>) | undefined;
+}
+
+/** Every option of a drain. */
+const OPTIONS = [
+  "queue",
+  "db",
+  "handlers",
+  "only",
+  "queues",
+  "concurrency",
+  "maxDurationMs",
+  "schedules",
+  "userSchedules",
+  "retention",
+  "authorize",
+  "instrumentation",
+] as const;
+
+/** Shorter calls would have no time left for jobs. */
+const LEAST_MS = 5_000;
+
+/** @throws {QueueError} `INVALID_OPTION` when an option about calls is wrong. */
+function checkCalls({ maxDurationMs, authorize }: CallOptions): void {
+  checkInteger("createDrain(): maxDurationMs", maxDurationMs, LEAST_MS, MAX_INT32);
+  if (authorize !== undefined) checkFunction("createDrain(): authorize", authorize);
+}
+
+interface CallOptions {
+  readonly maxDurationMs: unknown;
+  readonly authorize?: unknown;
 }

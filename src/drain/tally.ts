@@ -1,8 +1,7 @@
-import { eventsByType } from "../instrumentation/events-by-type.js";
-import type { AttemptEndEvent, EventAttempt } from "../instrumentation/instrumentation.js";
-import type { Instrumentation } from "../instrumentation/listener.js";
-import { monotonicMs } from "../time/clock.js";
-import { countedAs, isAttemptEnd } from "../worker/settle/endings.js";
+import { type AttemptEndEvent, type EventAttempt, eventsByType } from "../base/events.js";
+import type { Instrumentation } from "../base/instrumentation.js";
+import { monotonicMs } from "../base/time.js";
+import { countedAs, isAttemptEnd } from "../engine/settle/endings.js";
 
 /** How many jobs have ended, by how they did. */
 export interface Counts {

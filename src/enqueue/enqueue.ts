@@ -1,151 +1,206 @@
-import type { PgExecutor, QueryOf } from "../drizzle/executor.js";
-import type { RequireTx } from "../drizzle/transaction.js";
-import type { InsertedJob } from "../queries/enqueue/enqueue-parts.js";
-import type { JobMap, PayloadInput } from "../registry/job-definition.js";
-import type { EnqueueOptions } from "./enqueue-options.js";
+import type { QueueEvent } from "../base/events.js";
+import {
+  type EnqueuedJob,
+  followed,
+  type QueueWork,
+  type TraceContext,
+} from "../base/instrumentation.js";
+import { invalidOption } from "../base/options.js";
+import { tellOfUse } from "../db/destination.js";
+import { drizzleExecutor, isTransaction, type PgExecutor, unsentQuery } from "../db/executor.js";
+import type { JobMap } from "../define/job-definition.js";
+import { toJson } from "../define/json-value.js";
+import { QueueError } from "../errors.js";
+import type { BacklogGuard } from "../features/backlog/enqueue.js";
+import type { NewJob } from "../row/insert.js";
+import type { IdleWorkerCache } from "./idle-worker-cache.js";
+import type { insertInBatch } from "./insert-many.js";
+import { type EnqueueStatements, insertOrFind, insertOrFindMany } from "./insert-or-find.js";
+import type { InsertedJob } from "./new-job.js";
+import type { EnqueueOptions } from "./options.js";
+import { type Admission, findDuplicates, prepareBatch, prepareJob } from "./prepare-job.js";
+import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
 
-/** The answer of an enqueue: the new job, or the job that it has found instead. */
-export interface Enqueued<N extends string = string> {
-  readonly id: number;
-  readonly name: N;
-  /**
-   * Whether a job was added. False if a job with the same idempotency key exists, or if a waiting
-   * debounced job was updated.
-   */
-  readonly created: boolean;
-  /** `queued` for a new job, otherwise the state of the job that was found. */
-  readonly status: InsertedJob["status"];
-}
-
-type IsUnion<T, U = T> = [T] extends [never]
-  ? false
-  : T extends unknown
-    ? [U] extends [T]
-      ? false
-      : true
-    : never;
-
-/**
- * The payload of one job. A union of job names is refused, since it would accept the payload of any
- * of them. If the name is `any`, only the check at run time is left.
- */
-export type PayloadOf<M extends JobMap, N extends keyof M> =
-  IsUnion<N> extends true
-    ? { readonly __error: "drizzle-queue: narrow the job name to one job first" }
-    : PayloadInput<M[N]>;
-
-/**
- * One job of {@link Enqueue.enqueueMany}. Its type keeps name and payload together, so use it for
- * functions of your own that take several jobs.
- *
- * @example
- * import type { EnqueueItem, TxOf } from "drizzle-queue";
- *
- * export async function enqueueLater(tx: TxOf<typeof db>, items: readonly EnqueueItem<typeof jobs>[]) {
- *   const later = items.map((item) => ({ ...item, options: { ...item.options, delayMs: 60_000 } }));
- *   return queue.enqueueMany(tx, later);
- * }
- */
-export type EnqueueItem<M extends JobMap> = {
-  [N in keyof M & string]: {
-    readonly name: N;
-    readonly payload: PayloadInput<M[N]>;
-    readonly options?: EnqueueOptions | undefined;
+/** What the enqueue functions need. */
+export interface EnqueueParts extends Admission, BatchParts {
+  readonly statements: EnqueueStatements & {
+    readonly insertInBatch: ReturnType<typeof insertInBatch>;
   };
-}[keyof M & string];
-
-/** A Drizzle database that sends several queries as one transaction. */
-export interface BatchDatabase extends PgExecutor {
-  batch(queries: never): unknown;
+  readonly idleWorkersIn: (db: PgExecutor) => IdleWorkerCache;
 }
 
-/** The functions that enqueue jobs. Each also works alone, without the queue object. */
-export interface Enqueue<M extends JobMap> {
-  /**
-   * Adds a job as part of your transaction.
-   *
-   * Workers see the job when `tx` commits. If `tx` rolls back, the job never existed. Name, payload
-   * and options are checked before anything is sent, so after a refusal you can go on using `tx`.
-   *
-   * If a job with the same idempotency key exists, it is returned with `created: false`, and no job
-   * is added.
-   *
-   * @throws {QueueError} Before any SQL: `INVALID_PAYLOAD`, `INVALID_OPTION` or `UNKNOWN_JOB`, and
-   * `NOT_A_TRANSACTION` when `tx` is a database. Afterwards: `IDEMPOTENCY_CONFLICT` when the key
-   * belongs to another input, `BACKLOG_FULL` when the queue has no room,
-   * `TABLES_MISSING` when the queue's tables do not exist, and very
-   * rarely `KEY_CONTENDED`, when it is worth another try, or `SEQUENCE_BEHIND`. Always as a rejection.
-   * @throws {DrizzleQueryError} when the database refuses. It holds no payload and no SQL. Its
-   * `cause` is the driver's error.
-   * @example
-   * await db.transaction(async (tx) => {
-   *   await tx.insert(reports).values({ id });
-   *   await queue.enqueue(tx, "report", { reportId: id });
-   * });
-   */
-  readonly enqueue: <T extends PgExecutor, N extends keyof M & string>(
-    tx: T & RequireTx<T>,
-    name: N,
-    payload: PayloadOf<M, N>,
-    options?: EnqueueOptions,
-  ) => Promise<Enqueued<N>>;
-
-  /**
-   * Adds any number of jobs in one statement, and answers in their order.
-   *
-   * It adds all of them or none: if one job is invalid, or one key belongs to another input,
-   * nothing is added. Jobs of the batch with the same idempotency key become one job. So do
-   * debounced jobs with the same ordering key, and the last payload counts.
-   *
-   * If another transaction takes a key at the same moment, waiting debounced jobs may get the new
-   * payload although the call errors.
-   *
-   * @throws {QueueError} as `enqueue` does. The path of each issue begins with the index of the
-   * job.
-   */
-  readonly enqueueMany: <T extends PgExecutor>(
-    tx: T & RequireTx<T>,
-    items: readonly EnqueueItem<M>[],
-  ) => Promise<readonly Enqueued<keyof M & string>[]>;
-
-  /**
-   * Adds a job outside of a transaction, on purpose: it is committed at once.
-   *
-   * @throws {QueueError} as `enqueue` does, but accepts a database too.
-   */
-  readonly enqueueNow: <N extends keyof M & string>(
-    db: PgExecutor,
-    name: N,
-    payload: PayloadOf<M, N>,
-    options?: EnqueueOptions,
-  ) => Promise<Enqueued<N>>;
-
-  /**
-   * Makes a query that adds a job, for `db.batch([…])`. So a job and your own writes are one
-   * transaction on drivers that have no other, such as Neon's over HTTP.
-   *
-   * The answer of the batch has, in its place, the driver's own result, with a row of `id` and
-   * `created`. If the job's idempotency key belongs to another input, the batch is rejected, and
-   * nothing is written. Jobs of a queue that refuses enqueues when its backlog is full are refused:
-   * use `enqueueNow`.
-   *
-   * Nothing is sent before you send the batch, and no event tells of the job.
-   *
-   * @throws {QueueError} At once, not as a rejection: `INVALID_PAYLOAD`, `INVALID_OPTION` or
-   * `UNKNOWN_JOB`.
-   * @example
-   * import { drizzle } from "drizzle-orm/neon-http";
-   *
-   * const http = drizzle("postgres://…");
-   * await http.batch([
-   *   http.insert(reports).values({ id }),
-   *   queue.enqueueInBatch(http, "report", { reportId: id }),
-   * ]);
-   */
-  readonly enqueueInBatch: <DB extends BatchDatabase, N extends keyof M & string>(
-    db: DB,
-    name: N,
-    payload: PayloadOf<M, N>,
-    options?: EnqueueOptions,
-  ) => QueryOf<DB>;
+/**
+ * Creates the enqueue functions.
+ *
+ * They are async, so that every error is a rejection. But they await nothing before their statement
+ * is sent. After an `await`, the statement could land in the transaction of another request.
+ */
+export function createEnqueue<M extends JobMap>(parts: EnqueueParts): Enqueue<M> {
+  const functions = {
+    async enqueue(tx: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
+      requireTransaction("enqueue", tx);
+      return insertFollowed(parts, tx, [prepareJob(parts, name, payload, options)], insertOne);
+    },
+    async enqueueMany(tx: PgExecutor, items: readonly EnqueueItem<JobMap>[]) {
+      requireTransaction("enqueueMany", tx);
+      return insertBatch(parts, tx, prepareBatch(parts, items));
+    },
+    async enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
+      if (typeof (db as Partial<PgExecutor> | undefined)?.execute !== "function") {
+        throw invalidOption("enqueueNow(): db", "a Drizzle database or transaction", db);
+      }
+      return insertFollowed(parts, db, [prepareJob(parts, name, payload, options)], insertOne);
+    },
+    enqueueInBatch(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
+      if (typeof (db as Partial<BatchDatabase> | undefined)?.batch !== "function")
+        throw invalidOption(
+          "enqueueInBatch(): db",
+          "a Drizzle database that has batch(), such as one of drizzle-orm/neon-http",
+          db,
+        );
+      const job = prepareJob(parts, name, payload, options);
+      parts.backlogs?.checkInBatch(job);
+      tellOfUse(db);
+      return unsentQuery(db, parts.statements.insertInBatch(job));
+    },
+  };
+  return functions as unknown as Enqueue<M>;
 }
+
+async function insertOne(
+  parts: EnqueueParts,
+  db: PgExecutor,
+  [job]: readonly [NewJob],
+): Promise<Enqueued> {
+  // Outside of a transaction the cache is not used. It may need a second statement, which might
+  // wait for a free connection.
+  const idleWorkers = isTransaction(db) ? parts.idleWorkersIn(db) : undefined;
+  const insert = () => insertOrFind(drizzleExecutor(db), parts.statements, job, idleWorkers);
+  const inserted = await (parts.backlogs?.one(db, job, insert) ?? insert());
+  if (inserted.conflict)
+    throw new QueueError(
+      "IDEMPOTENCY_CONFLICT",
+      `${keyTaken(job.name)}, that of job ${inserted.id}. Use another key.`,
+    );
+  return report(parts, job, inserted, inserted.created);
+}
+
+function requireTransaction(who: string, tx: unknown): void {
+  if (isTransaction(tx)) return;
+  throw new QueueError(
+    "NOT_A_TRANSACTION",
+    `${who}() needs the \`tx\` of db.transaction(async (tx) => …). Outside of a transaction, call enqueueNow(db, …).`,
+  );
+}
+
+/** What it takes to insert jobs that have been checked. */
+export interface BatchParts {
+  readonly maxPayloadBytes: number;
+  readonly statements: Pick<EnqueueStatements, "insertMany" | "withdraw">;
+  /** Undefined if no backlog has a limit, and for the jobs of a step, which are never refused. */
+  readonly backlogs?: BacklogGuard | undefined;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+  readonly follow: ((work: QueueWork) => void) | undefined;
+}
+
+/** Inserts jobs that have been checked, all or none, and answers in their order. */
+export const insertBatch = (
+  parts: BatchParts,
+  tx: PgExecutor,
+  jobs: readonly NewJob[],
+): Promise<readonly Enqueued[]> => insertFollowed(parts, tx, jobs, insertMany);
+
+/** Inserts jobs, with the trace context that a tracer gives them. */
+const insertFollowed = <
+  P extends BatchParts,
+  J extends readonly NewJob[],
+  T extends EnqueuedJob | readonly EnqueuedJob[],
+>(
+  parts: P,
+  db: PgExecutor,
+  jobs: J,
+  insert: (parts: P, db: PgExecutor, jobs: J) => Promise<T>,
+): Promise<T> =>
+  followed(
+    parts.follow,
+    (context?: TraceContext) => {
+      if (context !== undefined) {
+        // A context that cannot be stored is an error of the tracer, and the job goes without it.
+        const traceContext = toJson(context, parts.maxPayloadBytes).text;
+        for (const job of jobs) job.traceContext = traceContext;
+      }
+      return insert(parts, db, jobs);
+    },
+    (run) => ({
+      type: "enqueue",
+      jobs: jobs.map(({ name, queue }) => ({ jobName: name, queue })),
+      run,
+    }),
+  );
+
+async function insertMany(
+  parts: BatchParts,
+  tx: PgExecutor,
+  jobs: readonly NewJob[],
+): Promise<readonly Enqueued[]> {
+  const { unique, placeOf, conflicts } = findDuplicates(jobs);
+  refuseConflicts(jobs, conflicts);
+  const insert = () => insertOrFindMany(drizzleExecutor(tx), parts.statements, unique);
+  const answers = await (parts.backlogs?.many(tx, unique, insert) ?? insert());
+  refuseConflicts(
+    jobs,
+    placeOf.flatMap((place, index) => (answers[place]?.conflict ? [index] : [])),
+  );
+  return jobs.map((job, index) => {
+    const place = placeOf[index] ?? -1;
+    // Without a conflict there is an answer for every place.
+    const answer = answers[place] as InsertedJob;
+    return report(parts, job, answer, answer.created && unique[place] === job);
+  });
+}
+
+/** Says that a job's idempotency key belongs to another input. */
+export const keyTaken = (name: string | undefined): string =>
+  `Job "${name}": its idempotency key belongs to another input`;
+
+function refuseConflicts(jobs: readonly NewJob[], indexes: readonly number[]): void {
+  const issues = indexes.map((index) => ({
+    path: [index],
+    message: keyTaken(jobs[index]?.name),
+  }));
+  const [first] = issues;
+  if (first === undefined) return;
+  const more = issues.length > 1 ? `, as for ${issues.length - 1} more` : "";
+  throw new QueueError(
+    "IDEMPOTENCY_CONFLICT",
+    `enqueueMany(), job ${first.path[0]}: ${first.message}${more}. Nothing was inserted.`,
+    { issues },
+  );
+}
+
+/** Tells of an enqueue, and gives its answer. */
+function report(
+  { emit }: BatchParts,
+  { name, presentName = name, queue, idempotencyKey: key }: NewJob,
+  { id, status }: InsertedJob,
+  created: boolean,
+): Enqueued {
+  emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
+  const answer = { id, name: presentName, created, status };
+  return key === null ? answer : withKey(answer, key);
+}
+
+const KEY = Symbol.for("drizzle-queue.idempotency-key");
+
+/**
+ * Notes the idempotency key of a job in what an enqueue answers. Not to be listed, logged or sent.
+ *
+ * A worker may delete the job as soon as it is done. The key then tells its result from that of an earlier job of
+ * the same id.
+ */
+const withKey = <T extends object>(answer: T, key: string): T =>
+  Object.defineProperty(answer, KEY, { value: key });
+
+/** Reads it. Undefined if there is none, or if the answer was copied. */
+export const keyNotedIn = (answer: object): string | undefined =>
+  (answer as { readonly [KEY]?: string })[KEY];

@@ -1,8 +1,8 @@
-import { destinationOf } from "../drizzle/destination.js";
-import type { PgExecutor } from "../drizzle/executor.js";
-import { LOOK_HOLDS_MS } from "../queries/enqueue/enqueue-parts.js";
-import { limitsClaims, type QueueLimits } from "../registry/queue-limits.js";
+import { destinationOf } from "../db/destination.js";
+import type { PgExecutor } from "../db/executor.js";
+import { limitsClaims, type QueueLimits } from "../features/limits/define.js";
 import type { NewJob } from "../row/insert.js";
+import { LOOK_HOLDS_MS } from "./new-job.js";
 
 /**
  * Remembers for a tenth of a second that no worker was idle, so that enqueues need not look for one

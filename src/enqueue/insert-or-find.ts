@@ -1,17 +1,12 @@
-import type { Executor } from "../drizzle/executor.js";
+import type { Executor } from "../db/executor.js";
+import { type Template, template } from "../db/statement.js";
+import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
-import type { InsertedJob } from "../queries/enqueue/enqueue-parts.js";
-import {
-  fitsSingleInsert,
-  insertJob,
-  type JobStatement,
-  wakeForJob,
-} from "../queries/enqueue/insert-job.js";
-import { type BatchStatement, insertJobs } from "../queries/enqueue/insert-jobs.js";
-import { withdrawJobs } from "../queries/enqueue/withdraw-jobs.js";
-import type { Template } from "../queries/template.js";
 import type { NewJob } from "../row/insert.js";
 import { type IdleWorkerCache, instant, isRecent } from "./idle-worker-cache.js";
+import { type BatchStatement, insertJobs } from "./insert-many.js";
+import { fitsSingleInsert, insertJob, type JobStatement, wakeForJob } from "./insert-one.js";
+import type { InsertedJob } from "./new-job.js";
 
 /** The statements of the enqueue functions, prepared for one set of tables. */
 export interface EnqueueStatements {
@@ -143,3 +138,21 @@ const gaveUp = (): QueueError =>
     "KEY_CONTENDED",
     `A key was taken and freed ${MAX_ROUNDS} times, or the jobs table's sequence is behind. Try again. If it persists, run npx drizzle-queue doctor.`,
   );
+
+const WITHDRAW_JOBS = "delete from {jobs} where id = any($ids::text::bigint[])";
+
+/** Prepares the statement for a set of tables. */
+export const withdrawJobsTemplate = (tables: TableNames): Template =>
+  template("withdraw_jobs", WITHDRAW_JOBS, tables);
+
+/**
+ * Deletes jobs that this transaction has inserted. It is still open, so no other transaction has
+ * seen them.
+ */
+async function withdrawJobs(
+  executor: Executor,
+  statement: Template,
+  ids: readonly number[],
+): Promise<void> {
+  if (ids.length > 0) await executor.run(statement.bind({ ids: `{${ids.join(",")}}` }));
+}

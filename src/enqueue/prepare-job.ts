@@ -1,12 +1,14 @@
-import { invalidOption } from "../options/option-checks.js";
-import { definitionOf } from "../registry/define-jobs.js";
-import { firstNameOf } from "../registry/earlier-names.js";
-import type { JobDefinition, JobMap } from "../registry/job-definition.js";
-import { type ParsedPayload, parsePayload } from "../registry/parse-payload.js";
-import type { QueueLimits } from "../registry/queue-limits.js";
+import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
+import { definitionOf } from "../define/define-jobs.js";
+import { firstNameOf } from "../define/earlier-names.js";
+import type { JobDefinition, JobMap } from "../define/job-definition.js";
+import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
+import { QueueError } from "../errors.js";
+import type { QueueLimits } from "../features/limits/define.js";
+import { NO_RULES, rulesOfJob } from "../features/ordering/define.js";
 import type { NewJob } from "../row/insert.js";
-import { checkOptions, type EnqueueOptions, keyOf } from "./enqueue-options.js";
-import { NO_RULES, rulesOfJob } from "./rules-of-job.js";
+import { checkOptions, type EnqueueOptions, keyOf } from "./options.js";
+import type { EnqueueItem } from "./types.js";
 
 /** What jobs are checked against. */
 export interface Admission {
@@ -85,3 +87,111 @@ function idempotencyKeyOf(
 /** Whether a queue has a limit for each key. */
 export const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
   limits?.[queue]?.perKey !== undefined;
+
+/**
+ * The longest JSON text of a batch. PostgreSQL's jsonb ends at 256 MB, and may need six bytes for a
+ * character (`1,`).
+ */
+const MAX_BATCH_LENGTH = 40 * 1024 * 1024;
+
+/**
+ * Checks the jobs of a batch and makes them ready to insert. Synchronous.
+ *
+ * @throws {QueueError} as `prepareJob` does, naming the index of the job, or when the batch is too
+ * large.
+ */
+export function prepareBatch(
+  admission: Admission,
+  items: readonly EnqueueItem<JobMap>[],
+): readonly NewJob[] {
+  if (!Array.isArray(items)) throw invalidOption("enqueueMany(): jobs", "an array", items);
+  let length = 0;
+  // Not `items.map()`, which would skip holes in the array.
+  return Array.from(items, (item: EnqueueItem<JobMap>, index) => {
+    const job = inBatch(index, () => {
+      refuseUnknownOptions("job", item, ["name", "payload", "options"]);
+      return prepareJob(admission, item.name, item.payload, item.options);
+    });
+    length += job.payload.length + (job.input?.length ?? 0);
+    if (length <= MAX_BATCH_LENGTH) return job;
+    throw new QueueError(
+      "INVALID_PAYLOAD",
+      `enqueueMany(), job ${index}: the batch has more than ${MAX_BATCH_LENGTH} characters. Split it.`,
+    );
+  });
+}
+
+/** Adds the index of the job to an error. */
+function inBatch(index: number, prepare: () => NewJob): NewJob {
+  try {
+    return prepare();
+  } catch (error) {
+    if (!(error instanceof QueueError)) throw error;
+    const issues = error.issues.map((issue) => ({ ...issue, path: [index, ...issue.path] }));
+    throw new QueueError(error.code, `enqueueMany(), job ${index}: ${error.message}`, {
+      issues,
+      ...("cause" in error && { cause: error.cause }),
+    });
+  }
+}
+
+/** The jobs of a batch that repeat an earlier job. */
+export interface BatchDuplicates {
+  /** The jobs without repetitions, in order. */
+  readonly unique: readonly NewJob[];
+  /** For each job of the batch, the index in `unique` of the job that stands for it. */
+  readonly placeOf: readonly number[];
+  /** The indexes of jobs that repeat an idempotency key with another input. */
+  readonly conflicts: readonly number[];
+}
+
+/**
+ * Finds the jobs of a batch that share a name and an idempotency key, and debounced jobs that share
+ * an ordering key. Of debounced jobs, the last one counts.
+ */
+export function findDuplicates(jobs: readonly NewJob[]): BatchDuplicates {
+  const unique: NewJob[] = [];
+  const conflicts: number[] = [];
+  const places = new Map<string, number>();
+  const lastOfKey = new Map<string, number>();
+  const add = (job: NewJob): number => {
+    if (job.orderingKey !== null) lastOfKey.set(orderOf(job), unique.length);
+    return unique.push(job) - 1;
+  };
+  const placeOf = jobs.map((job, index) => {
+    if (job.maxDelayMs !== null) {
+      // It replaces only the last job of its ordering key, so that it does not overtake a job in
+      // between.
+      const last = lastOfKey.get(orderOf(job));
+      if (last === undefined || unique[last]?.name !== job.name) return add(job);
+      unique[last] = job;
+      return last;
+    }
+    if (job.idempotencyKey === null) return add(job);
+    // A name contains no NUL, so the NUL separates name and key.
+    const identity = `${job.name}\0${job.idempotencyKey}`;
+    const place = places.get(identity) ?? unique.length;
+    const first = unique[place];
+    if (first === undefined) {
+      places.set(identity, add(job));
+    } else if (!sameInput(first, job)) conflicts.push(index);
+    return place;
+  });
+  return { unique, placeOf, conflicts };
+}
+
+const orderOf = ({ queue, orderingKey }: NewJob): string => `${queue}\0${orderingKey}`;
+
+/** Compares two inputs as the database does: the order of keys does not count. */
+function sameInput(a: NewJob, b: NewJob): boolean {
+  const [left, right] = [a.input ?? a.payload, b.input ?? b.payload];
+  return left === right || canonicalText(left) === canonicalText(right);
+}
+
+const canonicalText = (json: string): string =>
+  JSON.stringify(JSON.parse(json), (_, value: unknown) =>
+    isObject(value) && !Array.isArray(value) ? sorted(value) : value,
+  );
+
+const sorted = (value: object): object =>
+  Object.fromEntries(Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1)));

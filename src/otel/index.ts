@@ -1,3 +1,3 @@
 /** Public entry "drizzle-queue/otel": traces and metrics for OpenTelemetry. */
-export { observeBacklogs } from "./observe-backlogs.js";
+export { observeBacklogs } from "./meters.js";
 export { type OpenTelemetryOptions, openTelemetry } from "./open-telemetry.js";

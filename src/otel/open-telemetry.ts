@@ -1,13 +1,8 @@
 import { context, trace } from "@opentelemetry/api";
-import type { Instrumentation } from "../instrumentation/listener.js";
-import { checkBoolean, refuseUnknownOptions } from "../options/option-checks.js";
-import { createBoundedQueues } from "./bounded-queues.js";
-import { createMeters } from "./meters.js";
-import { recordError } from "./record-error.js";
-import { traceAttempt } from "./trace-attempt.js";
-import { traceEnqueue } from "./trace-enqueue.js";
-import { traceStep } from "./trace-step.js";
-import { UNTRACED } from "./untraced.js";
+import type { Instrumentation } from "../base/instrumentation.js";
+import { checkBoolean, refuseUnknownOptions } from "../base/options.js";
+import { createBoundedQueues, createMeters } from "./meters.js";
+import { recordError, traceAttempt, traceEnqueue, traceStep, UNTRACED } from "./spans.js";
 
 /** The options of {@link openTelemetry}. */
 export interface OpenTelemetryOptions {

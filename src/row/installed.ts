@@ -1,13 +1,12 @@
 /** The one place that asks whether the migration has run, and whether a role has its grants. */
 import { getTableConfig } from "drizzle-orm/pg-core";
-import type { Executor } from "../drizzle/executor.js";
-import { tablesMissing } from "../drizzle/statement-error.js";
+import type { Executor } from "../db/executor.js";
+import { GRANTS, type Grant, grantRemedy, type Use } from "../db/grants.js";
+import { template, textList } from "../db/statement.js";
+import { tablesMissing } from "../db/statement-error.js";
+import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
-import { textList } from "../queries/list-literals.js";
-import { template } from "../queries/template.js";
 import { createQueueTables } from "../schema/create-queue-tables.js";
-import { GRANTS, type Grant, grantRemedy, type Use } from "../tables/grants.js";
-import type { TableNames } from "../tables/table-names.js";
 
 /** The columns and indexes of a table. */
 export interface TableParts {

@@ -1,29 +1,31 @@
-import { captureContext, listeningIn } from "../context/capture-context.js";
-import type { PgDatabase } from "../drizzle/transaction.js";
-import type { Enqueued } from "../enqueue/enqueue.js";
-import { QueueError } from "../errors.js";
-import { emitter, followed, follower } from "../instrumentation/emitter.js";
-import { eventError } from "../instrumentation/event-error.js";
-import type { Listeners } from "../instrumentation/listener.js";
-import { consoleWarnings } from "../logging/console-warnings.js";
-import type { Duration } from "../options/duration.js";
-import { checkDatabaseSleep } from "../options/let-database-sleep.js";
+import { captureContext, listeningIn } from "../base/async-context.js";
+import { emitter, followed, follower, type Listeners } from "../base/instrumentation.js";
+import { consoleWarnings } from "../base/logging.js";
 import {
   checkBoolean,
   checkListeners,
+  type Duration,
   invalidOption,
   isObject,
   refuseUnknownOptions,
-} from "../options/option-checks.js";
-import { watchAppPool } from "../postgres/drivers/app-pool.js";
-import { schedulerDriverOf } from "../postgres/drivers/driver-of.js";
-import { scheduleRows } from "../queries/schedules/schedule-rows.js";
-import type { JobMap } from "../registry/job-definition.js";
-import type { TableNames } from "../tables/table-names.js";
-import { createScheduleLoop, type ScheduleLoop } from "./schedule-loop.js";
-import { checkSchedules, type OccurrenceOptions, type Schedules } from "./schedule-options.js";
-import type { BatchQueue } from "./users/enqueue-batch.js";
-import type { UserScheduleQueue } from "./users/user-schedule-runner.js";
+} from "../base/options.js";
+import { eventError } from "../base/read-error.js";
+import { schedulerDriverOf } from "../db/drivers/driver-of.js";
+import { watchAppPool } from "../db/drivers/node-postgres.js";
+import type { PgDatabase } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
+import type { JobMap } from "../define/job-definition.js";
+import type { Enqueued } from "../enqueue/types.js";
+import { QueueError } from "../errors.js";
+import { checkDatabaseSleep } from "../features/rest/define.js";
+import {
+  checkSchedules,
+  type OccurrenceOptions,
+  type Schedules,
+} from "../features/schedules/define.js";
+import { scheduleRows } from "../features/schedules/sql.js";
+import type { BatchQueue, UserScheduleQueue } from "../features/user-schedules/scheduler.js";
+import { createScheduleLoop, type ScheduleLoop } from "./loop.js";
 
 /** The parts of a queue that a scheduler needs. `createQueue` makes it. */
 export interface SchedulerQueue<M extends JobMap> {

@@ -1,9 +1,10 @@
 /** Public entry "drizzle-queue/scheduler": enqueues jobs at recurring times. */
-export { createScheduler, type Scheduler, type SchedulerOptions } from "./create-scheduler.js";
+
 export type {
   Occurrence,
   OccurrenceOptions,
   ScheduleOf,
   ScheduleSettings,
   Schedules,
-} from "./schedule-options.js";
+} from "../features/schedules/define.js";
+export { createScheduler, type Scheduler, type SchedulerOptions } from "./create-scheduler.js";

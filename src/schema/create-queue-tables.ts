@@ -1,15 +1,28 @@
 import { pgSchema, pgTable } from "drizzle-orm/pg-core";
-import { type TablePlace, tableNames } from "../tables/table-names.js";
+import { type TablePlace, tableNames } from "../db/table-names.js";
+import { STORAGE_SETTINGS } from "../row/storage.js";
 import { defineActivityTable, type QueueActivityTable } from "./activity.js";
-import { defineControlsTable, type QueueControlsTable } from "./controls.js";
 import { defineJobsTable, type QueueJobsTable } from "./jobs.js";
 import { defineJournalTable, type QueueJournalTable } from "./journal.js";
-import { defineLimitsTable, type QueueLimitsTable } from "./limits.js";
-import { defineMessagesTable, type QueueMessagesTable } from "./messages.js";
+import {
+  defineControlsTable,
+  defineLimitsTable,
+  type QueueControlsTable,
+  type QueueLimitsTable,
+} from "./limits.js";
 import { defineProcessedKeysTable, type QueueProcessedKeysTable } from "./processed-keys.js";
-import { defineSchedulesTable, type QueueSchedulesTable } from "./schedules.js";
-import { defineStepsTable, type QueueStepsTable } from "./steps.js";
-import { defineUserSchedulesTable, type QueueUserSchedulesTable } from "./user-schedules.js";
+import {
+  defineSchedulesTable,
+  defineUserSchedulesTable,
+  type QueueSchedulesTable,
+  type QueueUserSchedulesTable,
+} from "./schedules.js";
+import {
+  defineMessagesTable,
+  defineStepsTable,
+  type QueueMessagesTable,
+  type QueueStepsTable,
+} from "./steps.js";
 import { defineWorkersTable, type QueueWorkersTable } from "./workers.js";
 
 /** The result of {@link createQueueTables}: one export for each thing that drizzle-kit must see. */
@@ -32,7 +45,7 @@ export interface QueueTables<Prefix extends string = string> {
 const created = new WeakSet<object>();
 
 /** Tells whether this is a table that {@link createQueueTables} has defined, under whatever name it is exported. */
-export const isQueueTable = (value: unknown): boolean => created.has(value as object);
+const isQueueTable = (value: unknown): boolean => created.has(value as object);
 
 /**
  * Defines the queue's tables in a PostgreSQL schema, or with a prefix, of your choice.
@@ -70,4 +83,32 @@ export function createQueueTables<const Prefix extends string = "queue_">(
   };
   for (const defined of Object.values(tables)) created.add(defined);
   return { queueSchema, ...tables };
+}
+
+/**
+ * Gives an app's schema without the queue's tables, for tools that fill every table with made-up
+ * rows. drizzle-seed would throw on their `bytea` columns, and workers would run made-up jobs.
+ *
+ * @example
+ * const ownTables = withoutQueueTables({ reports, queueJobs }); // for seed(db, ownTables)
+ */
+export function withoutQueueTables<S extends object>(schema: S): Omit<S, keyof QueueTables> {
+  const own = Object.entries(schema).filter(([, exported]) => !isQueueTable(exported));
+  return Object.fromEntries(own) as Omit<S, keyof QueueTables>;
+}
+
+/**
+ * Returns SQL with the storage settings of the jobs table, which Drizzle cannot express.
+ *
+ * You need it only if workers do not own that table. Otherwise the first worker that starts makes
+ * the settings. Jobs also run without them, but cost the server 1.3 to 1.6 times as much. The SQL
+ * may run again and again. Put it into a migration of `drizzle-kit generate --custom`.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when an option is unknown, or a name is empty, too long, or
+ * holds a NUL, a double quote or a backslash.
+ * @example
+ * await writeFile("drizzle/0001_queue_extras.sql", queueExtrasSql());
+ */
+export function queueExtrasSql(place: TablePlace = {}): string {
+  return `alter table ${tableNames(place).jobs} set (${STORAGE_SETTINGS.join(", ")});`;
 }

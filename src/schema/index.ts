@@ -1,23 +1,29 @@
 import { createQueueTables, type QueueTables } from "./create-queue-tables.js";
 
-export type { JobOutcome, JobState, WaitsFor } from "../tables/job-states.js";
-export type { Progress, StoredProgress } from "../tables/progress.js";
-export type { StepChildren } from "../tables/step-kinds.js";
-export type { StoredCause, StoredError } from "../tables/stored-error.js";
-export type { TablePlace } from "../tables/table-names.js";
+export type { TablePlace } from "../db/table-names.js";
+export type { StepChildren } from "../features/steps/kinds.js";
+export type {
+  JobOutcome,
+  JobState,
+  Progress,
+  StoredCause,
+  StoredError,
+  StoredProgress,
+  WaitsFor,
+} from "../row/types.js";
 export type { QueueActivityTable } from "./activity.js";
-export type { QueueControlsTable } from "./controls.js";
-export { createQueueTables, type QueueTables } from "./create-queue-tables.js";
+export {
+  createQueueTables,
+  type QueueTables,
+  queueExtrasSql,
+  withoutQueueTables,
+} from "./create-queue-tables.js";
 export type { QueueJobsTable } from "./jobs.js";
 export type { QueueJournalTable } from "./journal.js";
-export type { QueueLimitsTable } from "./limits.js";
-export type { QueueMessagesTable } from "./messages.js";
+export type { QueueControlsTable, QueueLimitsTable } from "./limits.js";
 export type { QueueProcessedKeysTable } from "./processed-keys.js";
-export { queueExtrasSql } from "./queue-extras-sql.js";
-export type { QueueSchedulesTable } from "./schedules.js";
-export type { QueueStepsTable, ReleasedKind as StepKind } from "./steps.js";
-export type { QueueUserSchedulesTable } from "./user-schedules.js";
-export { withoutQueueTables } from "./without-queue-tables.js";
+export type { QueueSchedulesTable, QueueUserSchedulesTable } from "./schedules.js";
+export type { QueueMessagesTable, QueueStepsTable, ReleasedKind as StepKind } from "./steps.js";
 export type { QueueWorkersTable } from "./workers.js";
 
 const tables = createQueueTables();

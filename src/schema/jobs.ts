@@ -14,10 +14,10 @@ import {
   JOB_OUTCOMES,
   type JobOutcome,
   type JobState,
+  type StoredError,
+  type StoredProgress,
   type WaitsFor,
-} from "../tables/job-states.js";
-import type { StoredProgress } from "../tables/progress.js";
-import type { StoredError } from "../tables/stored-error.js";
+} from "../row/types.js";
 import {
   type BigInt53,
   type Bytes,
@@ -93,7 +93,7 @@ const quoted = (states: readonly string[]): string =>
  * `attempts`, `expired_leases` and `started_at`. No index may use one of these columns, neither as
  * a key nor in its predicate. Then these updates are HOT ("heap-only tuples"): they write half as
  * much to the write-ahead log, and leave no dead index entries behind (ADR 0009). They also need
- * free space in the row's page: see `tables/storage-settings.ts`.
+ * free space in the row's page: see `row/storage.ts`.
  */
 export function defineJobsTable<Name extends string>(
   table: typeof pgTable,

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { bigint, index, integer, type pgTable, text } from "drizzle-orm/pg-core";
-import type { JobOutcome } from "../tables/job-states.js";
+import type { JobOutcome } from "../row/types.js";
 import {
   type BigInt53,
   type Instant,

@@ -1,5 +1,14 @@
 import { integer, jsonb, type pgTable, text } from "drizzle-orm/pg-core";
-import type { HasDefault, Int, Json, NotNull, PrimaryKey, Text } from "./portable-columns.js";
+import {
+  type HasDefault,
+  type Instant,
+  type Int,
+  instant,
+  type Json,
+  type NotNull,
+  type PrimaryKey,
+  type Text,
+} from "./portable-columns.js";
 
 /** The columns of the limits table, as types of the app's own drizzle-orm. */
 export type QueueLimitsColumns = {
@@ -45,4 +54,31 @@ export function defineLimitsTable<Name extends string>(
     pendingStarts: jsonb("pending_starts").$type<Record<string, number>>().notNull().default({}),
   };
   return table(tableName, columns) as unknown as QueueLimitsTable<Name>;
+}
+
+/** The columns of the controls table, as types of the app's own drizzle-orm. */
+export type QueueControlsColumns = {
+  queue: PrimaryKey<Text>;
+  pausedAt: Instant;
+};
+
+/** The controls table. */
+export type QueueControlsTable<Name extends string = string> = ReturnType<
+  typeof pgTable<Name, QueueControlsColumns>
+>;
+
+/**
+ * Defines the controls table, which holds paused queues. A queue has a row only while it is paused.
+ * Each claim reads this table.
+ */
+export function defineControlsTable<Name extends string>(
+  table: typeof pgTable,
+  tableName: Name,
+): QueueControlsTable<Name> {
+  const columns = {
+    queue: text("queue").primaryKey(),
+    // When the queue was paused. Null if it is not paused.
+    pausedAt: instant("paused_at"),
+  };
+  return table(tableName, columns) as unknown as QueueControlsTable<Name>;
 }

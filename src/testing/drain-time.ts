@@ -1,14 +1,15 @@
-import type { Executor } from "../drizzle/executor.js";
-import type { PgDatabase } from "../drizzle/transaction.js";
-import type { QueueEvent } from "../instrumentation/instrumentation.js";
-import type { ServedJobs } from "../queries/operate/find-next-due.js";
-import { type DueTime, listDueTimes } from "../queries/operate/list-due-times.js";
-import { type JobVersion, makeDue } from "../queries/operate/make-due.js";
-import { passTime } from "../queries/steps/pass-time.js";
-import { stepsInUse } from "../queries/steps/steps-in-use.js";
-import type { TableNames } from "../tables/table-names.js";
-import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
-import type { Workload } from "../worker/workload.js";
+import type { QueueEvent } from "../base/events.js";
+import type { Executor, PgDatabase } from "../db/executor.js";
+import { integerList, template, textList } from "../db/statement.js";
+import type { TableNames } from "../db/table-names.js";
+import type { CheckedHandlers } from "../engine/attempt/handlers.js";
+import { PAUSED } from "../engine/claim/request.js";
+import type { Workload } from "../engine/workload.js";
+import { isOwnStep } from "../features/steps/kinds.js";
+import { stepsInUse } from "../features/steps/wake-sql.js";
+import { hasStatus, isDueLater, isOpen, shownWaitsFor } from "../row/states.js";
+import { dueAt } from "../row/transitions.js";
+import type { ServedJobs } from "../worker/find-next-due.js";
 import { createTestClock, type TestClock } from "./test-clock.js";
 
 /**
@@ -200,5 +201,111 @@ function createStopChoice(): (stops: readonly Stop[]) => readonly Stop[] {
     const together = wait === undefined ? counted : counted.slice(0, counted.indexOf(wait));
     if (together.some(({ kind }) => kind === "later")) hasLaterTurn = false;
     return together;
+  };
+}
+
+/** When a job that does not run is due. Times are milliseconds. */
+export interface DueTime extends JobVersion {
+  /** Since 1970, as its handler is told. */
+  readonly createdMs: number;
+  /** Since 1970. Infinite if the job waits without a time-out, as is `dueInMs`. */
+  readonly dueAtMs: number;
+  readonly dueInMs: number;
+  /** How long until the first of its waits is due; null: none has a time. */
+  readonly waitInMs: number | null;
+  readonly isChild: boolean;
+}
+
+const inMs = (time: string): string => `(date_part('epoch', ${time}) * 1000)`;
+
+const firstWait = `(
+  select min(due_at) from {steps} as step where job_id = job.id and ended_at is null and ${isOwnStep("step")}
+)`;
+
+const listDueTimesText = `
+  select json_build_object(
+    'id', id, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
+    'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000) else 0 end,
+    'dueAtMs', ${inMs("available_at")},
+    'dueInMs', ${inMs("available_at")} - ${inMs("statement_timestamp()")},
+    'waitInMs', ${inMs(firstWait)} - ${inMs("statement_timestamp()")}
+  )::text as found
+  from {jobs} as job
+  -- A job that is never due and waits for nothing was put off for good.
+  where ${isOpen()} and ${hasStatus("queued")} and (isfinite(available_at) or ${shownWaitsFor()} in ('message', 'children'))
+    and queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[]))
+    -- No worker runs the job before the pause ends, and then its own time would be lost.
+    and queue not in (${PAUSED})
+  order by id`;
+
+/** Lists the queued jobs that a worker serves, with their times. For tests: it reads them all. */
+function listDueTimes(
+  tables: TableNames,
+): (executor: Executor, served: ServedJobs) => Promise<readonly DueTime[]> {
+  const prepared = template("list_due_times", listDueTimesText, tables);
+  return async (executor, { queues, names }) => {
+    const values = { queues: textList(queues), names: textList(names) };
+    const rows = await executor.run(prepared.bind(values));
+    return rows.map(({ found }) => {
+      // JSON has an infinite number as a text.
+      const job: DueTime = JSON.parse(String(found));
+      return { ...job, dueAtMs: Number(job.dueAtMs), dueInMs: Number(job.dueInMs) };
+    });
+  };
+}
+
+const makeDueText = `
+  with later as materialized (
+    select job.id, given.place from {jobs} as job
+    -- The version must be the same: a job that was claimed since may have been snoozed.
+    join unnest($ids::text::bigint[], $versions::text::int[]) with ordinality as given (id, version, place)
+      on job.id = given.id and job.lease_version = given.version
+    where ${isOpen()} and ${hasStatus("queued")} and ${isDueLater()}
+    for no key update of job skip locked
+  )
+  update {jobs} as job
+  set ${dueAt("statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond'")}
+  from later where job.id = later.id
+  returning job.id`;
+
+/** A job as it stands between two claims. */
+export interface JobVersion {
+  readonly id: number;
+  readonly leaseVersion: number;
+}
+
+/**
+ * Makes waiting jobs due now, in the given order. Jobs that were claimed since, and locked rows, keep their time. For tests.
+ *
+ * @returns How many jobs became due.
+ */
+export function makeDue(
+  tables: TableNames,
+): (executor: Executor, jobs: readonly JobVersion[]) => Promise<number> {
+  const prepared = template("make_due", makeDueText, tables);
+  return async (executor, jobs) => {
+    const rows = await executor.run(
+      prepared.bind({
+        ids: integerList(jobs.map(({ id }) => id)),
+        versions: integerList(jobs.map(({ leaseVersion }) => leaseVersion)),
+        count: jobs.length,
+      }),
+    );
+    return rows.length;
+  };
+}
+
+const passTimeText = `
+  update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'
+  -- A wait that has lost a race has no position either. It may open again.
+  where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null`;
+
+/** Lets time pass for the waits of jobs that do not run. The jobs still have to be made due. For tests. */
+function passTime(
+  tables: TableNames,
+): (executor: Executor, jobIds: readonly number[], ms: number) => Promise<void> {
+  const prepared = template("pass_time", passTimeText, tables);
+  return async (executor, jobIds, ms) => {
+    await executor.run(prepared.bind({ ids: integerList(jobIds), ms }));
   };
 }

@@ -1,13 +1,13 @@
+import type { EventError } from "../base/read-error.js";
+import type { JobDefinition, ResultOutput } from "../define/job-definition.js";
+import { parseStored } from "../define/parse-payload.js";
+import type { Outcome } from "../engine/attempt/outcome.js";
 import { QueueError } from "../errors.js";
-import type { EventError } from "../instrumentation/event-error.js";
-import type { JobDefinition, ResultOutput } from "../registry/job-definition.js";
-import { parseStored } from "../registry/parse-payload.js";
 import type { NewJob } from "../row/insert.js";
-import type { Progress } from "../tables/progress.js";
-import type { Outcome } from "../worker/attempt/outcome.js";
+import type { Progress } from "../row/types.js";
 import { type StepWarning, withWarnings } from "./drain-log.js";
-import { inJsonbOrder } from "./jsonb-text.js";
 import type { AttemptEnd } from "./run-attempt.js";
+import { inJsonbOrder } from "./stored-step.js";
 
 /** What is told of every attempt. */
 interface Told {

@@ -1,36 +1,35 @@
-import { captureContext } from "../context/capture-context.js";
-import type { PgDatabase } from "../drizzle/transaction.js";
+import { captureContext } from "../base/async-context.js";
+import type { QueueEvent } from "../base/events.js";
+import { invalidOption } from "../base/options.js";
+import type { EventError } from "../base/read-error.js";
+import { after, monotonicMs } from "../base/time.js";
+import type { PgDatabase } from "../db/executor.js";
+import type { JobDefinition, JobMap } from "../define/job-definition.js";
+import { resultText } from "../engine/attempt/attempt-end.js";
+import { type CommitJob, createCommit } from "../engine/attempt/commit.js";
+import type { GuardedTransaction } from "../engine/attempt/guarded-transaction.js";
+import type { CheckedHandlers } from "../engine/attempt/handlers.js";
+import type { Outcome } from "../engine/attempt/outcome.js";
+import { runEither } from "../engine/attempt/run-job.js";
+import type { ClaimAnswer, ClaimedJob } from "../engine/claim/answer.js";
+import type { WorkerFeature } from "../engine/context.js";
+import { createCapacity } from "../engine/hold/capacity.js";
+import { createHeldJobs, type HeldJob } from "../engine/hold/held-job.js";
+import { createHoldings, type Holdings, type HoldingsContext } from "../engine/hold/holdings.js";
+import type { Settling } from "../engine/settle/refused-outcomes.js";
 import type { AttemptErrorCode, QueueError } from "../errors.js";
-import type { EventError } from "../instrumentation/event-error.js";
-import type { QueueEvent } from "../instrumentation/instrumentation.js";
-import { invalidOption } from "../options/option-checks.js";
-import type { ClaimAnswer, ClaimedJob } from "../queries/claim/claimed-row.js";
-import type { ErrorClasses } from "../registry/error-classes.js";
-import type { JobDefinition, JobMap } from "../registry/job-definition.js";
-import type { MessageMap } from "../registry/messages.js";
+import { type CommitBatch, createCommitBatch } from "../features/batches/worker.js";
+import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
+import { checkProgress } from "../features/progress/worker.js";
+import { createSteps, type StepsParts } from "../features/steps/create-steps.js";
+import type { ErrorClasses, MessageMap } from "../features/steps/messages.js";
+import { mostValueBytes } from "../features/steps/step-rules.js";
 import type { NewJob } from "../row/insert.js";
-import type { Progress } from "../tables/progress.js";
-import { after, monotonicMs } from "../time/clock.js";
-import type { CheckedHandlers } from "../worker/attempt/check-handlers.js";
-import { cancelFollowUpOf, followUpOf } from "../worker/attempt/follow-up.js";
-import { runEither } from "../worker/attempt/job-runner.js";
-import type { Outcome } from "../worker/attempt/outcome.js";
-import { checkProgress } from "../worker/attempt/progress-reports.js";
-import type { WorkerFeature } from "../worker/context.js";
-import { createCapacity } from "../worker/hold/capacity.js";
-import type { HeldJob } from "../worker/hold/held-job.js";
-import { createHeldJobs } from "../worker/hold/held-jobs.js";
-import { createHoldings, type Holdings, type HoldingsContext } from "../worker/hold/holdings.js";
-import type { Settling } from "../worker/settle/settling.js";
-import { createSteps, type StepsParts } from "../worker/steps/create-steps.js";
-import { mostValueBytes } from "../worker/steps/step-rules.js";
-import { ABORT_MS } from "../worker/stop-worker.js";
-import { commitInTest } from "./commit-in-test.js";
+import type { Progress } from "../row/types.js";
+import { ABORT_MS } from "../worker/stop.js";
 import { isWarning, type StepWarning } from "./drain-log.js";
-import { fakeTimers } from "./fake-timers.js";
 import { NOWHERE, type StepStore } from "./step-store.js";
-import { withMovableDate } from "./test-clock.js";
-import { timedOut } from "./timed-out.js";
+import { fakeTimers, timedOut, withMovableDate } from "./test-clock.js";
 import { transactInTest } from "./transact-in-test.js";
 
 /** Why a worker aborts a handler: the code of `signal.reason`. */
@@ -287,4 +286,38 @@ function endOf(
   const { held, outcome, item } = settling;
   const step = "error" in outcome ? held.stepsOf(outcome.error).step : undefined;
   return { outcome, step, followUp: item.followUp };
+}
+
+/** `commit` for jobs without a row. */
+export interface CommitInTest {
+  readonly commit: CommitJob;
+  readonly commitBatch: CommitBatch;
+  /** The result that a worker would have stored for a job, as JSON text. */
+  resultOf(jobId: number): string | null;
+}
+
+/** Makes a worker's `commit`, with the same rules but without the statements on the jobs' rows. */
+function commitInTest(transact: GuardedTransaction, maxResultBytes: number): CommitInTest {
+  const stored = new Map<number, string | null>();
+  return {
+    commit: createCommit({
+      transact,
+      guard: { run: () => Promise.resolve("held"), withCommit: () => undefined },
+      resultText(held, result) {
+        const text = resultText(held, result, maxResultBytes);
+        stored.set(held.job.id, text);
+        return text;
+      },
+    }),
+    commitBatch: createCommitBatch({
+      transact,
+      hold: (_, items) => Promise.resolve(new Set(items.map(({ id }) => id))),
+      complete(_, items) {
+        for (const { id, result } of items) stored.set(id, result);
+        return Promise.resolve({ isComplete: true, processed: [] });
+      },
+      maxResultBytes,
+    }),
+    resultOf: (jobId) => stored.get(jobId) ?? null,
+  };
 }

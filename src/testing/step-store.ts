@@ -1,20 +1,24 @@
-import type { Executor } from "../drizzle/executor.js";
-import { findDuplicates } from "../enqueue/batch-duplicates.js";
-import { keyTaken } from "../enqueue/insert-batch.js";
-import type { Admission } from "../enqueue/prepare-job.js";
+import type { Executor } from "../db/executor.js";
+import type { GuardedTransaction } from "../engine/attempt/guarded-transaction.js";
+import type { Restart } from "../engine/settle/sql.js";
+import { keyTaken } from "../enqueue/enqueue.js";
+import { type Admission, findDuplicates } from "../enqueue/prepare-job.js";
 import { QueueError } from "../errors.js";
-import type { Attempt } from "../queries/fence.js";
-import type { Restart } from "../queries/settle/settle-jobs.js";
-import type { StepName } from "../queries/steps/change-steps.js";
-import type { ChildEnd } from "../queries/steps/child-ends.js";
-import type { StepOfCancelled } from "../queries/steps/read-cancelled-steps.js";
-import type { NewStep, WrittenStep } from "../queries/steps/write-step.js";
+import type { StepOfCancelled } from "../features/steps/cancelled-sql.js";
+import { type EnqueueChildren, prepareChildren } from "../features/steps/children.js";
+import type { ChildEnd } from "../features/steps/children-sql.js";
+import type { StepStatements } from "../features/steps/known-steps.js";
+import type { NewStep, StepName, WrittenStep } from "../features/steps/sql.js";
+import type { Attempt } from "../row/fence.js";
 import type { NewJob } from "../row/insert.js";
-import type { GuardedTransaction } from "../worker/attempt/guarded-transaction.js";
-import { type EnqueueChildren, prepareChildren } from "../worker/steps/enqueue-children.js";
-import type { StepStatements } from "../worker/steps/known-steps.js";
-import { inJsonbOrder } from "./jsonb-text.js";
-import { ended, isOpen, type StoredStep, stepsOfCancelled, withinLimit } from "./stored-step.js";
+import {
+  ended,
+  inJsonbOrder,
+  isOpen,
+  type StoredStep,
+  stepsOfCancelled,
+  withinLimit,
+} from "./stored-step.js";
 import { createTestClock, type TestClock } from "./test-clock.js";
 
 /** A job that a step has enqueued. */

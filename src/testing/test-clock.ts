@@ -1,7 +1,8 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { TIME_TO_STORE, type TimeToStore } from "../enqueue/enqueue-options.js";
-import type { CheckedHandlers, HandlerFunction } from "../worker/attempt/check-handlers.js";
-import type { HandlerJob } from "../worker/attempt/handler-job.js";
+import type { HandlerJob } from "../engine/attempt/attempt-end.js";
+import type { CheckedHandlers, HandlerFunction } from "../engine/attempt/handlers.js";
+import { TIME_TO_STORE, type TimeToStore } from "../enqueue/options.js";
+import { QueueError } from "../errors.js";
 
 /** The time of handlers in a test: the test's own `Date`, which may be fake, and the time that the kit has let pass. */
 export interface TestClock {
@@ -123,4 +124,32 @@ function isAskedByWebAssembly(): boolean {
   const { stack = "" } = new Error("Who asks?");
   Error.stackTraceLimit = stackTraceLimit;
   return /wasm:\/\/|wasm-function/.test(stack);
+}
+
+/**
+ * Refuses fake timers, with which a worker would wait for ever.
+ *
+ * @throws {QueueError} `INVALID_OPTION` that says what to do.
+ */
+export function refuseFakeTimers(caller: string): void {
+  const error = fakeTimers(caller);
+  if (error !== undefined) throw error;
+}
+
+/** The same error, or undefined if the timers are real. */
+export const fakeTimers = (caller: string): QueueError | undefined =>
+  [setTimeout, setImmediate].some(isFake)
+    ? new QueueError(
+        "INVALID_OPTION",
+        `${caller}: the test's timers are fake, so a worker would wait for ever. Fake the date alone, vi.useFakeTimers({ toFake: ["Date"] }), or use real timers until this has ended.`,
+      )
+    : undefined;
+
+/** vitest, Jest and Sinon mark their fake timers. Those of node:test are bound methods. */
+const isFake = (timer: object & { readonly name: string }): boolean =>
+  "clock" in timer || "_isMockFunction" in timer || timer.name.startsWith("bound ");
+
+/** Makes the error for a test that waited too long. */
+export function timedOut(message: string, cause?: unknown): QueueError {
+  return new QueueError("TEST_TIMED_OUT", message, cause === undefined ? {} : { cause });
 }

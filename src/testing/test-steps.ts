@@ -1,20 +1,17 @@
-import { messageKeyOf } from "../enqueue/enqueue-options.js";
+import { type Duration, durationMs, invalidOption, refuseUnknownOptions } from "../base/options.js";
+import type { EventError, ReadError } from "../base/read-error.js";
+import { definitionOf } from "../define/define-jobs.js";
+import type { JobKey, JobMap, PayloadInput, ResultInput } from "../define/job-definition.js";
+import { parseMessage, parseResult } from "../define/parse-payload.js";
+import { errorLine, storedError } from "../engine/attempt/outcome.js";
+import { messageKeyOf } from "../enqueue/options.js";
 import { QueueError } from "../errors.js";
-import type { EventError } from "../instrumentation/event-error.js";
-import type { ReadError } from "../instrumentation/read-error.js";
-import { type Duration, durationMs } from "../options/duration.js";
-import { invalidOption, refuseUnknownOptions } from "../options/option-checks.js";
-import type { ErrorChain } from "../queries/ends/job-error.js";
-import { definitionOf } from "../registry/define-jobs.js";
-import type { JobKey, JobMap, PayloadInput, ResultInput } from "../registry/job-definition.js";
-import { type MessageInput, type MessageMap, messageSchema } from "../registry/messages.js";
-import { parseMessage, parseResult } from "../registry/parse-payload.js";
-import { errorLine, storedError } from "../worker/attempt/stored-error.js";
-import { checkStepName, stepValueText } from "../worker/steps/step-rules.js";
-import { checkJobId } from "./check-parts.js";
-import { inJsonbOrder } from "./jsonb-text.js";
+import { type MessageInput, type MessageMap, messageSchema } from "../features/steps/messages.js";
+import { checkStepName, stepValueText } from "../features/steps/step-rules.js";
+import type { ErrorChain } from "../row/how-it-ended.js";
+import { checkJobId } from "./claimed-in-test.js";
 import { createStepStore, type StepStore } from "./step-store.js";
-import { ended, isOpen, leftMsOf, type StoredStep } from "./stored-step.js";
+import { ended, inJsonbOrder, isOpen, leftMsOf, type StoredStep } from "./stored-step.js";
 
 /** A step that has ended. */
 export interface TakenStep {

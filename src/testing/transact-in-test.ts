@@ -1,13 +1,17 @@
-import { drizzleExecutor } from "../drizzle/executor.js";
-import { isTransaction, type PgDatabase, type PgTransaction } from "../drizzle/transaction.js";
-import { QueueError } from "../errors.js";
-import { inTurn } from "../postgres/drivers/transact.js";
-import type { WritingTransact } from "../postgres/writing-transact.js";
-import { KEEP_ROLE, SWAP_ROLES, TO_FIRST_ROLE } from "../queries/server/swap-roles.js";
+import { inTurn } from "../db/drivers/transact.js";
+import {
+  drizzleExecutor,
+  isTransaction,
+  type PgDatabase,
+  type PgTransaction,
+} from "../db/executor.js";
+import { KEEP_ROLE, SWAP_ROLES, TO_FIRST_ROLE } from "../db/transaction-settings.js";
+import type { WritingTransact } from "../db/writing-transact.js";
 import {
   createGuardedTransaction,
   type GuardedTransaction,
-} from "../worker/attempt/guarded-transaction.js";
+} from "../engine/attempt/guarded-transaction.js";
+import { QueueError } from "../errors.js";
 
 /** The transactions of an attempt at a job that has no row. */
 export interface TransactInTest {

@@ -1,19 +1,17 @@
-import { randomBytes } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { hostname } from "node:os";
-import { captureContext } from "../context/capture-context.js";
-import type { PgDatabase } from "../drizzle/transaction.js";
+import { captureContext } from "../base/async-context.js";
+import { emitter, followed, follower } from "../base/instrumentation.js";
+import { consoleWarnings } from "../base/logging.js";
+import { invalidOption, refuseUnknownOptions } from "../base/options.js";
+import { driverOf } from "../db/drivers/driver-of.js";
+import type { PgDatabase } from "../db/executor.js";
+import { allNamesOf, byAllNames, jobsByAllNames } from "../define/earlier-names.js";
+import type { JobMap } from "../define/job-definition.js";
+import { type CheckedHandlers, checkHandlers } from "../engine/attempt/handlers.js";
+import type { Workload } from "../engine/workload.js";
 import { QueueError } from "../errors.js";
-import { emitter, followed, follower } from "../instrumentation/emitter.js";
-import { consoleWarnings } from "../logging/console-warnings.js";
-import { invalidOption, refuseUnknownOptions } from "../options/option-checks.js";
-import { driverOf } from "../postgres/drivers/driver-of.js";
-import { allNamesOf, byAllNames, jobsByAllNames } from "../registry/earlier-names.js";
-import type { JobMap } from "../registry/job-definition.js";
-import type { MessageMap, NoMessages } from "../registry/messages.js";
-import { type CheckedHandlers, checkHandlers } from "./attempt/check-handlers.js";
-import { enterWorker, leaveWorker } from "./running-workers.js";
-import { createRun, type Run } from "./start.js";
-import type { StopReport } from "./stop-worker.js";
+import type { MessageMap, NoMessages } from "../features/steps/messages.js";
 import {
   checkGrace,
   checkRequired,
@@ -22,10 +20,11 @@ import {
   OPTIONS,
   servedNames,
   type WorkerOptions,
-} from "./worker-options.js";
-import type { Workload } from "./workload.js";
+} from "./options.js";
+import { createRun, type Run } from "./start.js";
+import type { StopReport } from "./stop.js";
 
-export type { StopReport } from "./stop-worker.js";
+export type { StopReport } from "./stop.js";
 
 /** Runs jobs, from `start` to `stop`. */
 export interface Worker {
@@ -247,4 +246,79 @@ const REPEATED =
  */
 function newWorkerId(): string {
   return `${hostname().slice(0, 100)}:${process.pid}:${randomBytes(6).toString("hex")}`;
+}
+
+/** What a worker does. Two workers in one process with the same work are mostly a mistake. */
+export interface ServedWork {
+  readonly tables: string;
+  readonly queues: readonly string[];
+  readonly names: readonly string[];
+  /** The client that the app's Drizzle database was made from. */
+  readonly client: unknown;
+}
+
+interface RunningWorkers {
+  /** The ids of workers with the same work. The repetition is reported only once. */
+  readonly byWork: Map<string, { readonly ids: Set<string>; isTold: boolean }>;
+  /** Names for databases inside of this process, such as PGlite, which have no address. */
+  readonly names: WeakMap<object, string>;
+}
+
+/**
+ * On `globalThis`, since a hot reload loads this module again. It contains only texts, so it keeps
+ * no worker in memory.
+ */
+const KEY = Symbol.for("drizzle-queue.running-workers");
+
+const runningWorkers = (): RunningWorkers => {
+  const global = globalThis as { [KEY]?: RunningWorkers };
+  global[KEY] ??= { byWork: new Map(), names: new WeakMap() };
+  return global[KEY];
+};
+
+/**
+ * Notes that a worker runs in this process.
+ *
+ * @returns The id of an earlier worker with the same work that still runs, unless that was already
+ * reported.
+ */
+function enterWorker(id: string, work: ServedWork): string | undefined {
+  const { byWork } = runningWorkers();
+  const key = keyOf(work);
+  const same = byWork.get(key) ?? { ids: new Set(), isTold: false };
+  byWork.set(key, same);
+  const [earlier] = same.isTold ? [] : same.ids;
+  same.ids.add(id);
+  same.isTold ||= earlier !== undefined;
+  return earlier;
+}
+
+/** Notes that a worker has stopped. */
+function leaveWorker(id: string): void {
+  const { byWork } = runningWorkers();
+  for (const [key, { ids, isTold }] of byWork)
+    if (ids.delete(id) && ids.size === 0 && !isTold) byWork.delete(key);
+}
+
+/** Hashes the work, since the address of a database may contain its password. */
+function keyOf({ tables, queues, names, client }: ServedWork): string {
+  const work = [tables, queues.toSorted(), names.toSorted(), databaseOf(client)];
+  return createHash("sha256").update(JSON.stringify(work)).digest("hex");
+}
+
+/**
+ * The address of a pool. After a hot reload the app may have another pool for the same database.
+ */
+function databaseOf(client: unknown): unknown {
+  const { options } = client as { readonly options?: object };
+  if (options === undefined) return nameOf(client as object);
+  const { connectionString, host, port, database } = options as Readonly<Record<string, unknown>>;
+  return [connectionString, host, port, database];
+}
+
+function nameOf(client: object): string {
+  const { names } = runningWorkers();
+  const name = names.get(client) ?? crypto.randomUUID();
+  names.set(client, name);
+  return name;
 }

@@ -1,9 +1,8 @@
 /** Public entry "drizzle-queue/worker": runs jobs. */
 
-export { type ConsoleLogger, logEvents, type PinoLogger } from "../logging/log-events.js";
-export type { Duration } from "../options/duration.js";
-export type { Progress } from "../tables/progress.js";
-export type { HandlerJob } from "./attempt/handler-job.js";
+export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";
+export type { Duration } from "../base/options.js";
+export type { HandlerJob } from "../engine/attempt/attempt-end.js";
 export {
   type AnyHandlers,
   type Commit,
@@ -13,7 +12,8 @@ export {
   type HandlerContext,
   type HandlerFor,
   type Handlers,
-} from "./attempt/handlers.js";
+} from "../engine/attempt/handlers.js";
+export type { Days, Retention } from "../engine/prune/retention.js";
 export type {
   BatchCommit,
   BatchContext,
@@ -21,18 +21,18 @@ export type {
   BatchHandlerFor,
   BatchJob,
   BatchResults,
-} from "./batch/batch-handler.js";
-export { createWorker, type StopReport, type Worker } from "./create-worker.js";
-export type { Days, Retention } from "./maintenance/retention.js";
-export type { Kept } from "./steps/kept.js";
+} from "../features/batches/define.js";
 export type {
   ChildOptions,
   ChildResult,
+  Kept,
   Step,
   StepName,
   StepOptions,
   StepTry,
+  StepValue,
   WaitTime,
-} from "./steps/step.js";
-export type { StepValue } from "./steps/step-value-types.js";
-export type { WorkerOptions, WorkerSettings } from "./worker-options.js";
+} from "../features/steps/define.js";
+export type { Progress } from "../row/types.js";
+export { createWorker, type StopReport, type Worker } from "./create-worker.js";
+export type { WorkerOptions, WorkerSettings } from "./options.js";

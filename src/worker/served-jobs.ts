@@ -1,10 +1,10 @@
-import type { NextDueOptions } from "../queries/operate/find-next-due.js";
-import { STAYS_AWAY_MS } from "../queries/settle/unreadable-payloads.js";
-import type { JobMap } from "../registry/job-definition.js";
-import { hasOrderRules } from "../registry/order-rules.js";
-import { namesWithWhenCancelled } from "./attempt/follow-up.js";
-import { claimLimits } from "./claim/claim-limits.js";
-import type { WorkerSetup } from "./context.js";
+import type { JobMap } from "../define/job-definition.js";
+import type { WorkerSetup } from "../engine/context.js";
+import { namesWithWhenCancelled } from "../features/follow-ups/worker.js";
+import { claimLimits } from "../features/limits/worker.js";
+import { hasOrderRules } from "../features/ordering/define.js";
+import { STAYS_AWAY_MS } from "../features/unreadable/sql.js";
+import type { NextDueOptions } from "./find-next-due.js";
 
 /** What the statements of a worker say of the jobs that it serves. */
 export interface ServedJobs {

@@ -1,41 +1,45 @@
-import { listeningIn } from "../context/capture-context.js";
-import { oldRowsWorker } from "../old-rows/worker.js";
-import { isFatal } from "../postgres/fatal-error.js";
-import { writingTransact } from "../postgres/writing-transact.js";
-import { workerRow } from "../queries/server/register-worker.js";
-import { monotonicMs } from "../time/clock.js";
-import { activityWorker } from "./activity/activity.js";
-import { followAttempts } from "./attempt/follow-attempts.js";
-import { createGuardedTransaction } from "./attempt/guarded-transaction.js";
-import { createJobRunner } from "./attempt/job-runner.js";
-import { progressWorker } from "./attempt/progress-reports.js";
-import { watchFunctions } from "./attempt/watched-functions.js";
-import { checkDatabase } from "./check-database.js";
-import { limitedPlans } from "./claim/claim-limits.js";
-import { createClaimPlans } from "./claim/claim-plans.js";
-import { limitsWorker } from "./claim/confirming-starts.js";
-import { unreadableWorker } from "./claim/unreadable-jobs.js";
-import type { WorkerContext, WorkerFeature, WorkerSetup } from "./context.js";
-import { createDuties } from "./duties.js";
-import { createCapacity } from "./hold/capacity.js";
-import { createHeldJobs } from "./hold/held-jobs.js";
-import { createHoldings } from "./hold/holdings.js";
-import { createLeaseKeeper } from "./hold/lease-keeper.js";
-import { createJobLoops } from "./job-loops.js";
-import { createArrivals } from "./listen/arrivals.js";
-import { createPausedQueues } from "./listen/paused-queues.js";
-import { createWakeUp } from "./listen/wake-up.js";
-import { createLoopRequests, ringLoops } from "./loop-requests.js";
-import { followUpsWorker } from "./maintenance/cancelled-jobs.js";
-import { journalWorker } from "./maintenance/journal.js";
-import { createMaintenance } from "./maintenance/maintenance.js";
-import { orderingWorker } from "./maintenance/ordering.js";
-import { type RestWorker, restWorker } from "./rest/worker-rest.js";
+import { listeningIn } from "../base/async-context.js";
+import { monotonicMs } from "../base/time.js";
+import type { Executor } from "../db/executor.js";
+import { isFatal } from "../db/own-connections.js";
+import { refuseHidden } from "../db/row-security.js";
+import { writingTransact } from "../db/writing-transact.js";
+import { createGuardedTransaction } from "../engine/attempt/guarded-transaction.js";
+import { followAttempts, watchFunctions } from "../engine/attempt/instrument.js";
+import { createJobRunner } from "../engine/attempt/run-job.js";
+import { createClaimPlans } from "../engine/claim/plan.js";
+import { createWorkerConnections } from "../engine/connections.js";
+import {
+  createLoopRequests,
+  ringLoops,
+  type WorkerContext,
+  type WorkerFeature,
+  type WorkerSetup,
+} from "../engine/context.js";
+import { createDuties } from "../engine/duties.js";
+import { createCapacity } from "../engine/hold/capacity.js";
+import { createHeldJobs } from "../engine/hold/held-job.js";
+import { createHoldings } from "../engine/hold/holdings.js";
+import { createLeaseKeeper } from "../engine/hold/leases.js";
+import { createJobLoops } from "../engine/job-loops.js";
+import { createArrivals, createPausedQueues } from "../engine/listen/arrivals.js";
+import { workerRow } from "../engine/listen/sql.js";
+import { createWakeUp } from "../engine/listen/wake-up.js";
+import { createMaintenance } from "../engine/prune/maintenance.js";
+import { createWorkload, type Workload } from "../engine/workload.js";
+import { activityWorker } from "../features/activity/worker.js";
+import { followUpsWorker } from "../features/follow-ups/worker.js";
+import { journalWorker } from "../features/journal/worker.js";
+import { limitedPlans, limitsWorker } from "../features/limits/worker.js";
+import { oldRowsWorker } from "../features/old-rows/worker.js";
+import { orderingWorker } from "../features/ordering/worker.js";
+import { progressWorker } from "../features/progress/worker.js";
+import { type RestWorker, restWorker } from "../features/rest/worker.js";
+import { stepsWorker } from "../features/steps/worker.js";
+import { unreadableWorker } from "../features/unreadable/worker.js";
+import { requireInstalled } from "../row/installed.js";
 import { servedJobs } from "./served-jobs.js";
-import { stepsWorker } from "./steps/worker-steps.js";
-import { type StopReport, stopRun } from "./stop-worker.js";
-import { createWorkerConnections } from "./worker-connections.js";
-import { createWorkload, type Workload } from "./workload.js";
+import { type StopReport, stopRun } from "./stop.js";
 
 /** A worker between its start and its stop. */
 export interface Run {
@@ -182,4 +186,14 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
     }),
   };
   return { context, plan, planOptions, alarms };
+}
+
+/**
+ * Errors if the migration has not run, if the worker's role lacks a grant, or if row-level security
+ * hides all jobs from that role.
+ */
+async function checkDatabase({ tables, settings }: WorkerSetup, executor: Executor): Promise<void> {
+  const ofJournal = settings.retention.keepsJournal ? (["write the journal"] as const) : [];
+  await requireInstalled(executor, tables, ["run jobs", ...ofJournal]);
+  await refuseHidden(executor, tables, "jobs");
 }

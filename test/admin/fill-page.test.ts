@@ -2,7 +2,7 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
-import { fillPage } from "../../src/admin/fill-page.js";
+import { fillPage } from "../../src/admin/report/fill-page.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const queue = createQueue({ jobs: defineJobs({ work: defineJob({ payload: z.object({}) }) }) });

@@ -1,8 +1,8 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { FailJob } from "drizzle-queue";
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { oldChildren } from "../../src/queries/operate/prune-rows.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { oldChildren } from "../../src/engine/prune/sql.js";
 import { browse } from "../dashboard/fixture.js";
 import { openRoom, type Room } from "../worker/room.js";
 import { admin, openShop, queue } from "./requeue-fixture.js";

@@ -6,7 +6,7 @@ import pg from "pg";
 import postgres from "postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import { senderOf } from "../../src/drizzle/destination.js";
+import { senderOf } from "../../src/db/destination.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 type Tenant = "a" | "b";

@@ -1,7 +1,7 @@
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { lookAtJobs } from "../../src/queries/answers/look-at-jobs.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { lookAtJobs } from "../../src/features/results/sql.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
 import { queue, startWorker } from "./fixture.js";
 

@@ -1,7 +1,6 @@
 import { queueExtrasSql } from "drizzle-queue/schema";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { COMMANDS } from "../../src/cli/command-list.js";
-import { helpOf, overview } from "../../src/cli/help.js";
+import { COMMANDS, helpOf, overview } from "../../src/cli/run-command-line.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { runCommand } from "./command-line.js";
 

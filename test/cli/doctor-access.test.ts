@@ -1,8 +1,8 @@
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
-import { enqueueFunctionSql } from "../../src/queries/enqueue/enqueue-function.js";
-import { allTables } from "../../src/queries/server/policies.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { allTables } from "../../src/db/row-security.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";
 import { type PostgresServer, startPostgresServer } from "../support/postgres-server.js";
 import { runCommand } from "./command-line.js";

@@ -5,7 +5,7 @@ import { queueJobs } from "drizzle-queue/schema";
 import { logEvents } from "drizzle-queue/worker";
 import ts from "typescript";
 import { expect, test } from "vitest";
-import { COMMANDS } from "../../src/cli/command-list.js";
+import { COMMANDS } from "../../src/cli/run-command-line.js";
 import { codesIn, type Page, projectFolder, readPage, tableRows } from "./pages.js";
 
 const errors = readPage("docs/errors.md");
@@ -64,7 +64,7 @@ test("docs/cli.md has each check of doctor", () => {
 
 test("docs/schema.md has each state of a job", () => {
   const rows = tableRows(readPage("docs/schema.md"), ["`status`", "means", "next"]);
-  const states = union("src/tables/job-states.ts", "JOB_STATES");
+  const states = union("src/row/types.ts", "JOB_STATES");
   expect(rows.flatMap((row) => codesIn(row["`status`"] ?? "")).sort()).toEqual(states);
   const next = rows.flatMap((row) => codesIn(row["next"] ?? ""));
   expect(next.filter((state) => !states.includes(state))).toEqual([]);
@@ -72,7 +72,7 @@ test("docs/schema.md has each state of a job", () => {
 
 test("docs/state-machine.md names no state and no column that is not there", () => {
   const page = readPage("docs/state-machine.md");
-  const states = union("src/tables/job-states.ts", "JOB_STATES");
+  const states = union("src/row/types.ts", "JOB_STATES");
   const steps = tableRows(page, ["step", "from", "to"]);
   const named = steps.flatMap((row) => [
     ...codesIn(row["from"] ?? ""),

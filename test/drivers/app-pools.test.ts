@@ -2,7 +2,7 @@ import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
-import { watchAppPool } from "../../src/postgres/drivers/app-pool.js";
+import { watchAppPool } from "../../src/db/drivers/node-postgres.js";
 import { createTcpProxy, type TcpProxy } from "../support/tcp-proxy.js";
 import { openRoom, type Room } from "../worker/room.js";
 

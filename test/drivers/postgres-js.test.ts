@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import postgres from "postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { isPostgresJs, postgresJsDriver } from "../../src/postgres/drivers/postgres-js.js";
+import { isPostgresJs, postgresJsDriver } from "../../src/db/drivers/postgres-js.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { installFixture } from "../support/matrix/install-fixture.js";
 

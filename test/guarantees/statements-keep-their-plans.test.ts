@@ -1,9 +1,9 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import type { Executor, Row, Statement } from "../../src/drizzle/executor.js";
-import { createConnection } from "../../src/postgres/connection.js";
-import { driverOf } from "../../src/postgres/drivers/driver-of.js";
+import { createConnection } from "../../src/db/connection.js";
+import { driverOf } from "../../src/db/drivers/driver-of.js";
+import type { Executor, Row, Statement } from "../../src/db/executor.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { insertMillionJobs } from "../support/million-jobs.js";
 import { STATEMENTS } from "../support/worker-statements.js";

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { addActivity } from "../../src/queries/activity/add-activity.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { addActivity } from "../../src/features/activity/sql.js";
 import { admin } from "../admin/fixture.js";
 import { openCountedSession } from "../support/pages-read.js";
 import { openRoom, type Room } from "../worker/room.js";

@@ -1,10 +1,10 @@
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
-import type { Executor } from "../../src/drizzle/executor.js";
-import { renewLeases } from "../../src/queries/claim/renew-leases.js";
-import { settleJobs } from "../../src/queries/settle/settle.js";
-import type { SettleItem } from "../../src/queries/settle/settle-jobs.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import type { Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { renewLeases } from "../../src/engine/hold/leases.js";
+import type { SettleItem } from "../../src/engine/settle/sql.js";
+import { settleJobs } from "../../src/engine/settle/statement.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { type QueryPlanNode, recordQueryPlans, rowsSeenBy } from "../support/query-plans.js";
 

@@ -5,7 +5,7 @@ import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { examine } from "../../src/doctor/examine.js";
+import { examine } from "../../src/admin/doctor/examine.js";
 import { createTablesOf, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { present, VERSIONS } from "./releases.js";
 import { shopOn } from "./shop.js";

@@ -1,9 +1,8 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { addActivity, type MinuteActivity } from "../../src/queries/activity/add-activity.js";
-import { PERIODS } from "../../src/queries/activity/periods.js";
-import { readActivity } from "../../src/queries/activity/read-activity.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { PERIODS, readActivity } from "../../src/features/activity/operate.js";
+import { addActivity, type MinuteActivity } from "../../src/features/activity/sql.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const add = addActivity(tableNames());

@@ -1,8 +1,8 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { backendState } from "../../src/queries/server/backend-state.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { backendState } from "../../src/db/lost-answer.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { waitUntil } from "../support/wait-until.js";
 

@@ -6,7 +6,7 @@ import { observeBacklogs } from "drizzle-queue/otel";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
-import { examine } from "../../src/doctor/examine.js";
+import { examine } from "../../src/admin/doctor/examine.js";
 import { DRIVERS } from "../drivers/drivers.js";
 import { registerTelemetry } from "../otel/telemetry.js";
 import { openRoom, type Room } from "../worker/room.js";

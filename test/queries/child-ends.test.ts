@@ -1,11 +1,11 @@
 import { randomUUID } from "node:crypto";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { endWaits } from "../../src/queries/steps/end-waits.js";
-import { loadSteps } from "../../src/queries/steps/load-steps.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { jsonbBytes } from "../../src/testing/jsonb-text.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { loadSteps } from "../../src/features/steps/sql.js";
+import { endWaits } from "../../src/features/steps/waits-sql.js";
+import { jsonbBytes } from "../../src/testing/stored-step.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
-import type { ClaimAnswer } from "../../src/queries/claim/claimed-row.js";
+import type { ClaimAnswer } from "../../src/engine/claim/answer.js";
 import type { TestDatabase } from "../support/database.js";
 import { type ClaimsFixture, openClaimsFixture } from "./claims-fixture.js";
 

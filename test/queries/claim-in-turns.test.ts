@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
-import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { LimitedAnswer, LimitedRequest } from "../../src/queries/claim/claim-within-limit.js";
-import { FIRST_PAGE, type PageStart } from "../../src/queries/claim/lines.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
+import { claimJobs } from "../../src/engine/claim/sql.js";
+import { FIRST_PAGE, type PageStart } from "../../src/features/limits/lines.js";
+import type { LimitedAnswer, LimitedRequest } from "../../src/features/limits/sql.js";
 import { claimRequest } from "../support/claims.js";
 import type { TestDatabase } from "../support/database.js";
 import { type ClaimsFixture, openClaimsFixture } from "./claims-fixture.js";

@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
-import { tableNames } from "../../src/tables/table-names.js";
-import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
 import type { TestDatabase } from "../support/database.js";
 import { type ClaimsFixture, openClaimsFixture } from "./claims-fixture.js";
 

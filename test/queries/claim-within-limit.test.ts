@@ -1,11 +1,11 @@
 import type pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
-import type { Row, Statement } from "../../src/drizzle/executor.js";
-import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { ClaimRequest } from "../../src/queries/claim/claim-request.js";
-import type { ClaimLimit } from "../../src/queries/claim/claim-within-limit.js";
-import { confirmStarts } from "../../src/queries/claim/pending-starts.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import type { Row, Statement } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import type { ClaimRequest } from "../../src/engine/claim/request.js";
+import { claimJobs } from "../../src/engine/claim/sql.js";
+import type { ClaimLimit } from "../../src/features/limits/sql.js";
+import { confirmStarts } from "../../src/features/limits/sql.js";
 import { claimRequest } from "../support/claims.js";
 import type { TestDatabase } from "../support/database.js";
 import { waitUntil } from "../support/wait-until.js";

@@ -1,8 +1,8 @@
-import type { Row } from "../../src/drizzle/executor.js";
-import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { LimitedAnswer, LimitedRequest } from "../../src/queries/claim/claim-within-limit.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
+import type { Row } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
+import { claimJobs } from "../../src/engine/claim/sql.js";
+import type { LimitedAnswer, LimitedRequest } from "../../src/features/limits/sql.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 

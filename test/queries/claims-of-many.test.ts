@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
+import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
 import type { TestDatabase } from "../support/database.js";
 import { type ClaimsFixture, openClaimsFixture } from "./claims-fixture.js";
 

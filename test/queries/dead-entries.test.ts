@@ -1,8 +1,8 @@
 import type pg from "pg";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { Scan } from "../../src/queries/claim/claim-request.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { tableNames } from "../../src/db/table-names.js";
+import type { Scan } from "../../src/engine/claim/request.js";
+import { claimJobs } from "../../src/engine/claim/sql.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 

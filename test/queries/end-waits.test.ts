@@ -1,9 +1,9 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor, type Executor } from "../../src/drizzle/executor.js";
-import { endWaits } from "../../src/queries/steps/end-waits.js";
-import { writeStep } from "../../src/queries/steps/write-step.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { writeStep } from "../../src/features/steps/sql.js";
+import { endWaits } from "../../src/features/steps/waits-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

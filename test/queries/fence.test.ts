@@ -1,12 +1,12 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { renewLeases } from "../../src/queries/claim/renew-leases.js";
-import type { Attempt } from "../../src/queries/fence.js";
-import { checkOrder } from "../../src/queries/ordering/check-order.js";
-import { holdBatch } from "../../src/queries/settle/hold-batch.js";
-import { settleJobs } from "../../src/queries/settle/settle.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { renewLeases } from "../../src/engine/hold/leases.js";
+import { settleJobs } from "../../src/engine/settle/statement.js";
+import { holdBatch } from "../../src/features/batches/sql.js";
+import { checkOrder } from "../../src/features/ordering/sql.js";
+import type { Attempt } from "../../src/row/fence.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

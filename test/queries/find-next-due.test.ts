@@ -1,11 +1,7 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import {
-  findNextDue,
-  type Look,
-  type NextDueOptions,
-} from "../../src/queries/operate/find-next-due.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { findNextDue, type Look, type NextDueOptions } from "../../src/worker/find-next-due.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 let room: Room;

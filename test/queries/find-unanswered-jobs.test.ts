@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
-import { findUnansweredJobs } from "../../src/queries/claim/find-unanswered-jobs.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { createScanPositions } from "../../src/worker/claim/scan-positions.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
+import { findUnansweredJobs } from "../../src/engine/claim/unanswered.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;

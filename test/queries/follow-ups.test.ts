@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
-import type { Executor, Row } from "../../src/drizzle/executor.js";
-import { settleJobs } from "../../src/queries/settle/settle.js";
-import type { SettleItem } from "../../src/queries/settle/settle-jobs.js";
+import type { Executor, Row } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import type { SettleItem } from "../../src/engine/settle/sql.js";
+import { settleJobs } from "../../src/engine/settle/statement.js";
 import type { NewJob } from "../../src/row/insert.js";
-import { tableNames } from "../../src/tables/table-names.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;

@@ -1,10 +1,10 @@
 import { queueExtrasSql } from "drizzle-queue/schema";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import type { Executor, Row } from "../../src/drizzle/executor.js";
-import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import type { ClaimedJob } from "../../src/queries/claim/claimed-row.js";
-import { renewLeases } from "../../src/queries/claim/renew-leases.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import type { Executor, Row } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import type { ClaimedJob } from "../../src/engine/claim/answer.js";
+import { claimJobs } from "../../src/engine/claim/sql.js";
+import { renewLeases } from "../../src/engine/hold/leases.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";
 import { type PostgresServer, startPostgresServer } from "../support/postgres-server.js";

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { insertIfRoom } from "../../src/queries/enqueue/insert-if-room.js";
-import { batchStatement, insertJobs } from "../../src/queries/enqueue/insert-jobs.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { batchStatement, insertJobs } from "../../src/enqueue/insert-many.js";
+import { insertIfRoom } from "../../src/features/backlog/sql.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { queue } from "../worker/order-rules-fixture.js";
 import { openRoom, type Room } from "../worker/room.js";

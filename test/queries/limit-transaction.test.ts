@@ -1,8 +1,8 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { limitTransaction } from "../../src/queries/server/limit-transaction.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { limitTransaction } from "../../src/db/transaction-settings.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;

@@ -1,11 +1,11 @@
 import type pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
-import type { Executor, Row } from "../../src/drizzle/executor.js";
-import { claimJobs } from "../../src/queries/claim/claim-jobs.js";
-import { renewLeases } from "../../src/queries/claim/renew-leases.js";
-import { settleJobs } from "../../src/queries/settle/settle.js";
-import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import type { Executor, Row } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/sql.js";
+import { renewLeases } from "../../src/engine/hold/leases.js";
+import type { Settlement } from "../../src/engine/settle/sql.js";
+import { settleJobs } from "../../src/engine/settle/statement.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "vitest";
-import type { Executor, Statement } from "../../src/drizzle/executor.js";
-import { lookAtJobs } from "../../src/queries/answers/look-at-jobs.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import type { Executor, Statement } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { lookAtJobs } from "../../src/features/results/sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const JOBS = 1_000;

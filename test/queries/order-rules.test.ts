@@ -1,9 +1,9 @@
 import fc from "fast-check";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor, type Executor } from "../../src/drizzle/executor.js";
-import type { Attempt } from "../../src/queries/fence.js";
-import { checkOrder } from "../../src/queries/ordering/check-order.js";
-import { unblockHeads } from "../../src/queries/ordering/unblock-heads.js";
+import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
+import { checkOrder } from "../../src/features/ordering/sql.js";
+import { unblockHeads } from "../../src/features/ordering/unblock-sql.js";
+import type { Attempt } from "../../src/row/fence.js";
 import { waitUntil } from "../support/wait-until.js";
 import { admin, enqueue, queue } from "../worker/order-rules-fixture.js";
 import { openRoom, type Room } from "../worker/room.js";

@@ -1,8 +1,8 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { drizzleExecutor, type Executor } from "../../src/drizzle/executor.js";
-import { oldJobs, oldProcessedKeys } from "../../src/queries/operate/prune-rows.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const HOUR_MS = 3_600_000;

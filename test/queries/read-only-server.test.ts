@@ -1,8 +1,8 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { readOnlyReason } from "../../src/queries/server/read-only-server.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { readOnlyReason } from "../../src/db/read-only.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;

@@ -1,11 +1,11 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
-import { drizzleExecutor, type Executor } from "../../src/drizzle/executor.js";
-import type { Attempt } from "../../src/queries/fence.js";
-import { settleJobs } from "../../src/queries/settle/settle.js";
-import { endWaits, POSITIONS_OF_LOOK } from "../../src/queries/steps/end-waits.js";
-import { writeStep } from "../../src/queries/steps/write-step.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { settleJobs } from "../../src/engine/settle/statement.js";
+import { writeStep } from "../../src/features/steps/sql.js";
+import { endWaits, POSITIONS_OF_LOOK } from "../../src/features/steps/waits-sql.js";
+import type { Attempt } from "../../src/row/fence.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

@@ -1,9 +1,9 @@
 import { expect, test } from "vitest";
-import type { Executor } from "../../src/drizzle/executor.js";
-import { settleJobs } from "../../src/queries/settle/settle.js";
-import type { Settlement } from "../../src/queries/settle/settle-jobs.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { GIVEN_BACK } from "../../src/worker/settle/endings.js";
+import type { Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { GIVEN_BACK } from "../../src/engine/settle/endings.js";
+import type { Settlement } from "../../src/engine/settle/sql.js";
+import { settleJobs } from "../../src/engine/settle/statement.js";
 import { createDatabase } from "../support/database.js";
 
 test("one session prepares settling statements that differ only at the end of a long name", async () => {

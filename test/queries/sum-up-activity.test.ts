@@ -1,9 +1,9 @@
 import { createQueue, defineJobs } from "drizzle-queue";
 import { type ActivityPeriod, createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { sumUpActivity } from "../../src/queries/activity/sum-up-activity.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { sumUpActivity } from "../../src/features/activity/sql.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const admin = createAdmin({ queue: createQueue({ jobs: defineJobs({}) }) });

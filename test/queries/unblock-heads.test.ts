@@ -1,12 +1,12 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { drizzleExecutor, type Executor } from "../../src/drizzle/executor.js";
+import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
 import {
   type Claims,
   type OrderingKey,
   unblockHeads,
-} from "../../src/queries/ordering/unblock-heads.js";
-import { tableNames } from "../../src/tables/table-names.js";
+} from "../../src/features/ordering/unblock-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const unblock = unblockHeads(tableNames());

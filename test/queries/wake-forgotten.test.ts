@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { wakeForgotten } from "../../src/queries/steps/wake-parents.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { wakeForgotten } from "../../src/features/steps/wake-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;

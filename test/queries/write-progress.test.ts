@@ -1,8 +1,8 @@
 import type pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
-import type { Executor } from "../../src/drizzle/executor.js";
-import { writeProgress } from "../../src/queries/progress/write-progress.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import type { Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { writeProgress } from "../../src/features/progress/worker.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const write = writeProgress(tableNames());

@@ -1,9 +1,9 @@
+import type { ClaimedJob } from "../../src/engine/claim/answer.js";
 import {
   type LimitedAnswer,
   type LimitedRequest,
   withinLimit,
-} from "../../src/queries/claim/claim-within-limit.js";
-import type { ClaimedJob } from "../../src/queries/claim/claimed-row.js";
+} from "../../src/features/limits/sql.js";
 
 /** A job as a claim gives it at its first attempt, with what a test wants different. */
 export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {

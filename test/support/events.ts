@@ -1,5 +1,5 @@
-import type { QueueEvent } from "../../src/instrumentation/instrumentation.js";
-import type { Instrumentation } from "../../src/instrumentation/listener.js";
+import type { QueueEvent } from "../../src/base/events.js";
+import type { Instrumentation } from "../../src/base/instrumentation.js";
 
 type EventType = QueueEvent["type"];
 type EventOf<T extends EventType> = Extract<QueueEvent, { readonly type: T }>;

@@ -1,6 +1,6 @@
-import type { ClaimPair, ClaimRequest } from "../../src/queries/claim/claim-request.js";
-import { createAlarm } from "../../src/time/alarm.js";
-import { createClaimLoop } from "../../src/worker/claim/claim-loop.js";
+import { createAlarm } from "../../src/base/time.js";
+import { createClaimLoop } from "../../src/engine/claim/loop.js";
+import type { ClaimPair, ClaimRequest } from "../../src/engine/claim/request.js";
 import { claimAnswer, claimRequest } from "./claims.js";
 import { startedDuties } from "./worker-context.js";
 

@@ -1,8 +1,8 @@
 import { z } from "zod";
-import type { ClaimedJob } from "../../src/queries/claim/claimed-row.js";
-import { defineJob } from "../../src/registry/define-job.js";
-import { HeldJob } from "../../src/worker/hold/held-job.js";
-import { createOutcomes, type Outcomes } from "../../src/worker/settle/outcomes.js";
+import { defineJob } from "../../src/define/define-job.js";
+import type { ClaimedJob } from "../../src/engine/claim/answer.js";
+import { HeldJob } from "../../src/engine/hold/held-job.js";
+import { createOutcomes, type Outcomes } from "../../src/engine/settle/outcomes.js";
 import { claimedJob } from "./claims.js";
 
 const definition = defineJob({ payload: z.object({}) });

@@ -1,5 +1,5 @@
 import { onTestFinished } from "vitest";
-import { timing } from "../../src/time/timing.js";
+import { timing } from "../../src/base/time.js";
 
 /** Ten minutes, which no test outlasts: what happens in a test has not waited for this time. */
 export const NEVER_MS = 600_000;

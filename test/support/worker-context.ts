@@ -1,16 +1,15 @@
 import { defineJob, defineJobs } from "drizzle-queue";
 import { onTestFinished } from "vitest";
 import { z } from "zod";
-import type { Connection } from "../../src/postgres/connection.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { createAlarm } from "../../src/time/alarm.js";
-import type { WorkerContext } from "../../src/worker/context.js";
-import { createDuties } from "../../src/worker/duties.js";
-import { createCapacity } from "../../src/worker/hold/capacity.js";
-import { createHeldJobs } from "../../src/worker/hold/held-jobs.js";
-import { createArrivals } from "../../src/worker/listen/arrivals.js";
-import { createPausedQueues } from "../../src/worker/listen/paused-queues.js";
-import { checkRetention } from "../../src/worker/maintenance/retention.js";
+import { createAlarm } from "../../src/base/time.js";
+import type { Connection } from "../../src/db/connection.js";
+import { tableNames } from "../../src/db/table-names.js";
+import type { WorkerContext } from "../../src/engine/context.js";
+import { createDuties } from "../../src/engine/duties.js";
+import { createCapacity } from "../../src/engine/hold/capacity.js";
+import { createHeldJobs } from "../../src/engine/hold/held-job.js";
+import { createArrivals, createPausedQueues } from "../../src/engine/listen/arrivals.js";
+import { checkRetention } from "../../src/engine/prune/retention.js";
 
 /** A connection that is always there, and answers no rows. */
 export const quietConnection: Connection = {

@@ -3,7 +3,7 @@ import { createQueue, defineJob, defineJobs, fixed, type Queue } from "drizzle-q
 import type { AbortCode } from "drizzle-queue/testing";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import type { JobMap } from "../../src/registry/job-definition.js";
+import type { JobMap } from "../../src/define/job-definition.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
 import { inTest, onWorker, type Told, toldOf } from "./both-ways.js";
 

@@ -1,9 +1,9 @@
 import type { Queue } from "drizzle-queue";
 import { runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import { attemptEventError, type EventError } from "../../src/instrumentation/event-error.js";
-import type { QueueEvent } from "../../src/instrumentation/instrumentation.js";
-import type { JobMap } from "../../src/registry/job-definition.js";
+import type { QueueEvent } from "../../src/base/events.js";
+import { attemptEventError, type EventError } from "../../src/base/read-error.js";
+import type { JobMap } from "../../src/define/job-definition.js";
 import type { HandlerEnd } from "../../src/testing/handler-end.js";
 import type { Room } from "../worker/room.js";
 

@@ -7,8 +7,8 @@ import { defineHandlers } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { makeDue } from "../../src/queries/operate/make-due.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { makeDue } from "../../src/testing/drain-time.js";
 import { createEmptyDatabase } from "../support/database.js";
 import { openRoom, type Room } from "../worker/room.js";
 

@@ -1,12 +1,12 @@
 import { expect, test } from "vitest";
-import type { Executor } from "../../src/drizzle/executor.js";
-import type { NextDue } from "../../src/queries/operate/find-next-due.js";
-import { tableNames } from "../../src/tables/table-names.js";
-import { createTestDrain } from "../../src/testing/drain.js";
+import { createAlarm } from "../../src/base/time.js";
+import type { Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { createWorkload } from "../../src/engine/workload.js";
+import { createTestDrain } from "../../src/testing/drain-jobs.js";
 import { createDrainLog } from "../../src/testing/drain-log.js";
-import { createAlarm } from "../../src/time/alarm.js";
+import type { NextDue } from "../../src/worker/find-next-due.js";
 import { nextDueOptions } from "../../src/worker/served-jobs.js";
-import { createWorkload } from "../../src/worker/workload.js";
 import { contextInTest } from "../support/worker-context.js";
 
 const served = nextDueOptions(

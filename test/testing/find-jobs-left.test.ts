@@ -2,8 +2,8 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test, vi } from "vitest";
 import { z } from "zod";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { findJobsLeft } from "../../src/queries/operate/find-jobs-left.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { findJobsLeft } from "../../src/testing/drain-log.js";
 import { createEventSpy } from "../support/events.js";
 import { openRoom, type Room } from "../worker/room.js";
 

@@ -9,7 +9,7 @@ import {
   SnoozeJob,
 } from "drizzle-queue";
 import { z } from "zod";
-import type { JobMap } from "../../src/registry/job-definition.js";
+import type { JobMap } from "../../src/define/job-definition.js";
 import type { Room } from "../worker/room.js";
 
 const B = { backoff: fixed({ delayMs: 100_000, jitter: 0 }) };

@@ -1,7 +1,7 @@
 import { sql } from "drizzle-orm";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import type { JobMap } from "../../src/registry/job-definition.js";
-import { parseStored } from "../../src/registry/parse-payload.js";
+import type { JobMap } from "../../src/define/job-definition.js";
+import { parseStored } from "../../src/define/parse-payload.js";
 import { openRoom, type Room } from "../worker/room.js";
 import { inTest, onWorker, type Told, toldOf } from "./both-ways.js";
 import { CASES, type Context, type Handler, insert, queue } from "./parity-cases.js";

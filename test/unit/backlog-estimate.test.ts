@@ -1,6 +1,6 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { createBacklogEstimate } from "../../src/enqueue/backlog/backlog-estimate.js";
+import { createBacklogEstimate } from "../../src/features/backlog/enqueue.js";
 
 /** A database in memory, and processes that enqueue into it one after the other. */
 function simulate(most: number) {

@@ -1,7 +1,7 @@
 import fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
+import { DEFAULT_BACKOFF, exponential, fixed, retryDelayMs } from "../../src/define/backoff.js";
 import { MAX_DELAY_MS } from "../../src/errors.js";
-import { DEFAULT_BACKOFF, exponential, fixed, retryDelayMs } from "../../src/registry/backoff.js";
 
 describe("exponential", () => {
   test("doubles from its base up to its ceiling", () => {

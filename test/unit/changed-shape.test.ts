@@ -3,9 +3,9 @@ import fc from "fast-check";
 import { expect, expectTypeOf, test } from "vitest";
 import { z } from "zod";
 import * as mini from "zod/mini";
+import { fieldNamesOf } from "../../src/define/changed-shape.js";
+import { readStored } from "../../src/define/parse-payload.js";
 import { prepareJob } from "../../src/enqueue/prepare-job.js";
-import { fieldNamesOf } from "../../src/registry/field-names.js";
-import { readStored } from "../../src/registry/parse-payload.js";
 
 const first = z.object({ email: z.string() });
 const second = changedShape({

@@ -1,5 +1,5 @@
 import { afterEach, expect, test, vi } from "vitest";
-import { after } from "../../src/time/clock.js";
+import { after } from "../../src/base/time.js";
 
 afterEach(() => void vi.useRealTimers());
 

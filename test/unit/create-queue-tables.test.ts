@@ -18,7 +18,7 @@ import {
   withoutQueueTables,
 } from "drizzle-queue/schema";
 import { describe, expect, test } from "vitest";
-import { tableNames } from "../../src/tables/table-names.js";
+import { tableNames } from "../../src/db/table-names.js";
 import {
   plainActivity,
   plainControls,

@@ -1,10 +1,9 @@
 import { expect, test } from "vitest";
-import { runRound } from "../../src/drain/drain-round.js";
+import { createAlarm } from "../../src/base/time.js";
+import { runRound, untilDrained } from "../../src/drain/drain-round.js";
 import { createDrainRun } from "../../src/drain/drain-run.js";
 import { createTally } from "../../src/drain/tally.js";
-import { untilDrained } from "../../src/drain/until-drained.js";
-import type { Look, NextDue } from "../../src/queries/operate/find-next-due.js";
-import { createAlarm } from "../../src/time/alarm.js";
+import type { Look, NextDue } from "../../src/worker/find-next-due.js";
 
 const NOTHING: NextDue = {
   nowMs: 1_000,

@@ -1,11 +1,10 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import { findDuplicates } from "../../src/enqueue/batch-duplicates.js";
-import { checkOptions, keyOf } from "../../src/enqueue/enqueue-options.js";
-import { prepareJob } from "../../src/enqueue/prepare-job.js";
-import { defineJob } from "../../src/registry/define-job.js";
-import { defineJobs } from "../../src/registry/define-jobs.js";
-import type { JobDefinition } from "../../src/registry/job-definition.js";
+import { defineJob } from "../../src/define/define-job.js";
+import { defineJobs } from "../../src/define/define-jobs.js";
+import type { JobDefinition } from "../../src/define/job-definition.js";
+import { checkOptions, keyOf } from "../../src/enqueue/options.js";
+import { findDuplicates, prepareJob } from "../../src/enqueue/prepare-job.js";
 
 const definition = defineJob({
   payload: z.object({ id: z.string() }),

@@ -1,7 +1,7 @@
 import { type SQL, sql } from "drizzle-orm";
 import { PgDialect } from "drizzle-orm/pg-core";
 import { expect, test } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
 
 test("Drizzle sends a statement's text as it is, and each value once, however often it is named", async () => {
   const sent: unknown[] = [];

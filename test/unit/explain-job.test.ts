@@ -1,9 +1,9 @@
 import { expect, test } from "vitest";
-import { explainJob } from "../../src/admin/explain-job.js";
-import { lengthText, timeText } from "../../src/admin/time-texts.js";
-import type { JobCircumstances } from "../../src/queries/operate/job-circumstances.js";
-import type { StoredJob } from "../../src/queries/operate/stored-job.js";
-import type { StoredStep } from "../../src/queries/steps/list-steps.js";
+import { explainJob } from "../../src/admin/report/explain-job.js";
+import { lengthText, timeText } from "../../src/admin/report/texts.js";
+import type { JobCircumstances } from "../../src/admin/sql/job-circumstances.js";
+import type { StoredStep } from "../../src/features/steps/operate.js";
+import type { StoredJob } from "../../src/row/read.js";
 
 const now = new Date("2026-11-01T12:00:00Z");
 const at = (seconds: number): Date => new Date(Number(now) + seconds * 1_000);

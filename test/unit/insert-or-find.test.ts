@@ -1,11 +1,10 @@
 import { describe, expect, test } from "vitest";
-import type { Row, Statement } from "../../src/drizzle/executor.js";
-import { insertOrFindMany } from "../../src/enqueue/insert-or-find.js";
-import { jobStatement, wakeForJobTemplate } from "../../src/queries/enqueue/insert-job.js";
-import { batchStatement } from "../../src/queries/enqueue/insert-jobs.js";
-import { withdrawJobsTemplate } from "../../src/queries/enqueue/withdraw-jobs.js";
+import type { Row, Statement } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { batchStatement } from "../../src/enqueue/insert-many.js";
+import { jobStatement, wakeForJobTemplate } from "../../src/enqueue/insert-one.js";
+import { insertOrFindMany, withdrawJobsTemplate } from "../../src/enqueue/insert-or-find.js";
 import type { NewJob } from "../../src/row/insert.js";
-import { tableNames } from "../../src/tables/table-names.js";
 
 const tables = tableNames();
 const statements = {

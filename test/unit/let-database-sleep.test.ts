@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
-import type { Duration } from "../../src/options/duration.js";
-import { checkDatabaseSleep } from "../../src/options/let-database-sleep.js";
+import type { Duration } from "../../src/base/options.js";
+import { checkDatabaseSleep } from "../../src/features/rest/define.js";
 
 test("letDatabaseSleep is a time from a second to a day", () => {
   const check = (given: Duration | undefined) => checkDatabaseSleep("createWorker()", given);

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import { untilNextMark } from "../../src/time/next-mark.js";
+import { untilNextMark } from "../../src/base/time.js";
 
 const HOUR_MS = 3_600_000;
 

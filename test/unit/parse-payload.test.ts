@@ -1,9 +1,9 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
 import * as mini from "zod/mini";
+import { defineJob } from "../../src/define/define-job.js";
+import { parsePayload, parseResult, parseStored } from "../../src/define/parse-payload.js";
 import { QueueError } from "../../src/errors.js";
-import { defineJob } from "../../src/registry/define-job.js";
-import { parsePayload, parseResult, parseStored } from "../../src/registry/parse-payload.js";
 
 const LIMIT = 1_000;
 const anything = defineJob({ payload: z.unknown() });

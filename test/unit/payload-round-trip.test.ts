@@ -1,9 +1,9 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { z } from "zod";
+import { defineJob } from "../../src/define/define-job.js";
+import { parsePayload, parseStored } from "../../src/define/parse-payload.js";
 import { isQueueError } from "../../src/errors.js";
-import { defineJob } from "../../src/registry/define-job.js";
-import { parsePayload, parseStored } from "../../src/registry/parse-payload.js";
 import { jsonTree, storable } from "../support/json-tree.js";
 
 const LIMIT = 100_000;

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
-import type { OldRow } from "../../src/queries/operate/prune-rows.js";
-import { createPruning } from "../../src/worker/maintenance/pruning.js";
+import { createPruning } from "../../src/engine/prune/pruning.js";
+import type { OldRow } from "../../src/engine/prune/sql.js";
 
 const REFUSED = new Error("a foreign key holds it");
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import { isAnswered, isTriggerFault, sqlState } from "../../src/drizzle/sql-errors.js";
+import { isAnswered, isTriggerFault, sqlState } from "../../src/db/sql-errors.js";
 
 describe("what a trigger of the app meets", () => {
   const where = "PL/pgSQL function alert() line 2 at SQL statement";

@@ -5,7 +5,7 @@ import {
   percentileMs,
   sumOfCounts,
   TIME_BUCKETS,
-} from "../../src/tables/time-buckets.js";
+} from "../../src/features/activity/sql.js";
 
 const MONTH_MS = 30 * 86_400_000;
 /** From parts of a millisecond to a month, each order of magnitude as often as the others. */

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { withoutParameters } from "../../src/queries/without-parameters.js";
+import { withoutParameters } from "../../src/db/statement.js";
 
 test("a dollar sign in the name of a table is no parameter", () => {
   const text = 'update "app$1"."jobs" set a = $1 where b = $2';

@@ -1,7 +1,7 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createWorker } from "drizzle-queue/worker";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { watchUse } from "../../src/drizzle/database-use.js";
+import { watchUse } from "../../src/db/destination.js";
 import { handlersOf, only, queue, STORIES, states } from "../drain/timer-work.js";
 import { useQuietServer } from "./resting-workers.js";
 

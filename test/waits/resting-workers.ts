@@ -14,7 +14,7 @@ import {
   type PostgresServer,
   startPostgresServer,
 } from "../../examples/support/postgres-server.js";
-import { watchUse } from "../../src/drizzle/database-use.js";
+import { watchUse } from "../../src/db/destination.js";
 import type { EventSpy } from "../support/events.js";
 import { openRoom, type Room } from "../worker/room.js";
 

@@ -7,7 +7,7 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import fc from "fast-check";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { enqueueFunctionSql } from "../../src/queries/enqueue/enqueue-function.js";
+import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 

@@ -5,8 +5,8 @@ import { queueJournal } from "drizzle-queue/schema";
 import { createWorker, defineHandlers, type Retention } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { oldChildren } from "../../src/queries/operate/prune-rows.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { oldChildren } from "../../src/engine/prune/sql.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 

@@ -2,10 +2,10 @@ import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from "vitest";
-import { driverOf } from "../../src/postgres/drivers/driver-of.js";
-import { writingTransact } from "../../src/postgres/writing-transact.js";
-import { guardJob, refusedBy } from "../../src/queries/settle/guard-job.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { driverOf } from "../../src/db/drivers/driver-of.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { writingTransact } from "../../src/db/writing-transact.js";
+import { guardJob, refusedBy } from "../../src/engine/attempt/commit-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const guard = guardJob(tableNames({}));

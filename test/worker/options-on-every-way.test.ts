@@ -12,7 +12,7 @@ import { runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerContext } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { enqueueFunctionSql } from "../../src/queries/enqueue/enqueue-function.js";
+import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 

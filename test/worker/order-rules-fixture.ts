@@ -8,7 +8,7 @@ import {
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { z } from "zod";
-import type { PgExecutor } from "../../src/drizzle/executor.js";
+import type { PgExecutor } from "../../src/db/executor.js";
 
 const payload = z.object({ key: z.string().default("a"), n: z.number() });
 export type Payload = z.output<typeof payload>;

@@ -2,8 +2,8 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
-import { CALL_WITHIN_MS } from "../../src/queries/claim/pending-starts.js";
-import { pause } from "../../src/time/clock.js";
+import { pause } from "../../src/base/time.js";
+import { CALL_WITHIN_MS } from "../../src/features/limits/sql.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 

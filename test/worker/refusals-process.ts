@@ -1,6 +1,6 @@
 import process from "node:process";
 import { setTimeout as pause } from "node:timers/promises";
-import { harmless } from "../../src/worker/steps/harmless.js";
+import { harmless } from "../../src/features/steps/watched-signal.js";
 
 // Leaves refusals unhandled, and then an error of its own. The argument names an event at which it ends itself.
 

@@ -9,10 +9,9 @@ import {
 } from "drizzle-queue/worker";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { deliverMessages } from "../../src/queries/steps/deliver-messages.js";
-import { pruneSteps } from "../../src/queries/steps/prune-steps.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { deliverMessages, pruneSteps } from "../../src/features/steps/wake-sql.js";
 import { createEventSpy } from "../support/events.js";
 import { createGate, openRoom, type Room } from "./room.js";
 

@@ -3,9 +3,9 @@ import { FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { oldChildren, oldJobs } from "../../src/queries/operate/prune-rows.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { oldChildren, oldJobs } from "../../src/engine/prune/sql.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 
 const app = useFlows();

@@ -2,9 +2,9 @@ import { createQueue } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { deliverMessages } from "../../src/queries/steps/deliver-messages.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { deliverMessages } from "../../src/features/steps/wake-sql.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 
 const app = useFlows();

@@ -15,7 +15,7 @@ import { createWorker, type Handlers, type WorkerSettings } from "drizzle-queue/
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { enqueueFunctionSql } from "../../src/queries/enqueue/enqueue-function.js";
+import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { dropRoles, uniqueRole } from "../support/roles.js";
 import { openRoom, type Room } from "./room.js";
 

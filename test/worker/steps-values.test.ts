@@ -7,10 +7,10 @@ import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
 import { expect, test, vi } from "vitest";
 import { z } from "zod";
-import type { Executor } from "../../src/drizzle/executor.js";
-import type { Attempt } from "../../src/queries/fence.js";
-import type { NewStep } from "../../src/queries/steps/write-step.js";
-import { stepStatements } from "../../src/worker/steps/step-statements.js";
+import type { Executor } from "../../src/db/executor.js";
+import type { NewStep } from "../../src/features/steps/sql.js";
+import { stepStatements } from "../../src/features/steps/worker.js";
+import type { Attempt } from "../../src/row/fence.js";
 import { queue, useFlows } from "./flow.js";
 
 const app = useFlows();

@@ -3,9 +3,9 @@ import { queueExtrasSql } from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
-import { drizzleExecutor } from "../../src/drizzle/executor.js";
-import { setStorage } from "../../src/queries/server/set-storage.js";
-import { tableNames } from "../../src/tables/table-names.js";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { setStorage } from "../../src/row/storage.js";
 import { openRoom, type Room } from "./room.js";
 
 const queue = createQueue({ jobs: defineJobs({ note: defineJob({ payload: z.object({}) }) }) });

@@ -15,8 +15,8 @@ import { createWorker, type defineHandlers, type WorkerSettings } from "drizzle-
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import type { Row, Statement } from "../../src/drizzle/executor.js";
-import { cancelFollowUps } from "../../src/queries/settle/cancel-follow-ups.js";
+import type { Row, Statement } from "../../src/db/executor.js";
+import { cancelFollowUps } from "../../src/features/follow-ups/cancelled-sql.js";
 import { runCommand } from "../cli/command-line.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";

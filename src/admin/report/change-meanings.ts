@@ -1,7 +1,6 @@
-import type { CancelAnswer } from "../../queries/operate/cancel-jobs.js";
-import type { RequeueAnswer } from "../../queries/operate/requeue-jobs.js";
-import type { RunNowAnswer } from "../../queries/operate/run-jobs-now.js";
-import type { SkipAnswer } from "../../queries/operate/skip-jobs.js";
+import type { SkipAnswer } from "../../features/ordering/operate.js";
+import type { RequeueAnswer } from "../requeue/sql.js";
+import type { CancelAnswer, RunNowAnswer } from "../sql/change-jobs.js";
 
 /** What an answer to a change means to an operator. */
 export interface Meaning {

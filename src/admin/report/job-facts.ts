@@ -1,9 +1,12 @@
-import type { StoredJobDetails } from "../../queries/operate/stored-job.js";
-import type { StoredSteps } from "../../queries/steps/list-steps.js";
-import { progressText } from "../progress-text.js";
-import { isNever, timeText } from "../time-texts.js";
-import { WAITS_FOR_TEXTS } from "../wait-texts.js";
-import type { Word } from "./words.js";
+import type { PgExecutor } from "../../db/executor.js";
+import { isQueueError } from "../../errors.js";
+import type { JournalFilter } from "../../features/journal/operate.js";
+import { progressText } from "../../features/progress/sql.js";
+import { NO_STEPS, type StoredSteps } from "../../features/steps/operate.js";
+import type { StoredJobDetails } from "../../row/read.js";
+import type { Admin } from "../admin.js";
+import { WAITS_FOR_TEXTS } from "./explain-job.js";
+import { isNever, timeText, utcText, type Word } from "./texts.js";
 
 /** One thing that is stored about a job. */
 export interface Fact {
@@ -63,4 +66,30 @@ export function jobFacts(
     },
   ];
   return facts.filter((fact) => fact !== null);
+}
+
+/** Lists the steps of a job that was just read, and sends no statement if it has none. */
+export const stepsOfJob = async (
+  admin: Admin,
+  db: PgExecutor,
+  { id, hasSteps }: StoredJobDetails,
+  maxValueBytes?: number,
+): Promise<StoredSteps> => (hasSteps ? admin.listSteps(db, id, { maxValueBytes }) : NO_STEPS);
+
+/** Says what the journal knows of a job whose row is gone. Undefined if it knows nothing, or if this role may not read the journal. */
+export async function journalText(
+  admin: Pick<Admin, "listJournal">,
+  db: PgExecutor,
+  job: number | Pick<JournalFilter, "name" | "idempotencyKey">,
+): Promise<string | undefined> {
+  const filter = typeof job === "number" ? { id: job } : job;
+  const page = await admin.listJournal(db, filter).catch((error: unknown) => {
+    if (!isQueueError(error, "TABLES_MISSING")) throw error;
+  });
+  const entry = page?.entries[0];
+  if (entry === undefined) return undefined;
+  const { id, name, outcome, finishedAt, attempts, worker } = entry;
+  const used = attempts === 1 ? "1 attempt" : `${attempts} attempts`;
+  const where = worker === null ? "" : `, on worker ${worker}`;
+  return `Job ${id} ("${name}") has moved to the journal: ${outcome} at ${utcText(finishedAt)}, after ${used}${where}.`;
 }

@@ -1,14 +1,17 @@
-import type { JobCounts } from "../../queries/operate/count-jobs.js";
-import type { HeldUpKey } from "../../queries/operate/list-held-up-keys.js";
-import type { StoredWorker } from "../../queries/operate/list-workers.js";
-import type { PausedQueue } from "../../queries/operate/queue-controls.js";
-import type { StoredSchedule } from "../../queries/schedules/schedule-controls.js";
-import { isOverdue } from "../is-overdue.js";
-import { shellWord } from "../shell-word.js";
-import { distanceText, isNever, lengthText } from "../time-texts.js";
-import { unservedJobs } from "../unserved-jobs.js";
-import { type Finding, listText } from "./finding.js";
-import { type JobsFilter, type Word, words } from "./words.js";
+import type { HeldUpKey } from "../../features/ordering/operate.js";
+import { isOverdue, type StoredSchedule } from "../../features/schedules/operate.js";
+import { type Finding, listText } from "../doctor/finding.js";
+import type { JobCounts } from "../sql/count-jobs.js";
+import type { PausedQueue, StoredWorker } from "../sql/queue-controls.js";
+import {
+  distanceText,
+  isNever,
+  type JobsFilter,
+  lengthText,
+  shellWord,
+  type Word,
+  words,
+} from "./texts.js";
 
 /** What the queue's tables say, as of one moment. */
 export interface Work {
@@ -297,3 +300,24 @@ const overdueSchedules = (overdue: readonly StoredSchedule[], { now }: Work): St
     remedy: words`Start a scheduler, or delete the row if it is no longer in the code: ${{ kind: "schedules", text: "schedules" }}.`,
   })),
 });
+
+/**
+ * Finds the queues and names that have unfinished jobs and no known worker.
+ *
+ * If jobs of a name are running, some worker serves it, even if it is not listed: a worker behind a
+ * pooler has no row.
+ */
+export function unservedJobs(
+  counts: readonly JobCounts[],
+  workers: readonly StoredWorker[],
+): readonly JobCounts[] {
+  const alive = workers.filter(({ isAlive }) => isAlive);
+  const isServed = ({ queue, name, isPaused }: JobCounts): boolean =>
+    alive.some(({ queues, names }) => names.includes(name) && (isPaused || queues.includes(queue)));
+  return counts.filter(
+    (count) =>
+      count.due + count.scheduled + count.blocked + count.lost > 0 &&
+      count.running === 0 &&
+      !isServed(count),
+  );
+}

@@ -3,20 +3,24 @@ import {
   checkText,
   invalidOption,
   refuseUnknownOptions,
-} from "../../options/option-checks.js";
-import type { JobChange, Remark } from "../../queries/operate/change-jobs.js";
+} from "../../base/options.js";
+import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import { findAwaiting } from "../../features/follow-ups/cancelled-sql.js";
+import type { RequeueOptions } from "../admin.js";
+import type { JobReason } from "../report/explain-job.js";
+import type { JobChange, Remark } from "../sql/change-jobs.js";
+import type { JobCircumstances } from "../sql/job-circumstances.js";
+import { type Families, type FamilyJob, type FamilyWait, readFamilies } from "./families.js";
 import {
-  type JobAction,
-  type RequeueAnswer,
-  type RequeuePlan,
-  requeueJobs,
-} from "../../queries/operate/requeue-jobs.js";
-import { findAwaiting } from "../../queries/settle/cancel-follow-ups.js";
-import { type Families, type FamilyJob, readFamilies } from "../../queries/steps/read-families.js";
-import type { TableNames } from "../../tables/table-names.js";
-import type { RequeueOptions } from "../job-changes.js";
-import { noSuchStepText, objectionText, rewindText } from "./objection-text.js";
-import { type Decision, decideRequeue, type RequeueMode } from "./requeue-rule.js";
+  type Decision,
+  decideRequeue,
+  type Handled,
+  type Objection,
+  type RequeueMode,
+  stepNames,
+} from "./rule.js";
+import { type JobAction, type RequeueAnswer, type RequeuePlan, requeueJobs } from "./sql.js";
 
 /**
  * Reads the options of a requeue. A list of ids mostly comes from a filter, so `requeueMany` skips what is handled.
@@ -169,4 +173,87 @@ function verdictOf(job: FamilyJob, decision: Decision, { from }: RequeueMode): V
   ].join(" ");
   const despite = objections[0] && { despite: objections[0].answer };
   return { answer: "requeued", planId: job.id, ...despite, ...(note !== "" && { note }) };
+}
+
+const REPLACED: JobReason = {
+  reason: "replaced",
+  text: "Its parent began anew, and has replaced it. It is never requeued.",
+};
+
+const ADVICE = {
+  handled: "A requeue by a filter skips it. By its id it runs, which may be a second effect.",
+  gave_up: "A requeue by a filter skips it. If it has undone earlier steps, requeue it anew.",
+} as const;
+
+/** Tells what speaks against the requeue of a failed or cancelled job. Locks nothing. */
+export function requeueReasons(
+  tables: TableNames,
+): (executor: Executor, circumstances: JobCircumstances) => Promise<readonly JobReason[]> {
+  const read = readFamilies(tables);
+  return async (executor, { job: { id, status } }) => {
+    if (status !== "failed" && status !== "cancelled") return [];
+    const { families } = await read(executor, { ids: [id], anew: false, isInTransaction: false });
+    const job = families.get(id);
+    if (job === undefined) return [];
+    const decision = decideRequeue(families, job, modeOf("requeueMany"));
+    if (decision.answer === "replaced") return [REPLACED];
+    if (decision.answer !== "refused" || decision.objection.answer === "keys_taken") return [];
+    const { objection } = decision;
+    const text = `${objectionText(job, objection)} ${ADVICE[objection.answer]}`;
+    return [{ reason: objection.answer, text }];
+  };
+}
+
+/** Says in a sentence or two why the requeue of `job` may do harm. */
+function objectionText(job: FamilyJob, objection: Objection): string {
+  const holds = job.isHolder ? " It holds its ordering key until it is requeued or skipped." : "";
+  if (objection.answer === "keys_taken")
+    return `Done under an idempotency key, so not run again: ${doneText(objection.waits)}.`;
+  if (objection.answer === "handled") return handledText(job, objection) + holds;
+  const who = objection.job === job ? "It" : `Its job ${nameOf(objection.job)}`;
+  if (objection.step === undefined)
+    return `${who} was cancelled, and has had a follow-up, which may have undone its work.`;
+  return `${who} took further steps after "${objection.step}" had failed, and then gave up. These may have undone or replaced earlier work.${holds}`;
+}
+
+const nameOf = ({ id, name }: FamilyJob): string => `${id} ("${name}")`;
+
+function handledText(job: FamilyJob, { child, parent, parentDid }: Handled): string {
+  const whose = child === job ? "Its parent" : `The parent of job ${nameOf(child)}`;
+  if (parent === undefined) return `${whose} has ended and is deleted, or began anew.`;
+  const without = child === job ? "without it" : "without that job";
+  const who = `${whose}, job ${nameOf(parent)},`;
+  if (parentDid === "cancelled") return `${who} was cancelled.`;
+  return `${who} ${parentDid === "done" ? "is done" : "went on"} ${without}.`;
+}
+
+/** Lists the steps to which a job could go back. */
+function noSuchStepText(job: FamilyJob): string {
+  const names = stepNames(job);
+  return names.length === 0 ? "It has no steps." : `Its steps are ${stepsText(names)}.`;
+}
+
+/** Lists the steps that run again when a job goes back to the step `from`. A step that only threw is among them. */
+function rewindText({ waits, error }: FamilyJob, from: string): string {
+  const stays = new Set(waits.flatMap(({ kind, name }) => (kind === "step" ? [name] : [])));
+  const threw = error?.step === undefined || stays.has(error.step) ? [] : [error.step];
+  const forgotten = waits.filter(({ isRewound }) => isRewound).map(({ name }) => name);
+  return `These steps run again, with new keys: ${stepsText([...new Set([from, ...forgotten, ...threw])])}.`;
+}
+
+/** So many jobs or steps are named. */
+const MOST_NAMED = 10;
+
+function listText(texts: readonly string[]): string {
+  const more = texts.length > MOST_NAMED ? ` and ${texts.length - MOST_NAMED} more` : "";
+  return texts.slice(0, MOST_NAMED).join(", ") + more;
+}
+
+const stepsText = (names: readonly string[]): string => listText(names.map((name) => `"${name}"`));
+
+function doneText(waits: readonly FamilyWait[]): string {
+  const jobs = waits.flatMap(
+    ({ children }) => children?.doneWithKey.map((id) => `job ${id} ("${children.name}")`) ?? [],
+  );
+  return listText(jobs);
 }

@@ -1,18 +1,14 @@
-import type { JobReason } from "../../admin/explain-job.js";
-import { journalText } from "../../admin/journal-text.js";
-import { type Fact, jobFacts } from "../../admin/report/job-facts.js";
-import { stepsOfJob } from "../../admin/steps-of-job.js";
-import { preciseText, timeText } from "../../admin/time-texts.js";
+import { type JobReason, stepErrorText, stepStateText } from "../../admin/report/explain-job.js";
+import { type Fact, jobFacts, journalText, stepsOfJob } from "../../admin/report/job-facts.js";
+import { preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
-import type { StoredJobDetails } from "../../queries/operate/stored-job.js";
-import type { StoredSteps } from "../../queries/steps/list-steps.js";
-import type { StoredCause, StoredError } from "../../tables/stored-error.js";
+import type { StoredChildren, StoredStep, StoredSteps } from "../../features/steps/operate.js";
+import type { StoredJobDetails } from "../../row/read.js";
+import type { StoredCause, StoredError } from "../../row/types.js";
+import { integerOf, UsageError } from "../arguments.js";
 import { defineCommand } from "../command.js";
-import { integerOf } from "../integer-of.js";
-import { idempotencyKeyOf, keyOptions } from "../key-options.js";
-import { type Output, printable, wrapped } from "../output.js";
-import { stepsText } from "../steps-text.js";
-import { UsageError } from "../usage-error.js";
+import { idempotencyKeyOf, keyOptions } from "../job-options.js";
+import { type Output, printable, table, wrapped } from "../output.js";
 
 export const job = defineCommand({
   takes: "<id> | --name <name> --key <key>",
@@ -125,3 +121,47 @@ const frames = (stack: string): string =>
     .filter((line) => /^\s*at /.test(line))
     .map((line) => `      ${line.trim()}`)
     .join("\n");
+
+/** So many steps are shown, the latest: a job may have a thousand. */
+const MOST_SHOWN = 100;
+
+/** Writes the steps of a job as a table, in the order in which they have ended. */
+function stepsText(output: Output, steps: readonly StoredStep[], now: Date): readonly string[] {
+  if (steps.length === 0) return [];
+  const earlier = steps.length - MOST_SHOWN;
+  const rows = table<StoredStep>(
+    output,
+    [
+      { head: "step", value: ({ name }) => name, mayShrink: true },
+      { head: "kind", value: ({ kind }) => kind },
+      { head: "state", value: stepStateText },
+      { head: "time", value: (step) => whenText(step, now) },
+      { head: "", value: detailText, mayShrink: true },
+    ],
+    steps.slice(-MOST_SHOWN),
+  );
+  return [
+    "",
+    output.styled("bold", "Steps"),
+    ...(earlier > 0 ? [`${earlier} earlier ones: --json has them all`] : []),
+    rows,
+  ];
+}
+
+function whenText({ endedAt, dueAt, startedAt }: StoredStep, now: Date): string {
+  if (endedAt !== null) return timeText(endedAt, now);
+  return dueAt === null ? `since ${timeText(startedAt, now)}` : `until ${timeText(dueAt, now)}`;
+}
+
+function detailText({ children, error, ...step }: StoredStep): string {
+  if (error !== undefined) return stepErrorText(error);
+  if (children !== null) return childrenText(children);
+  return "value" in step ? JSON.stringify(step.value) : "";
+}
+
+function childrenText({ name, count, open, first }: StoredChildren): string {
+  if (count === 0) return `0 "${name}"`;
+  const listed = first.map(({ id, status }) => `${id} ${status}`).join(", ");
+  const more = count > first.length ? ` and ${count - first.length} more` : "";
+  return `${count} "${name}"${open > 0 ? `, ${open} open` : ""}: ${listed}${more}`;
+}

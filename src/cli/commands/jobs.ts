@@ -1,16 +1,21 @@
-import { type FilledPage, fillPage } from "../../admin/fill-page.js";
-import type { ByIdempotencyKey, ByOrderingKey } from "../../admin/job-keys.js";
-import { isNever, lengthText } from "../../admin/time-texts.js";
-import type { StoredJob, StoredJobDetails } from "../../queries/operate/stored-job.js";
-import { JOB_STATES, type JobState } from "../../tables/job-states.js";
+import type { ByIdempotencyKey, ByOrderingKey } from "../../admin/arguments.js";
+import { type FilledPage, fillPage } from "../../admin/report/fill-page.js";
+import {
+  distanceText,
+  isNever,
+  lengthText,
+  preciseText,
+  utcText,
+} from "../../admin/report/texts.js";
+import type { FailureGroup } from "../../admin/sql/list-failures.js";
+import type { JournalEntry, JournalPage } from "../../features/journal/operate.js";
+import type { StoredJob, StoredJobDetails } from "../../row/read.js";
+import { JOB_STATES, type JobState } from "../../row/types.js";
+import { integerOf, timeOf, UsageError } from "../arguments.js";
 import { type Answer, defineCommand } from "../command.js";
-import { integerOf } from "../integer-of.js";
-import { errorOption, filterOptions, stateOf } from "../job-filter.js";
-import { keyOf, keyOptions } from "../key-options.js";
-import type { OpenQueue } from "../open-queue.js";
-import type { Output } from "../output.js";
-import { type Column, table } from "../table.js";
-import { UsageError } from "../usage-error.js";
+import type { OpenQueue } from "../connect.js";
+import { errorOption, filterOptions, keyOf, keyOptions, stateOf } from "../job-options.js";
+import { type Column, type Output, table } from "../output.js";
 
 /** How many jobs of each state are shown if no state is asked for. */
 const FIRST = 5;
@@ -166,3 +171,117 @@ function whenText({ status, availableAt, startedAt, finishedAt }: StoredJob, now
   if (status === "queued") return `due for ${lengthText(ms)}`;
   return status === "running" ? `for ${lengthText(ms)}` : `${lengthText(ms)} ago`;
 }
+
+export const failures = defineCommand({
+  takes: "",
+  about: `Groups failed jobs by their error, the latest first. Errors are alike if they differ only in words
+with a digit, a slash or an "@", such as ids, times and paths. With --error, "jobs" lists the jobs
+of a group, and "requeue" queues them again.`,
+  options: {
+    name: { type: "string", value: "name", about: "only jobs of this name" },
+    queue: { type: "string", value: "queue", about: "only jobs of this queue" },
+    limit: { type: "string", value: "n", about: "how many groups at most: 1 to 1000 (20)" },
+  },
+  examples: ["failures", "requeue --error 3b1f09c2d4e5a687"],
+  async run({ options, open }) {
+    const { name, queue } = options;
+    const limit = options.limit === undefined ? undefined : integerOf("--limit", options.limit);
+    const { admin, look } = await open();
+    const { found, now } = await look(async (tx, session) => ({
+      found: await admin.listFailures(tx, { name, queue, limit, reach: REACH }),
+      now: session.now,
+    }));
+    const { groups, count, isAtLeast } = found;
+    const left = count - groups.length;
+    return {
+      data: found,
+      text: (output) =>
+        groups.length === 0
+          ? "No failed job here."
+          : [
+              table<FailureGroup>(
+                output,
+                [
+                  { head: "error", value: ({ error }) => error },
+                  { head: "jobs", value: ({ jobs }) => jobs },
+                  { head: "last", value: ({ latest }) => distanceText(latest.finishedAt, now) },
+                  { head: "names", value: namesText, mayShrink: true },
+                  { head: "latest", value: ({ latest }) => latest.lastError, mayShrink: true },
+                ],
+                groups,
+              ),
+              ...(left > 0 ? [`And ${left}${isAtLeast ? " or more" : ""}: see --limit.`] : []),
+            ].join("\n\n"),
+    };
+  },
+});
+
+/** How many failed jobs are looked at. */
+const REACH = 1_000_000;
+
+const namesText = ({ of }: FailureGroup): string =>
+  [...new Set(of.map(({ name }) => name))].join(", ");
+
+export const journal = defineCommand({
+  takes: "",
+  about: `Lists jobs that have ended, the latest first: those that workers with
+retention: { done: "journal" } have moved to the journal, and those still in the jobs table.`,
+  options: {
+    id: { type: "string", value: "id", about: "only the job with this id" },
+    name: { type: "string", value: "name", about: "only those of this name" },
+    key: {
+      type: "string",
+      value: "key",
+      about: "only those with this idempotency key; needs --name",
+    },
+    before: {
+      type: "string",
+      value: "time",
+      about: "only those that ended before this time, in UTC or with an offset",
+    },
+    limit: { type: "string", value: "n", about: "how many at most: 1 to 1000 (20)" },
+    after: { type: "string", value: "place", about: "go on where an earlier page says" },
+  },
+  examples: ["journal --name charge --key INV-7", "journal --before 2026-11-01T03:00 --json"],
+  async run({ options, open }) {
+    const { id, name, key, before, limit = "20", after } = options;
+    const filter = {
+      id: id === undefined ? undefined : integerOf("--id", id),
+      name,
+      idempotencyKey: key,
+      before: before === undefined ? undefined : timeOf("--before", before),
+      limit: integerOf("--limit", limit),
+      after,
+    };
+    const { admin, look } = await open();
+    const page = await look((tx) => admin.listJournal(tx, filter));
+    return { data: page, text: (output) => pageText(output, page) };
+  },
+});
+
+function pageText(output: Output, { entries, next }: JournalPage): string {
+  if (entries.length === 0) return "No such job in the journal.";
+  const rows = table<JournalEntry>(
+    output,
+    [
+      { head: "id", value: ({ id }) => String(id) },
+      { head: "ended", value: ({ finishedAt }) => utcText(finishedAt) },
+      { head: "outcome", value: ({ outcome }) => outcome },
+      { head: "name", value: ({ name }) => name, mayShrink: true },
+      { head: "key", value: ({ idempotencyKey }) => idempotencyKey ?? "", mayShrink: true },
+      { head: "attempts", value: ({ attempts }) => String(attempts) },
+      { head: "took", value: tookText },
+      { head: "worker", value: ({ worker }) => worker ?? "", mayShrink: true },
+    ],
+    entries,
+  );
+  return next === null
+    ? rows
+    : `${rows}\n\nThere are more. Go on with the same and --after ${next}`;
+}
+
+/** A cancelled job may have waited for days since its last claim. */
+const tookText = ({ outcome, startedAt, finishedAt }: JournalEntry): string =>
+  startedAt === null || outcome === "cancelled"
+    ? ""
+    : preciseText(Number(finishedAt) - Number(startedAt));

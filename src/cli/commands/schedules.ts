@@ -1,7 +1,9 @@
-import { timeText } from "../../admin/time-texts.js";
-import type { StoredSchedule } from "../../queries/schedules/schedule-controls.js";
+import { distanceText, timeText } from "../../admin/report/texts.js";
+import type { StoredSchedule } from "../../features/schedules/operate.js";
+import type { StoredUserSchedule } from "../../features/user-schedules/operate.js";
+import { integerOf } from "../arguments.js";
 import { defineCommand } from "../command.js";
-import { table } from "../table.js";
+import { table } from "../output.js";
 
 export const schedules = defineCommand({
   takes: "",
@@ -36,6 +38,49 @@ One that was due long ago, and is not paused, has no scheduler, or is no longer 
               ],
               all,
             ),
+    };
+  },
+});
+
+export const userSchedules = defineCommand({
+  takes: "",
+  about: "Lists the schedules that the app has stored with queue.schedule(), by job name and key.",
+  options: {
+    name: { type: "string", value: "name", about: "only those of this job" },
+    key: { type: "string", value: "key", about: "only those with this key" },
+    stuck: { type: "boolean", about: "only those that error, or were due ten minutes ago" },
+    limit: { type: "string", value: "n", about: "how many at most: 1 to 1000 (50)" },
+  },
+  examples: ["user-schedules --key ada", "user-schedules --stuck"],
+  async run({ options, open }) {
+    const { name, key, stuck } = options;
+    const limit = integerOf("--limit", options.limit ?? "50");
+    const { admin, look } = await open();
+    const { found, now } = await look(async (tx, session) => ({
+      found: await admin.listUserSchedules(tx, { name, key, stuck, limit }),
+      now: session.now,
+    }));
+    const next = ({ nextDueAt }: StoredUserSchedule): string =>
+      nextDueAt === null ? "never" : distanceText(nextDueAt, now);
+    const more = found.length === limit ? "\n\nThere may be more: see --limit." : "";
+    return {
+      data: { userSchedules: found },
+      text: (output) =>
+        found.length === 0
+          ? "No user schedule here."
+          : table<StoredUserSchedule>(
+              output,
+              [
+                { head: "id", value: (row) => String(row.id) },
+                { head: "name", value: (row) => row.name, mayShrink: true },
+                { head: "key", value: (row) => row.key, mayShrink: true },
+                { head: "cron", value: (row) => `${row.cron} ${row.timeZone}`, mayShrink: true },
+                { head: "next due", value: next },
+                { head: "last job", value: (row) => String(row.lastJobId ?? "") },
+                { head: "error", value: (row) => row.lastError ?? "", mayShrink: true },
+              ],
+              found,
+            ) + more,
     };
   },
 });

@@ -1,20 +1,27 @@
-import { type ActivityPeriod, periodNamed, REPORT_DELAY } from "../../admin/activity.js";
-import { backlogText } from "../../admin/backlog-text.js";
-import { fullKeyText } from "../../admin/full-key-text.js";
-import { distanceText, lengthText, timeText, utcText } from "../../admin/time-texts.js";
-import { unservedJobs } from "../../admin/unserved-jobs.js";
-import type { JobCounts } from "../../queries/operate/count-jobs.js";
-import type { FullKey } from "../../queries/operate/limit-keys.js";
-import type { Backlog } from "../../queries/operate/list-backlogs.js";
-import type { StoredWorker } from "../../queries/operate/list-workers.js";
-import type { PausedQueue } from "../../queries/operate/queue-controls.js";
-import type { Session } from "../../queries/server/read-session.js";
-import { activityText, inSum, type JobFigures } from "../activity-text.js";
+import { unservedJobs } from "../../admin/report/stuck-work.js";
+import {
+  distanceText,
+  lengthText,
+  preciseText,
+  timeText,
+  utcText,
+} from "../../admin/report/texts.js";
+import type { JobCounts } from "../../admin/sql/count-jobs.js";
+import type { PausedQueue, StoredWorker } from "../../admin/sql/queue-controls.js";
+import {
+  type Activity,
+  type ActivityPeriod,
+  type JobActivity,
+  periodNamed,
+  REPORT_DELAY,
+  type TypicalTimes,
+} from "../../features/activity/operate.js";
+import { type Backlog, backlogText } from "../../features/backlog/operate.js";
+import { type FullKey, fullKeyText } from "../../features/limits/operate.js";
+import { integerOf, UsageError } from "../arguments.js";
 import { defineCommand } from "../command.js";
-import { integerOf } from "../integer-of.js";
-import { type Output, printable } from "../output.js";
-import { table } from "../table.js";
-import { UsageError } from "../usage-error.js";
+import type { Session } from "../connect.js";
+import { type Column, type Output, printable, table } from "../output.js";
 
 /** How many failed jobs are counted, the latest first. */
 const MOST_FAILED = 1_000_000;
@@ -166,4 +173,41 @@ function workersText(output: Output, { workers, now }: Status): string {
     workers.slice(0, MOST_WORKERS),
   );
   return rest > 0 ? `${rows}\nand ${rest} more: --json has them all` : rows;
+}
+
+/** What ran of a queue and job name, in sum. */
+export type JobFigures = Omit<JobActivity, "slices">;
+
+/** Leaves out the slices of the period. */
+function inSum(activity: JobActivity): JobFigures {
+  const { slices: _, ...figures } = activity;
+  return figures;
+}
+
+/** Writes what ran in a period as a table. Empty if nothing did. */
+function activityText(output: Output, period: ActivityPeriod, ran: readonly JobFigures[]): string {
+  if (ran.length === 0) return "";
+  const time = (
+    head: string,
+    which: keyof TypicalTimes,
+    of: (figures: Activity) => TypicalTimes | null,
+  ): Column<JobFigures> => ({
+    head,
+    value(figures) {
+      const times = of(figures);
+      return times === null ? "" : preciseText(times[which]);
+    },
+  });
+  const columns: readonly Column<JobFigures>[] = [
+    { head: "queue", value: ({ queue }) => queue, mayShrink: true },
+    { head: "name", value: ({ name }) => name, mayShrink: true },
+    { head: "done", value: ({ done }) => done },
+    { head: "retried", value: ({ retried }) => retried },
+    { head: "failed", value: ({ failed }) => failed },
+    time("waited", "median", ({ waitedMs }) => waitedMs),
+    time("p99", "p99", ({ waitedMs }) => waitedMs),
+    time("took", "median", ({ tookMs }) => tookMs),
+    time("p99", "p99", ({ tookMs }) => tookMs),
+  ];
+  return `In the last ${period}:\n\n${table(output, columns, ran)}`;
 }

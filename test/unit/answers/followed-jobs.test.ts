@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import type { Follower } from "../../../src/answers/followed-job.js";
-import { createFollowedJobs } from "../../../src/answers/followed-jobs.js";
-import type { AskedJob, Look, SeenJob } from "../../../src/queries/answers/look-at-jobs.js";
+import type { Follower } from "../../../src/features/results/follow-job.js";
+import { createFollowedJobs } from "../../../src/features/results/follow-job.js";
+import type { AskedJob, Look, SeenJob } from "../../../src/features/results/sql.js";
 
 const queued: SeenJob = {
   name: "report",

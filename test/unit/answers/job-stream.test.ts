@@ -2,7 +2,7 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { z } from "zod";
 // Loaded before the clock stands still.
-import "../../../src/answers/job-stream.js";
+import "../../../src/features/results/job-stream.js";
 
 const queue = createQueue({ jobs: defineJobs({ report: defineJob({ payload: z.void() }) }) });
 

@@ -3,8 +3,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
 import { afterAll, describe, expect, test } from "vitest";
-import { databaseUrl } from "../../../src/cli/database-url.js";
-import { variablesIn } from "../../../src/cli/env-file.js";
+import { databaseUrl, variablesIn } from "../../../src/cli/database-url.js";
 
 const URL = "postgres://app:secret@db.example/app?application_name=a";
 

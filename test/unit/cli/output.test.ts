@@ -1,6 +1,13 @@
 import { describe, expect, test } from "vitest";
-import { isolated, type Output, outputOf, printable, wrapped } from "../../../src/cli/output.js";
-import { type Column, table } from "../../../src/cli/table.js";
+import {
+  type Column,
+  isolated,
+  type Output,
+  outputOf,
+  printable,
+  table,
+  wrapped,
+} from "../../../src/cli/output.js";
 
 const output = (width: number): Output => ({ width, styled: (_, text) => text });
 

@@ -1,13 +1,13 @@
 import { describe, expect, test } from "vitest";
-import type { Finding } from "../../../src/admin/report/finding.js";
+import type { ServerFacts } from "../../../src/admin/doctor/check-server.js";
+import { checkServer } from "../../../src/admin/doctor/check-server.js";
+import type { TableFacts } from "../../../src/admin/doctor/check-vacuum.js";
+import { checkVacuum } from "../../../src/admin/doctor/check-vacuum.js";
+import type { Finding } from "../../../src/admin/doctor/finding.js";
 import { checkWork, type Work } from "../../../src/admin/report/stuck-work.js";
-import { checkServer } from "../../../src/doctor/check-server.js";
-import { checkVacuum } from "../../../src/doctor/check-vacuum.js";
-import type { JobCounts } from "../../../src/queries/operate/count-jobs.js";
-import type { StoredWorker } from "../../../src/queries/operate/list-workers.js";
-import type { ServerFacts } from "../../../src/queries/server/server-facts.js";
-import type { TableFacts } from "../../../src/queries/server/table-facts.js";
-import { tableNames } from "../../../src/tables/table-names.js";
+import type { JobCounts } from "../../../src/admin/sql/count-jobs.js";
+import type { StoredWorker } from "../../../src/admin/sql/queue-controls.js";
+import { tableNames } from "../../../src/db/table-names.js";
 
 const now = new Date("2026-11-01T12:00:00Z");
 const ago = (minutes: number): Date => new Date(Number(now) - minutes * 60_000);

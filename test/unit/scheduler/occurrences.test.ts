@@ -6,7 +6,7 @@ import {
   type Occurrences,
   occurrencesOf,
   storedOccurrencesOf,
-} from "../../../src/scheduler/occurrences.js";
+} from "../../../src/features/schedules/occurrences.js";
 
 const DAY_MS = 86_400_000;
 const at = (iso: string): number => Date.parse(iso);

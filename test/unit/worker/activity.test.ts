@@ -1,12 +1,12 @@
 import { defineJob } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import type { MinuteActivity } from "../../../src/queries/activity/add-activity.js";
-import type { ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
-import { percentileMs } from "../../../src/tables/time-buckets.js";
-import { activityWorker } from "../../../src/worker/activity/activity.js";
-import type { Outcome } from "../../../src/worker/attempt/outcome.js";
-import { HeldJob } from "../../../src/worker/hold/held-job.js";
+import type { Outcome } from "../../../src/engine/attempt/outcome.js";
+import type { ClaimedJob } from "../../../src/engine/claim/answer.js";
+import { HeldJob } from "../../../src/engine/hold/held-job.js";
+import type { MinuteActivity } from "../../../src/features/activity/sql.js";
+import { percentileMs } from "../../../src/features/activity/sql.js";
+import { activityWorker } from "../../../src/features/activity/worker.js";
 import { claimAnswer, claimedJob, claimRequest } from "../../support/claims.js";
 import { contextInTest } from "../../support/worker-context.js";
 

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { createAlarm } from "../../../src/time/alarm.js";
+import { createAlarm } from "../../../src/base/time.js";
 
 test("a ring ends the present sleep", async () => {
   const alarm = createAlarm();

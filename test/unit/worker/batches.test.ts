@@ -1,11 +1,11 @@
 import { expect, test } from "vitest";
 import { z } from "zod";
-import type { ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
-import { defineJob } from "../../../src/registry/define-job.js";
-import { NO_ROOM } from "../../../src/worker/claim/claim-room.js";
-import { createBatchRoom } from "../../../src/worker/hold/batch-room.js";
-import { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { createSlots } from "../../../src/worker/hold/slots.js";
+import { defineJob } from "../../../src/define/define-job.js";
+import type { ClaimedJob } from "../../../src/engine/claim/answer.js";
+import { NO_ROOM } from "../../../src/engine/claim/request.js";
+import { createBatchRoom } from "../../../src/engine/hold/capacity.js";
+import { HeldJob } from "../../../src/engine/hold/held-job.js";
+import { createSlots } from "../../../src/engine/hold/slots.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 
 const definition = defineJob({ payload: z.object({}) });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import { chooseConnection, type Work } from "../../../src/worker/choose-connection.js";
+import { chooseConnection, type Work } from "../../../src/engine/connections.js";
 
 type State = "free" | "busy" | "down";
 

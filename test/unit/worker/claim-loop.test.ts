@@ -1,6 +1,6 @@
 import { describe, expect, test } from "vitest";
-import type { ClaimRequest } from "../../../src/queries/claim/claim-request.js";
-import type { ClaimAnswer } from "../../../src/queries/claim/claimed-row.js";
+import type { ClaimAnswer } from "../../../src/engine/claim/answer.js";
+import type { ClaimRequest } from "../../../src/engine/claim/request.js";
 import { claimAnswer } from "../../support/claims.js";
 import { createLoop, type LoopOptions, planFor, request } from "../../support/loops.js";
 import { waitUntil } from "../../support/wait-until.js";

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { createArrivals } from "../../../src/worker/listen/arrivals.js";
+import { createArrivals } from "../../../src/engine/listen/arrivals.js";
 import { claimAnswer } from "../../support/claims.js";
 import { claim, createPlan, room } from "./claim-plan-fixture.js";
 

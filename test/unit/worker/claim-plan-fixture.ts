@@ -1,5 +1,5 @@
-import type { ClaimAnswer } from "../../../src/queries/claim/claimed-row.js";
-import { createClaimPlan } from "../../../src/worker/claim/claim-plan.js";
+import type { ClaimAnswer } from "../../../src/engine/claim/answer.js";
+import { createClaimPlan } from "../../../src/engine/claim/plan.js";
 import { claimAnswer } from "../../support/claims.js";
 
 /** Ten free slots. */

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import type { ClaimAnswer } from "../../../src/queries/claim/claimed-row.js";
+import type { ClaimAnswer } from "../../../src/engine/claim/answer.js";
 import { claimAnswer, claimedJob, claimRequest } from "../../support/claims.js";
 import { claim, createPlan, nothing, room } from "./claim-plan-fixture.js";
 

@@ -2,11 +2,11 @@ import { once } from "node:events";
 import { type AddressInfo, connect, createServer } from "node:net";
 import type { QueueEvent } from "drizzle-queue";
 import { afterEach, expect, test, vi } from "vitest";
-import type { Row } from "../../../src/drizzle/executor.js";
-import { createConnection } from "../../../src/postgres/connection.js";
-import type { Driver } from "../../../src/postgres/drivers/driver.js";
-import type { SessionCheck } from "../../../src/postgres/session-check.js";
-import { withDeadline } from "../../../src/time/deadline.js";
+import { withDeadline } from "../../../src/base/time.js";
+import { createConnection } from "../../../src/db/connection.js";
+import type { Driver } from "../../../src/db/drivers/driver.js";
+import type { Row } from "../../../src/db/executor.js";
+import type { SessionCheck } from "../../../src/db/session-check.js";
 
 afterEach(() => vi.useRealTimers());
 

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import type { QueueEvent } from "../../../src/instrumentation/instrumentation.js";
-import { createConsoleWarnings } from "../../../src/logging/console-warnings.js";
+import type { QueueEvent } from "../../../src/base/events.js";
+import { createConsoleWarnings } from "../../../src/base/logging.js";
 
 const written: unknown[][] = [];
 beforeEach(() => {

@@ -1,8 +1,8 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { z } from "zod";
-import { defineJob } from "../../../src/registry/define-job.js";
-import { HeldJob, type Phase } from "../../../src/worker/hold/held-job.js";
+import { defineJob } from "../../../src/define/define-job.js";
+import { HeldJob, type Phase } from "../../../src/engine/hold/held-job.js";
 import { claimedJob } from "../../support/claims.js";
 
 const definition = defineJob({ payload: z.object({}) });

@@ -1,11 +1,11 @@
 import { defineJob, defineJobs, type QueueEvent } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import type { ClaimAnswer, ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
-import type { Outcome } from "../../../src/worker/attempt/outcome.js";
-import type { WorkerFeature } from "../../../src/worker/context.js";
-import type { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { createHoldings, type Holdings, type RunJob } from "../../../src/worker/hold/holdings.js";
+import type { Outcome } from "../../../src/engine/attempt/outcome.js";
+import type { ClaimAnswer, ClaimedJob } from "../../../src/engine/claim/answer.js";
+import type { WorkerFeature } from "../../../src/engine/context.js";
+import type { HeldJob } from "../../../src/engine/hold/held-job.js";
+import { createHoldings, type Holdings, type RunJob } from "../../../src/engine/hold/holdings.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 import { type ContextChange, contextInTest } from "../../support/worker-context.js";
 

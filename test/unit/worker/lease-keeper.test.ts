@@ -1,8 +1,8 @@
 import { defineJob } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { createLeaseKeeper } from "../../../src/worker/hold/lease-keeper.js";
+import { HeldJob } from "../../../src/engine/hold/held-job.js";
+import { createLeaseKeeper } from "../../../src/engine/hold/leases.js";
 import { claimedJob } from "../../support/claims.js";
 import { contextInTest, quietConnection } from "../../support/worker-context.js";
 

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { lendClient } from "../../../src/postgres/drivers/lent-client.js";
+import { lendClient } from "../../../src/db/drivers/lent-client.js";
 
 /** A client that remembers what it was sent. */
 function createClient(answer: () => Promise<unknown> = () => Promise.resolve({ rows: [] })) {

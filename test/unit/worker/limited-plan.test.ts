@@ -1,8 +1,8 @@
 import { describe, expect, test } from "vitest";
-import type { LimitAnswer, LimitedRequest } from "../../../src/queries/claim/claim-within-limit.js";
-import type { QueueLimits } from "../../../src/registry/queue-limits.js";
-import { inheritedPlans, limitedPlans } from "../../../src/worker/claim/claim-limits.js";
-import { type ClaimPlans, createClaimPlans } from "../../../src/worker/claim/claim-plans.js";
+import { type ClaimPlans, createClaimPlans } from "../../../src/engine/claim/plan.js";
+import type { QueueLimits } from "../../../src/features/limits/define.js";
+import type { LimitAnswer, LimitedRequest } from "../../../src/features/limits/sql.js";
+import { inheritedPlans, limitedPlans } from "../../../src/features/limits/worker.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 import { room } from "./claim-plan-fixture.js";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
-import { NO_ROOM } from "../../../src/worker/claim/claim-room.js";
-import { createLimitedRoom } from "../../../src/worker/claim/limited-room.js";
-import { createBatchRoom } from "../../../src/worker/hold/batch-room.js";
+import { NO_ROOM } from "../../../src/engine/claim/request.js";
+import { createBatchRoom } from "../../../src/engine/hold/capacity.js";
+import { createLimitedRoom } from "../../../src/features/limits/worker.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 
 const limit = { queue: "sync", running: 200, starts: null, perMs: null };

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import type { Row, Statement } from "../../../src/drizzle/executor.js";
-import { answerOf } from "../../../src/postgres/lost-answer.js";
+import type { Row, Statement } from "../../../src/db/executor.js";
+import { answerOf } from "../../../src/db/lost-answer.js";
 
 beforeEach(() => vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "performance"] }));
 afterEach(() => vi.useRealTimers());

@@ -1,6 +1,6 @@
 import type { QueueEvent } from "drizzle-queue";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import { createMaintenance } from "../../../src/worker/maintenance/maintenance.js";
+import { createMaintenance } from "../../../src/engine/prune/maintenance.js";
 import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
 beforeEach(() => void vi.useFakeTimers());

@@ -1,8 +1,8 @@
 import { defineJob, defineJobs } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import type { KeySearch, OrderingKey } from "../../../src/queries/ordering/unblock-heads.js";
-import { orderingWorker } from "../../../src/worker/maintenance/ordering.js";
+import type { KeySearch, OrderingKey } from "../../../src/features/ordering/unblock-sql.js";
+import { orderingWorker } from "../../../src/features/ordering/worker.js";
 import { contextInTest } from "../../support/worker-context.js";
 
 const keyOf = (key: string): OrderingKey => ({ queue: "default", key });

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
+import { fixed } from "../../../src/define/backoff.js";
+import { defineJob } from "../../../src/define/define-job.js";
+import { outcomeOf } from "../../../src/engine/attempt/outcome.js";
+import { attemptError, HeldJob } from "../../../src/engine/hold/held-job.js";
 import { AttemptError, type AttemptErrorCode, FailJob, SnoozeJob } from "../../../src/errors.js";
-import { fixed } from "../../../src/registry/backoff.js";
-import { defineJob } from "../../../src/registry/define-job.js";
-import { outcomeOf } from "../../../src/worker/attempt/outcome.js";
-import { attemptError, HeldJob } from "../../../src/worker/hold/held-job.js";
 import { claimedJob } from "../../support/claims.js";
 
 const asked: unknown[][] = [];

@@ -1,8 +1,8 @@
 import type { QueueEvent } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
-import type { SettleAnswer } from "../../../src/queries/settle/unsettled.js";
-import { ENDINGS, settledEvent } from "../../../src/worker/settle/endings.js";
-import { createOutcomes } from "../../../src/worker/settle/outcomes.js";
+import { ENDINGS, settledEvent } from "../../../src/engine/settle/endings.js";
+import { createOutcomes } from "../../../src/engine/settle/outcomes.js";
+import type { SettleAnswer } from "../../../src/engine/settle/sql.js";
 import { heldJob as held } from "../../support/outcomes.js";
 
 function createTestOutcomes(retention: "keep" | 0 = "keep", hasJobs = false) {

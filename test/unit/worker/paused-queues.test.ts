@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
-import type { QueueEvent } from "../../../src/instrumentation/instrumentation.js";
-import { createPausedQueues } from "../../../src/worker/listen/paused-queues.js";
+import type { QueueEvent } from "../../../src/base/events.js";
+import { createPausedQueues } from "../../../src/engine/listen/arrivals.js";
 
 function observed() {
   const told: string[] = [];

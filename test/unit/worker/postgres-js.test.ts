@@ -2,7 +2,7 @@ import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import postgres from "postgres";
 import { expect, test } from "vitest";
-import { isPostgresJs, postgresJsDriver } from "../../../src/postgres/drivers/postgres-js.js";
+import { isPostgresJs, postgresJsDriver } from "../../../src/db/drivers/postgres-js.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 test("connecting to a proxy that accepts and hangs up is given up after its time, and nothing goes on", async () => {

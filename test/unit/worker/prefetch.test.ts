@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { createPrefetch } from "../../../src/worker/hold/prefetch.js";
+import { createPrefetch } from "../../../src/engine/hold/capacity.js";
 
 const prefetch = (concurrency = 10, shortestLeaseMs = 30_000, maxPayloadBytes = 65_536) =>
   createPrefetch({ concurrency, shortestLeaseMs, maxPayloadBytes });

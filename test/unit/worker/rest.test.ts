@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import { createRest, type RestOptions } from "../../../src/worker/rest/rest.js";
+import { createRest, type RestOptions } from "../../../src/features/rest/worker.js";
 
 const HOUR_MS = 3_600_000;
 

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
-import type { ClaimAnswer, ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
-import { createScanPositions } from "../../../src/worker/claim/scan-positions.js";
+import type { ClaimAnswer, ClaimedJob } from "../../../src/engine/claim/answer.js";
+import { createScanPositions } from "../../../src/engine/claim/scan-positions.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
 
 const SECOND_US = 1_000_000;

@@ -1,9 +1,9 @@
 import { expect, test } from "vitest";
-import type { Connection } from "../../../src/postgres/connection.js";
-import { withinLimit } from "../../../src/queries/claim/claim-within-limit.js";
-import type { SettleItem } from "../../../src/queries/settle/settle-jobs.js";
-import { tableNames } from "../../../src/tables/table-names.js";
-import { sendClaims } from "../../../src/worker/send-claims.js";
+import type { Connection } from "../../../src/db/connection.js";
+import { tableNames } from "../../../src/db/table-names.js";
+import { sendClaims } from "../../../src/engine/job-loops.js";
+import type { SettleItem } from "../../../src/engine/settle/sql.js";
+import { withinLimit } from "../../../src/features/limits/sql.js";
 import { request } from "../../support/loops.js";
 
 const item: SettleItem = {

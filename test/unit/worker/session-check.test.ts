@@ -1,6 +1,6 @@
 import { afterEach, expect, test, vi } from "vitest";
-import type { Driver, DriverConnection } from "../../../src/postgres/drivers/driver.js";
-import { createSessionCheck } from "../../../src/postgres/session-check.js";
+import type { Driver, DriverConnection } from "../../../src/db/drivers/driver.js";
+import { createSessionCheck } from "../../../src/db/session-check.js";
 
 afterEach(() => vi.useRealTimers());
 

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
-import type { SettleItem } from "../../../src/queries/settle/settle-jobs.js";
-import { createAlarm } from "../../../src/time/alarm.js";
-import { createSettleLoop } from "../../../src/worker/settle/settle-loop.js";
+import { createAlarm } from "../../../src/base/time.js";
+import { createSettleLoop } from "../../../src/engine/settle/outcomes.js";
+import type { SettleItem } from "../../../src/engine/settle/sql.js";
 import { heldJob, quietOutcomes } from "../../support/outcomes.js";
 import { waitUntil } from "../../support/wait-until.js";
 

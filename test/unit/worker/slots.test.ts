@@ -2,10 +2,10 @@ import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { expect, test } from "vitest";
 import { z } from "zod";
-import type { ClaimedJob } from "../../../src/queries/claim/claimed-row.js";
-import { defineJob } from "../../../src/registry/define-job.js";
-import { HeldJob } from "../../../src/worker/hold/held-job.js";
-import { createSlots } from "../../../src/worker/hold/slots.js";
+import { defineJob } from "../../../src/define/define-job.js";
+import type { ClaimedJob } from "../../../src/engine/claim/answer.js";
+import { HeldJob } from "../../../src/engine/hold/held-job.js";
+import { createSlots } from "../../../src/engine/hold/slots.js";
 import { claimedJob } from "../../support/claims.js";
 
 const definition = defineJob({ payload: z.object({}) });

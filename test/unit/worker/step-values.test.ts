@@ -3,8 +3,8 @@ import { generateText, streamText } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { toJson } from "../../../src/registry/json-value.js";
-import { stepValueText } from "../../../src/worker/steps/step-rules.js";
+import { toJson } from "../../../src/define/json-value.js";
+import { stepValueText } from "../../../src/features/steps/step-rules.js";
 
 const LIMIT = 100_000;
 const stored = (value: unknown): unknown => JSON.parse(stepValueText("a", value, LIMIT) ?? "");

@@ -1,8 +1,8 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
+import { eventError } from "../../../src/base/read-error.js";
+import { errorLine, storedError } from "../../../src/engine/attempt/outcome.js";
 import { causesOf } from "../../../src/errors.js";
-import { eventError } from "../../../src/instrumentation/event-error.js";
-import { errorLine, storedError } from "../../../src/worker/attempt/stored-error.js";
 
 /** Any UTF-16 code units: NUL, halves of pairs, control characters. */
 const text = fc.string({

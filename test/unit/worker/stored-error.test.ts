@@ -1,7 +1,7 @@
 import { describe, expect, test } from "vitest";
+import { attemptEventError, eventError } from "../../../src/base/read-error.js";
+import { errorLine, storedError } from "../../../src/engine/attempt/outcome.js";
 import { FailJob } from "../../../src/errors.js";
-import { attemptEventError, eventError } from "../../../src/instrumentation/event-error.js";
-import { errorLine, storedError } from "../../../src/worker/attempt/stored-error.js";
 
 const throwingGetter = Object.defineProperty(new Error("x"), "message", {
   get: () => {

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
-import type { PgDatabase, PgTransaction } from "../../../src/drizzle/transaction.js";
-import type { Driver } from "../../../src/postgres/drivers/driver.js";
-import { transactOf } from "../../../src/postgres/drivers/transact.js";
+import type { Driver } from "../../../src/db/drivers/driver.js";
+import { transactOf } from "../../../src/db/drivers/transact.js";
+import type { PgDatabase, PgTransaction } from "../../../src/db/executor.js";
 
 const tx = { execute: () => Promise.resolve([]) } as unknown as PgTransaction;
 const driver = { kind: "postgres.js" } as Driver;

@@ -1,9 +1,9 @@
 import { expect, test } from "vitest";
-import type { ClaimPair, ClaimRequest } from "../../../src/queries/claim/claim-request.js";
+import type { ClaimPair, ClaimRequest } from "../../../src/engine/claim/request.js";
 import {
   createUnansweredClaims,
   type UnansweredClaimsOptions,
-} from "../../../src/worker/claim/unanswered-claims.js";
+} from "../../../src/engine/claim/unanswered.js";
 import { pair, request } from "../../support/loops.js";
 import { waitUntil } from "../../support/wait-until.js";
 import { startedDuties } from "../../support/worker-context.js";

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
-import type { workerRow } from "../../../src/queries/server/register-worker.js";
-import { createWakeUp } from "../../../src/worker/listen/wake-up.js";
+import type { workerRow } from "../../../src/engine/listen/sql.js";
+import { createWakeUp } from "../../../src/engine/listen/wake-up.js";
 import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
 beforeEach(() =>

@@ -1,16 +1,16 @@
 import { hostname } from "node:os";
 import pg from "pg";
-import type { Executor, Row, Statement } from "../../../src/drizzle/executor.js";
-import { claimJobs } from "../../../src/queries/claim/claim-jobs.js";
-import { settleJobs } from "../../../src/queries/settle/settle.js";
-import { tableNames } from "../../../src/tables/table-names.js";
+import type { Executor, Row, Statement } from "../../../src/db/executor.js";
+import { tableNames } from "../../../src/db/table-names.js";
+import { claimJobs } from "../../../src/engine/claim/sql.js";
+import { settleJobs } from "../../../src/engine/settle/statement.js";
 import type { Contender, ContenderOptions } from "../contender.js";
 import { open as openLibrary } from "./drizzle-queue.js";
 
 /** As many as the library asks for at once when handlers take no time. */
 const AHEAD = 200;
 
-/** What the library's own sessions are set to (src/postgres/session-settings.ts). */
+/** What the library's own sessions are set to (src/db/session.ts). */
 const SESSION =
   "set enable_seqscan = off; set jit = off; set plan_cache_mode = force_generic_plan; set search_path = ''";
 

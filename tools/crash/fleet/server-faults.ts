@@ -1,9 +1,9 @@
 import pg from "pg";
 import { createRequeue, modeOf } from "../../../src/admin/requeue/requeue.js";
-import type { Executor, Row } from "../../../src/drizzle/executor.js";
-import { cancelJobs } from "../../../src/queries/operate/cancel-jobs.js";
-import type { JobChange } from "../../../src/queries/operate/change-jobs.js";
-import { tableNames } from "../../../src/tables/table-names.js";
+import type { JobChange } from "../../../src/admin/sql/change-jobs.js";
+import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
+import type { Executor, Row } from "../../../src/db/executor.js";
+import { tableNames } from "../../../src/db/table-names.js";
 
 /** Opens a session past the proxy; it and its errors are the harness's own. */
 export async function connectDirectly(url: string, name = "crash nemesis"): Promise<pg.Client> {

@@ -1,18 +1,18 @@
 import type pg from "pg";
 import { createRequeue, modeOf } from "../../../src/admin/requeue/requeue.js";
-import type { Executor, Row } from "../../../src/drizzle/executor.js";
-import { claimJobs } from "../../../src/queries/claim/claim-jobs.js";
-import { findUnansweredJobs } from "../../../src/queries/claim/find-unanswered-jobs.js";
-import { renewLeases } from "../../../src/queries/claim/renew-leases.js";
-import type { Attempt } from "../../../src/queries/fence.js";
-import { cancelJobs } from "../../../src/queries/operate/cancel-jobs.js";
-import { unblockHeads } from "../../../src/queries/ordering/unblock-heads.js";
-import { guardJob } from "../../../src/queries/settle/guard-job.js";
-import { settleJobs } from "../../../src/queries/settle/settle.js";
-import type { Settlement } from "../../../src/queries/settle/settle-jobs.js";
-import { tableNames } from "../../../src/tables/table-names.js";
-import { createScanPositions } from "../../../src/worker/claim/scan-positions.js";
-import { GIVEN_BACK } from "../../../src/worker/settle/endings.js";
+import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
+import type { Executor, Row } from "../../../src/db/executor.js";
+import { tableNames } from "../../../src/db/table-names.js";
+import { guardJob } from "../../../src/engine/attempt/commit-sql.js";
+import { createScanPositions } from "../../../src/engine/claim/scan-positions.js";
+import { claimJobs } from "../../../src/engine/claim/sql.js";
+import { findUnansweredJobs } from "../../../src/engine/claim/unanswered.js";
+import { renewLeases } from "../../../src/engine/hold/leases.js";
+import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
+import type { Settlement } from "../../../src/engine/settle/sql.js";
+import { settleJobs } from "../../../src/engine/settle/statement.js";
+import { unblockHeads } from "../../../src/features/ordering/unblock-sql.js";
+import type { Attempt } from "../../../src/row/fence.js";
 
 /** Somebody who takes one step after the other, each of them one statement. */
 export interface Actor {

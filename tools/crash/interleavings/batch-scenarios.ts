@@ -1,6 +1,5 @@
-import { completeBatch } from "../../../src/queries/settle/complete-batch.js";
-import { holdBatch } from "../../../src/queries/settle/hold-batch.js";
-import { tableNames } from "../../../src/tables/table-names.js";
+import { tableNames } from "../../../src/db/table-names.js";
+import { completeBatch, holdBatch } from "../../../src/features/batches/sql.js";
 import {
   attemptOf,
   claims,

@@ -1,6 +1,6 @@
-import { claimJobs } from "../../../src/queries/claim/claim-jobs.js";
-import { withinLimit } from "../../../src/queries/claim/claim-within-limit.js";
-import { tableNames } from "../../../src/tables/table-names.js";
+import { tableNames } from "../../../src/db/table-names.js";
+import { claimJobs } from "../../../src/engine/claim/sql.js";
+import { withinLimit } from "../../../src/features/limits/sql.js";
 import { PLACES } from "../plan/orders.js";
 import { executorOf, type Hold, LEASE_MS, type Session, type Step } from "./actor.js";
 

@@ -1,4 +1,4 @@
-import type { Settlement } from "../../../src/queries/settle/settle-jobs.js";
+import type { Settlement } from "../../../src/engine/settle/sql.js";
 import type { Actor, Hold, Session, Step } from "./actor.js";
 
 /** Who meets at one job, or at one key. */

@@ -1,4 +1,4 @@
-import type { Settlement } from "../../../src/queries/settle/settle-jobs.js";
+import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { LINES, lineOf } from "../plan/orders.js";
 import {
   cancels,

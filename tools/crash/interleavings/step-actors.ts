@@ -1,12 +1,10 @@
-import { settleJobs } from "../../../src/queries/settle/settle.js";
-import type { Settlement } from "../../../src/queries/settle/settle-jobs.js";
-import { deliverMessages } from "../../../src/queries/steps/deliver-messages.js";
-import { endWaits } from "../../../src/queries/steps/end-waits.js";
-import { loadSteps } from "../../../src/queries/steps/load-steps.js";
-import { sendMessageTemplate } from "../../../src/queries/steps/send-message.js";
-import { wakeParents } from "../../../src/queries/steps/wake-parents.js";
-import { type NewStep, writeStep } from "../../../src/queries/steps/write-step.js";
-import { tableNames } from "../../../src/tables/table-names.js";
+import { tableNames } from "../../../src/db/table-names.js";
+import type { Settlement } from "../../../src/engine/settle/sql.js";
+import { settleJobs } from "../../../src/engine/settle/statement.js";
+import { sendMessageTemplate } from "../../../src/features/steps/messages.js";
+import { loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
+import { endWaits } from "../../../src/features/steps/waits-sql.js";
+import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
 import {
   attemptOf,
   claims,

@@ -1,5 +1,5 @@
 import { expect } from "vitest";
-import type { ClaimAnswer, ClaimedJob, EndedJob } from "../../../src/queries/claim/claimed-row.js";
+import type { ClaimAnswer, ClaimedJob, EndedJob } from "../../../src/engine/claim/answer.js";
 import { expectRightChoice } from "./choice.js";
 import type { Claim, Command, Item } from "./commands.js";
 import { type ModelClaim, type ModelHold, type ModelJob, QueueModel } from "./model.js";

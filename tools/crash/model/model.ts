@@ -1,6 +1,6 @@
-import type { CancelAnswer } from "../../../src/queries/operate/cancel-jobs.js";
-import type { RequeueAnswer } from "../../../src/queries/operate/requeue-jobs.js";
-import type { SettleAnswer } from "../../../src/queries/settle/unsettled.js";
+import type { RequeueAnswer } from "../../../src/admin/requeue/sql.js";
+import type { CancelAnswer } from "../../../src/admin/sql/change-jobs.js";
+import type { SettleAnswer } from "../../../src/engine/settle/sql.js";
 import type { Claim, Item } from "./commands.js";
 
 /** A job as the model has it; times are on the model's clock, in milliseconds. */

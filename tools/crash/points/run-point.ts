@@ -1,7 +1,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { tableNames } from "../../../src/tables/table-names.js";
+import { tableNames } from "../../../src/db/table-names.js";
 import { checkRun } from "../checker/check-run.js";
 import { createFleet, type Fleet } from "../fleet/fleet.js";
 import { callRoll } from "../fleet/roll-call.js";

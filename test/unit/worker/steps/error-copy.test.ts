@@ -12,15 +12,15 @@ import {
 } from "drizzle-queue";
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
+import { readError } from "../../../../src/base/read-error.js";
 import { errorKind } from "../../../../src/errors.js";
-import { readError } from "../../../../src/instrumentation/read-error.js";
-import type { ErrorClasses } from "../../../../src/registry/error-classes.js";
 import {
   chainOf,
   copyError,
   errorOf,
   unlistedClassOf,
-} from "../../../../src/worker/steps/error-copy.js";
+} from "../../../../src/features/steps/error-copy.js";
+import type { ErrorClasses } from "../../../../src/features/steps/messages.js";
 
 class PaymentError extends Error {
   readonly status = 402;

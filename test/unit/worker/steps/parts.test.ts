@@ -1,11 +1,15 @@
 import { JobFailedError } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import { durationMs } from "../../../../src/options/duration.js";
-import { defineJob } from "../../../../src/registry/define-job.js";
-import { childResult, resultOfOne } from "../../../../src/worker/steps/child-result.js";
-import { dueOf, timeoutOf } from "../../../../src/worker/steps/due-of.js";
-import { stepKey } from "../../../../src/worker/steps/step-key.js";
+import { durationMs } from "../../../../src/base/options.js";
+import { defineJob } from "../../../../src/define/define-job.js";
+import {
+  childResult,
+  dueOf,
+  resultOfOne,
+  stepKey,
+  timeoutOf,
+} from "../../../../src/features/steps/create-steps.js";
 
 describe("a step's key", () => {
   const parts = { jobId: 1, createdMs: 5, startId: 0, name: "pay" };

@@ -1,7 +1,7 @@
 import fc from "fast-check";
 import { z } from "zod";
 import { createQueue } from "../../../../src/create-queue.js";
-import { defineJob } from "../../../../src/registry/define-job.js";
+import { defineJob } from "../../../../src/define/define-job.js";
 
 /** The jobs and messages of generated functions. */
 export const queue = createQueue({

@@ -1,6 +1,6 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { describe, expect, test } from "vitest";
-import { createValueOrder } from "../../../../src/worker/steps/value-order.js";
+import { createValueOrder } from "../../../../src/features/steps/step-promises.js";
 
 test("a step that is written late comes before those that ended after it, as in every later run", async () => {
   const values = createValueOrder();

@@ -1,6 +1,6 @@
 import { expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
-import { createWaitingJobs } from "../../../../src/worker/steps/waiting-jobs.js";
+import { createWaitingJobs } from "../../../../src/features/steps/worker.js";
 import { heldJob } from "../../../support/outcomes.js";
 import { type ContextChange, contextInTest } from "../../../support/worker-context.js";
 

@@ -1,0 +1,156 @@
+import type { Executor } from "../../db/executor.js";
+import { allTables, findHiddenRows, letsAllRowsThrough } from "../../db/row-security.js";
+import { template, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { enqueueFunctionNames } from "../../enqueue/sql-function.js";
+import { type Examined, type Finding, listText } from "./finding.js";
+
+/** Checks that the connected role sees all rows of the queue, and that strangers reach none. */
+export async function checkAccess({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  return [
+    ...(await checkRowSecurity(executor, tables)),
+    ...checkExposure(await exposedObjects(executor, tables), tables),
+  ];
+}
+
+async function checkRowSecurity(
+  executor: Executor,
+  tables: TableNames,
+): Promise<readonly Finding[]> {
+  const hidden = await findHiddenRows(executor, tables);
+  if (hidden === undefined) return [];
+  const fact = `${hidden.fact} Workers of this role miss them, and so do the other checks.`;
+  return [{ level: "error", check: "row_security", fact, remedy: hidden.remedy }];
+}
+
+function checkExposure(all: readonly Exposure[], { schema }: TableNames): readonly Finding[] {
+  const open = all.filter(({ kind, isClosed }) => kind !== "table" || !isClosed);
+  /** The manual's way to let signed-in users enqueue, in a schema that is not served over HTTP. */
+  const mayEnqueueOnly = ({ role, kind, controlsJobs }: Exposure): boolean =>
+    role === "authenticated" && schema !== "public" && kind !== "function" && !controlsJobs;
+  const harmful = open.filter((each) => !each.isClosed && !mayEnqueueOnly(each));
+  if (harmful.length > 0)
+    return [
+      {
+        level: "warning",
+        check: "exposed",
+        fact: `${reachText(harmful)} Supabase, Neon's Data API and PostgREST run the requests of browsers under such roles, so strangers may read payloads, add jobs or pause queues.`,
+        remedy: `See that your app and its workers have grants of their own. Then have the owner run: ${revoking(open.filter((each) => !mayEnqueueOnly(each)))}`,
+      },
+    ];
+  if (open.length === 0) return [];
+  return [
+    {
+      level: "hint",
+      check: "exposed",
+      fact: `${reachText(open)} That shows no payload.`,
+      remedy: `Unless these roles are meant to enqueue, have the owner run: ${revoking(open)}`,
+    },
+  ];
+}
+
+const distinct = (texts: readonly string[]): readonly string[] => [...new Set(texts)];
+
+function reachText(exposures: readonly Exposure[]): string {
+  const roles = distinct(exposures.map(({ role }) => (role === "public" ? "PUBLIC" : role)));
+  const tablesFirst = exposures.toSorted((a, b) => b.kind.localeCompare(a.kind));
+  return `${roles.join(", ")} can reach ${listText(distinct(tablesFirst.map(({ name }) => name)))}.`;
+}
+
+/** SQL that takes these privileges away: one statement for each kind of object, and for each membership. */
+function revoking(exposures: readonly Exposure[]): string {
+  const ofObjects = (["table", "sequence", "function"] as const).flatMap((kind) => {
+    const own = exposures.filter((each) => each.kind === kind && each.membership === null);
+    if (own.length === 0) return [];
+    const names = distinct(own.map(({ name }) => name));
+    const grantees = distinct(own.map(({ grantee }) => grantee));
+    return [`revoke all on ${kind} ${names.join(", ")} from ${grantees.join(", ")};`];
+  });
+  const ofMemberships = exposures.flatMap(({ role, membership }) =>
+    membership === null ? [] : [`revoke ${membership} from ${role};`],
+  );
+  return [...ofObjects, ...distinct(ofMemberships)].join(" ");
+}
+
+/** The roles under which Supabase, Neon and PostgREST run the requests of browsers. */
+const BROWSER_ROLES = ["anon", "anonymous", "web_anon", "authenticated"];
+
+/** One way by which PUBLIC, or a role of browsers, reaches a part of the queue. All names are ready to stand in SQL. */
+export interface Exposure {
+  readonly role: string;
+  readonly kind: "table" | "sequence" | "function";
+  readonly name: string;
+  /** Who has the privilege: this role, `public`, or a role whose privileges this one inherits. */
+  readonly grantee: string;
+  /** In the last case, the membership by which it inherits them. */
+  readonly membership: string | null;
+  /** Whether row-level security has closed the table, or the table of the sequence, to this role. */
+  readonly isClosed: boolean;
+  /** Whether the role may read payloads, or change the status of jobs. */
+  readonly controlsJobs: boolean;
+}
+
+const strangers = `
+  select * from (
+    select oid, rolname::text, quote_ident(rolname) as role, rolsuper or rolbypassrls as bypasses
+    from pg_roles where rolname = any($roles::text::text[])
+    union all select null, 'public', 'public', false
+  ) as known where has_schema_privilege(rolname::name, $schema::text, 'usage')`;
+
+/** A function counts only with its owner's rights. Otherwise it can do what the tables allow its caller. */
+const objects = `
+  select 'table' as kind, format('%I.%I', $schema::text, relname) as name, oid as table_oid,
+    coalesce(relacl, acldefault('r', relowner))
+      || array(select unnest(attacl) from pg_attribute where attrelid = relation.oid and not attisdropped) as acl
+  from relation
+  union all
+  select 'sequence', format('%I.%I', $schema::text, owned.relname), relation.oid, coalesce(owned.relacl, acldefault('s', owned.relowner))
+  from relation join pg_depend on refclassid = 'pg_class'::regclass and refobjid = relation.oid and classid = 'pg_class'::regclass
+    join pg_class as owned on owned.oid = objid and owned.relkind = 'S'
+  union all
+  select 'function', format('%I.%I(%s)', $schema::text, proname, oidvectortypes(proargtypes)), null, coalesce(proacl, acldefault('f', proowner))
+  from pg_proc
+  where prosecdef and proname = any($functions::text::text[]) and pronamespace = (select oid from pg_namespace where nspname = $schema::text)`;
+
+const grantees = `
+  select grantee from aclexplode(acl)
+  union select oid from pg_roles where kind <> 'function' and rolname in ('pg_read_all_data', 'pg_write_all_data')`;
+
+const scope = { table: "relation.oid", role: "stranger.oid", command: "letter" };
+/** A policy with a condition is somebody's decision, and leaves the table closed. */
+const isClosed = `exists (
+  select from relation
+  where relation.oid = table_oid and relrowsecurity and not bypasses
+    and (relforcerowsecurity or pg_has_role(stranger.oid, relowner, 'usage') is not true)
+    and not exists (select from unnest('{r,a,w,d}'::text[]) as letter where ${letsAllRowsThrough(scope)}))`;
+
+const text = `
+  with relation as (
+    select * from pg_class where oid in (select to_regclass(name) from unnest($tables::text::text[]) as name)
+  )
+  select json_build_object('role', role, 'kind', kind, 'name', name,
+    'grantee', case grantee when 0 then 'public' else quote_ident(pg_get_userbyid(grantee)) end,
+    'membership', quote_ident(pg_get_userbyid(roleid)), 'isClosed', ${isClosed},
+    'controlsJobs', has_column_privilege(rolname::name, $jobs::text, 'payload', 'select')
+      or has_column_privilege(rolname::name, $jobs::text, 'status', 'update'))::text as exposure
+  from (${strangers}) as stranger cross join (${objects}) as object cross join lateral (${grantees}) as granted
+    left join pg_auth_members on member = stranger.oid and grantee <> stranger.oid and pg_has_role(roleid, nullif(grantee, 0), 'usage')
+  where grantee = 0 or pg_has_role(stranger.oid, nullif(grantee, 0), 'usage')
+  order by role, name`;
+
+/** Asks the catalog who can reach the queue that should not. Reads no rows. */
+async function exposedObjects(
+  executor: Executor,
+  tables: TableNames,
+): Promise<readonly Exposure[]> {
+  const statement = template("exposed_objects", text, tables).bind({
+    roles: textList(BROWSER_ROLES),
+    schema: tables.schema,
+    tables: textList(allTables(tables)),
+    jobs: tables.jobs,
+    functions: textList(enqueueFunctionNames(tables)),
+  });
+  return (await executor.run(statement)).map(
+    ({ exposure }): Exposure => JSON.parse(String(exposure)),
+  );
+}

@@ -1,0 +1,193 @@
+import type { Executor, Statement } from "../../db/executor.js";
+import { instant, instantOrNull } from "../../row/read.js";
+import type { Finding } from "./finding.js";
+
+/** A shorter time limit may also end normal statements. */
+const SHORT_TIMEOUT_MS = 5_000;
+
+/** Checks whether the server, and the connection to it, are fit for a queue. */
+export function checkServer(server: ServerFacts, isPooled: boolean): readonly Finding[] {
+  const found = [
+    readOnly(server),
+    connections(server),
+    notifications(server),
+    isPooled ? POOLED : undefined,
+    statementTimeout(server),
+    hiddenSessions(server),
+  ];
+  return found.filter((finding) => finding !== undefined);
+}
+
+const POOLED: Finding = {
+  level: "hint",
+  check: "pooler",
+  fact: "The way to this database leads through a pooler that shares sessions.",
+  remedy:
+    "Workers behind it find new jobs by polling, and are not listed here. With a direct connection they start new jobs at once.",
+};
+
+function readOnly({ isReadOnly }: ServerFacts): Finding | undefined {
+  if (!isReadOnly) return undefined;
+  return {
+    level: "error",
+    check: "read_only",
+    fact: "This server takes no writes, so nothing can be enqueued or run.",
+    remedy:
+      "If it is a standby, connect to the primary. Otherwise default_transaction_read_only is on for the server, this database or this role: switch it off there. Workers wait, and go on by themselves.",
+  };
+}
+
+function connections({ connections: used, maxConnections }: ServerFacts): Finding | undefined {
+  if (used < 0.9 * maxConnections) return undefined;
+  return {
+    level: "warning",
+    check: "connections",
+    fact: `${used} of ${maxConnections} connections are taken: workers that lose theirs may not come back.`,
+    remedy:
+      "Make the apps' pools smaller, or raise max_connections. A worker takes three beside its pool.",
+  };
+}
+
+function notifications({ notificationQueueUsage: usage }: ServerFacts): Finding | undefined {
+  if (usage < 0.5) return undefined;
+  return {
+    level: "warning",
+    check: "notifications",
+    fact: `The server's queue of notifications is ${Math.round(100 * usage)} % full: once it is full, whatever notifies fails, enqueues too.`,
+    remedy:
+      "A session that listens is in a transaction that does not end, of any database: end the oldest ones in pg_stat_activity.",
+  };
+}
+
+function statementTimeout({ statementTimeoutMs: limitMs }: ServerFacts): Finding | undefined {
+  if (limitMs === 0 || limitMs >= SHORT_TIMEOUT_MS) return undefined;
+  return {
+    level: "hint",
+    check: "statement_timeout",
+    fact: `Statements of this role end after ${limitMs} ms, those in commit and enqueueMany too.`,
+    remedy: "If the app uses this role: alter role … set statement_timeout = '30s';",
+  };
+}
+
+function hiddenSessions({ hiddenSessions: hidden }: ServerFacts): Finding | undefined {
+  if (hidden === 0) return undefined;
+  return {
+    level: "hint",
+    check: "privileges",
+    fact: `This role may not see ${hidden} sessions of other roles, so transactions that they hold open are not found.`,
+    remedy: "grant pg_read_all_stats to this role, or look with another one.",
+  };
+}
+
+/** A transaction or replication slot that keeps vacuum from removing dead rows. */
+export interface OpenTransaction {
+  /** What it is: a process, a prepared transaction or a replication slot. */
+  readonly kind: "process" | "prepared" | "slot";
+  readonly id: string;
+  /** The `application_name` of a process. */
+  readonly application: string | null;
+  /** Null for a slot, which does not tell. */
+  readonly since: Date | null;
+}
+
+/** What the server says about itself and about this session. */
+export interface ServerFacts {
+  readonly now: Date;
+  readonly version: string;
+  readonly database: string;
+  /** Whether it takes no writes: it is a standby, or set to read-only. */
+  readonly isReadOnly: boolean;
+  /** Whether autovacuum runs. */
+  readonly vacuums: boolean;
+  /** How long a statement may take by default, in milliseconds. 0 means any time. */
+  readonly statementTimeoutMs: number;
+  readonly connections: number;
+  readonly maxConnections: number;
+  /** How full its queue of notifications is, from 0 to 1. */
+  readonly notificationQueueUsage: number;
+  /** Sessions of this database whose work this role may not see. */
+  readonly hiddenSessions: number;
+  /** Transactions that have been open for ten minutes or more, the five oldest. */
+  readonly openTransactions: readonly OpenTransaction[];
+}
+
+/**
+ * A transaction holds vacuum back in its own database, and in all databases once it has written.
+ */
+const holders = `
+  select 'process' as kind, pid::text as id, application_name as application, xact_start as since
+  from pg_stat_activity
+  where (backend_xid is not null or backend_xmin is not null and datname = current_database())
+    -- Vacuum does not wait for another vacuum.
+    and xact_start < statement_timestamp() - interval '10 minutes' and backend_type <> 'autovacuum worker'
+  union all
+  select 'prepared', gid, null, prepared from pg_prepared_xacts
+  where prepared < statement_timestamp() - interval '10 minutes'
+  union all
+  select 'slot', slot_name::text, null, null from pg_replication_slots where age(xmin) > 1000000`;
+
+const setting = (name: string): string =>
+  // Not current_setting, which this transaction may have changed.
+  `(select reset_val from pg_settings where name = '${name}')`;
+
+const text = `
+  select to_json(facts)::text as facts from (
+    select date_part('epoch', statement_timestamp()) * 1000 as now, current_setting('server_version') as version,
+      current_database() as database,
+      pg_is_in_recovery() or ${setting("default_transaction_read_only")} = 'on' as is_read_only,
+      ${setting("autovacuum")} = 'on' and ${setting("track_counts")} = 'on' as vacuums,
+      ${setting("statement_timeout")}::int as statement_timeout_ms,
+      (select count(*) from pg_stat_activity where datname is not null and coalesce(backend_type, 'client backend') = 'client backend') as connections,
+      ${setting("max_connections")}::int as max_connections,
+      pg_notification_queue_usage() as notification_queue_usage,
+      (select count(*) from pg_stat_activity where datname = current_database() and query = '<insufficient privilege>') as hidden_sessions,
+      (select json_agg(holder) from (
+        select kind, id, application, date_part('epoch', since) * 1000 as since from (${holders}) as holder
+        order by holder.since limit 5
+      ) as holder) as open_transactions
+  ) as facts`;
+
+/** What `to_json(row)::text` makes of it. */
+interface FactsJson {
+  readonly now: number;
+  readonly version: string;
+  readonly database: string;
+  readonly is_read_only: boolean;
+  readonly vacuums: boolean;
+  readonly statement_timeout_ms: number;
+  readonly connections: number;
+  readonly max_connections: number;
+  readonly notification_queue_usage: number;
+  readonly hidden_sessions: number;
+  readonly open_transactions:
+    | readonly (Omit<OpenTransaction, "since"> & { readonly since: number | null })[]
+    | null;
+}
+
+const statement: Statement = {
+  name: "drizzle_queue_server_facts",
+  text: text.replaceAll(/--.*$/gm, "").replaceAll(/\s+/g, " ").trim(),
+  values: [],
+};
+
+/** Asks the server about itself. Reads no table of the app. */
+export async function serverFacts(executor: Executor): Promise<ServerFacts> {
+  const [row] = await executor.run(statement);
+  const json: FactsJson = JSON.parse(String(row?.["facts"]));
+  return {
+    now: instant(json.now),
+    version: json.version,
+    database: json.database,
+    isReadOnly: json.is_read_only,
+    vacuums: json.vacuums,
+    statementTimeoutMs: json.statement_timeout_ms,
+    connections: json.connections,
+    maxConnections: json.max_connections,
+    notificationQueueUsage: json.notification_queue_usage,
+    hiddenSessions: json.hidden_sessions,
+    openTransactions: (json.open_transactions ?? []).map(({ since, ...transaction }) => ({
+      ...transaction,
+      since: instantOrNull(since),
+    })),
+  };
+}

@@ -1,0 +1,110 @@
+import type { Executor, Statement } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { Missing, TableParts } from "../../row/installed.js";
+import { shellWord } from "../report/texts.js";
+import type { IndexFacts, TableFacts } from "./check-vacuum.js";
+import { type Examined, type Finding, listText } from "./finding.js";
+
+/**
+ * The columns that a claim, a renewal or a release changes. An index on one of them prevents HOT
+ * updates (ADR 0009).
+ */
+const CLAIMED_COLUMNS = [
+  "status",
+  "lease_until",
+  "lease_version",
+  "locked_by",
+  "attempts",
+  "expired_leases",
+  "started_at",
+];
+
+const MIGRATE = "run drizzle-kit generate and drizzle-kit migrate";
+
+/** Checks whether all tables and columns of this version exist. Every other check needs them. */
+export async function checkMigration(
+  { executor }: Examined,
+  missing: Missing,
+): Promise<readonly Finding[]> {
+  if (missing.tables.length === 0) return missing.parts.flatMap(missingColumns);
+  const isAllMissing = missing.parts.length === 0;
+  const elsewhere = (isAllMissing ? await findQueueTables(executor) : []).map(
+    ({ schema, prefix }) => `--schema ${shellWord(schema)} --prefix ${shellWord(prefix)}`,
+  );
+  const fact = `This database lacks ${listText(missing.tables)}.`;
+  const remedy =
+    elsewhere.length > 0
+      ? `It has tables of a queue elsewhere. Say ${elsewhere.join(", or ")}.`
+      : `See that this is the right database. Re-export "drizzle-queue/schema" from the app's schema, then ${MIGRATE}.`;
+  return [{ level: "error", check: "tables", fact, remedy }];
+}
+
+function missingColumns({ name, columns }: TableParts): readonly Finding[] {
+  if (columns.length === 0) return [];
+  const fact = `${name} is of an older version: it lacks ${listText(columns)}.`;
+  const remedy = `With this version of drizzle-queue installed, ${MIGRATE}.`;
+  return [{ level: "error", check: "tables", fact, remedy }];
+}
+
+/**
+ * Checks whether the indexes exist and are valid, and whether one was added that slows the queue
+ * down.
+ */
+export function checkIndexes(
+  missing: Missing,
+  found: readonly TableFacts[],
+  tables: TableNames,
+): readonly Finding[] {
+  return [
+    ...missing.parts.flatMap(missingIndexes),
+    ...found.flatMap(({ name, indexes }) => [
+      ...indexes.filter(({ isValid }) => !isValid).map((index) => invalid(index, tables)),
+      ...(name === `${tables.prefix}jobs`
+        ? indexes.flatMap((index) => onClaimedColumns(index, tables))
+        : []),
+    ]),
+  ];
+}
+
+function missingIndexes({ name, indexes }: TableParts): readonly Finding[] {
+  if (indexes.length === 0) return [];
+  const fact = `${name} lacks ${listText(indexes)}: keys may be taken twice, or workers read the whole table.`;
+  const remedy = `Run the statements that make them once more: they are in the app's migrations.`;
+  return [{ level: "error", check: "indexes", fact, remedy }];
+}
+
+const invalid = ({ name }: IndexFacts, tables: TableNames): Finding => ({
+  level: "error",
+  check: "indexes",
+  fact: `The index ${name} is not valid: it is being built, or building it was interrupted.`,
+  remedy: `If it is not being built: reindex index concurrently ${indexName(name, tables)};`,
+});
+
+function onClaimedColumns({ name, columns }: IndexFacts, tables: TableNames): readonly Finding[] {
+  const claimed = columns.filter((column) => CLAIMED_COLUMNS.includes(column));
+  if (claimed.length === 0) return [];
+  const fact = `The index ${name} reads ${listText(claimed)}, which each claim changes: so each claim writes to every index.`;
+  const remedy = `Do without it: drop index concurrently ${indexName(name, tables)};`;
+  return [{ level: "warning", check: "indexes", fact, remedy }];
+}
+
+/** The app may have named the index, so its quotes are escaped. The schema's name has none. */
+const indexName = (name: string, { schema }: TableNames): string =>
+  `"${schema}"."${name.replaceAll('"', '""')}"`;
+
+/** Every jobs table has the column `lease_version`, and hardly any other table does. */
+const statement: Statement = {
+  name: "drizzle_queue_find_queue_tables",
+  text: `select nspname::text as schema, left(relname, -4) as prefix
+    from pg_attribute join pg_class as relation on relation.oid = attrelid join pg_namespace as namespace on namespace.oid = relnamespace
+    where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p') order by 1, 2 limit 5`,
+  values: [],
+};
+
+/** Finds the queues' tables in this database, by schema and prefix. */
+async function findQueueTables(
+  executor: Executor,
+): Promise<readonly { readonly schema: string; readonly prefix: string }[]> {
+  const rows = await executor.run(statement);
+  return rows.map((row) => ({ schema: String(row["schema"]), prefix: String(row["prefix"]) }));
+}

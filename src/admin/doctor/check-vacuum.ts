@@ -1,0 +1,205 @@
+import type { Executor } from "../../db/executor.js";
+import { template, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { instantOrNull } from "../../row/read.js";
+import { STORAGE_SETTINGS } from "../../row/storage.js";
+import { lengthText } from "../report/texts.js";
+import type { OpenTransaction, ServerFacts } from "./check-server.js";
+import { type Finding, listText } from "./finding.js";
+
+/** The share of HOT updates is checked only after this many updates. */
+const MANY_UPDATES = 100_000;
+/**
+ * The expected share of HOT updates. A job that is kept has two updates: its claim should be HOT,
+ * its end cannot be.
+ */
+const HOT_SHARE = 0.4;
+/** Fewer dead rows are not reported: they cost little, and a vacuum may just have begun. */
+const MANY_DEAD = 100_000;
+
+/**
+ * Checks whether vacuum keeps up with the jobs table, and whether updates are as cheap as they can
+ * be.
+ */
+export function checkVacuum(
+  jobs: TableFacts,
+  server: ServerFacts,
+  tables: TableNames,
+): readonly Finding[] {
+  const found = [
+    vacuumOff(jobs, server, tables),
+    ...server.openTransactions.map((transaction) => openTransaction(transaction, server)),
+    deadRows(jobs, server, tables),
+    storageSettings(jobs) ?? hotUpdates(jobs, tables),
+  ];
+  return found.filter((finding) => finding !== undefined);
+}
+
+function vacuumOff(
+  jobs: TableFacts,
+  { vacuums }: ServerFacts,
+  tables: TableNames,
+): Finding | undefined {
+  const isOff = jobs.settings.some((setting) => /^autovacuum_enabled=(f|off|no|0)/.test(setting));
+  if (vacuums && !isOff) return undefined;
+  return {
+    level: "error",
+    check: "autovacuum",
+    fact: `Autovacuum is off for ${vacuums ? jobs.name : "the whole server"}: dead rows pile up until claims read nothing else.`,
+    remedy: vacuums
+      ? `alter table ${tables.jobs} reset (autovacuum_enabled);`
+      : "Set autovacuum and track_counts to on in the server's configuration.",
+  };
+}
+
+function openTransaction(
+  { kind, id, application, since }: OpenTransaction,
+  { now }: ServerFacts,
+): Finding {
+  const length = since === null ? "" : ` for ${lengthText(Number(now) - Number(since))}`;
+  const says = {
+    process: {
+      fact: `Process ${id}${application ? ` ("${application}")` : ""} has had a transaction open${length}`,
+      remedy: `If it hangs, end it: select pg_terminate_backend(${id});`,
+    },
+    prepared: {
+      fact: `The prepared transaction ${id} has been waiting for its end${length}`,
+      remedy: "commit prepared or rollback prepared it.",
+    },
+    slot: {
+      fact: `The replication slot ${id} holds on to old rows`,
+      remedy: "If its replica is gone: select pg_drop_replication_slot(…);",
+    },
+  }[kind];
+  const fact = `${says.fact}: until it ends, no dead row can be cleaned.`;
+  return { level: "warning", check: "open_transaction", fact, remedy: says.remedy };
+}
+
+function deadRows(
+  { name, deadRows: dead, liveRows, vacuumedAt }: TableFacts,
+  { now }: ServerFacts,
+  tables: TableNames,
+): Finding | undefined {
+  // By default a vacuum begins at 20 % dead rows. Twice that means that it does not keep up.
+  if (dead < MANY_DEAD || dead < 0.4 * liveRows) return undefined;
+  const last =
+    vacuumedAt === null ? "never" : `${lengthText(Number(now) - Number(vacuumedAt))} ago`;
+  return {
+    level: "warning",
+    check: "dead_rows",
+    fact: `${name} has ${dead.toLocaleString("en")} dead rows beside ${liveRows.toLocaleString("en")} live ones; it was last vacuumed ${last}.`,
+    remedy: `vacuum (verbose) ${tables.jobs}; tells what keeps it, such as an open transaction. The storage settings have it run more often: drizzle-queue sql.`,
+  };
+}
+
+/** Checks only whether the settings exist. If an operator has changed a value, it stays. */
+function storageSettings(jobs: TableFacts): Finding | undefined {
+  const wanted = STORAGE_SETTINGS.map((setting) => setting.replace(/ = .*/, ""));
+  const missing = wanted.filter((name) => !jobs.settings.some((set) => set.startsWith(`${name}=`)));
+  if (missing.length === 0) return undefined;
+  return {
+    level: "hint",
+    check: "storage_settings",
+    fact: `${jobs.name} lacks the storage settings ${listText(missing)}: a job costs the server 1.3 to 1.6 times as much.`,
+    remedy: "Put into a migration what this prints: drizzle-queue sql",
+  };
+}
+
+function hotUpdates(
+  { name, updates, hotUpdates: hot }: TableFacts,
+  tables: TableNames,
+): Finding | undefined {
+  if (updates < MANY_UPDATES || hot / updates >= HOT_SHARE) return undefined;
+  return {
+    level: "warning",
+    check: "hot_updates",
+    fact: `Only ${Math.round((100 * hot) / updates)} % of the updates of ${name} were HOT: the others wrote to every index.`,
+    remedy: `An open transaction or an index of the app may be the cause. If that is over: select pg_stat_reset_single_table_counters('${tables.jobs}'::regclass); and look again tomorrow.`,
+  };
+}
+
+/** An index, as PostgreSQL's catalog describes it. */
+export interface IndexFacts {
+  readonly name: string;
+  /** False while it is being built, and for ever if building it was interrupted. */
+  readonly isValid: boolean;
+  /**
+   * Every column that it uses: as a key, in an expression, in its predicate, or included beside the
+   * key.
+   */
+  readonly columns: readonly string[];
+}
+
+/** A table, as PostgreSQL's catalog and statistics describe it. */
+export interface TableFacts {
+  readonly name: string;
+  readonly indexes: readonly IndexFacts[];
+  /** Its storage parameters, as `name=value`. */
+  readonly settings: readonly string[];
+  /** Counted since the statistics began. */
+  readonly updates: number;
+  readonly hotUpdates: number;
+  readonly liveRows: number;
+  readonly deadRows: number;
+  /** The latest vacuum, by hand or automatic. Null if there was none since the statistics began. */
+  readonly vacuumedAt: Date | null;
+}
+
+const indexes = `
+  select json_agg(json_build_object('name', entry.relname, 'isValid', indisvalid and indisready, 'columns', (
+    select json_agg(attname) from pg_attribute
+    where attrelid = indrelid and (attnum = any(indkey) or attnum in (
+      -- The catalog records the columns of expressions and predicates as dependencies only.
+      select refobjsubid from pg_depend
+      where classid = 'pg_class'::regclass and objid = indexrelid and refclassid = 'pg_class'::regclass and refobjid = indrelid
+    ))
+  ))) from pg_index join pg_class as entry on entry.oid = indexrelid where indrelid = relation.oid`;
+
+const text = `
+  select to_json(facts)::text as facts from (
+    select relation.relname as name, reloptions as settings,
+      (${indexes}) as indexes,
+      n_tup_upd as updates, n_tup_hot_upd as hot_updates, n_live_tup as live_rows, n_dead_tup as dead_rows,
+      date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000 as vacuumed_at
+    from pg_class as relation left join pg_stat_all_tables as stats on stats.relid = relation.oid
+    where relation.relnamespace = (select oid from pg_namespace where nspname = $schema::text)
+      and relation.relname = any($names::text::text[]) and relkind in ('r', 'p')
+  ) as facts`;
+
+/** What `to_json(row)::text` makes of it. */
+interface FactsJson {
+  readonly name: string;
+  readonly settings: readonly string[] | null;
+  readonly indexes: readonly IndexFacts[] | null;
+  readonly updates: number | null;
+  readonly hot_updates: number | null;
+  readonly live_rows: number | null;
+  readonly dead_rows: number | null;
+  readonly vacuumed_at: number | null;
+}
+
+/**
+ * Reads what the catalog and the statistics say about tables in the queue's schema. A table that
+ * does not exist is left out. Reads no rows.
+ */
+export function tableFacts(
+  tables: TableNames,
+): (executor: Executor, names: readonly string[]) => Promise<readonly TableFacts[]> {
+  const prepared = template("table_facts", text, tables);
+  return async (executor, names) => {
+    const values = { schema: tables.schema, names: textList(names) };
+    return (await executor.run(prepared.bind(values))).map((row) => {
+      const json: FactsJson = JSON.parse(String(row["facts"]));
+      return {
+        name: json.name,
+        indexes: json.indexes ?? [],
+        settings: json.settings ?? [],
+        updates: json.updates ?? 0,
+        hotUpdates: json.hot_updates ?? 0,
+        liveRows: json.live_rows ?? 0,
+        deadRows: json.dead_rows ?? 0,
+        vacuumedAt: instantOrNull(json.vacuumed_at),
+      };
+    });
+  };
+}

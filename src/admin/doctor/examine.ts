@@ -1,0 +1,113 @@
+import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import { checkBacklogs } from "../../features/backlog/operate.js";
+import { checkOldRows } from "../../features/old-rows/operate.js";
+import { checkUserSchedules } from "../../features/user-schedules/operate.js";
+import { expectedTables, findMissing, grantsOf } from "../../row/installed.js";
+import type { Admin } from "../admin.js";
+import { checkWork } from "../report/stuck-work.js";
+import { shellWord } from "../report/texts.js";
+import { type FailureFacts, failureFacts } from "../sql/list-failures.js";
+import { checkAccess } from "./check-access.js";
+import { checkGrants, missingGrants } from "./check-grants.js";
+import { checkSequences } from "./check-sequences.js";
+import { checkServer, type ServerFacts, serverFacts } from "./check-server.js";
+import { checkIndexes, checkMigration } from "./check-tables.js";
+import { checkVacuum, tableFacts } from "./check-vacuum.js";
+import type { Check, Examined, Finding, FindingLevel } from "./finding.js";
+
+/** A finding needs this many failed jobs of one name in a day. Fewer may be chance. */
+const FEWEST_FAILED = 5;
+
+/** Checks whether half or more of the latest jobs of a name have failed. */
+async function checkFailures({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  return (await failureFacts(tables)(executor, FEWEST_FAILED))
+    .filter(({ failed, done }) => failed >= FEWEST_FAILED && failed >= done)
+    .map(failures);
+}
+
+function failures({ queue, name, failed, done, missing, error, alike }: FailureFacts): Finding {
+  const filter = `--name ${shellWord(name)} --queue ${shellWord(queue)}`;
+  const which = alike > 1 ? `The commonest error, ${alike} times` : "The latest error";
+  const why = error === null ? "" : ` ${which}: ${error}`;
+  // If done jobs are deleted at once, only failed jobs are left to count.
+  const isShareKnown = missing < failed + done;
+  const share = isShareKnown
+    ? `${failed} of the latest ${failed + done} jobs`
+    : `${failed} jobs of the last day, of an unknown number since done ones are not kept,`;
+  return {
+    level: isShareKnown ? "warning" : "hint",
+    check: "failures",
+    fact: `Failed: ${share} "${name}" in queue "${queue}".${why}`,
+    remedy: `See drizzle-queue jobs --status failed ${filter}. Once the cause is gone: drizzle-queue requeue --status failed ${filter}`,
+  };
+}
+
+/** What to examine. */
+export interface ExamineOptions {
+  readonly admin: Admin;
+  readonly tables: TableNames;
+  /** Whether a pooler shares the sessions of this server. */
+  readonly isPooled: boolean;
+}
+
+/** The findings, the worst first. */
+export interface Examination {
+  readonly server: ServerFacts;
+  readonly findings: readonly Finding[];
+}
+
+const CHECKS: readonly Check[] = [
+  checkBacklogs,
+  checkFailures,
+  checkUserSchedules,
+  checkSequences,
+  checkAccess,
+  checkOldRows,
+];
+
+const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];
+
+/**
+ * Looks for common faults of installations. Changes nothing.
+ *
+ * Its cost does not grow with the tables. It reads the catalog and the statistics, and a bounded
+ * number of rows.
+ */
+export async function examine(db: PgExecutor, options: ExamineOptions): Promise<Examination> {
+  const { admin, tables, isPooled } = options;
+  const executor = drizzleExecutor(db);
+  const queue = { db, executor, admin, tables };
+  const server = await serverFacts(executor);
+  const ofServer = checkServer(server, isPooled);
+  const missing = await findMissing(executor, tables, grantsOf(["examine the queue"]));
+  const unmigrated = await checkMigration(queue, missing);
+  if (unmigrated.length > 0) return { server, findings: inOrder([...unmigrated, ...ofServer]) };
+  const ofRoles = await checkGrants(queue);
+  const refused = missingGrants("error", missing, tables, ["examine the queue"]);
+  if (refused.length > 0)
+    return { server, findings: inOrder([...refused, ...ofRoles, ...ofServer]) };
+  const findings = [
+    ...checkWork({
+      now: server.now,
+      counts: await admin.countJobs(db),
+      workers: await admin.listWorkers(db),
+      schedules: await admin.listSchedules(db),
+      heldUpKeys: await admin.listHeldUpKeys(db),
+    }),
+    ...ofRoles,
+  ];
+  for (const check of CHECKS) findings.push(...(await check(queue)));
+  const names = expectedTables(tables).map(({ name }) => name);
+  const found = await tableFacts(tables)(executor, names);
+  const jobs = found.find(({ name }) => name === names[0]);
+  findings.push(
+    ...checkIndexes(missing, found, tables),
+    ...(jobs === undefined ? [] : checkVacuum(jobs, server, tables)),
+    ...ofServer,
+  );
+  return { server, findings: inOrder(findings) };
+}
+
+const inOrder = (findings: readonly Finding[]): readonly Finding[] =>
+  findings.toSorted((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level));

@@ -1,0 +1,323 @@
+import type { StoredChildren, StoredStep } from "../../features/steps/operate.js";
+import { UNREADABLE_FOR_MS } from "../../features/unreadable/sql.js";
+import type { WaitsFor } from "../../row/types.js";
+import { type JobCircumstances, MOST_AHEAD } from "../sql/job-circumstances.js";
+import { isNever, timeText } from "./texts.js";
+
+/**
+ * The reasons that decide whether a job runs:
+ *
+ * - `running`: a worker holds it, and runs it or has prefetched it.
+ * - `cancelling`: its worker is asked to end it.
+ * - `lost`: the worker that held it is gone.
+ * - `suspect`: two or more workers were lost while they held it, so it may be what kills them.
+ * - `blocked`: an earlier job of its ordering key comes first.
+ * - `key_held`: a failed job holds its ordering key.
+ * - `holds_key`: it has failed, and holds its ordering key.
+ * - `paused`: its queue is paused.
+ * - `scheduled`: its time has not come.
+ * - `waits`: one of its steps waits for a time, a message or other jobs.
+ * - `unserved`: no known worker serves it.
+ * - `unreadable`: workers could not read its payload, and it waits for a worker that can.
+ * - `limited`: the limit of its queue is reached, or that of its limit key.
+ * - `due`: it starts when a worker has a free slot.
+ * - `awaited`: a step of another job waits for it, or did.
+ * - `handled`, `gave_up`, `replaced`: it has ended, and `requeueMany` would give this answer.
+ * - `done`, `failed`, `cancelled`: it has ended.
+ */
+export type JobReasonCode =
+  | "running"
+  | "cancelling"
+  | "lost"
+  | "suspect"
+  | "blocked"
+  | "key_held"
+  | "holds_key"
+  | "paused"
+  | "scheduled"
+  | "waits"
+  | "unserved"
+  | "unreadable"
+  | "limited"
+  | "due"
+  | "awaited"
+  | "handled"
+  | "gave_up"
+  | "replaced"
+  | "done"
+  | "failed"
+  | "cancelled";
+
+/** One reason why a job runs, waits or has ended. */
+export interface JobReason {
+  readonly reason: JobReasonCode;
+  /** The reason in a sentence, with ids and times. */
+  readonly text: string;
+}
+
+/**
+ * Explains why a job runs, waits or has ended. Gives all reasons, the most important first.
+ *
+ * @param againstRequeue What speaks against a requeue of the job.
+ */
+export function explainJob(
+  circumstances: JobCircumstances,
+  againstRequeue: readonly JobReason[] = [],
+): readonly JobReason[] {
+  const { job, now } = circumstances;
+  if (job.finishedAt !== null)
+    return [
+      ended(circumstances, job.finishedAt, againstRequeue.length === 0),
+      ...againstRequeue,
+      ...holdsKey(circumstances),
+    ];
+  const isHeld = job.leaseUntil !== null && job.leaseUntil > now;
+  return [
+    ...(isHeld ? held(circumstances, job.leaseUntil) : notRunning(circumstances)),
+    ...awaited(circumstances),
+  ];
+}
+
+function notRunning(circumstances: JobCircumstances): readonly JobReason[] {
+  const waits = waitsOf(circumstances).map(
+    (step): JobReason => ({ reason: "waits", text: waitText(step, circumstances.now) }),
+  );
+  const reasons = [
+    lost(circumstances),
+    suspect(circumstances),
+    keyHeld(circumstances) ?? blocked(circumstances),
+    paused(circumstances),
+    ...(waits.length > 0 ? waits : [scheduled(circumstances)]),
+    unserved(circumstances),
+    unreadable(circumstances),
+    limited(circumstances),
+    limitedByKey(circumstances),
+  ];
+  const found = reasons.filter((reason) => reason !== undefined);
+  const isHindered = found.some(({ reason }) => reason !== "lost" && reason !== "suspect");
+  return isHindered ? found : [...found, due(circumstances)];
+}
+
+function awaited({ waits: { parent } }: JobCircumstances): readonly JobReason[] {
+  if (parent === null) return [];
+  const isOpen = parent.status === "queued" || parent.status === "running";
+  const name = `Job ${parent.id} ("${parent.name}")`;
+  if (isOpen && parent.isWaiting) return [{ reason: "awaited", text: `${name} waits for it.` }];
+  const state = isOpen ? "no longer waits for it" : `is ${parent.status} by now`;
+  return [{ reason: "awaited", text: `${name} has enqueued it, and ${state}.` }];
+}
+
+function ended(
+  { job, errorStep, now }: JobCircumstances,
+  finishedAt: Date,
+  invitesRequeue: boolean,
+): JobReason {
+  const at = timeText(finishedAt, now);
+  if (job.status === "done") return { reason: "done", text: `It was done at ${at}.` };
+  if (job.status === "cancelled")
+    return {
+      reason: "cancelled",
+      text: `It was cancelled at ${at}${invitesRequeue ? "; a requeue would run it" : ""}.`,
+    };
+  const why =
+    job.attempts >= job.maxAttempts
+      ? `attempt ${job.attempts} of ${job.maxAttempts} was the last`
+      : `attempt ${job.attempts} of ${job.maxAttempts} ended it for good`;
+  const where = errorStep === null ? "" : ` in step "${errorStep}"`;
+  return {
+    reason: "failed",
+    text: `It failed${where} at ${at}: ${why}.${invitesRequeue ? " A requeue runs it again, with all attempts." : ""}`,
+  };
+}
+
+function held({ job, now }: JobCircumstances, until: Date): readonly JobReason[] {
+  if (job.lockedBy === null)
+    return [
+      {
+        reason: "running",
+        text: "Its last worker was lost, and no attempt is left: another worker is about to fail it.",
+      },
+    ];
+  const text = `Worker ${job.lockedBy} holds it, and runs it or is about to. The lease ends at ${timeText(until, now)}, unless the worker renews it.`;
+  const running: JobReason = { reason: "running", text };
+  if (job.cancelRequestedAt === null) return [running];
+  const asked = timeText(job.cancelRequestedAt, now);
+  return [
+    running,
+    {
+      reason: "cancelling",
+      text: `Its end was asked for at ${asked}; its worker will learn of it with its next renewal.`,
+    },
+  ];
+}
+
+function lost({ job, now }: JobCircumstances): JobReason | undefined {
+  if (job.leaseUntil === null) return undefined;
+  const text = `Worker ${job.lockedBy} held it and is gone: the lease ran out at ${timeText(job.leaseUntil, now)}. The next worker that looks for lost jobs takes it over.`;
+  return { reason: "lost", text };
+}
+
+function suspect({ job }: JobCircumstances): JobReason | undefined {
+  if (job.expiredLeases < 2) return undefined;
+  const text = `Its leases ran out ${job.expiredLeases} times, so it may be what kills its workers. A worker starts another such job only once this one has ended or has run for two seconds.`;
+  return { reason: "suspect", text };
+}
+
+function holdsKey({ job, holderId }: JobCircumstances): readonly JobReason[] {
+  if (holderId !== job.id) return [];
+  const text =
+    "It holds its ordering key: no other job of the key starts until this one is requeued, cancelled or skipped.";
+  return [{ reason: "holds_key", text }];
+}
+
+function keyHeld({ holderId }: JobCircumstances): JobReason | undefined {
+  if (holderId === null) return undefined;
+  const text = `Job ${holderId} has failed and holds its ordering key. Requeue, cancel or skip that job.`;
+  return { reason: "key_held", text };
+}
+
+function blocked({ job, head }: JobCircumstances): JobReason | undefined {
+  if (!job.isBlocked) return undefined;
+  const text =
+    head === null
+      ? "No earlier job of its ordering key is left: a worker is about to unblock it."
+      : `It waits for job ${head.id} of its ordering key, which is ${head.status}.`;
+  return { reason: "blocked", text };
+}
+
+function paused({ job, pausedAt, now }: JobCircumstances): JobReason | undefined {
+  if (pausedAt === null) return undefined;
+  const text = `Its queue "${job.queue}" is paused since ${timeText(pausedAt, now)}.`;
+  return { reason: "paused", text };
+}
+
+function scheduled({ job, errorStep, now }: JobCircumstances): JobReason | undefined {
+  if (job.availableAt <= now) return undefined;
+  const { waitsFor, attempts, maxAttempts } = job;
+  const where = errorStep === null ? "" : `, after an error in step "${errorStep}"`;
+  const retry = `attempt ${attempts + 1} of ${maxAttempts}${where}`;
+  // A worker of 0.2.0 does not store what a job waits for.
+  const isRetry = attempts > 0 && (waitsFor ?? "retry") === "retry";
+  const what = isRetry ? retry : waitsFor === null ? "its time" : WAITS_FOR_TEXTS[waitsFor];
+  return { reason: "scheduled", text: `It waits for ${what}: ${timeText(job.availableAt, now)}.` };
+}
+
+function unserved({ job, isServed }: JobCircumstances): JobReason | undefined {
+  if (isServed) return undefined;
+  const text = `No worker that is alive serves "${job.name}" in queue "${job.queue}". (Drains, and workers behind a pooler, cannot be seen.)`;
+  return { reason: "unserved", text };
+}
+
+function unreadable({ job, unreadable: tried, now }: JobCircumstances): JobReason | undefined {
+  if (tried === null || job.status !== "queued") return undefined;
+  const since = timeText(tried.since, now);
+  const end = timeText(new Date(Number(tried.since) + UNREADABLE_FOR_MS), now);
+  const text = `Its payload does not fit the schema of the workers that have tried it (${tried.workers} since ${since}). It waits for one of another version, and fails after ${end}.`;
+  return { reason: "unreadable", text };
+}
+
+function limited({ job, limit, now }: JobCircumstances): JobReason | undefined {
+  if (limit === null || job.availableAt > now) return undefined;
+  const { running, maxRunning, maxStarts, perMs, nextStartAt } = limit;
+  const reached = `The limit of its queue "${job.queue}" is reached:`;
+  if (maxRunning !== null && running >= maxRunning)
+    return { reason: "limited", text: `${reached} ${running} of ${maxRunning} jobs run.` };
+  if (nextStartAt === null || nextStartAt <= now) return undefined;
+  const text = `${reached} ${maxStarts} starts in ${perMs} ms. The next one may be at ${timeText(nextStartAt, now)}.`;
+  return { reason: "limited", text };
+}
+
+/** So many of the jobs are named that have the places of a key. */
+const NAMED = 5;
+
+function limitedByKey({ job, key, now }: JobCircumstances): JobReason | undefined {
+  if (key === null || job.availableAt > now) return undefined;
+  const { running, maxRunning } = key;
+  if (maxRunning === null) {
+    const text = `It has a limit key, and no worker has known a limit for the keys of queue "${job.queue}" yet: start one whose createQueue() has it.`;
+    return { reason: "unserved", text };
+  }
+  if (running.length < maxRunning) return undefined;
+  const more = running.length > NAMED ? ", …" : "";
+  const text = `It waits for a place of its limit key "${key.key}": ${running.length} of ${maxRunning} jobs run (${running.slice(0, NAMED).join(", ")}${more}).`;
+  return { reason: "limited", text };
+}
+
+function due({ job, key, now, ...circumstances }: JobCircumstances): JobReason {
+  const { ahead } = key ?? circumstances;
+  const whose = key === null ? "queue" : "limit key";
+  const others =
+    ahead === 0
+      ? `it is the next of its ${whose}`
+      : `due jobs of its ${whose} before it: ${ahead.toLocaleString("en")}${ahead >= MOST_AHEAD ? " or more" : ""}`;
+  return {
+    reason: "due",
+    text: `It is due since ${timeText(job.availableAt, now)}, and starts when a worker has a free slot; ${others}.`,
+  };
+}
+
+/** What a job waits for, as it follows "waits for". */
+export const WAITS_FOR_TEXTS: Readonly<Record<WaitsFor, string>> = {
+  retry: "a retry",
+  snooze: "the end of a snooze",
+  sleep: "the end of a sleep",
+  message: "a message",
+  children: "its children",
+};
+
+/**
+ * The steps that a job waits for. Empty if its next run comes anyway: it is due, or is about to try
+ * again after an error.
+ */
+function waitsOf({ job, waits, now }: JobCircumstances): readonly StoredStep[] {
+  const due = waits.steps.flatMap(({ dueAt }) => (dueAt === null ? [] : [Number(dueAt)]));
+  const isWaiting =
+    due.length === 0
+      ? isNever(job.availableAt)
+      : job.availableAt > now && Number(job.availableAt) === Math.min(...due);
+  return isWaiting ? waits.steps : [];
+}
+
+/** Says what a step waits for. */
+function waitText(step: StoredStep, now: Date): string {
+  const { kind, name, dueAt, message, key, children, error, attempts = 0 } = step;
+  const until = dueAt === null ? "" : timeText(dueAt, now);
+  if (error !== undefined)
+    return `It waits for try ${attempts + 1} of step "${name}" at ${until}. The last one threw ${stepErrorText(error)}`;
+  if (kind === "sleep") return `It sleeps in step "${name}" until ${until}.`;
+  const atMost = until && `, until ${until} at the latest`;
+  if (children !== null) return `It waits for ${childrenText(children)}${atMost}.`;
+  return `It waits for message "${message}" with key "${key}"${atMost}.`;
+}
+
+/** Says in a few words how a step has ended, or that it waits. */
+export function stepStateText(step: StoredStep): string {
+  if (step.endedAt !== null) return endText(step);
+  if (step.attempts !== undefined) return `waits for try ${step.attempts + 1}`;
+  return step.kind === "sleep" ? "sleeps" : "waits";
+}
+
+function endText({ kind, hasFailed, hasLost, isUnreached, error, attempts }: StoredStep): string {
+  if (hasLost === true) return "lost a race";
+  if (isUnreached === true) return "no longer reached";
+  if (attempts !== undefined) return attempts === 1 ? "failed" : `failed ${attempts} times`;
+  if (error !== undefined) return "threw, caught";
+  if (!hasFailed) return "done";
+  return kind === "message" ? "timed out" : "not all done";
+}
+
+/** The error of a step, in one line. */
+export const stepErrorText = ({ name, code, message }: NonNullable<StoredStep["error"]>): string =>
+  `${code ?? name}: ${message.split("\n", 1)[0]}`;
+
+/** "job 17 ("charge")", or "2 of 200 jobs "page": 17 and 18". */
+function childrenText({ name, count, open, first }: StoredChildren): string {
+  const ids = first.flatMap(({ id, status }) =>
+    status === "queued" || status === "running" ? [id] : [],
+  );
+  if (count === 1 && ids.length === 1) return `job ${ids[0]} ("${name}")`;
+  if (ids.length === 0) return `jobs "${name}", which have ended: a worker is about to wake it`;
+  const named = ids.slice(0, NAMED).join(", ");
+  const more = Math.max(open, ids.length) > NAMED ? " and others" : "";
+  return `${Math.max(open, ids.length).toLocaleString("en")} of ${count.toLocaleString("en")} jobs "${name}": ${named}${more}`;
+}

@@ -1,0 +1,322 @@
+import type { Executor, Value } from "../../db/executor.js";
+import { integerList, type Template, template, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { wakeFor } from "../../enqueue/new-job.js";
+import { outdatedParts } from "../../features/debounce/sql.js";
+import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
+import { firstOf, keepsOutNewHeads } from "../../features/ordering/sql.js";
+import {
+  hasRestarted,
+  messagesSince,
+  startValue,
+  withTaken,
+} from "../../features/steps/messages-sql.js";
+import { mayRead } from "../../row/installed.js";
+import { hasEnded, hasEndedBadly, isDue, isOpen } from "../../row/states.js";
+import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";
+import { lockedItems } from "../sql/change-jobs.js";
+
+/**
+ * The answer to a requeue. Only with the first one the job is changed:
+ *
+ * - `requeued`: the job is queued again.
+ * - `open`: the job is queued or running anyway.
+ * - `done`: the job was done, and is not repeated.
+ * - `handled`: its parent went on without it, is done, was cancelled or is deleted. A run could be a
+ *   second effect, such as a charge after the invoice that took its place.
+ * - `gave_up`: its function took further steps after a failure and then gave up, as a saga does. Or
+ *   it was cancelled, and has had its `whenCancelled` job. It would go on as if the steps that were
+ *   undone still held.
+ * - `replaced`: its parent began anew, and enqueues another job in its place.
+ * - `keys_taken`: it cannot begin anew, since it may have undone children that are done under an
+ *   idempotency key. These would not run again.
+ * - `no_such_step`: the job has no step of the name in `from`.
+ * - `outdated`: the job is debounced, and there is or was a later job of its ordering key. Its data
+ *   may be old.
+ * - `unknown`: the job is debounced, and no table tells whether there was a later job of its key,
+ *   such as with `retention: { done: 0 }`.
+ * - `busy`: another transaction has locked a row that the requeue needs, or the parent that waits
+ *   for the job is running. Or its steps are to be forgotten, and its `whenCancelled` job is not
+ *   enqueued yet.
+ * - `missing`: there is no such job.
+ */
+export type RequeueAnswer =
+  | "requeued"
+  | "open"
+  | "done"
+  | "handled"
+  | "gave_up"
+  | "replaced"
+  | "keys_taken"
+  | "no_such_step"
+  | "outdated"
+  | "unknown"
+  | "busy"
+  | "missing";
+
+/**
+ * What a requeue does to a job:
+ *
+ * - `resume`: queues it again, with its steps.
+ * - `anew`: queues it again, without its steps. The new ones get other keys. They hear no earlier message, unless the
+ *   function has restarted: then they hear all that earlier rounds have not taken.
+ * - `rewind`: queues it again, with the steps that the plan does not forget. The new ones get other keys.
+ * - `replace`: cancels it for good, and takes its idempotency key. A new step would find it by that, and fail again.
+ * - `keep`: takes it from its parent, whose new step finds it by its idempotency key.
+ * - `repeat`: nothing. It is done, and a new step enqueues it again.
+ * - `wake`: makes it due.
+ * - `check`: nothing, but the plan holds only if the job has not changed.
+ */
+export type JobAction =
+  | "resume"
+  | "anew"
+  | "rewind"
+  | "replace"
+  | "keep"
+  | "repeat"
+  | "wake"
+  | "check";
+
+/**
+ * What a requeue does to a wait:
+ *
+ * - `begin`: it begins again, with the same length of time.
+ * - `reopen`: it waits again for a child that is requeued without its parent, so pruning keeps the child.
+ * - `forget`: it is deleted, so the step runs again.
+ */
+export type WaitAction = "begin" | "reopen" | "forget";
+
+/** A job that a plan concerns. */
+export interface PlannedJob {
+  readonly id: number;
+  /** The version of its row that was read. */
+  readonly version: string;
+  readonly action: JobAction;
+  /** The step that its end is to wake from now on. */
+  readonly parentStepId: number | null;
+}
+
+/** All that the requeue of one job changes. It is written whole, or not at all. */
+export interface RequeuePlan {
+  readonly id: number;
+  readonly jobs: readonly PlannedJob[];
+  readonly waits: ReadonlyMap<number, WaitAction>;
+  /** Jobs above it. If one of them is debounced and outdated, the job is outdated too. */
+  readonly dataFrom: readonly number[];
+}
+
+/** The actions that queue a job again. */
+const RUN_AGAIN = "'resume', 'anew', 'rewind'";
+
+/** The jobs of the plans, and those of them that are locked and `unchanged`. */
+const planned = `
+  planned as materialized (
+    select * from jsonb_to_recordset($jobs::text::jsonb)
+      as planned(root bigint, id bigint, version text, action text, parent_id bigint)
+    where (root in (select job_id from item where job_id is not null)) is true
+  ),
+  unchanged as materialized (
+    select job.* from (select distinct id, version from planned) as wanted cross join lateral (
+      select id, queue, ordering_key, sequence_number, holds_key from {jobs}
+      where id = wanted.id and xmin::text = wanted.version
+      for no key update skip locked
+    ) as job
+  )`;
+
+/**
+ * A requeued job takes its old place among the jobs of its ordering key. So a later job that has become the head
+ * meanwhile is blocked again, unless it has started.
+ *
+ * `out_of_place` has the jobs for which that is not possible now. A locked head that is due is about to start anyway.
+ */
+const places = `
+  ordered as materialized (
+    select * from unchanged
+    where ordering_key is not null and (id in (select id from planned where action in (${RUN_AGAIN}))) is true
+  ),
+  overtaking as materialized (
+    select ordered.id, head.id as head_id, head.is_due, (
+      select id from {jobs} where id = head.id and ${isOpen()} and started_at is null limit 1
+      for no key update skip locked
+    ) is not null as is_locked
+    from ordered cross join lateral (
+      ${firstOf("ordered.queue", "ordered.ordering_key", 0, `id, sequence_number, started_at, ${isDue()} as is_due`)}
+    ) as head
+    where head.started_at is null and coalesce(
+      (ordered.sequence_number, ordered.id) < (head.sequence_number, head.id), ordered.id < head.id
+    )
+  ),
+  out_of_place as materialized (
+    select id from overtaking where not is_locked and not is_due
+    union all
+    select id from ordered where case when holds_key then not ${keepsOutNewHeads("queue", "ordering_key")} end
+  )`;
+
+/** The plans that are `possible`, and what they want of each job. */
+const chosen = `
+  possible as materialized (
+    select root from planned
+    except select root from planned where id not in (select id from unchanged)
+      or id in (select id from out_of_place)
+    except select root from sources where id in (select id from refused)
+      or id in (select id from debounced where not is_held)
+  ),
+  chosen as materialized (
+    select id, action, parent_id from planned where (root in (select root from possible)) is true
+  ),
+  parent_of as materialized (
+    select jsonb_object_agg(id, parent_id) as by_id from chosen where action in (${RUN_AGAIN}, 'keep')
+  )`;
+
+const idsOf = (actions: string): string => `select id from chosen where action in (${actions})`;
+
+const newParent = "((select by_id from parent_of) ->> job.id::text)::bigint";
+
+const jobChanges = `
+  requeued as (
+    update {jobs} as job
+    set ${TO_REQUEUED}, parent_id = ${newParent}
+    where id = any(array(${idsOf(RUN_AGAIN)}))
+    returning queue, name
+  ),
+  replaced as (
+    update {jobs} as job set ${TO_CANCELLED}, replaced_at = statement_timestamp(), idempotency_key = null
+    where id = any(array(${idsOf("'replace'")}))
+    returning queue, name, ordering_key
+  ),
+  overtaken as materialized (
+    select head_id as id from overtaking where is_locked and (id in (${idsOf(RUN_AGAIN)})) is true
+  ),
+  -- One update for all that stay open, since a statement changes a row only once.
+  moved as (
+    update {jobs} as job
+    set ${block("id in (select id from overtaken)")},
+      ${dueAt("statement_timestamp()", "null", `id in (${idsOf("'wake'")})`)},
+      parent_id = case when id in (${idsOf("'keep'")}) then ${newParent} else parent_id end
+    where ${isOpen()} and id = any(array(
+      select id from overtaken union ${idsOf("'wake', 'keep'")} except ${idsOf("'replace'")}
+    ))
+    returning queue, name
+  )`;
+
+const stepChanges = `
+  wait as materialized (
+    select id, action from jsonb_to_recordset($waits::text::jsonb) as wait(root bigint, id bigint, action text)
+    where (root in (select root from possible)) is true
+  ),
+  forgetting as materialized (
+    select distinct id, action = 'rewind' as is_rewound, ${hasRestarted("chosen.id")} as has_restarted
+    from chosen where action in ('anew', 'rewind')
+  ),
+  forgotten as materialized (
+    select id from wait where action = 'forget'
+    union
+    select step.id from forgetting cross join lateral (
+      select id from {steps} where job_id = forgetting.id and (kind = 'start' or not is_rewound) offset 0
+    ) as step
+  ),
+  deleted as (
+    delete from {steps} where id = any(array(select id from forgotten))
+  ),
+  begun as (
+    -- The value stays: it tells what succeeded, should the row of such a job be pruned.
+    update {steps} set ended_at = null, position = null, has_failed = false,
+      started_at = statement_timestamp(), due_at = statement_timestamp() + (due_at - started_at)
+    where id = any(array(select id from wait where action = 'begin' except select id from forgotten))
+  ),
+  reopened as (
+    -- Its start and its failure stay: they tell which other failures the job has handled.
+    update {steps} set ended_at = null, position = null
+    where id = any(array(
+      select id from wait where action = 'reopen'
+      except select id from wait where action = 'begin' except select id from forgotten
+    ))
+  ),
+  started as (
+    insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
+    -- The name differs from that of an earlier start, whose row may not be deleted yet.
+    select id, (select created_at from {jobs} where id = forgetting.id limit 1), 'start', statement_timestamp()::text,
+      -- A job that goes back to a step hears the messages that it would have heard, except those that it has taken.
+      -- A function that has restarted may have unread messages. So it keeps what its earlier rounds have noted.
+      case when is_rewound or has_restarted then ${messagesSince("forgetting.id")} else statement_timestamp() end, statement_timestamp(),
+      case when is_rewound then ${withTaken("forgetting.id", "select id from forgotten")}
+        when has_restarted then ${startValue("forgetting.id")} end
+    from forgetting
+  )`;
+
+const changedLines = `
+  select queue, name, count(*) as jobs from (
+    select * from requeued union all select * from moved
+    union all select queue, name from replaced where ordering_key is not null
+  ) as changed group by queue, name`;
+
+const text = (readsJournal: boolean): string => `
+  with ${lockedItems(`${hasEnded()} and ${hasEndedBadly()}`)},
+  ${outdatedParts(readsJournal)},
+  sources as materialized (
+    select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint)
+  ),
+  ${planned}, ${places}, ${chosen}, ${jobChanges}, ${stepChanges}
+  select id::text as id, case
+    when id in (select root from possible) then 'requeued'
+    when id in (select root from sources where id in (select id from refused where answer = 'outdated')) then 'outdated'
+    when id in (select root from sources where id in (select id from refused)) then 'unknown'
+    else 'busy'
+  end as answer, ${wakeFor(changedLines)} as woken, ${tellOfCancels("select distinct name from replaced")} as told
+  from item`;
+
+/**
+ * Writes the plans of a requeue, and wakes idle workers. Waits for no lock: a plan is left out if one of its jobs is
+ * locked, or has changed since it was read.
+ *
+ * It does not raise the lease version. A worker that got no answer writes its outcome again, and
+ * with another version it would think that it had lost the job.
+ *
+ * @param debounced The names of debounced jobs, as far as they are known.
+ * @returns A function that answers by the ids of the plans. It gives no answers if the caller's transaction is over.
+ */
+export function requeueJobs(
+  tables: TableNames,
+  debounced: readonly string[],
+): (
+  executor: Executor,
+  plans: readonly RequeuePlan[],
+  transaction: string | null,
+) => Promise<ReadonlyMap<number, RequeueAnswer>> {
+  const withoutJournal = template("requeue_jobs", text(false), tables);
+  const withJournal = template("requeue_jobs_by_journal", text(true), tables);
+  return async (executor, plans, transaction) => {
+    if (plans.length === 0) return new Map();
+    const write = async (prepared: Template, some: readonly RequeuePlan[]) => {
+      const values = { ...valuesOf(some), debounced: textList(debounced), transaction };
+      const rows = await executor.run(prepared.bind(values));
+      const roots = new Set(some.map(({ id }) => id));
+      return rows
+        .map((row) => [Number(row["id"]), row["answer"] as RequeueAnswer] as const)
+        .filter(([id]) => roots.has(id));
+    };
+    // The first statement does not name the journal: a role that may requeue need not have a grant on it.
+    const answers = new Map(await write(withoutJournal, plans));
+    const unknown = plans.filter(({ id }) => answers.get(id) === "unknown");
+    if (unknown.length === 0 || !(await mayRead(executor, tables, "journal"))) return answers;
+    return new Map([...answers, ...(await write(withJournal, unknown))]);
+  };
+}
+
+function valuesOf(plans: readonly RequeuePlan[]): Record<string, Value> {
+  const sources = plans.flatMap(({ id: root, dataFrom }) =>
+    [root, ...dataFrom].map((id) => ({ root, id })),
+  );
+  const jobs = plans.flatMap(({ id: root, jobs: ofPlan }) =>
+    ofPlan.map(({ parentStepId, ...job }) => ({ root, ...job, parent_id: parentStepId })),
+  );
+  const waits = plans.flatMap(({ id: root, waits: ofPlan }) =>
+    [...ofPlan].map(([id, action]) => ({ root, id, action })),
+  );
+  return {
+    ids: integerList([...new Set(sources.map(({ id }) => id))]),
+    sources: JSON.stringify(sources),
+    jobs: JSON.stringify(jobs),
+    waits: JSON.stringify(waits),
+  };
+}

@@ -1,0 +1,174 @@
+import type { Executor } from "../../db/executor.js";
+import { template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { PAUSED } from "../../engine/claim/request.js";
+import { IS_ALIVE } from "../../enqueue/new-job.js";
+import { type KeyState, keyState } from "../../features/limits/operate.js";
+import { startsOf } from "../../features/limits/sql.js";
+import { firstOf, holderOf } from "../../features/ordering/sql.js";
+import {
+  listSteps,
+  NO_STEPS,
+  type StepsRequest,
+  type StoredSteps,
+} from "../../features/steps/operate.js";
+import { isUnreadable, unreadableBy, unreadableSince } from "../../features/unreadable/sql.js";
+import {
+  HAS_STEPS,
+  instant,
+  instantOrNull,
+  readStoredJob,
+  type StoredJob,
+  storedJobColumns,
+} from "../../row/read.js";
+import {
+  hasLiveLease,
+  hasNoLease,
+  isBlocked,
+  isHolder,
+  isReady,
+  shownDueAt,
+} from "../../row/states.js";
+import type { JobState } from "../../row/types.js";
+
+/** A job, and everything that decides whether it runs, as of one moment. */
+export interface JobCircumstances {
+  readonly job: StoredJob;
+  /** The step that threw its last error. Null if none did. */
+  readonly errorStep: string | null;
+  /** That moment on the database's clock. */
+  readonly now: Date;
+  /** When its queue was paused. Null if it is not paused. */
+  readonly pausedAt: Date | null;
+  /**
+   * Whether a worker is alive that serves the job's name and queue. In a paused queue, the name is
+   * enough.
+   */
+  readonly isServed: boolean;
+  /** The job that a blocked job waits for. Null if that has just ended. */
+  readonly head: { readonly id: number; readonly status: JobState } | null;
+  /** The failed job that holds its ordering key, which may be the job itself. Null if there is none. */
+  readonly holderId: number | null;
+  /** How far the limit of its queue was used at the last claim. Null if the queue has no limit. */
+  readonly limit: LimitState | null;
+  /** How it stands among the jobs of its limit key. Null if it has none. */
+  readonly key: KeyState | null;
+  /** How many workers could not read its payload, and since when. Null if none is known. */
+  readonly unreadable: { readonly since: Date; readonly workers: number } | null;
+  /** How many due jobs of its queue without a limit key come before it. {@link MOST_AHEAD} means that many or more. */
+  readonly ahead: number;
+  /** The steps that it waits for, and the job whose step waits for it. */
+  readonly waits: StoredSteps;
+}
+
+/** How far the limit of a queue is used. */
+export interface LimitState {
+  readonly running: number;
+  /** How many jobs may run at once. Null for any number. */
+  readonly maxRunning: number | null;
+  /** How many jobs may start in any `perMs`. Null for any number. */
+  readonly maxStarts: number | null;
+  readonly perMs: number | null;
+  /** When the next job may start. Null if it may start now. */
+  readonly nextStartAt: Date | null;
+}
+
+/** At most this many earlier jobs are counted. */
+export const MOST_AHEAD = 10_000;
+
+const text = `
+  select to_json(found)::text as job from (
+    select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step,
+      date_part('epoch', statement_timestamp()) * 1000 as now,
+      (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
+      exists (
+        select from {workers} where ${IS_ALIVE} and job.name = any(names)
+          -- A worker removes paused queues from its row.
+          and (job.queue = any(queues) or job.queue in (${PAUSED}))
+      ) as is_served,
+      (select json_build_object('id', head.id, 'status', head.status)
+        from (${firstOf("job.queue", "job.ordering_key", 0, "id, status")}) as head
+        where ${isBlocked("job.")}) as head,
+      case when ${isHolder()} then id
+        when ordering_key is not null then (${holderOf("job.queue", "job.ordering_key")}) end as holder_id,
+      (select json_build_object(
+          'maxRunning', max_running, 'maxStarts', max_starts, 'perMs', per_ms,
+          'running', (
+            select count(*) from {jobs} as started
+            where started.id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
+              and ${hasLiveLease("started.")}
+          ),
+          'nextStartAt', (
+            select counts_from / 1000 + per_ms from (${startsOf("limited")}) as start
+            order by counts_from desc offset max_starts - 1 limit 1
+          )
+        ) from {limits} as limited where limited.queue = job.queue) as within,
+      case when ${isUnreadable} then json_build_object(
+        'since', date_part('epoch', ${unreadableSince}) * 1000, 'workers', ${unreadableBy}
+      ) end as unreadable,
+      (select count(*) from (
+        select from generate_series(0, job.priority) as level(priority) cross join lateral (
+          -- Of its own priority only those before it, of the others all that are due.
+          select least(statement_timestamp(), case when level.priority = job.priority then ${shownDueAt("job.")} end) as at,
+            case when level.priority = job.priority then job.id else 9223372036854775807 end as id
+        ) as place cross join lateral (
+          select from {jobs}
+          where queue = job.queue and priority = level.priority and ${isReady()}
+            and (available_at, id) < (place.at, place.id) and ${hasNoLease()} and fair_key is null
+          order by available_at, id limit ${MOST_AHEAD}
+        ) as earlier limit ${MOST_AHEAD}
+      ) as earlier) as ahead,
+      ${HAS_STEPS} as has_steps, fair_key is not null as has_fair_key
+    from {jobs} as job where id = $id::bigint
+  ) as found`;
+
+/** The answer as JSON, beside the columns of the job. */
+interface CircumstancesJson {
+  readonly error_step: string | null;
+  readonly now: number;
+  readonly paused_at: number | string | null;
+  readonly is_served: boolean;
+  readonly head: { readonly id: number; readonly status: JobState } | null;
+  readonly holder_id: number | null;
+  readonly within:
+    | (Omit<LimitState, "nextStartAt"> & { readonly nextStartAt: number | null })
+    | null;
+  readonly unreadable: { readonly since: number; readonly workers: number } | null;
+  readonly ahead: number;
+  readonly has_steps: boolean;
+  readonly has_fair_key: boolean;
+}
+
+const ONLY_WAITS: StepsRequest = { onlyOpen: true, maxValueBytes: 0 };
+
+/** Reads a job with everything that decides whether it runs. Locks nothing. */
+export function jobCircumstances(
+  tables: TableNames,
+): (executor: Executor, id: number) => Promise<JobCircumstances | undefined> {
+  const prepared = template("job_circumstances", withoutJit(text, "job"), tables);
+  const steps = listSteps(tables);
+  const stateOfKey = keyState(tables);
+  return async (executor, id) => {
+    const [row] = await executor.run(prepared.bind({ id }));
+    if (row === undefined) return undefined;
+    const json: CircumstancesJson = JSON.parse(String(row["job"]));
+    return {
+      job: readStoredJob(row),
+      errorStep: json.error_step,
+      now: instant(json.now),
+      pausedAt: instantOrNull(json.paused_at),
+      isServed: json.is_served,
+      head: json.head,
+      holderId: json.holder_id,
+      limit: json.within && { ...json.within, nextStartAt: instantOrNull(json.within.nextStartAt) },
+      key: json.has_fair_key ? await stateOfKey(executor, id) : null,
+      unreadable: json.unreadable && {
+        ...json.unreadable,
+        since: instant(json.unreadable.since),
+      },
+      ahead: json.ahead,
+      waits: json.has_steps ? await steps(executor, id, ONLY_WAITS) : NO_STEPS,
+    };
+  };
+}

@@ -1,0 +1,160 @@
+import type { QueueEvent } from "./events.js";
+import type { Instrumentation } from "./instrumentation.js";
+import { checkFunction } from "./options.js";
+import { monotonicMs } from "./time.js";
+
+/** A logger that takes the text first, such as `console`. */
+export interface ConsoleLogger {
+  debug(message: string, fields: object): void;
+  info(message: string, fields: object): void;
+  warn(message: string, fields: object): void;
+  error(message: string, fields: object): void;
+}
+
+/** A logger that takes the fields first, such as pino; it is known by its `bindings`. */
+export interface PinoLogger {
+  bindings(): object;
+  debug(fields: object, message: string): void;
+  info(fields: object, message: string): void;
+  warn(fields: object, message: string): void;
+  error(fields: object, message: string): void;
+}
+
+type Level = "debug" | "info" | "warn" | "error";
+
+/** The log level of each event. An event that calls for action is a warning or an error. */
+const LEVELS: Readonly<Record<QueueEvent["type"], Level>> = {
+  "job.enqueued": "debug",
+  "backlog.full": "warn",
+  "job.claimed": "debug",
+  "job.started": "debug",
+  "job.done": "info",
+  "job.snoozed": "info",
+  "job.waits": "info",
+  "job.restarted": "info",
+  "step.done": "debug",
+  "step.errored": "info",
+  "step.repeated": "warn",
+  "step.not_repeated": "warn",
+  "step.error_class_unlisted": "warn",
+  "step.ignored": "warn",
+  "job.released": "info",
+  "job.cut_off": "warn",
+  "job.unreadable": "warn",
+  "job.cancelled": "info",
+  "job.failed": "error",
+  "attempt.errored": "warn",
+  "option.errored": "warn",
+  "lease.expired": "warn",
+  "lease.lost": "warn",
+  "leases.renewed": "debug",
+  "handler.stuck": "error",
+  "handler.errored_after_commit": "error",
+  "defer.errored": "error",
+  "statement.errored": "warn",
+  "connection.lost": "warn",
+  "connection.restored": "info",
+  "pooler.found": "warn",
+  "row_security.found": "warn",
+  "server.read_only": "warn",
+  "server.writable": "info",
+  "event_loop.blocked": "warn",
+  "jobs.pruned": "info",
+  "journal.pruned": "info",
+  "processed_keys.pruned": "info",
+  "queue.paused": "info",
+  "queue.resumed": "info",
+  "scheduler.started": "info",
+  "scheduler.stopped": "info",
+  "schedule.enqueued": "info",
+  "schedule.skipped": "warn",
+  "schedule.errored": "error",
+  "storage.set": "info",
+  "worker.started": "info",
+  "worker.repeated": "warn",
+  "worker.stopped": "info",
+  "worker.resting": "info",
+  "worker.awake": "info",
+};
+
+/**
+ * Writes every event to a logger such as `console` or pino.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when the logger lacks `debug`, `info`, `warn` or `error`.
+ * @example
+ * createWorker({ queue, db, handlers, instrumentation: logEvents(console) });
+ */
+export function logEvents(logger: ConsoleLogger | PinoLogger): Instrumentation {
+  const given = logger as Partial<ConsoleLogger> | null | undefined;
+  for (const level of ["debug", "info", "warn", "error"] as const)
+    checkFunction(`logEvents(): ${level} of the logger`, given?.[level]);
+  return {
+    event({ type, ...fields }) {
+      const level = LEVELS[type];
+      if ("bindings" in logger) logger[level]({ event: type, ...fields }, type);
+      else logger[level](type, fields);
+    },
+  };
+}
+
+/** A problem that goes on is written again after this time, in milliseconds. */
+const QUIET_MS = 60_000;
+/** At most this many different problems are written in that time. */
+const MOST_PROBLEMS = 20;
+
+/**
+ * Writes warnings and errors to the console, the same problem once a minute.
+ *
+ * Without a limit, an unreachable database would fill the log. The number of warnings that were
+ * left out is written with the next warning a minute later.
+ */
+export function createConsoleWarnings(): Instrumentation {
+  const written = new Set<string>();
+  let leftOut = 0;
+  let untilMs = 0;
+
+  const beginAnew = (nowMs: number): void => {
+    if (leftOut > 0) write("warn", `${leftOut} more warnings were left out`);
+    written.clear();
+    leftOut = 0;
+    untilMs = nowMs + QUIET_MS;
+  };
+
+  return {
+    event(event) {
+      const level = LEVELS[event.type];
+      if (level !== "warn" && level !== "error") return;
+      const nowMs = monotonicMs();
+      if (nowMs >= untilMs) beginAnew(nowMs);
+      const problem = problemOf(event);
+      if (written.has(problem) || written.size >= MOST_PROBLEMS) {
+        leftOut += 1;
+        return;
+      }
+      written.add(problem);
+      const { type, ...fields } = event;
+      write(level, type, fields);
+    },
+  };
+}
+
+/**
+ * The listener of a worker or scheduler if neither it nor its queue has an instrumentation. All of
+ * a process share it, and its limits.
+ */
+export const consoleWarnings: Instrumentation = createConsoleWarnings();
+
+/**
+ * The same error is the same problem, whichever connection or statement reports it. Problems of two
+ * job names are always two.
+ */
+function problemOf(event: QueueEvent): string {
+  const error = "error" in event ? event.error : undefined;
+  const jobName = "jobName" in event ? event.jobName : undefined;
+  return JSON.stringify([jobName, error?.code, error?.message ?? event.type]);
+}
+
+function write(level: "warn" | "error", text: string, ...fields: object[]): void {
+  // oxlint-disable-next-line no-console -- The app has named no listener.
+  console[level](`drizzle-queue: ${text}`, ...fields);
+}

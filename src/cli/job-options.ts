@@ -1,0 +1,108 @@
+import { type ByIdempotencyKey, type ByOrderingKey, byOrderingKey } from "../admin/arguments.js";
+import { findByKey, type KeyState } from "../admin/sql/find-by-key.js";
+import { drizzleExecutor } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
+import type { JobState } from "../row/types.js";
+import { UsageError } from "./arguments.js";
+import type { CommandOptions, OptionValues } from "./command.js";
+import type { OpenQueue } from "./connect.js";
+
+/** The options that select jobs, the same for all commands. */
+export const filterOptions = (states: readonly JobState[]) =>
+  ({
+    status: { type: "string", value: "state", about: `only those that are ${anyOf(states)}` },
+    name: { type: "string", value: "name", about: "only those of this name" },
+    queue: { type: "string", value: "queue", about: "only those of this queue" },
+  }) as const satisfies CommandOptions;
+
+/** The option that selects failed jobs by their error. */
+export const errorOption = {
+  error: {
+    type: "string",
+    value: "error",
+    about: 'only failed ones with this error, as "failures" names it',
+  },
+} as const satisfies CommandOptions;
+
+/**
+ * Reads the state that is asked for. An error asks for failed jobs.
+ *
+ * @throws {UsageError} When it is not one of `states`.
+ */
+export function stateOf(
+  { status, error }: OptionValues<ReturnType<typeof filterOptions> & typeof errorOption>,
+  states: readonly JobState[],
+): JobState | undefined {
+  if (status === undefined) return error === undefined ? undefined : "failed";
+  const meant = status.trim().toLowerCase().replace("canceled", "cancelled");
+  const state = states.find((each) => each === meant);
+  if (state !== undefined) return state;
+  throw new UsageError(`--status must be ${anyOf(states)}, got "${status}".`);
+}
+
+const anyOf = (states: readonly JobState[]): string =>
+  states.join(", ").replace(/, (\w+)$/, " or $1");
+
+/** The options that select jobs by a key. */
+export const keyOptions = {
+  key: { type: "string", value: "key", about: "the job with this idempotency key; needs --name" },
+  "ordering-key": {
+    type: "string",
+    value: "key",
+    about: "the jobs of this ordering key; needs --queue",
+  },
+} as const satisfies CommandOptions;
+
+type Filter = keyof typeof keyOptions | "name" | "queue" | "status" | "error";
+type Given = { readonly [K in Filter]?: string | undefined };
+
+/**
+ * Reads `--key`. Undefined if it is not given.
+ *
+ * @throws {UsageError} When `--name` is missing, or there is another filter.
+ */
+export function idempotencyKeyOf(
+  given: Given,
+): (ByIdempotencyKey & { readonly idempotencyKey: string }) | undefined {
+  const { key, name, queue, status, error } = given;
+  if (key === undefined) return undefined;
+  if (name === undefined || (queue ?? status ?? error ?? given["ordering-key"]) !== undefined)
+    throw new UsageError("--key needs --name, and takes no other filter: --name report --key 42");
+  return { name, idempotencyKey: key };
+}
+
+/**
+ * Reads `--key` or `--ordering-key`. Undefined if neither is given.
+ *
+ * @throws {UsageError} When what the key belongs to is missing, or another filter does not go with it.
+ */
+export function keyOf(
+  given: Given,
+  status: JobState | undefined,
+): ByIdempotencyKey | ByOrderingKey | undefined {
+  const { "ordering-key": orderingKey, key, name, queue, error } = given;
+  if (key !== undefined || orderingKey === undefined) return idempotencyKeyOf(given);
+  if (queue === undefined || (name ?? error) !== undefined)
+    throw new UsageError(
+      "--ordering-key needs --queue, and takes no other filter than --status: --queue default --ordering-key 42",
+    );
+  return { queue, orderingKey, status };
+}
+
+/**
+ * Finds the ids of a key's jobs.
+ *
+ * @param usual The states of an ordering key's jobs that are meant if it names none.
+ */
+export async function idsOfKey(
+  { admin, db, tables }: Pick<OpenQueue, "admin" | "db"> & { readonly tables: TableNames },
+  key: ByIdempotencyKey | ByOrderingKey,
+  usual: readonly KeyState[],
+): Promise<readonly number[]> {
+  if ("idempotencyKey" in key) {
+    const job = await admin.findJob(db, key);
+    return job === undefined ? [] : [job.id];
+  }
+  const request = byOrderingKey("findJobs()", key, usual);
+  return (await findByKey(tables).ids(drizzleExecutor(db), request, false)).ids;
+}

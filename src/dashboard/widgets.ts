@@ -1,0 +1,71 @@
+import type { StoredJob } from "../admin/index.js";
+import { distanceText, utcText, type Word } from "../admin/report/texts.js";
+import { progressText } from "../features/progress/sql.js";
+import type { JobState, Progress } from "../row/types.js";
+import { html, type Markup, type Part } from "./html.js";
+import type { PageRequest, Paths } from "./request.js";
+
+/** Lays out a word of a report. */
+export function wordMarkup({ paths, now }: PageRequest, word: Word): Part {
+  if (typeof word === "string") return word;
+  switch (word.kind) {
+    case "name":
+      return html`<b>${word.text}</b>`;
+    case "code":
+      return html`<code>${word.text}</code>`;
+    case "time":
+      return fullMoment(word.at, now);
+    case "progress":
+      return progressBar(word.progress);
+    case "job": {
+      const { id, name, status } = word;
+      return html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>${status && html` <span class="badge ${status}">${status}</span>`}`;
+    }
+    case "jobs":
+      return html`<a href="${paths.toJobs(word.filter)}">${word.text}</a>`;
+    case "schedules":
+      return html`<a href="${paths.to({ page: "schedules" })}">${word.text}</a>`;
+  }
+}
+
+/**
+ * A button that sends its form with an action of `act`. `label` describes it for screen readers.
+ */
+export const button = (action: string, text: string, label?: string): Markup =>
+  html`<button name="action" value="${action}"${label !== undefined && html` aria-label="${label}"`}>${text}</button>`;
+
+/** Writes how long ago or ahead a time is. The time itself is shown on hover. */
+export const moment = (at: Date, now: Date): Markup =>
+  html`<time datetime="${at.toISOString()}" title="${utcText(at)}">${distanceText(at, now)}</time>`;
+
+/** Writes the time, and how long ago or ahead it is. */
+export const fullMoment = (at: Date, now: Date): Markup =>
+  html`<time datetime="${at.toISOString()}">${utcText(at)}</time> <small>${distanceText(at, now)}</small>`;
+
+/** Shows what a handler has reported: as a bar if there is an end to it, and in words. */
+const progressBar = (progress: Progress | null): Markup | null =>
+  progress &&
+  html`${progress.of && html`<progress max="${progress.of}" value="${progress.done ?? 0}"></progress> `}${progressText(progress)}`;
+
+/** A link to a job with its name and id, and below it how far it is, and the latest error. */
+export const jobLink = (
+  paths: Paths,
+  { id, name, status, lastError, progress }: StoredJob,
+): Markup =>
+  html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>
+${(status === "running" || (status === "queued" && progress !== null)) && html`<small>${progressBar(progress)}</small>`}
+${lastError !== null && html`<span class="error">${lastError}</span>`}`;
+
+/** The actions for jobs of each state: the action of `act`, and the text of its button. */
+export const STATE_ACTIONS: Readonly<
+  Record<JobState, readonly (readonly [action: string, text: string])[]>
+> = {
+  queued: [
+    ["run-now", "Run now"],
+    ["cancel", "Cancel"],
+  ],
+  running: [["cancel", "Cancel"]],
+  done: [],
+  failed: [["requeue", "Requeue"]],
+  cancelled: [["requeue", "Requeue"]],
+};

@@ -1,0 +1,66 @@
+import { QueueError } from "../../errors.js";
+import type { Row } from "../executor.js";
+import type { Driver } from "./driver.js";
+import { isPgPool, nodePostgresDriver } from "./node-postgres.js";
+import { isPGlite, pgliteDriver } from "./pglite.js";
+import { isPostgresJs, postgresJsDriver } from "./postgres-js.js";
+
+/**
+ * Picks the driver for a Drizzle database.
+ *
+ * @throws {QueueError} `UNSUPPORTED_DRIVER` when workers cannot run on the database's driver.
+ */
+export function driverOf(who: string, db: object): Driver {
+  const client = (db as { readonly $client?: unknown }).$client;
+  if (isPostgresJs(client)) return postgresJsDriver(client);
+  if (isPGlite(client)) return pgliteDriver(client);
+  if (isPgPool(client)) return nodePostgresDriver(client);
+  throw new QueueError(
+    "UNSUPPORTED_DRIVER",
+    `${who}: db must be a Drizzle database on a node-postgres Pool, a postgres.js instance or PGlite; this one is on ${describe(client)}.`,
+  );
+}
+
+/** Picks the driver of a scheduler. It needs no session of its own, so it also runs on Bun's SQL. */
+export function schedulerDriverOf(who: string, db: object): Driver {
+  const client = (db as { readonly $client?: unknown }).$client;
+  return isBunSql(client) ? bunSqlDriver(client) : driverOf(who, db);
+}
+
+function describe(client: unknown): string {
+  if (isBunSql(client))
+    return `Bun's SQL, on which jobs cannot run. Install pg, and make this db with drizzle() of "drizzle-orm/node-postgres". The rest of the app can keep Bun's SQL`;
+  if (client === undefined || client === null) return "nothing: was its connection string empty?";
+  const name = (client as { readonly constructor?: { readonly name?: string } }).constructor?.name;
+  if (name === "Client") return "a single Client: give drizzle() a Pool";
+  return name === "Function"
+    ? "an HTTP driver, which has no sessions"
+    : `a ${name ?? "client"} that it does not know`;
+}
+
+/** The parts of an instance of Bun's `SQL` that are used. */
+export interface BunSql {
+  unsafe(text: string, values?: readonly unknown[]): Promise<readonly Row[]>;
+}
+
+/** Tells whether this is an instance of Bun's `SQL`. It has the methods of postgres.js, and other options. */
+function isBunSql(client: unknown): client is BunSql {
+  return typeof client === "function" && "options" in client && "sslMode" in Object(client.options);
+}
+
+/** Sends statements over the app's own pool. That is enough for a scheduler, and not for a worker. */
+function bunSqlDriver(sql: BunSql): Driver {
+  return {
+    kind: "bun-sql",
+    hasOwnConnections: false,
+    connect: async () => ({
+      query: async ({ text, values }) => sql.unsafe(text, values),
+      async script(text) {
+        await sql.unsafe(text);
+      },
+      listen: () => Promise.reject(new TypeError("A scheduler does not listen.")),
+      async end() {},
+      destroy() {},
+    }),
+  };
+}

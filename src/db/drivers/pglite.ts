@@ -1,0 +1,48 @@
+import type { Row } from "../executor.js";
+import type { Driver } from "./driver.js";
+
+/** The parts of a PGlite instance that are used. */
+export interface PGliteLike {
+  query(text: string, values: unknown[]): Promise<{ readonly rows: readonly Row[] }>;
+  exec(sql: string): Promise<unknown>;
+  listen(channel: string, onNotification: (payload: string) => void): Promise<() => Promise<void>>;
+}
+
+/** Tells whether this is a PGlite instance. */
+export function isPGlite(client: unknown): client is PGliteLike {
+  const candidate = client as Partial<PGliteLike> | null | undefined;
+  return typeof candidate?.exec === "function" && typeof candidate.listen === "function";
+}
+
+/** Uses the app's own PGlite instance. It has a single session, so no setting is changed. */
+export function pgliteDriver(database: PGliteLike): Driver {
+  return {
+    kind: "pglite",
+    hasOwnConnections: false,
+    async connect() {
+      let unlisten: (() => Promise<void>) | undefined;
+      return {
+        async query({ text, values }) {
+          const { rows } = await database.query(text, [...values]);
+          // PGlite answers without a turn of the event loop. If the next claim is always due by
+          // then, no timer of the process would ever fire.
+          await new Promise((resolve) => void setImmediate(resolve));
+          return rows;
+        },
+        async script(sql) {
+          await database.exec(sql);
+        },
+        async listen(channel, onNotification) {
+          await unlisten?.();
+          unlisten = await database.listen(channel, onNotification);
+        },
+        async end() {
+          await unlisten?.();
+        },
+        destroy() {
+          unlisten?.().catch(() => undefined);
+        },
+      };
+    },
+  };
+}

@@ -1,0 +1,282 @@
+import { after, DeadlineError, pause, timing } from "../../base/time.js";
+import {
+  drizzleExecutor,
+  type PgDatabase,
+  type PgTransaction,
+  type Row,
+  type Statement,
+} from "../executor.js";
+import { isMissingPlan } from "../sql-errors.js";
+import { plainText, type Sql } from "../statement.js";
+import type { Driver } from "./driver.js";
+import { type Client, firstRow, type LentClient, lendClient, type Wire } from "./lent-client.js";
+
+/** The connection of a transaction. */
+export interface TransactionLink {
+  /** The first row that came back when the transaction was opened. */
+  readonly opened: Row;
+  /**
+   * Whether the connection was lost or given up. Then nothing of the transaction can be committed.
+   */
+  isLost(): boolean;
+  /**
+   * Gives the connection up: the transaction rejects with `reason`. Undefined if there is no
+   * network that can fail.
+   */
+  readonly giveUp: ((reason: Error) => void) | undefined;
+  /**
+   * Has SQL travel with COMMIT, before it. If it errors, nothing is committed.
+   * Undefined if the driver cannot do that.
+   */
+  readonly closeWith: ((...statements: readonly Sql[]) => void) | undefined;
+  readonly runBoth: RunBoth;
+}
+
+/**
+ * Runs two statements in this order, and gives the rows of each. Where the driver can do that, the
+ * second does not wait for the answer to the first, whose values must be numbers.
+ */
+export type RunBoth = (
+  first: Statement,
+  second: Statement,
+) => Promise<readonly [readonly Row[], readonly Row[]]>;
+
+/**
+ * Runs work in a READ COMMITTED transaction of the app's database.
+ *
+ * @param opening Gives the statements that are sent first, when there is a connection.
+ */
+export type Transact = (
+  db: PgDatabase,
+  opening: () => readonly Sql[],
+  work: (tx: PgTransaction, link: TransactionLink) => Promise<void>,
+) => Promise<void>;
+
+const READ_COMMITTED = { isolationLevel: "read committed" };
+const SET_READ_COMMITTED = "set transaction isolation level read committed";
+
+/** Picks the way to run transactions on a driver. */
+export function transactOf(driver: Driver): Transact {
+  if (driver.kind === "postgres.js") return transactOnPostgresJs(pipelined);
+  if (driver.kind === "bun-sql") return transactOnPostgresJs(inTurn);
+  return driver.kind === "pglite" ? transactOnPGlite : transactOnNodePostgres;
+}
+
+/** Sends statements by themselves, each or as one text. */
+async function open(tx: PgTransaction, statements: readonly Sql[]): Promise<Row> {
+  const answers: unknown[] = [];
+  for (const text of statements.map(plainText))
+    answers.push(
+      await drizzleExecutor(tx, false).run({ name: "drizzle_queue_begin", text, values: [] }),
+    );
+  return firstRow(answers) ?? {};
+}
+
+/** Sends the second statement when the first is answered. */
+export const inTurn =
+  (tx: PgTransaction): RunBoth =>
+  async (first, second) => [
+    await drizzleExecutor(tx).run(first),
+    await drizzleExecutor(tx).run(second),
+  ];
+
+/** postgres.js sends at once what it is given, unless a statement with values is ahead of it. */
+const pipelined =
+  (tx: PgTransaction): RunBoth =>
+  (first, second) =>
+    Promise.all([
+      drizzleExecutor(tx).run({ ...first, text: plainText(first), values: [] }),
+      drizzleExecutor(tx).run(second),
+    ]);
+
+const throughLent =
+  (tx: PgTransaction, lent: LentClient): RunBoth =>
+  async (first, second) => {
+    const rowsOfFirst = lent.sendAhead(first, second.text);
+    const rows = await drizzleExecutor(tx).run(second);
+    return [rowsOfFirst(), rows];
+  };
+
+const noAnswer = (): DeadlineError =>
+  new DeadlineError(`No answer after ${timing.answerMs} ms: begin.`);
+
+const transactOnPGlite: Transact = async (db, opening, work) => {
+  const link = { isLost: () => false, giveUp: undefined, closeWith: undefined };
+  await db.transaction(
+    async (tx) => work(tx, { ...link, runBoth: inTurn(tx), opened: await open(tx, opening()) }),
+    READ_COMMITTED,
+  );
+};
+
+/**
+ * Creates a promise that can be rejected from outside, to end the wait for an answer that may never
+ * come.
+ */
+function createSurrender() {
+  let reason: Error | undefined;
+  let reject = (_reason: Error): void => {};
+  const surrendered = new Promise<never>((_, rejectIt) => {
+    reject = rejectIt;
+  });
+  // Mostly this promise is never awaited, and its rejection would end the process.
+  surrendered.catch(() => undefined);
+  return {
+    surrendered,
+    reason: () => reason,
+    giveUp(given: Error): void {
+      reason ??= given;
+      reject(given);
+    },
+  };
+}
+
+/** The parts of a client of the app's pool that are used. */
+interface PooledClient extends Client {
+  readonly connection?: Wire & { readonly stream?: { destroy(reason: Error): void } };
+}
+
+/**
+ * The pools whose COMMIT was seen to come by the client that was lent. Only there may the guard of a
+ * commit travel with it: elsewhere it might never be sent.
+ */
+const closing = new WeakSet<object>();
+
+/**
+ * Runs a transaction on node-postgres.
+ *
+ * When it is given up, its connection is destroyed. That makes the waiting statement reject, and
+ * gives the place in the app's pool free.
+ */
+const transactOnNodePostgres: Transact = async (db, opening, work) => {
+  const { surrendered, reason, giveUp: surrender } = createSurrender();
+  const pool = (db as { readonly $client?: unknown }).$client as object;
+  let client: PooledClient | undefined;
+  let lent: LentClient | undefined;
+  let isOpening = false;
+  let callOff = (): void => {};
+  const giveUp = (error: Error): void => {
+    surrender(error);
+    client?.connection?.stream?.destroy(error);
+  };
+  const run = async (tx: PgTransaction): Promise<void> => {
+    isOpening = lent?.opened() !== undefined;
+    const opened = (await lent?.opened()) ?? (await open(tx, opening()));
+    isOpening = false;
+    callOff();
+    const closeWith = closing.has(pool) ? lent?.closeWith : undefined;
+    const runBoth = lent?.opened() === undefined ? inTurn(tx) : throughLent(tx, lent);
+    await work(tx, { opened, isLost: () => reason() !== undefined, giveUp, closeWith, runBoth });
+    const given = reason();
+    if (given !== undefined) throw given;
+  };
+  const onConnected = (taken: PooledClient): object => {
+    client = taken;
+    lent = lendClient(taken, opening);
+    // The wait for a free connection does not count: the app's pool limits it.
+    callOff = after(timing.answerMs, () => giveUp(noAnswer()));
+    return lent.client;
+  };
+  try {
+    await Promise.race([
+      takingFrom(pool, onConnected, () => db.transaction(run, READ_COMMITTED)),
+      surrendered,
+    ]);
+    if (lent?.hasClosed() === true) closing.add(pool);
+    return;
+  } catch (error) {
+    if (!isOpening || !isMissingPlan(error)) throw error;
+  } finally {
+    callOff();
+    // The pool may by now have lent the client to another transaction.
+    client = undefined;
+  }
+  // The app has reset this session, which keeps no plans from now on. No work was done yet.
+  await transactOnNodePostgres(db, opening, work);
+};
+
+/**
+ * Starts a transaction, and replaces the client of the pool that it takes.
+ *
+ * Drizzle does not tell which one it is. But it asks the pool for a client before `transaction`
+ * returns. So the pool's `connect` is replaced for that moment, in which no other code can run.
+ */
+function takingFrom<T>(
+  pool: object,
+  onConnected: (client: PooledClient) => object,
+  start: () => Promise<T>,
+): Promise<T> {
+  const { connect } = pool as { connect?: (...given: unknown[]) => unknown };
+  if (typeof connect !== "function") return start();
+  const isOwn = Object.hasOwn(pool, "connect");
+  const listened = (...given: unknown[]): unknown => {
+    const connecting = connect.apply(pool, given);
+    return connecting instanceof Promise ? connecting.then(onConnected) : connecting;
+  };
+  Object.assign(pool, { connect: listened });
+  try {
+    return start();
+  } finally {
+    if (isOwn) Object.assign(pool, { connect });
+    else Reflect.deleteProperty(pool, "connect");
+  }
+}
+
+/** How long after a connection's last error the driver may report its end, in milliseconds. */
+const LOSS_MS = 1_000;
+
+/**
+ * Runs a transaction on postgres.js. If its connection is lost, its callback never ends.
+ *
+ * postgres.js (3.4) rejects such a transaction by itself. If the callback ended as well,
+ * postgres.js would still send `commit` or `rollback`. Over the lost connection, that throws where
+ * nobody can catch it. Over the connection that replaces it, that may end another transaction.
+ */
+const transactOnPostgresJs =
+  (runBothIn: (tx: PgTransaction) => RunBoth): Transact =>
+  async (db, opening, work) => {
+    const { surrendered, giveUp } = createSurrender();
+    let isOver = false;
+    let callOff = (): void => {};
+    let tell = (): void => {};
+    const over = new Promise<void>((resolve) => {
+      tell = resolve;
+    });
+    const run = async (tx: PgTransaction): Promise<void> => {
+      try {
+        callOff = after(timing.answerMs, () => giveUp(noAnswer()));
+        // Set here and not by Drizzle's option, whose error this try block would not catch.
+        const texts = [SET_READ_COMMITTED, ...opening().map(plainText)];
+        const opened = await open(tx, [texts.join("; ")]);
+        callOff();
+        const runBoth = runBothIn(tx);
+        await work(tx, { opened, isLost: () => isOver, giveUp, closeWith: undefined, runBoth });
+      } catch (error) {
+        if (isConnectionLoss(error)) await Promise.race([over, pause(LOSS_MS)]);
+        if (!isOver) throw error;
+      }
+      if (isOver) await new Promise<never>(() => {});
+    };
+    try {
+      await Promise.race([db.transaction(run), surrendered]);
+    } finally {
+      callOff();
+      isOver = true;
+      tell();
+    }
+  };
+
+const MAX_CAUSES = 5;
+
+/**
+ * Tells whether the error may come from the loss of a connection: from the server, the driver or
+ * the network.
+ */
+function isConnectionLoss(error: unknown, depth = 0): boolean {
+  // A chain of causes may be a ring.
+  if (typeof error !== "object" || error === null || depth > MAX_CAUSES) return false;
+  const { code, severity, cause } = error as Readonly<Record<string, unknown>>;
+  if (severity === "FATAL" || severity === "PANIC") return true;
+  if (typeof code === "string" && /^(CONNECTION_|ECONNRESET|EPIPE|ETIMEDOUT)/.test(code))
+    return true;
+  return isConnectionLoss(cause, depth + 1);
+}

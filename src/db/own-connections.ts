@@ -1,0 +1,96 @@
+import { captureContext, type InContext } from "../base/async-context.js";
+import type { ConnectionRole, QueueEvent } from "../base/events.js";
+import { timing } from "../base/time.js";
+import { isQueueError } from "../errors.js";
+import { type Connection, createConnection } from "./connection.js";
+import type { Driver } from "./drivers/driver.js";
+import { readOnlyReason } from "./read-only.js";
+import { createSessionCheck } from "./session-check.js";
+import { sqlState } from "./sql-errors.js";
+import { explained } from "./statement-error.js";
+import { createWriteAccess, readOnlyReasonNow, type WriteAccess } from "./write-access.js";
+
+/** The worker's own connections, the same number whatever its concurrency (ADR 0012). */
+export interface OwnConnections {
+  /** Claims jobs and settles them. */
+  readonly main: Connection;
+  /** Renews leases. A renewal must never wait behind another statement. */
+  readonly renewal: Connection;
+  /** Listens for new jobs, and runs statements that must not hold up the claims. */
+  readonly listen: Connection;
+  readonly access: WriteAccess;
+}
+
+const REMEDY =
+  "The worker finds new jobs by polling. Give it a direct connection and they start at once, or keep it so and set throughPooler: true.";
+
+/** Creates the connections. Each connects at its first statement. */
+export function createOwnConnections(options: {
+  readonly driver: Driver;
+  /** Whether a pooler shares their sessions. If undefined, the worker finds out. */
+  readonly throughPooler: boolean | undefined;
+  readonly shortestLeaseMs: number;
+  /** Called when the server takes writes again. */
+  readonly onWritable: () => void;
+  /** Whether connections may be lost, since nobody uses them for now. @default never */
+  readonly isResting?: (() => boolean) | undefined;
+  /**
+   * The async context of their statements, also of those that a handler sends: a socket stays in the context that
+   * has opened it. @default that of this call
+   */
+  readonly inContext?: InContext | undefined;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+}): OwnConnections {
+  const { driver, throughPooler, isResting, emit, inContext = captureContext() } = options;
+  const sessions =
+    throughPooler === true
+      ? undefined
+      : createSessionCheck({
+          driver,
+          isVouchedFor: throughPooler === false,
+          onShared: () => emit?.({ type: "pooler.found", remedy: REMEDY }),
+        });
+  const create = (
+    role: Exclude<ConnectionRole, "app">,
+    peer: () => Connection,
+    deadlineMs = timing.answerMs,
+  ): Connection => {
+    const own = { role, driver, deadlineMs, sessions, peer, access, isResting, emit };
+    const connection = createConnection(own);
+    return {
+      ...connection,
+      async run(statement) {
+        try {
+          return await inContext(() => connection.run(statement));
+        } catch (error) {
+          throw explained(error, statement);
+        }
+      },
+    };
+  };
+  const access: WriteAccess = createWriteAccess({
+    // Behind a pooler nobody listens, and a worker has one connection less.
+    ask: () => readOnlyReason(throughPooler === true ? main : listen, !driver.hasOwnConnections),
+    askAnew: () => readOnlyReasonNow(driver),
+    onWritable() {
+      // Sessions that began while the server was read-only may stay read-only.
+      for (const connection of [main, listen, renewal]) connection.renew();
+      options.onWritable();
+    },
+    emit,
+  });
+  const main: Connection = create("main", () => listen);
+  const listen: Connection = create("listen", () => main);
+  // A renewal that is answered after the lease has run out would be useless.
+  const renewalMs = Math.min(timing.answerMs, options.shortestLeaseMs / 2);
+  const renewal = create("renewal", () => main, renewalMs);
+  return { main, listen, renewal, access: { ...access, ask: () => inContext(access.ask) } };
+}
+
+/**
+ * Tells whether trying again is useless: the tables are missing, or the server refuses the role or
+ * the database.
+ */
+export function isFatal(error: unknown): boolean {
+  return isQueueError(error) || /^(28|3D|42501)/.test(sqlState(error) ?? "");
+}

@@ -1,0 +1,176 @@
+import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
+import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
+import { GRANTS, type Grant, grantRemedy, type Use } from "./grants.js";
+import { sqlState } from "./sql-errors.js";
+
+/** The parts of a driver's error that are used. */
+interface ServerError extends Error {
+  /** The function or trigger that raised the error, if any. */
+  readonly where?: string;
+  /** The function of the server that raised the error. */
+  readonly routine?: string;
+}
+
+/** Follows the server's words when it refuses the app's role one of the queue's tables. */
+export const ROLE_REMEDY =
+  ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the least it needs: see docs/row-level-security.md of drizzle-queue.";
+
+/**
+ * Turns the error of a statement into one that a logger can print: without the payload and the SQL
+ * text.
+ *
+ * The driver's error stays the `cause`, or is itself returned if Drizzle has not wrapped it. Its
+ * other properties, which may hold values of the row, can still be read, but loggers do not list
+ * them any more.
+ *
+ * @returns {@link QueueError} `TABLES_MISSING` if the queue's tables do not exist, `SEQUENCE_BEHIND` if
+ * a new row got an id that is taken, otherwise an error of the same class as before. If a grant is
+ * missing, its message ends with the GRANT to run.
+ */
+export function explained(error: unknown, statement: SentStatement): unknown {
+  // An error of ours says what to do already, and callers tell it by its code.
+  if (!(error instanceof Error) || isQueueError(error)) return error;
+  const met = (error.cause ?? error) as ServerError;
+  const { where } = met;
+  const code = (errorCode(met) ?? "") as string;
+  printLess(met, code);
+  // If the error comes from a trigger, the missing table is one of the app's.
+  if (!where && /^(42P01|42703|3F000)$/.test(code))
+    // Write the table's name as SQL does: "public"."queue_jobs".
+    return tablesMissing(met.message.replace(/"(\w+)\./, '"$1"."'), met);
+  if (!where && code === "23505" && OF_SEQUENCE.test(met.message)) return sequenceBehind(met);
+  if (!where && code === "42501") addRemedies(met, statement, met !== error);
+  if (met === error) return error;
+  // The message of an app's function may hold values of the row.
+  const reason = where ? code : met.message || code;
+  return new DrizzleQueryError(`${statement.name}: ${reason}`, ["not shown"], met);
+}
+
+const remedied = new WeakSet<Error>();
+
+/** Adds the remedies to the driver's message, since that is the one that a job stores and an event carries. */
+function addRemedies(refusal: ServerError, statement: SentStatement, isOfApp: boolean): void {
+  if (remedied.has(refusal)) return;
+  remedied.add(refusal);
+  // No grant helps against a policy of row-level security.
+  const isPolicy = refusal.routine === "ExecWithCheckOptions";
+  const privileges = isPolicy ? [] : privilegesFor(statement, refusal.message);
+  // A worker's own connections set no role.
+  refusal.message += isOfApp ? ROLE_REMEDY : ".";
+  if (privileges.length > 0) refusal.message += ` ${grantRemedy(privileges, "<role>")}`;
+}
+
+/**
+ * Hides the properties that may hold values of the row, and removes such a value from the message.
+ */
+function printLess(error: Error, code: string): void {
+  for (const key of Object.keys(error))
+    if (Reflect.get(error, key) !== code) Reflect.defineProperty(error, key, { enumerable: false });
+  const message = withoutValue(error.message, code);
+  if (message !== error.message) error.stack = error.message = message;
+}
+
+/** The primary keys that a sequence fills. The server names the constraint in every language. */
+const OF_SEQUENCE = /(jobs|keys|steps|messages|activity|user_schedules)_pkey/;
+
+const sequenceBehind = (cause: Error): QueueError =>
+  new QueueError(
+    "SEQUENCE_BEHIND",
+    `A sequence of the queue gives out ids that are taken, as after a switch to a logical replica (${cause.message}). Run npx drizzle-queue doctor, which prints the statement that mends all sequences.`,
+    { cause },
+  );
+
+/** The error for tables or columns that are missing. `fact` names them. */
+export const tablesMissing = (fact: string, cause?: Error): QueueError =>
+  new QueueError(
+    "TABLES_MISSING",
+    `${fact}. The tables of the queue are not in this database, or are outdated. Export "drizzle-queue/schema", or what createQueueTables() gives, from the app's schema, run drizzle-kit generate and migrate, and check which database db is connected to.`,
+    cause && { cause },
+  );
+
+/**
+ * Has the next `execute` of a transaction reject with this refusal, if it finds the transaction aborted.
+ *
+ * Drizzle's pattern for row-level security resets the role in a `finally`. That statement errors too,
+ * and its "current transaction is aborted" would take the place of the remedy.
+ */
+export function repeatRefusal(
+  tx: { execute(...given: never[]): PromiseLike<unknown> },
+  refusal: unknown,
+): void {
+  if (sqlState(refusal) !== "42501" || Object.hasOwn(tx, "execute")) return;
+  Reflect.set(tx, "execute", async (...given: never[]): Promise<unknown> => {
+    Reflect.deleteProperty(tx, "execute");
+    try {
+      return await tx.execute(...given);
+    } catch (error) {
+      throw sqlState(error) === "25P02" ? refusal : error;
+    }
+  });
+}
+
+/** The classes of Drizzle's errors, by name. */
+export const DRIZZLE_ERROR_CLASSES = { DrizzleError, DrizzleQueryError, TransactionRollbackError };
+
+/** The parts of a statement that explain its error. */
+export interface SentStatement {
+  readonly name: string;
+  readonly text: string;
+}
+
+/** The statements of an app whose role may read only some columns, by their names. */
+const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [
+  [/_insert_\w*job|_wake_for_job$/, "enqueue"],
+  [/_debounced_/, "debounce"],
+  [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
+  [/_within_bytes$/, "measure payloads"],
+  [/_withdraw_jobs$/, "take back an enqueue batch"],
+  [/_send_message$/, "send messages"],
+  [/_look_at_jobs/, "wait for jobs"],
+];
+
+/**
+ * Tells which privileges a statement needs that the server has refused, each as GRANT takes it.
+ * The server cannot be asked, since the refusal has aborted the caller's transaction.
+ *
+ * @param refusal The server's message. It names one table, sequence or schema, in every language.
+ * @returns Nothing if the refusal is about none of the queue's objects.
+ */
+function privilegesFor({ name, text }: SentStatement, refusal: string): readonly string[] {
+  const tables = [...text.matchAll(/"([^"]+)"\."([^"]+)"/g)].map(([quoted, schema, table]) => ({
+    quoted,
+    schema: String(schema),
+    name: String(table),
+  }));
+  const named = (suffix: string) => tables.find((table) => table.name.endsWith(suffix));
+  const refused = tables.find((table) => refusal.includes(table.name));
+  if (refused === undefined) {
+    const schema = tables.find((table) => refusal.includes(table.schema))?.schema;
+    return schema === undefined ? [] : [`usage on schema "${schema}"`];
+  }
+  const sequence = `usage on sequence "${refused.schema}"."${named("jobs")?.name}_id_seq"`;
+  if (refusal.includes("jobs_id_seq")) return [sequence];
+  const narrow = NARROW_USES.filter(([statement]) => statement.test(name))
+    .flatMap(([, use]): readonly Grant[] => GRANTS[use])
+    .flatMap(([suffix, privileges]) => {
+      const table = named(suffix);
+      return table === undefined ? [] : [`${privileges} on ${table.quoted}`];
+    });
+  if (!narrow.some((each) => each.endsWith(refused.quoted)))
+    return [onWholeTable(text, refused.quoted)];
+  return text.includes("pg_get_serial_sequence") ? [...narrow, sequence] : narrow;
+}
+
+/** The privileges on a whole table by which a worker, a scheduler or an operator may run this SQL. */
+function onWholeTable(text: string, table: string): string {
+  const inserts = text.includes(`insert into ${table}`);
+  const locksRows = / for (no key update|update|key share|share)/.test(text);
+  const updates = text.includes(`update ${table}`) || (inserts && text.includes("do update"));
+  const privileges = [
+    "select",
+    inserts && "insert",
+    (updates || locksRows) && "update",
+    text.includes(`delete from ${table}`) && "delete",
+  ];
+  return `${privileges.filter(Boolean).join(", ")} on ${table}`;
+}

@@ -1,0 +1,89 @@
+import type { Statement, Value } from "./executor.js";
+import type { TableNames } from "./table-names.js";
+
+/** A prepared SQL text. `bind` adds the values of one call. */
+export interface Template {
+  /** @throws {TypeError} when a value is missing, which is a bug of this library. */
+  bind(values: Readonly<Record<string, Value>>): Statement;
+}
+
+/**
+ * Prepares the SQL text of a statement: `{jobs}` becomes a table, `{channel}` the channel, `$name`
+ * a numbered parameter.
+ *
+ * Comments and line breaks are removed first. Then the names come in, since a quoted name may look
+ * like a comment.
+ */
+export function template(name: string, text: string, tables: TableNames): Template {
+  const parameters: string[] = [];
+  const compact = text.replaceAll(/--.*$/gm, "").replaceAll(/\s+/g, " ").trim();
+  const final = compact
+    .replaceAll(/\$([a-z]\w*)/gi, (_, parameter: string) => {
+      if (!parameters.includes(parameter)) parameters.push(parameter);
+      return `$${parameters.indexOf(parameter) + 1}`;
+    })
+    // Other braces belong to the SQL, such as those of an array.
+    .replaceAll(/\{(\w+)\}/g, (whole, place: keyof TableNames) => tables[place] ?? whole);
+  return {
+    bind(values) {
+      const bound = parameters.map((parameter) => {
+        const value = values[parameter];
+        if (value === undefined) throw new TypeError(`${name} lacks ${parameter}.`);
+        return value;
+      });
+      return { name: `drizzle_queue_${name}`, text: final, values: bound };
+    },
+  };
+}
+
+/**
+ * Writes integers as a PostgreSQL array literal, for `$1::text::bigint[]`. They must be finite.
+ *
+ * Drivers encode arrays differently, but all of them pass a text on unchanged.
+ */
+export function integerList(numbers: readonly (number | null)[]): string {
+  return `{${JSON.stringify(numbers).slice(1, -1)}}`;
+}
+
+/** Writes texts as a PostgreSQL array literal, for `$1::text::text[]`. */
+export function textList(texts: readonly (string | null)[]): string {
+  return `{${texts.map((text) => (text === null ? "null" : `"${text.replaceAll(/["\\]/g, "\\$&")}"`)).join(",")}}`;
+}
+
+/** Reads the integers that a statement answers as one text, with commas. Null: none. */
+export const readIntegers = (text: unknown): readonly number[] =>
+  typeof text === "string" ? text.split(",").map(Number) : [];
+
+/**
+ * Writes the values of a statement into its text, so that it can be sent together with others.
+ *
+ * Only numbers and null are let in. A text of somebody else's never becomes part of SQL.
+ *
+ * @throws {TypeError} when there is another value, which is a bug of this library.
+ */
+export const withoutParameters = ({ name, text, values }: Statement): string =>
+  // A quoted name stays as it is, since it may hold a dollar sign.
+  text.replaceAll(/"[^"]*"|\$(\d+)/g, (whole, place?: string) =>
+    place === undefined ? whole : literal(name, values, Number(place)),
+  );
+
+/** Gives the values of a statement as `execute` takes them, under the same rule. */
+export const asArguments = ({ name, values }: Statement): string =>
+  values.length === 0
+    ? ""
+    : `(${values.map((_, index) => literal(name, values, index + 1)).join(", ")})`;
+
+function literal(name: string, values: Statement["values"], place: number): string {
+  const value = values[place - 1];
+  if (value === null) return "null";
+  // In brackets, since a cast binds closer than a minus.
+  if (typeof value === "number" && Number.isFinite(value)) return `(${value})`;
+  throw new TypeError(`${name}: parameter ${place} cannot be part of the text.`);
+}
+
+/** SQL that can be sent together with other SQL: a text, or a statement whose values are numbers or null. */
+export type Sql = string | Statement;
+
+/** Gives such SQL as a text without parameters. */
+export const plainText = (sql: Sql): string =>
+  typeof sql === "string" ? sql : withoutParameters(sql);

@@ -1,0 +1,180 @@
+import type { Executor, Row, Statement } from "./executor.js";
+import type { Sql } from "./statement.js";
+
+/**
+ * The app's callback may set another role in a transaction of ours, for row-level security. That role
+ * need not have any right on the queue's tables. So a setting of the transaction keeps the role
+ * with which it began, and the two are swapped before a statement of ours and after it.
+ */
+const OTHER_ROLE = "'drizzle_queue.other_role'";
+
+/** An expression that keeps the present role. It belongs at the beginning of the transaction. */
+export const KEEP_ROLE = `set_config(${OTHER_ROLE}, current_setting('role'), true)`;
+
+/** `offset 0` has both roles read before either is set. The setting is empty after a `reset all`. */
+const swapRolesText = `select set_config('role', other, $1::int = 1) as role, set_config(${OTHER_ROLE}, present, true) as other from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles where other not in (present, '')`;
+
+/** Swaps the roles, and answers a row. If they are the same, it sets nothing and answers none. */
+const swapRoles = (lastsFor: "transaction" | "session"): Statement => ({
+  name: "drizzle_queue_swap_roles",
+  text: swapRolesText,
+  values: [lastsFor === "transaction" ? 1 : 0],
+});
+
+/**
+ * The first swap. It is set for the session, so that the pool gets its connection back as it was,
+ * also after the app's `set role` or `reset role`, which outlive a transaction.
+ */
+export const TO_FIRST_ROLE: Statement = swapRoles("session");
+
+/** A swap until the transaction ends. The app's deferred triggers run at COMMIT, and need its role back. */
+export const SWAP_ROLES: Statement = swapRoles("transaction");
+
+/**
+ * Time limits of a transaction, in milliseconds: for each statement, and for each pause between two.
+ * `Infinity` is no limit.
+ */
+export interface TimeLimits {
+  readonly statementMs: number;
+  readonly pauseMs: number;
+}
+
+/** What is known of a transaction that has begun. */
+export interface BegunTransaction {
+  /** The number of the server's process that runs it. */
+  readonly backend: number;
+  /** By this number the server tells what became of it. Empty if it may only read. */
+  readonly transactionId: string;
+  /**
+   * Whether it may only read, for example because its session began while the server was set to
+   * read-only.
+   */
+  readonly isReadOnly: boolean;
+  /** The limits that the app has set for its session. */
+  readonly own: TimeLimits;
+}
+
+/**
+ * Asks what is to be known of a transaction, keeps its role, and counts it as writing. A function for
+ * each fact and nothing else: to let the server find the shorter limit took it five times as long.
+ */
+const FACTS: Statement = {
+  name: "drizzle_queue_begin",
+  text: `select current_setting('statement_timeout') as statement, current_setting('idle_in_transaction_session_timeout') as pause, pg_backend_pid() as backend, case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction, ${KEEP_ROLE} as role`,
+  values: [],
+};
+
+/** Statements that limit the open transaction. Nothing of them outlives it. */
+export const limiting = ({ statementMs, pauseMs }: TimeLimits): readonly string[] => [
+  `set local statement_timeout = ${inMs(statementMs)}`,
+  `set local idle_in_transaction_session_timeout = ${inMs(pauseMs)}`,
+];
+
+/** The statements that begin a transaction's work. They have no parameters, so they can travel together. */
+export const beginning = (limits: TimeLimits): readonly Sql[] => [FACTS, ...limiting(limits)];
+
+/** The app's limits stay where they are shorter than `limitMs`. */
+export const lower = (limitMs: number, own: TimeLimits): TimeLimits => ({
+  statementMs: Math.min(rounded(limitMs), own.statementMs),
+  pauseMs: Math.min(rounded(limitMs), own.pauseMs),
+});
+
+/** Before PostgreSQL 18, each value that is set takes an entry of `pg_stat_statements`. */
+const rounded = (ms: number): number => (ms < 2_000 ? ms : Math.floor(ms / 200) * 200);
+
+/** The server takes whole milliseconds, and 0 for none. */
+const inMs = (ms: number): number => (ms === Infinity ? 0 : Math.max(1, Math.ceil(ms)));
+
+/** Reads the answer to the first statement of {@link beginning}. */
+export function readBeginning({ statement, pause, backend, transaction }: Row): BegunTransaction {
+  if (backend === undefined)
+    throw new TypeError("The beginning of a transaction gave an answer that cannot be read.");
+  return {
+    backend: Number(backend),
+    transactionId: typeof transaction === "string" ? transaction : "",
+    isReadOnly: transaction === null,
+    own: { statementMs: limitOf(statement), pauseMs: limitOf(pause) },
+  };
+}
+
+/** The units in which the server tells a time. */
+const UNITS: Readonly<Record<string, number>> = {
+  ms: 1,
+  s: 1_000,
+  min: 60_000,
+  h: 3_600_000,
+  d: 86_400_000,
+};
+
+/** Reads a time limit as the server tells it, such as `30s`, or `0` for none. */
+function limitOf(setting: unknown): number {
+  const [, number = 0, unit = "ms"] = /^(\d+)(\w*)$/.exec(String(setting)) ?? [];
+  return Number(number) * (UNITS[unit] ?? 1) || Infinity;
+}
+
+/**
+ * SQL that sets a time limit for the transaction: the smaller of the session's own limit and ours.
+ * In the session's setting, 0 means none.
+ *
+ * @param limit A parameter of the statement with the limit in milliseconds.
+ */
+export const lowered = (setting: string, limit: string): string => `
+  set_config('${setting}', ceil(least(
+    nullif(extract(epoch from current_setting('${setting}')::interval) * 1000, 0), ${limit}::float8
+  ))::bigint::text, true)`;
+
+const limitTransactionText = `
+  select ${lowered("statement_timeout", "$1")}, ${lowered("idle_in_transaction_session_timeout", "$1")}, pg_backend_pid() as backend,
+    current_setting('transaction_read_only') as readonly`;
+
+/** What is known of a transaction after it was limited. */
+export interface LimitedTransaction {
+  /** The number of the server's process that runs it. */
+  readonly backend: number;
+  /**
+   * Whether it may only read, for example because its session began while the server was set to
+   * read-only.
+   */
+  readonly isReadOnly: boolean;
+}
+
+/**
+ * Limits the open transaction: the server ends it if a statement, or a pause between two, takes
+ * longer than `limitMs`.
+ *
+ * A shorter limit of the app stays. Nothing outlives the transaction, so a pooled connection goes
+ * back as it was.
+ */
+export async function limitTransaction(
+  executor: Executor,
+  limitMs: number,
+): Promise<LimitedTransaction> {
+  const statement: Statement = {
+    name: "drizzle_queue_limit_transaction",
+    text: limitTransactionText,
+    values: [Math.max(1, limitMs)],
+  };
+  const [row] = await executor.run(statement);
+  return { backend: Number(row?.["backend"]), isReadOnly: row?.["readonly"] === "on" };
+}
+
+/**
+ * Keeps PostgreSQL from compiling a query that reads a bounded number of rows.
+ *
+ * It compiles what it estimates to be dear, and it guesses that a recursive search finds 101 queues.
+ * With a backlog, compiling a count then takes seconds, and counting a small part of one. These
+ * statements run on the app's connections, with or without a transaction, so `jit` cannot be set.
+ *
+ * Instead the query follows a part that seems to have endless rows, and has none. The planner expects
+ * the limit to be reached there, and leaves the query out of its estimate.
+ *
+ * @param query Gives up to a million rows.
+ * @param columns The names of its columns, which are all texts.
+ */
+export const withoutJit = (query: string, ...columns: readonly string[]): string => `
+  select ${columns.map((column) => `null::text as ${column}`).join(", ")}
+  from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+  union all
+  select * from (${query}
+  ) as uncompiled
+  limit 1000000`;

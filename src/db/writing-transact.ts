@@ -1,0 +1,135 @@
+import { jittered, pause } from "../base/time.js";
+import type { Driver } from "./drivers/driver.js";
+import { type TransactionLink, transactOf } from "./drivers/transact.js";
+import {
+  drizzleExecutor,
+  type Executor,
+  type PgDatabase,
+  type PgTransaction,
+  type Statement,
+} from "./executor.js";
+import { ReadOnlyError, setReadWrite } from "./read-only.js";
+import type { Sql } from "./statement.js";
+import {
+  beginning,
+  limiting,
+  lower,
+  readBeginning,
+  type TimeLimits,
+} from "./transaction-settings.js";
+
+/**
+ * A pool may hold sessions that can only read, although the server takes writes.
+ *
+ * A session that began while the server was read-only stays so for life. After a failover a session
+ * may still lead to the old server, which is a standby now. Without this file, such sessions would
+ * refuse every commit until the app is restarted.
+ */
+
+/** The connection of a transaction that has to write. */
+export interface WritingLink extends Omit<TransactionLink, "opened"> {
+  /** The number of the server's process that runs it. */
+  readonly backend: number;
+  /** By this number the server tells what became of the transaction. */
+  readonly transactionId: string;
+}
+
+/**
+ * Runs work in a READ COMMITTED transaction of the app's database that can write whenever the
+ * server can.
+ *
+ * The server ends the transaction if a statement, or a pause between two, takes longer than
+ * `limitMs` tells, which is asked when there is a connection.
+ */
+export type WritingTransact = (
+  db: PgDatabase,
+  limitMs: () => number,
+  work: (tx: PgTransaction, link: WritingLink) => Promise<void>,
+) => Promise<void>;
+
+/**
+ * How many sessions are tried, after ever longer pauses. After a failover a name may lead to the
+ * old server for some seconds.
+ */
+const TRIES = 7;
+const FIRST_PAUSE_MS = 50;
+
+/** Ends this session if it is on a standby, so that the pool replaces it. */
+const endOnStandby: Statement = {
+  name: "drizzle_queue_end_on_standby",
+  text: "select pg_terminate_backend(pg_backend_pid()) where pg_is_in_recovery()",
+  values: [],
+};
+
+/** What was wrong with the last session: it is set to read-only, or its server is a standby. */
+type Outdated = "setting" | "standby";
+
+/**
+ * Creates the function that runs writing transactions.
+ *
+ * @param isReadOnly Tells whether the server takes no writes, or undefined if that is unknown. Must
+ * not need the app's pool.
+ */
+export function writingTransact(
+  driver: Driver,
+  isReadOnly: () => Promise<boolean | undefined>,
+): WritingTransact {
+  const transact = transactOf(driver);
+
+  /** PGlite has no second session that could be asked during this transaction. */
+  const isOutdated = async (): Promise<boolean> =>
+    driver.hasOwnConnections && (await isReadOnly()) === false;
+
+  /** The app's own limits, as the last session had them. Mostly the next one has the same. */
+  let own: TimeLimits = { statementMs: Infinity, pauseMs: Infinity };
+
+  return async (db, limitMs, work) => {
+    let found: Outdated | undefined;
+    for (let tries = 1; ; tries += 1) {
+      const last = found;
+      // Remembered here as well as thrown: the driver may reject with the end of the connection in
+      // place of our error.
+      found = undefined;
+      let assumed = own;
+      const opening = (): readonly Sql[] => {
+        assumed = own;
+        const limited = beginning(lower(limitMs(), assumed));
+        // Not at the first try: if somebody has set the whole server to read-only, that is
+        // respected.
+        if (last !== "setting") return limited;
+        found = "standby";
+        return [setReadWrite.text, ...limited];
+      };
+      const run = async (tx: PgTransaction, { opened, ...link }: TransactionLink) => {
+        const executor = drizzleExecutor(tx, false);
+        const { isReadOnly, own: present, ...begun } = readBeginning(opened);
+        found = undefined;
+        if (isReadOnly) {
+          if (!(await isOutdated())) throw new ReadOnlyError("The server takes no writes.");
+          found = "standby";
+          await executor.run(endOnStandby);
+          found = "setting";
+          throw new ReadOnlyError("The session is read-only, though the server is not.");
+        }
+        own = present;
+        if (!isSame(present, assumed)) await limit(executor, lower(limitMs(), present));
+        await work(tx, { ...link, ...begun });
+      };
+      try {
+        return await transact(db, opening, run);
+      } catch (error) {
+        if (found === undefined || tries === TRIES) throw error;
+        if (tries > 1) await pause(jittered(FIRST_PAUSE_MS * 2 ** tries));
+      }
+    }
+  };
+}
+
+const isSame = (a: TimeLimits, b: TimeLimits): boolean =>
+  a.statementMs === b.statementMs && a.pauseMs === b.pauseMs;
+
+/** Limits the open transaction anew. */
+async function limit(executor: Executor, limits: TimeLimits): Promise<void> {
+  for (const text of limiting(limits))
+    await executor.run({ name: "drizzle_queue_limit", text, values: [] });
+}

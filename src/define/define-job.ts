@@ -1,0 +1,271 @@
+import type { $ZodType, input, output } from "zod/v4/core";
+import {
+  checkFunction,
+  checkInteger,
+  checkNumber,
+  checkText,
+  MAX_INT32,
+  refuseUnknownOptions,
+} from "../base/options.js";
+import { QueueError } from "../errors.js";
+import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
+import { checkSchema } from "./changed-shape.js";
+import { earlierNamesOf } from "./earlier-names.js";
+import {
+  DEFINITION,
+  type Debounce,
+  type JobDefinition,
+  type JobKey,
+  type JobSettings,
+} from "./job-definition.js";
+
+/** The shortest lease. With a shorter one, workers would do little but renew. */
+const MIN_LEASE_MS = 500;
+
+type JsonLeaf = string | number | boolean | null | undefined;
+
+/** Stands for a type that JSON cannot hold. The compiler prints the reason. */
+export interface NotJson<Reason extends string> {
+  readonly __notJson: Reason;
+}
+
+/** What the compiler says of a payload that JSON cannot hold. */
+type PayloadReason =
+  "drizzle-queue: a payload is stored as JSON; use z.iso.datetime(), z.codec(…), a string or a number";
+
+/** Gives the same type if it survives JSON, otherwise {@link NotJson} with the reason. `Also` is refused too. */
+export type JsonCheck<T, Reason extends string = PayloadReason, Also = never> = 0 extends 1 & T
+  ? T
+  : unknown extends T
+    ? T
+    : T extends JsonLeaf
+      ? T
+      : T extends NonJson | Also
+        ? NotJson<Reason>
+        : T extends readonly (infer E)[]
+          ? readonly JsonCheck<E, Reason, Also>[]
+          : T extends object
+            ? { [K in keyof T]: JsonCheck<T[K], Reason, Also> }
+            : T;
+
+type NonJson =
+  | bigint
+  | symbol
+  | ((...parameters: never) => unknown)
+  | Date
+  | ReadonlyMap<unknown, unknown>
+  | ReadonlySet<unknown>
+  | RegExp
+  | ArrayBufferView;
+
+/** Makes the compiler check that a schema's input survives JSON. */
+export type MustBeJson<S extends $ZodType> =
+  input<S> extends JsonCheck<input<S>>
+    ? unknown
+    : { readonly __payloadMustBeJson: JsonCheck<input<S>> };
+
+/** The options of {@link defineJob}. */
+export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
+  extends JobSettings,
+    OrderRules<output<S>> {
+  /**
+   * A zod schema for the payload. It checks the payload when a job is enqueued, and again before
+   * the handler runs. It must be synchronous. As JSON, the payload may be as large as the queue's
+   * `maxPayloadBytes`.
+   *
+   * The parsed payload is stored: with defaults filled in, without unknown keys, and with codecs
+   * encoded. If it would not parse to the same value again, the payload is stored as you gave it,
+   * and the worker parses it anew. That is so with a one-way `transform`, an `overwrite`, a codec
+   * that loses something, or a codec of a class other than `Date`, `Map` and `Set`. Do not combine
+   * these with a random default: the worker would draw another one.
+   *
+   * If waiting jobs have an earlier shape, make the schema with `changedShape`.
+   */
+  readonly payload: S & MustBeJson<S>;
+  /**
+   * Derives the idempotency key from the parsed payload, 1 to 512 bytes, or null for no key. Two
+   * enqueues with the same key give one job.
+   *
+   * The key is taken for as long as the job's row or its processed key exists, even after the job
+   * was done or has failed. The second enqueue must have the same input as the first, before
+   * defaults are filled in. Otherwise it is an `IDEMPOTENCY_CONFLICT`. Under REPEATABLE READ or
+   * SERIALIZABLE, you get a serialization error (40001) if another transaction has just taken the
+   * key. @default no key
+   */
+  readonly idempotencyKey?: ((payload: output<S>) => JobKey | null) | undefined;
+  /**
+   * Derives the ordering key from the parsed payload, 1 to 512 bytes, or null for no key. Jobs of a
+   * queue with the same key run one after the other, in the order in which they were enqueued,
+   * whatever their names are.
+   *
+   * The next job starts when the one before is done, failed or cancelled. A job that waits for its
+   * time or for a retry holds up the jobs behind it. So does a job that sleeps or waits in a step:
+   * it holds its key until it has ended, for days if need be. @default no key
+   */
+  readonly orderingKey?: ((payload: output<S>) => JobKey | null) | undefined;
+  /**
+   * Derives the limit key from the parsed payload, 1 to 512 bytes, or null for no key: mostly the
+   * customer. Of each key only so many jobs run at once as `perKey` of the queue's limit says, and
+   * the keys take turns.
+   *
+   * Needs `createQueue({ limits: { [queue]: { perKey: { running: 3 } } } })`. @default no key
+   */
+  readonly limitKey?: ((payload: output<S>) => JobKey | null) | undefined;
+  /**
+   * Debounces the job with `keepLatest({ delayMs, maxDelayMs })`: an enqueue updates the job that
+   * is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
+   * `idempotencyKey`. @default every enqueue adds a job
+   */
+  readonly debounce?: Debounce | undefined;
+  /**
+   * A zod schema for what the handler returns. As JSON, the result may be as large as the queue's
+   * `maxPayloadBytes`. It is converted like the value of a step before the schema checks it, so a
+   * NUL in a text becomes U+FFFD.
+   * @default the handler returns nothing
+   */
+  readonly result?: R | undefined;
+  /**
+   * The name of another job, which is enqueued when this one has failed for good: after its last
+   * attempt or a `FailJob`, also by a time-out or a lost worker. It is enqueued exactly once for
+   * each failure. Its payload is a `FailedJob`, so define its schema with `failedJob(schema)`. If
+   * its idempotency key is taken, the job that has the key stands for it.
+   * @default none
+   */
+  readonly whenFailed?: string | undefined;
+  /**
+   * The name of another job, which is enqueued when this one has ended as cancelled, to undo what
+   * it has done. It is enqueued exactly once for each cancel, also if the job had not started. Its
+   * payload is a `CancelledJob` with the steps that were done, so define its schema with
+   * `cancelledJob(schema)`. If its idempotency key is taken, the job that has the key stands for it.
+   * @default none
+   */
+  readonly whenCancelled?: string | undefined;
+  /**
+   * What the job was called before, the oldest name first. Its handler also runs jobs that wait
+   * under these names.
+   *
+   * Jobs with an idempotency key and user schedules are still stored under the first of them, and
+   * `step.job` is still named after it. So a rename makes nothing run twice. @default none
+   */
+  readonly earlierNames?: readonly string[] | undefined;
+}
+
+const OPTIONS = [
+  "payload",
+  "idempotencyKey",
+  "orderingKey",
+  "holdKeyWhenFailed",
+  "sequenceNumber",
+  "limitKey",
+  "debounce",
+  "result",
+  "whenFailed",
+  "whenCancelled",
+  "earlierNames",
+  "queue",
+  "priority",
+  "maxAttempts",
+  "leaseMs",
+  "timeoutMs",
+  "backoff",
+  "retryIf",
+] as const;
+
+/** Options that other queue libraries have here, and where they go in this one. */
+const MISPLACED = new Map([
+  ["handler", "A worker takes it: createWorker({ queue, db, handlers: { … } })."],
+  ["name", "A job's name is its key: defineJobs({ report: defineJob({ … }) })."],
+]);
+
+/**
+ * Defines a job. Its name is its key in {@link defineJobs}.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+ * @example
+ * const report = defineJob({
+ *   payload: z.object({ reportId: z.uuid() }),
+ *   idempotencyKey: (payload) => payload.reportId,
+ *   maxAttempts: 5,
+ * });
+ */
+export function defineJob<
+  S extends $ZodType,
+  const F extends string | undefined = undefined,
+  const C extends string | undefined = undefined,
+>(
+  spec: JobSpec<S, undefined> & {
+    readonly result?: undefined;
+    readonly whenFailed?: F;
+    readonly whenCancelled?: C;
+  },
+): JobDefinition<S, undefined, F, C>;
+// A second signature, since a single one would infer `any` for the result inside `defineJobs`.
+export function defineJob<
+  S extends $ZodType,
+  R extends $ZodType,
+  const F extends string | undefined = undefined,
+  const C extends string | undefined = undefined,
+>(
+  spec: JobSpec<S, R> & {
+    readonly result: R & MustBeJson<R>;
+    readonly whenFailed?: F;
+    readonly whenCancelled?: C;
+  },
+): JobDefinition<S, R, F, C>;
+export function defineJob(spec: JobSpec<$ZodType, $ZodType | undefined>): JobDefinition {
+  refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
+  const { payload, result, idempotencyKey, orderingKey, limitKey, debounce } = spec;
+  checkSchema("defineJob(): payload", payload);
+  if (result !== undefined) checkSchema("defineJob(): result", result);
+  for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey }))
+    if (derive !== undefined) checkFunction(`defineJob(): ${option}`, derive);
+  if (debounce !== undefined && !(debounce?.statement && orderingKey && !idempotencyKey))
+    throw new QueueError(
+      "INVALID_OPTION",
+      "defineJob(): debounce takes keepLatest({ … }), an orderingKey and no idempotencyKey.",
+    );
+  return Object.freeze({
+    [DEFINITION]: true as const,
+    payload,
+    result,
+    idempotencyKey: idempotencyKey as JobDefinition["idempotencyKey"],
+    orderingKey: orderingKey as JobDefinition["orderingKey"],
+    ...orderRulesOf(spec),
+    limitKey: limitKey as JobDefinition["limitKey"],
+    debounce,
+    ...followUpsOf(spec),
+    ...earlierNamesOf(spec.earlierNames),
+    ...settingsOf(spec),
+  });
+}
+
+type FollowUps = Pick<JobDefinition, "whenFailed" | "whenCancelled">;
+
+function followUpsOf({ whenFailed, whenCancelled }: Partial<FollowUps>): FollowUps {
+  if (whenFailed !== undefined) checkText("defineJob(): whenFailed", whenFailed);
+  if (whenCancelled !== undefined) checkText("defineJob(): whenCancelled", whenCancelled);
+  return { whenFailed, whenCancelled };
+}
+
+/**
+ * Fills in defaults, but only for options that are left out. Null is a mistake, except for
+ * `timeoutMs`, where it means no limit.
+ */
+function settingsOf({
+  queue = "default",
+  priority = 5,
+  maxAttempts = 10,
+  leaseMs = 30_000,
+  timeoutMs = 900_000,
+  backoff,
+  retryIf = () => true,
+}: JobSettings): Pick<JobDefinition, keyof JobSettings> {
+  checkText("defineJob(): queue", queue);
+  checkInteger("defineJob(): priority", priority, 0, 9);
+  checkInteger("defineJob(): maxAttempts", maxAttempts, 1, MAX_INT32);
+  checkNumber("defineJob(): leaseMs", leaseMs, MIN_LEASE_MS, MAX_INT32);
+  if (timeoutMs !== null) checkNumber("defineJob(): timeoutMs", timeoutMs, 1, MAX_INT32);
+  if (backoff !== undefined) checkFunction("defineJob(): backoff", backoff);
+  checkFunction("defineJob(): retryIf", retryIf);
+  return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf };
+}

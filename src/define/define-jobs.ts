@@ -1,0 +1,86 @@
+import { checkText, invalidOption, isObject } from "../base/options.js";
+import { QueueError } from "../errors.js";
+import type { WithFollowUps } from "../features/follow-ups/define.js";
+import { refuseSharedNames } from "./earlier-names.js";
+import { DEFINITION, type JobDefinition, type JobMap } from "./job-definition.js";
+
+/**
+ * Lists the jobs of an app: each key is the name of a job.
+ *
+ * The result is frozen and has no prototype, so a job may have any name, even `constructor`.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when a name or a definition is not valid.
+ * @example
+ * export const jobs = defineJobs({
+ *   report: defineJob({ payload: z.object({ reportId: z.uuid() }) }),
+ * });
+ */
+export function defineJobs<const M extends JobMap>(jobs: WithFollowUps<M>): M {
+  if (!isObject(jobs)) throw invalidOption("jobs", "an object", jobs);
+  const prototype: object | null = Object.getPrototypeOf(jobs);
+  if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
+    // `{ __proto__: definition }` sets the prototype, and the job would be lost without an error.
+    throw new QueueError(
+      "INVALID_OPTION",
+      'defineJobs() must be a plain object. Write the job __proto__ as ["__proto__"].',
+    );
+  }
+  const map: Record<string, JobDefinition> = Object.create(null);
+  for (const [name, definition] of Object.entries(jobs)) {
+    checkText("defineJobs(): a job's name", name);
+    if ((definition as JobDefinition | undefined)?.[DEFINITION] !== true) {
+      throw invalidOption(`defineJobs(): job "${name}"`, "made by defineJob()", definition);
+    }
+    map[name] = definition;
+  }
+  for (const name of Object.keys(map)) {
+    checkFollowUps(map, name, "whenFailed");
+    checkFollowUps(map, name, "whenCancelled");
+  }
+  refuseSharedNames(map);
+  return Object.freeze(map) as M;
+}
+
+/**
+ * Refuses an option that names no job, or leads back to the same job: its follow-ups might never
+ * end.
+ */
+function checkFollowUps(jobs: JobMap, name: string, option: "whenFailed" | "whenCancelled"): void {
+  const way = [name];
+  for (let next = jobs[name]?.[option]; next; next = jobs[next]?.[option]) {
+    const isWrong = !jobs[next] || way.includes(next);
+    way.push(next);
+    if (isWrong)
+      throw new QueueError(
+        "INVALID_OPTION",
+        `defineJobs(): ${option} names no job, or goes in a ring: ${way.join(", ")}.`,
+      );
+  }
+}
+
+/**
+ * Finds a definition by name.
+ *
+ * @throws {QueueError} `UNKNOWN_JOB` when the map has none.
+ */
+export function definitionOf(jobs: JobMap, name: string): JobDefinition {
+  const definition = typeof name === "string" ? jobs[name] : undefined;
+  if (definition !== undefined) return definition;
+  throw unknownJob("Job", jobs, name);
+}
+
+/** How many names an error lists. */
+const NAMED = 10;
+
+/** Builds the error for an unknown job. It lists the known jobs, the most similar names first. */
+export function unknownJob(what: string, jobs: JobMap, name: unknown): QueueError {
+  const given = typeof name === "string" ? name.slice(0, 128) : typeof name;
+  const likeness = (job: string): number =>
+    given.split("").filter((_, at) => job.includes(given.slice(at, at + 2))).length;
+  const names = Object.keys(jobs).sort((a, b) => likeness(b) - likeness(a));
+  const more = names.length > NAMED ? ", …" : "";
+  return new QueueError(
+    "UNKNOWN_JOB",
+    `${what} ${JSON.stringify(given)} is not defined. Add it to defineJobs(). Known are ${names.slice(0, NAMED).join(", ")}${more}.`,
+  );
+}

@@ -1,0 +1,206 @@
+import { inBackground, jittered, monotonicMs, timing } from "../../base/time.js";
+import {
+  drizzleExecutor,
+  type Executor,
+  type PgDatabase,
+  type PgTransaction,
+  type Statement,
+} from "../../db/executor.js";
+import { backendState, watchSilence } from "../../db/lost-answer.js";
+import { isAnswered } from "../../db/sql-errors.js";
+import type { Sql } from "../../db/statement.js";
+import { SWAP_ROLES, TO_FIRST_ROLE } from "../../db/transaction-settings.js";
+import type { WritingLink, WritingTransact } from "../../db/writing-transact.js";
+import { type Leased, leaseEndMs, refuseWhenAborted } from "../hold/held-job.js";
+
+/**
+ * Invariant: a handler's writes are committed only by the attempt that holds the job. The last statement before COMMIT, the
+ * guard, makes sure of that.
+ *
+ * The transaction runs on the app's own pool and is explicitly READ COMMITTED: at a higher
+ * level any renewal meanwhile would make the guard error (40001).
+ */
+
+export interface GuardedTransactionOptions {
+  readonly db: PgDatabase;
+  readonly transact: WritingTransact;
+  /** The worker's own connection, to ask what became of a transaction. */
+  readonly own: Executor;
+}
+
+/** What became of a transaction; `unknown`: its COMMIT got no answer, and nobody could tell. */
+export type TransactionFate<T> =
+  | { readonly fate: "committed"; readonly result: T }
+  | { readonly fate: "none" | "unknown"; readonly error: unknown };
+
+/** The parts of a transaction. */
+export interface GuardedWork<T> {
+  /** The app's writes. */
+  readonly effect: (tx: PgTransaction) => Promise<T> | T;
+  /**
+   * Guards them, or throws. Its statements run under the role with which the transaction began. Where
+   * the driver can do that, `closeWith` has the guard travel with COMMIT. Not needed if the effect
+   * guards itself.
+   */
+  readonly guard?: (
+    executor: Executor,
+    result: T,
+    closeWith: GuardSender["closeWith"],
+  ) => Promise<void>;
+  /** How long a statement, or a pause between two, may last if that is less than the rest of the lease. */
+  readonly limitMs?: number | undefined;
+  /** COMMIT got no answer: the server is being asked. */
+  readonly onUnanswered?: (() => void) | undefined;
+}
+
+/** Runs work in a transaction that commits only while the attempt holds its job; never rejects. */
+export type GuardedTransaction = <T>(
+  held: Leased,
+  work: GuardedWork<T>,
+) => Promise<TransactionFate<T>>;
+
+/** What is known of a transaction so far. */
+interface KnownTransaction<T> {
+  begun?: Pick<WritingLink, "backend" | "transactionId">;
+  /** Set once nothing but the guard and COMMIT is left, or only COMMIT. */
+  complete?: { readonly result: T };
+}
+
+const LOST = "The connection of commit was lost: the server has ended its transaction.";
+
+/** Creates the way to commit for all jobs of a worker. */
+export function createGuardedTransaction({
+  db,
+  transact,
+  own,
+}: GuardedTransactionOptions): GuardedTransaction {
+  return async <T>(held: Leased, work: GuardedWork<T>): Promise<TransactionFate<T>> => {
+    const known: KnownTransaction<T> = {};
+    const { leaseMs } = held.definition;
+    const limitMs = (): number =>
+      Math.min(leaseEndMs(held) - monotonicMs(), work.limitMs ?? Number.POSITIVE_INFINITY);
+    let unwatch = (): void => {};
+    try {
+      await transact(db, limitMs, async (tx, link) => {
+        const { isLost, giveUp } = link;
+        // The app's pool may have kept it waiting for long.
+        refuseWhenAborted(held);
+        known.begun = link;
+        if (giveUp !== undefined)
+          unwatch = watchSilence({
+            everyMs: Math.min(timing.checkEveryMs, leaseMs),
+            isOver: () => isTransactionOver(own, known, leaseMs),
+            giveUp: () => giveUp(new Error(LOST)),
+          });
+        const result = await work.effect(tx);
+        if (isLost()) throw new Error("The connection was lost before the effect was complete.");
+        const { executor, closeWith } = asFirstRole(tx, link);
+        await work.guard?.(executor, result, closeWith);
+        known.complete = { result };
+      });
+    } catch (error) {
+      const { begun, complete } = known;
+      // Without the server's word it may have been carried out.
+      if (begun === undefined || complete === undefined || isAnswered(error))
+        return { fate: "none", error };
+      work.onUnanswered?.();
+      const fate = await fateOf(own, held, begun.transactionId);
+      return fate === "committed" ? { fate, result: complete.result } : { fate, error };
+    } finally {
+      unwatch();
+    }
+    return { fate: "committed", result: known.complete?.result as T };
+  };
+}
+
+/** Whether the server has ended the transaction. */
+async function isTransactionOver(
+  own: Executor,
+  { begun, complete }: KnownTransaction<unknown>,
+  leaseMs: number,
+): Promise<boolean> {
+  if (begun === undefined) return false;
+  if (complete !== undefined)
+    return (await transactionStatus(own, begun.transactionId)) !== "in progress";
+  // The server ends a transaction that falls silent, since its pauses are limited.
+  const { doing, forMs } = await backendState(own, begun.backend);
+  return doing === "gone" || (doing === "receiving" && forMs > leaseMs);
+}
+
+/** Asks what became of the transaction, until the server knows or the lease has run out; once in any case. */
+async function fateOf(
+  own: Executor,
+  held: Leased,
+  transactionId: string,
+): Promise<TransactionFate<unknown>["fate"]> {
+  do {
+    const status = await statusOrError(own, transactionId);
+    if (status === "committed") return "committed";
+    if (status === "aborted") return "none";
+    if (status === "unknown") break;
+    // Not a reason for the process to go on, once its worker was stopped.
+    await new Promise((done) => inBackground(setTimeout(done, jittered(100))));
+  } while (monotonicMs() < leaseEndMs(held));
+  return "unknown";
+}
+
+async function statusOrError(
+  own: Executor,
+  transactionId: string,
+): Promise<TransactionStatus | "unreachable"> {
+  try {
+    return await transactionStatus(own, transactionId);
+  } catch {
+    // The connection reports its own losses; this question is asked again.
+    return "unreachable";
+  }
+}
+
+/** The ways in which a guard is sent. */
+export interface GuardSender {
+  readonly executor: Executor;
+  /** Has the guard travel with COMMIT. Undefined if the driver cannot do that. */
+  readonly closeWith: ((guard: Sql) => void) | undefined;
+}
+
+/**
+ * Sends the guard of a transaction under the role with which the transaction began, whatever role
+ * the app's effect has set. Afterwards the app's role holds again.
+ */
+function asFirstRole(
+  tx: PgTransaction,
+  { runBoth, closeWith }: Pick<WritingLink, "runBoth" | "closeWith">,
+): GuardSender {
+  let isSwapped = false;
+  return {
+    executor: {
+      async run(guard) {
+        if (isSwapped) return drizzleExecutor(tx).run(guard);
+        const [swapped, rows] = await runBoth(TO_FIRST_ROLE, guard);
+        if (swapped.length === 0) return rows;
+        isSwapped = closeWith !== undefined;
+        if (isSwapped) closeWith?.(SWAP_ROLES);
+        else await drizzleExecutor(tx).run(SWAP_ROLES);
+        return rows;
+      },
+    },
+    closeWith: closeWith && ((guard) => closeWith(TO_FIRST_ROLE, guard, SWAP_ROLES)),
+  };
+}
+
+/** What became of a transaction; `unknown` when the server has forgotten it. */
+export type TransactionStatus = "committed" | "aborted" | "in progress" | "unknown";
+
+/** Tells what became of a transaction whose answer to COMMIT was lost. */
+async function transactionStatus(
+  executor: Executor,
+  transactionId: string,
+): Promise<TransactionStatus> {
+  const statement: Statement = {
+    name: "drizzle_queue_transaction_status",
+    text: "select pg_xact_status($1::text::xid8) as status",
+    values: [transactionId],
+  };
+  const [row] = await executor.run(statement);
+  return (row?.["status"] as TransactionStatus | null | undefined) ?? "unknown";
+}

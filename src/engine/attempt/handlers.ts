@@ -1,0 +1,245 @@
+import { checkFunction, checkInteger, isObject, refuseUnknownOptions } from "../../base/options.js";
+import type { PgDatabase, PgTransaction, TxOf } from "../../db/executor.js";
+import type {
+  JobMap,
+  JobsOf,
+  PayloadInput,
+  PayloadOutput,
+  ResultInput,
+} from "../../define/job-definition.js";
+import { QueueError } from "../../errors.js";
+import type { BatchHandler, KeepLiterals } from "../../features/batches/define.js";
+import type { Step } from "../../features/steps/define.js";
+import type { MessageMap, MessagesOf, NoMessages } from "../../features/steps/messages.js";
+import type { Progress } from "../../row/types.js";
+import type { HandlerJob } from "./attempt-end.js";
+
+/**
+ * Runs `effect` in a transaction that also completes the job.
+ *
+ * The writes of `effect`, the processed key and the end of the job are committed together or not at
+ * all. So the effect happens once, even if the handler runs again.
+ *
+ * Each statement of `effect`, and each pause between two, may last as long as the rest of the
+ * lease, about two thirds of `leaseMs`. Then the server ends the transaction.
+ *
+ * What `effect` returns is awaited in the transaction, even a query of Drizzle. If the job has a
+ * `result` schema, it is the job's result and what `commit` returns. Otherwise it is ignored.
+ *
+ * @throws {AttemptError} `LEASE_LOST` when another attempt holds the job. Then nothing was written.
+ */
+export type Commit<D, Tx> = (effect: (tx: Tx) => EffectReturn<D>) => Promise<ResultInput<D>>;
+
+/** In brackets, since inside of the worker the definition is `never`. */
+type EffectReturn<D> = [D] extends [{ readonly result: undefined }]
+  ? unknown
+  : Promise<ResultInput<D>> | ResultInput<D>;
+
+/** What a handler gets. */
+export interface HandlerContext<
+  D,
+  N extends string,
+  Tx,
+  M extends JobMap = JobMap,
+  S extends MessageMap = NoMessages,
+> {
+  /** The payload, parsed by its schema. */
+  readonly payload: PayloadOutput<D>;
+  readonly job: HandlerJob<N>;
+  /**
+   * Aborted when the attempt must end. Its `reason` says why. Pass it on to `fetch` and the like.
+   *
+   * A step that uses it and returns after the abort is not recorded. Use outside of steps counts for all steps.
+   */
+  readonly signal: AbortSignal;
+  readonly commit: Commit<D, Tx>;
+  /** Makes the handler a durable function: what a step has done is not done again, and a wait may last for days. */
+  readonly step: Step<M, S, Tx, PayloadInput<D>>;
+  /**
+   * Reports how far the job has come. `queue.watch`, the dashboard and the command line show it.
+   *
+   * Call it as often as you like: the latest report is written, at most once a second. It stays while the
+   * job waits, and is forgotten when another attempt starts from the beginning.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when a number is negative or not finite, or `note` is no string.
+   * @example
+   * progress({ done: 3, of: 12, note: "Reading page 4" });
+   */
+  readonly progress: (progress: Progress) => void;
+  /**
+   * Has a function called when this run ends, in whatever way: also at a wait, where `finally` does not run.
+   *
+   * The functions are awaited one after the other, the last first, before the outcome is written. If one
+   * throws, the event `defer.errored` tells so, and the outcome stays. They can take no step, and cannot
+   * `commit`. A function that is given after the end of the run is called at once.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `cleanUp` is no function.
+   */
+  readonly defer: (cleanUp: () => unknown) => void;
+}
+
+/** The function that does the work of a job. */
+export type Handler<
+  D,
+  N extends string,
+  Tx,
+  M extends JobMap = JobMap,
+  S extends MessageMap = NoMessages,
+> = (
+  context: HandlerContext<D, N, Tx, M, S>,
+) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D>;
+
+/** One handler for each of the names `N`, no more and no fewer. */
+export type Handlers<
+  M extends JobMap,
+  Tx,
+  N extends keyof M & string = keyof M & string,
+  S extends MessageMap = NoMessages,
+> = {
+  readonly [K in N]: Handler<M[K], K, Tx, M, S>;
+};
+
+/** The same as {@link defineHandlers} gives them. A test may call them without `defer`, which 0.2.0 did not have. */
+export type DefinedHandlers<M extends JobMap, Tx, S extends MessageMap = NoMessages> = {
+  readonly [K in keyof M & string]: (
+    context: DeferOptional<HandlerContext<M[K], K, Tx, M, S>>,
+  ) => ReturnType<Handler<M[K], K, Tx, M, S>>;
+};
+
+type DeferOptional<Context extends { readonly defer: unknown }> = Omit<Context, "defer"> &
+  Partial<Pick<Context, "defer">>;
+
+/** {@link Handlers}, where a job may have a batch handler in place of a function. */
+export type AnyHandlers<
+  M extends JobMap,
+  Tx,
+  N extends keyof M & string = keyof M & string,
+  S extends MessageMap = NoMessages,
+> = {
+  readonly [K in N]: Handler<M[K], K, Tx, M, S> | BatchHandler<M[K], K, Tx>;
+};
+
+/**
+ * The type of one job's handler, for a handler in a file of its own.
+ *
+ * @example
+ * export const report: HandlerFor<typeof queue, "report", typeof db> = async ({ payload, commit }) => {
+ *   await commit((tx) => save(tx, payload));
+ * };
+ */
+export type HandlerFor<Q, N extends keyof JobsOf<Q> & string, DB> = Handler<
+  JobsOf<Q>[N],
+  N,
+  TxOf<DB>,
+  JobsOf<Q>,
+  MessagesOf<Q>
+>;
+
+/**
+ * Defines a handler for each job of a queue: a function, or `{ batch: { max }, run }` to run many
+ * jobs at once.
+ *
+ * Pass `db` to give the `tx` of `commit` your own transaction type. Without it, `tx` has only what
+ * every Drizzle transaction has. `db` is not used for anything else.
+ *
+ * @returns The same handlers, for workers and tests. Their type says that each is a function, so that
+ * you can call it in a test of your own. A batch handler is none: test it with `runBatch`.
+ * @throws {QueueError} `INVALID_OPTION` when a handler is missing, unknown or neither of the two.
+ * @example
+ * export const handlers = defineHandlers(queue, db, {
+ *   report: async ({ payload, commit }) => commit((tx) => save(tx, payload)),
+ * });
+ */
+export function defineHandlers<
+  M extends JobMap,
+  DB extends PgDatabase,
+  S extends MessageMap = NoMessages,
+>(
+  queue: { readonly jobs: M; readonly messages?: S },
+  db: DB,
+  // `NoInfer`: otherwise a result such as "pdf" would become `string`.
+  handlers: NoInfer<AnyHandlers<M, TxOf<DB>, keyof M & string, S>>,
+): DefinedHandlers<M, TxOf<DB>, S>;
+export function defineHandlers<M extends JobMap, S extends MessageMap = NoMessages>(
+  queue: { readonly jobs: M; readonly messages?: S },
+  handlers: NoInfer<AnyHandlers<M, PgTransaction, keyof M & string, S>>,
+): DefinedHandlers<M, PgTransaction, S>;
+export function defineHandlers(
+  queue: { readonly jobs: JobMap },
+  dbOrHandlers: object,
+  handlers: object = dbOrHandlers,
+): unknown {
+  return checkHandlers(queue.jobs, Object.keys(queue.jobs), handlers);
+}
+
+/** The function of a handler. */
+export type HandlerFunction = (context: never) => unknown;
+
+/** A handler that takes many jobs at once. */
+export interface CheckedBatch {
+  readonly batch: { readonly max: number };
+  readonly run: HandlerFunction;
+}
+
+/** The handlers of a worker, by the names of their jobs. */
+export type CheckedHandlers = Readonly<Record<string, HandlerFunction | CheckedBatch>>;
+
+/** The most jobs that a batch handler may ask for: as many outcomes go in one statement. */
+const MOST_TOGETHER = 1_000;
+
+/**
+ * Checks and copies the handlers of `names`. The copy has no prototype, so that a job called
+ * `constructor` finds its own handler or none. Handlers of other jobs are left out, so workers can
+ * share one object.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when a handler is missing, neither a function nor a batch
+ * handler, or for a job that the registry does not have.
+ */
+export function checkHandlers(
+  jobs: JobMap,
+  names: readonly string[],
+  handlers: object,
+): CheckedHandlers {
+  const given = new Map<string, unknown>(Object.entries(handlers));
+  const checked: Record<string, HandlerFunction | CheckedBatch> = Object.create(null);
+  for (const name of names) {
+    const handler = given.get(name);
+    if (typeof handler === "function") checked[name] = handler as HandlerFunction;
+    else if (isObject(handler)) checked[name] = checkBatch(jobs, name, handler);
+    else
+      throw new QueueError(
+        "INVALID_OPTION",
+        `handlers: job "${name}" needs a function, got ${typeof handler}. Add it, or leave the job out with \`only\`.`,
+      );
+  }
+  const unknown = [...given.keys()].find((name) => !Object.hasOwn(jobs, name));
+  if (unknown !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `handlers: "${unknown}" is not a job of the registry. Remove it, or add the job to defineJobs().`,
+    );
+  return Object.freeze(checked);
+}
+
+/** How many jobs the handler of each name takes at once, where it takes many. */
+export const batchSizesOf = (handlers: CheckedHandlers): ReadonlyMap<string, number> =>
+  new Map(
+    Object.entries(handlers).flatMap(([name, handler]) =>
+      typeof handler === "function" ? [] : [[name, handler.batch.max]],
+    ),
+  );
+
+function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): CheckedBatch {
+  const what = `handlers: job "${name}"`;
+  refuseUnknownOptions(what, given, ["batch", "run"]);
+  const { batch = {} as CheckedBatch["batch"], run } = given;
+  refuseUnknownOptions(`${what}: batch`, batch, ["max"]);
+  checkInteger(`${what}: batch.max`, batch.max, 1, MOST_TOGETHER);
+  checkFunction(`${what}: run`, run);
+  if (jobs[name]?.maxAttempts === 1)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${what} has maxAttempts: 1, so a crash would fail all jobs of a batch. Give it two or more, or a function that takes one job.`,
+    );
+  return { batch: { max: batch.max }, run: (run as HandlerFunction).bind(given) };
+}

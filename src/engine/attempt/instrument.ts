@@ -1,0 +1,129 @@
+import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
+import { followed, type QueueWork, type TraceContext } from "../../base/instrumentation.js";
+import { eventError } from "../../base/read-error.js";
+import { monotonicMs } from "../../base/time.js";
+import { delayOf } from "../../define/backoff.js";
+import type { JobDefinition, JobMap, RetryContext } from "../../define/job-definition.js";
+import { eventAttempt, type HeldJob } from "../hold/held-job.js";
+import type { RunJob } from "../hold/holdings.js";
+import type { Batch } from "../hold/slots.js";
+import { isAttemptEnd } from "../settle/endings.js";
+import { decisionOf, type Outcome } from "./outcome.js";
+
+type Emit = ((event: QueueEvent) => void) | undefined;
+
+/** Connects a worker with the listeners that follow its attempts, such as tracers. */
+export interface FollowedAttempts {
+  /** Sends an event, and ends the followed attempt if the event says so. */
+  readonly emit: Emit;
+  /** Wraps the function that runs a job, so that listeners can follow it. */
+  readonly around: (runJob: RunJob) => RunJob;
+}
+
+/**
+ * Names an attempt. The same job may be claimed again, with its next version, before the first
+ * handler has ended.
+ */
+const keyOf = ({ jobId, leaseVersion }: EventAttempt): string => `${jobId}:${leaseVersion}`;
+
+type BatchContexts = readonly (TraceContext | undefined)[];
+const contexts = new WeakMap<Batch, BatchContexts>();
+
+/** One list for all attempts of a batch: by it, listeners know that these belong together. */
+function contextsOf(batch: Batch): BatchContexts {
+  const list = contexts.get(batch) ?? batch.jobs.map(({ job }) => job.traceContext ?? undefined);
+  contexts.set(batch, list);
+  return list;
+}
+
+/**
+ * Lets listeners follow each attempt, from the call of its handler to the event that ends it.
+ * Without such listeners it does nothing.
+ */
+export function followAttempts(
+  follow: ((work: QueueWork) => void) | undefined,
+  emit: Emit,
+): FollowedAttempts {
+  if (follow === undefined) return { emit, around: (runJob) => runJob };
+  const open = new Map<string, (end: AttemptEndEvent | undefined) => void>();
+
+  const begin = (held: HeldJob, run: () => Promise<Outcome>) => {
+    const startedMs = monotonicMs();
+    const ended = new Promise<AttemptEndEvent | undefined>((resolve) => {
+      open.set(keyOf(eventAttempt(held)), resolve);
+    });
+    let handlerMs: number | undefined;
+    const outcome = run().finally(() => {
+      handlerMs = monotonicMs() - startedMs;
+    });
+    const end = ended.then((event) => ({
+      end: event,
+      // A handler may still run although its attempt has ended.
+      handlerMs: handlerMs ?? monotonicMs() - startedMs,
+    }));
+    return { outcome, end };
+  };
+
+  return {
+    emit(event) {
+      emit?.(event);
+      if (isAttemptEnd(event)) {
+        open.get(keyOf(event))?.(event);
+        open.delete(keyOf(event));
+      } else if (event.type === "worker.stopped") {
+        for (const end of open.values()) end(undefined);
+        open.clear();
+      }
+    },
+    around: (runJob) => (held, batch, holdings) => {
+      const { traceContext, isRecovered, place } = held.job;
+      return followed(
+        follow,
+        () => begin(held, () => runJob(held, batch, holdings)),
+        (run) => ({
+          type: "attempt",
+          ...eventAttempt(held),
+          context: traceContext ?? undefined,
+          waitedMs: isRecovered ? undefined : Math.max(0, Date.now() - place.atUs / 1_000),
+          ...(batch !== undefined && batch.jobs.length > 1 && { batch: contextsOf(batch) }),
+          run: () => run().end,
+        }),
+      ).outcome;
+    },
+  };
+}
+
+/**
+ * Wraps the `backoff` and `retryIf` of each job. If one throws or gives no valid answer, that is
+ * reported once.
+ *
+ * The caller decides what to do without an answer.
+ */
+export function watchFunctions(
+  jobs: JobMap,
+  emit: ((event: QueueEvent) => void) | undefined,
+): JobMap {
+  // No prototype, since a job may be called `constructor`.
+  const watched: Record<string, JobDefinition> = Object.create(null);
+  for (const [jobName, definition] of Object.entries(jobs)) {
+    const told = new Set<string>();
+    const watch = <T>(option: "backoff" | "retryIf", ask: () => T): T => {
+      try {
+        return ask();
+      } catch (error) {
+        if (!told.has(option))
+          emit?.({ type: "option.errored", jobName, option, error: eventError(error) });
+        told.add(option);
+        throw error;
+      }
+    };
+    const { backoff, retryIf } = definition;
+    watched[jobName] = {
+      ...definition,
+      backoff: backoff && ((attempt) => watch("backoff", () => delayOf(backoff, attempt))),
+      retryIf: (error: unknown, context: RetryContext) =>
+        watch("retryIf", () => decisionOf(retryIf, error, context)),
+    };
+  }
+  return watched;
+}

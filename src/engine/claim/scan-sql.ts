@@ -1,0 +1,133 @@
+import { hasLease, hasLostLease, hasNoLease } from "../../row/states.js";
+import { attemptFacts, boundedHistory, MAY_RUN_AGAIN, toRecovered } from "../../row/transitions.js";
+import { claimedRow, recoveredRow } from "./answer.js";
+import { type ClaimKind, type ClaimShape, unpausedPairs } from "./request.js";
+import {
+  accountParts,
+  claimable,
+  clock,
+  given,
+  leaseEnd,
+  started,
+  wordIndexes,
+} from "./sql-parts.js";
+
+/** The job's lease has run out. A job that this worker still holds is not lost all the same: the worker will write its outcome. */
+export const IS_LOST = `${hasLostLease()} and (locked_by <> $worker or id <> all($held::text::bigint[]))`;
+
+/** How often the job's lease has run out, this time included. From two on, the job may be what kills its workers. */
+export const expiredLeases = `expired_leases + (${hasLease()})::int`;
+
+/** A queued job without an attempt left is ended in the same way as a lost job. */
+const needsRecovery = `${hasLease()} or attempts >= max_attempts`;
+
+/**
+ * The columns of a found job that {@link takenParts} reads. A job `may_wait` if it needs no free slot: it may be prefetched,
+ * or it is only ended.
+ */
+export const foundColumns = ({ prefetch }: ClaimShape): string => `
+  id${prefetch.columns}, available_at, priority,
+  (attempts = 0 and max_attempts > 1 and ${hasNoLease()}${prefetch.ofRow}) or not (${MAY_RUN_AGAIN}) as may_wait,
+  ${needsRecovery} as is_lost`;
+
+/** Records in a job's errors that its lease has run out. */
+export const leaseError = `last_error = 'LEASE_EXPIRED: the worker that held this job was lost',
+      error_history = ${boundedHistory}
+        || (${attemptFacts} || jsonb_build_object('attempt', attempts, 'code', 'LEASE_EXPIRED', 'name', 'AttemptError',
+          'message', 'The lease of ' || coalesce(locked_by, 'an unknown worker') || ' ran out.', 'stack', null))`;
+
+/** The job is one of the lost jobs that the claim has chosen. */
+export const IS_CHOSEN_AS_LOST = `id = any(array(select id from chosen where is_lost))`;
+
+/** Chooses among the jobs of `due` and `suspected_crasher`. Starts the queued jobs, and recovers the lost jobs. */
+export const takenParts = ({ room, prefetch, recovers, returns }: ClaimShape): string => `
+  -- The suspected crasher takes one of the slots. It is never prefetched: it might lose its last attempt when another job crashes the worker.
+  ranked as materialized (
+    select id, available_at, priority, may_wait${prefetch.among("due", room)} as may_wait, is_lost, is_before or is_lost as needs_scan,
+      row_number() over () + (select count(*) from suspected_crasher where is_taken) as nth, ${room.free} as room
+    from due
+  ),
+  chosen as materialized (
+    select id, is_lost from ranked where nth <= ${room.wanted} and (may_wait or nth <= room)
+    union all
+    select id, is_lost from suspected_crasher where is_taken
+  ),
+  ${accountParts(`
+    select available_at, id, priority, true as needs_scan from suspected_crasher where not is_taken
+    union all
+    (select available_at, id, priority, needs_scan from ranked where not may_wait and nth > room order by needs_scan desc, nth)`)},
+  claimed as (
+    update {jobs} as job
+    set ${started}
+    where id = any(array(select id from chosen where not is_lost))
+    returning ${claimedRow(wordIndexes)}${returns}
+  ),
+  -- Recovery is the claim: there is no reaper that could die. A job ends here if it has no attempt left, or is to be cancelled.
+  recovered as (
+    update {jobs} as job
+    set ${toRecovered(leaseEnd)}, ${leaseError}
+    where ${IS_CHOSEN_AS_LOST}${recovers}
+    returning ${recoveredRow(wordIndexes)}${returns}
+  )`;
+
+const scannedRow = `
+  (available_at, id) > (bound.from_at, bound.from_id) and (available_at, id) <= (bound.to_at, bound.to_id)
+  and (${hasNoLease()} or ((select is_on from scan) and ${IS_LOST}))`;
+
+const scanParts = (shape: ClaimShape): string => `
+  ${unpausedPairs}, ${given},
+  scan as materialized (
+    select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on
+  ),
+  reach as materialized (
+    select request.*, coalesce(statement_timestamp() - $reach_ms::bigint * interval '1 millisecond', '-infinity') as from_at
+    from request cross join scan where is_on
+  ),
+  -- The jobs before the scan positions come first, for all queues of a priority, since they should have started earlier.
+  -- So do the jobs of queues without a position. The jobs after the positions follow: a backlog may be older than the scan's reach.
+  bound as materialized (
+    select queue, priority, rank, true as is_before, true as is_early,
+      from_at, 0 as from_id, least(position_at, statement_timestamp()) as to_at, position_id as to_id
+    from reach where from_at < position_at
+    union all
+    -- While another worker scans, this is a plain claim, which takes the queues by their ranks.
+    select queue, priority, rank, false, position_at = '-infinity' and is_on, position_at, position_id, statement_timestamp(), 9223372036854775807
+    from request cross join scan
+  ),
+  due as materialized (
+    select job.*, bound.is_before
+    from (select * from bound order by priority, is_early desc, rank) as bound
+    cross join lateral (
+      select ${foundColumns(shape)}
+      from {jobs}
+      where ${claimable("bound", shape)} and ${scannedRow} and ${expiredLeases} < 2
+      order by available_at, id
+      limit ${shape.room.seen}
+      for no key update skip locked
+    ) as job
+    limit ${shape.room.seen}
+  ),
+  suspected_crasher as materialized (
+    select job.*, job.is_over or ${shape.room.free} > 0 as is_taken
+    -- Only before the scan positions. Otherwise the scan would mostly walk the whole backlog in vain.
+    from (select * from bound where is_before order by rank) as bound
+    cross join lateral (
+      select id, available_at, priority, ${needsRecovery} as is_lost, not (${MAY_RUN_AGAIN}) as is_over
+      from {jobs}
+      where ${claimable("bound", shape)} and ${scannedRow} and ${expiredLeases} >= 2
+      order by available_at, id
+      limit 1
+      for no key update skip locked
+    ) as job
+    -- While another worker scans, suspected crashers are left to that worker.
+    limit (select case when is_on then ${shape.room.suspectedCrashers} else 0 end from scan)
+  ),
+  ${takenParts(shape)},
+  clock as (${clock(shape, "(select is_on from scan)")})`;
+
+/** A claim that begins before the scan positions, and also takes the jobs that other workers have lost. */
+export const SCAN: ClaimKind = {
+  name: "scan",
+  parts: scanParts,
+  results: ["claimed", "recovered", "clock"],
+};

@@ -1,0 +1,99 @@
+import type { InContext } from "../base/async-context.js";
+import type { QueueEvent } from "../base/events.js";
+import { eventError } from "../base/read-error.js";
+import type { Connection } from "../db/connection.js";
+import type { Driver } from "../db/drivers/driver.js";
+import { watchAppPool } from "../db/drivers/node-postgres.js";
+import type { PgDatabase } from "../db/executor.js";
+import { createOwnConnections, type OwnConnections } from "../db/own-connections.js";
+
+/** A worker's connections, and who hears of what goes wrong there. */
+export interface WorkerConnections extends OwnConnections {
+  /** Whether claims and other statements may go over `listen`, while `main` is at work. */
+  readonly hasTwo: boolean;
+  /** The connection for a statement. */
+  over(work: Work): Connection;
+  /** Whether writes get through to the server, as far as is known. */
+  canWrite(): boolean;
+  /** Tells of a statement that errored. */
+  report(statement: string, error: unknown, retryInMs?: number): void;
+  /** Ends them; `listenClosed` resolves when somebody else has ended `listen`. */
+  close(timeoutMs: number, listenClosed?: Promise<void>): Promise<void>;
+}
+
+export interface WorkerConnectionsOptions {
+  readonly db: PgDatabase;
+  readonly driver: Driver;
+  readonly throughPooler: boolean | undefined;
+  readonly shortestLeaseMs: number;
+  /** The server takes writes again. */
+  readonly onWritable: () => void;
+  /** Whether the worker rests: then a connection may be lost, and nobody is told. */
+  readonly isResting: () => boolean;
+  readonly inContext: InContext;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+}
+
+/** Creates them; each is made at its first use. */
+export function createWorkerConnections(options: WorkerConnectionsOptions): WorkerConnections {
+  const { db, driver, isResting, emit } = options;
+  const own = createOwnConnections(options);
+  const { main, listen, renewal, access } = own;
+  // Behind a pooler nobody listens on it.
+  const hasTwo = driver.hasOwnConnections && options.throughPooler !== true;
+  const unwatchAppPool = watchAppPool((db as { readonly $client?: unknown }).$client, (error) => {
+    if (!isResting()) emit?.({ type: "connection.lost", role: "app", error: eventError(error) });
+  });
+  return {
+    ...own,
+    hasTwo,
+    over: (work) => chooseConnection(work, main, hasTwo ? listen : undefined),
+    canWrite: () => main.isConnected() && !access.isReadOnly(),
+    report(statement, thrown, retryInMs = 0) {
+      const error = eventError(thrown);
+      // One event tells of a read-only server, not each statement that it would refuse.
+      if (access.isReadOnly() && error.code === "25006") return;
+      emit?.({ type: "statement.errored", statement, error, retryInMs: Math.round(retryInMs) });
+    },
+    async close(timeoutMs, listenClosed = listen.close(timeoutMs)) {
+      await Promise.all([main.close(timeoutMs), renewal.close(timeoutMs), listenClosed]);
+      unwatchAppPool();
+    },
+  };
+}
+
+/**
+ * What is to be sent.
+ *
+ * - `short`: a claim, or outcomes.
+ * - `aside`: what may take long behind an old snapshot, as the search for ordering keys does. So is the claim that
+ *   answers a notification: the server's process behind `listen` is awake, since it has just sent that.
+ * - `slow`: a full scan over many dead entries, or a search for unanswered claims. It may take half a second.
+ */
+export type Work = "short" | "aside" | "slow";
+
+/**
+ * Chooses the connection of a statement.
+ *
+ * Invariant: no claim and no outcome waits behind a statement that is known to be slow. Slow ones go
+ * to `listen`, and nothing else is sent there unless it is free.
+ *
+ * @param listen Undefined where a worker has one connection for all, as behind a pooler.
+ */
+export function chooseConnection<T extends Pick<Connection, "isConnected" | "isFree">>(
+  work: Work,
+  main: T,
+  listen: T | undefined,
+): T {
+  if (listen === undefined) return main;
+  switch (work) {
+    case "short": {
+      const isBusy = main.isConnected() && !main.isFree();
+      return isBusy && listen.isFree() ? listen : main;
+    }
+    case "aside":
+      return listen.isFree() ? listen : main;
+    case "slow":
+      return listen.isConnected() ? listen : main;
+  }
+}

@@ -1,0 +1,85 @@
+import type { Executor } from "../../db/executor.js";
+import { template, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+
+/** What an enqueue has to know about a worker to wake it. */
+export interface WorkerRegistration {
+  readonly workerId: string;
+  /** All queues that the worker serves. */
+  readonly served: readonly string[];
+  /** The queues for whose new jobs the worker wants a notification. */
+  readonly queues: readonly string[];
+  readonly names: readonly string[];
+  /** Those of its names that have `whenCancelled`. */
+  readonly cancelNames: readonly string[];
+  readonly pollIntervalMs: number;
+  /** Whether the worker is idle and wants to be notified. */
+  readonly isWaiting: boolean;
+}
+
+/** The answer to a registration. */
+export interface Registered {
+  /** Whether the session that was asked listens. */
+  readonly isListening: boolean;
+  /** The paused queues among those that the worker serves. */
+  readonly paused: readonly string[];
+}
+
+const registerText = `
+  insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
+  values ($worker, $queues::text::text[], $names::text::text[], $cancel_names::text::text[], $poll_interval_ms::int,
+    $waiting::boolean, statement_timestamp(), statement_timestamp())
+  on conflict (id) do update set queues = excluded.queues, waiting = excluded.waiting, seen_at = excluded.seen_at
+  returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
+    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($served::text::text[])) as paused`;
+
+const unregisterText = `delete from {workers} where id = $worker`;
+
+/** Deletes the rows of killed workers. Each worker does that when it starts. */
+const forgetText = `
+  delete from {workers} where id = any(array(
+    select id from {workers} where seen_at < statement_timestamp() - interval '1 hour'
+    for update skip locked
+  ))`;
+
+/** The statements about a worker's own row, by which an enqueue finds a worker to wake. */
+export function workerRow(tables: TableNames): {
+  /**
+   * Writes or refreshes the row. It is sent over the connection that listens, so the answer proves
+   * that this connection is alive and still listens.
+   */
+  register(executor: Executor, registration: WorkerRegistration): Promise<Registered>;
+  unregister(executor: Executor, workerId: string): Promise<void>;
+  forgetDead(executor: Executor): Promise<void>;
+} {
+  const register = template("register", registerText, tables);
+  const unregister = template("unregister", unregisterText, tables);
+  const forget = template("forget", forgetText, tables);
+  return {
+    async register(executor, registration) {
+      const [row] = await executor.run(
+        register.bind({
+          worker: registration.workerId,
+          served: textList(registration.served),
+          queues: textList(registration.queues),
+          names: textList(registration.names),
+          cancel_names: textList(registration.cancelNames),
+          poll_interval_ms: registration.pollIntervalMs,
+          waiting: registration.isWaiting,
+          channel: tables.channel,
+        }),
+      );
+      const paused = row?.["paused"];
+      return {
+        isListening: row?.["is_listening"] === true,
+        paused: typeof paused === "string" ? (JSON.parse(paused) as string[]) : [],
+      };
+    },
+    async unregister(executor, workerId) {
+      await executor.run(unregister.bind({ worker: workerId }));
+    },
+    async forgetDead(executor) {
+      await executor.run(forget.bind({}));
+    },
+  };
+}

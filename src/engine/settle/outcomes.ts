@@ -1,0 +1,307 @@
+import type { QueueEvent } from "../../base/events.js";
+import { type Alarm, createRetryPause, jittered, monotonicMs } from "../../base/time.js";
+import { mayHaveBeenSent } from "../../db/connection.js";
+import { isAnswered } from "../../db/sql-errors.js";
+import type { Outcome } from "../attempt/outcome.js";
+import type { HeldJob } from "../hold/held-job.js";
+import { type SettleRules, settleItemOf } from "./endings.js";
+import {
+  BUSY_MS,
+  createRefusedOutcomes,
+  type SettleBatch,
+  type Settling,
+  stillOurs,
+  textLength,
+} from "./refused-outcomes.js";
+import type { SettleAnswer, SettleItem } from "./sql.js";
+import type { Settled } from "./statement.js";
+
+/**
+ * Invariant: an outcome is written under the lease version that it was reached
+ * with, or not at all; and it is dropped only once the server says that it is
+ * written, or that the job is another's, which is then reported.
+ *
+ * Outcomes gather here while a statement is under way, and leave together.
+ */
+export interface Outcomes {
+  /** Takes the outcome of a held job. */
+  add(held: HeldJob, outcome: Outcome): void;
+  /** Takes what is to be sent now. */
+  take(nowMs: number): SettleBatch | undefined;
+  /** Takes what may leave with a claim, since no other outcome has to go before it. */
+  takeAlong(nowMs: number): SettleBatch | undefined;
+  /** When there is something to send, on the local clock. */
+  nextMs(): number;
+  answered(batch: SettleBatch, unsettled: ReadonlyMap<number, SettleAnswer>): void;
+  /**
+   * Takes back a batch whose statement errored.
+   *
+   * @returns Whether to send on at once: the batch was cut up, or what was wrong with it set apart.
+   */
+  errored(batch: SettleBatch, error: unknown): boolean;
+  /** The end is near: what waits for a lock, or for a trigger to be mended, is tried now. */
+  hurry(): void;
+  size(): number;
+  /** Whether there are as many as one statement carries. */
+  fillsBatch(): boolean;
+  /** Whether so many wait that no more jobs are to be claimed: each is kept in memory, and runs again after a crash. */
+  isFull(): boolean;
+}
+
+/** How long an outcome waits for others while handlers run, in milliseconds. */
+const GATHER_MS = 2;
+/** The most outcomes in one statement. */
+const MAX_BATCH = 1_000;
+/** The most text in one statement, in characters; one outcome may have more. */
+const MAX_LENGTH = 4_000_000;
+/** While so many wait, the server does not take them, or not as fast as jobs end. */
+const MOST_WAITING = 10_000;
+/** How long a locked row is left alone at most, in milliseconds. */
+const MAX_BUSY_MS = 1_000;
+
+export interface OutcomesOptions extends SettleRules {
+  /** Whether others are about to end: an outcome then waits for them. */
+  readonly hasJobs: () => boolean;
+  /** The outcome is written. */
+  readonly onSettled: (held: HeldJob, outcome: Outcome) => void;
+  /** The job is another's. */
+  readonly onLost: (held: HeldJob) => void;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+}
+
+/** Starts with none. */
+export function createOutcomes(options: OutcomesOptions): Outcomes {
+  const { hasJobs, onSettled, onLost } = options;
+  let gathered: Settling[] = [];
+  let gatheringSinceMs = 0;
+  /** Those whose rows were locked. */
+  let busy: Settling[] = [];
+
+  /** That a commit has succeeded is told before its row goes. */
+  const finish = ({ held, outcome }: Settling): void => {
+    if (outcome.kind !== "committed") onSettled(held, outcome);
+  };
+  const lose = ({ held, outcome }: Settling): void => {
+    if (outcome.kind !== "committed") onLost(held);
+  };
+
+  const refused = createRefusedOutcomes({ ...options, onLost: lose });
+
+  /** The row has ended at this version: by our own commit, by an earlier sending, or by an operator. */
+  const recognise = (settling: Settling): void => {
+    const { commit, isDone } = settling.held;
+    // Only its row was left, and an earlier sending has discarded that.
+    if (isDone) return;
+    if (commit === "committed" || commit === "unknown") finish({ ...settling, outcome: DONE });
+    else if (settling.isResent) finish(settling);
+    else lose(settling);
+  };
+
+  const answer = (settling: Settling, answered: SettleAnswer | undefined): void => {
+    switch (answered) {
+      case undefined:
+        return finish(settling);
+      case "busy":
+        settling.notBeforeMs = monotonicMs() + jittered(settling.busyMs);
+        settling.busyMs = Math.min(2 * settling.busyMs, MAX_BUSY_MS);
+        return void busy.push(settling);
+      case "settled":
+      case "gone":
+        return recognise(settling);
+      case "lost":
+        return lose(settling);
+      case "was_cancelled":
+        return recognise(settling.isResent ? asCancelled(settling) : settling);
+      case "cancelled":
+        return finish(asCancelled(settling));
+      case "failed":
+        return finish(asFailed(settling));
+    }
+  };
+
+  const gatheredMs = (): number => {
+    if (gathered.length === 0) return Number.POSITIVE_INFINITY;
+    return gathered.length < MAX_BATCH && hasJobs() ? gatheringSinceMs + GATHER_MS : 0;
+  };
+
+  const nextMs = (): number =>
+    Math.min(refused.nextMs(), gatheredMs(), ...busy.map(({ notBeforeMs }) => notBeforeMs));
+
+  /** As many as one statement carries. */
+  const takeTogether = (nowMs: number): SettleBatch | undefined => {
+    const batch: Settling[] = [];
+    const later: Settling[] = [];
+    /** An answer names the job, not the attempt: those of two attempts go one after the other. */
+    const ids = new Set<number>();
+    let length = 0;
+    const due = busy.filter(({ notBeforeMs }) => notBeforeMs <= nowMs);
+    for (const settling of stillOurs([...due, ...gathered])) {
+      const { id } = settling.held.job;
+      if (batch.length < MAX_BATCH && length < MAX_LENGTH && !ids.has(id)) {
+        batch.push(settling);
+        ids.add(id);
+        length += textLength(settling);
+      } else later.push(settling);
+    }
+    busy = stillOurs(busy.filter(({ notBeforeMs }) => notBeforeMs > nowMs));
+    gathered = later;
+    return batch.length > 0 ? batch : undefined;
+  };
+
+  const size = (): number => gathered.length + busy.length + refused.size();
+
+  return {
+    add(held, outcome) {
+      if (outcome.kind === "committed") onSettled(held, outcome);
+      const item = settleItemOf(held, outcome, options);
+      if (item === undefined) return;
+      if (gathered.length === 0) gatheringSinceMs = monotonicMs();
+      gathered.push({
+        held,
+        outcome,
+        item,
+        isResent: false,
+        isReduced: false,
+        isFaulty: false,
+        busyMs: BUSY_MS,
+        notBeforeMs: 0,
+      });
+    },
+    take(nowMs) {
+      const apart = refused.take(nowMs);
+      return apart !== undefined || nowMs < nextMs() ? apart : takeTogether(nowMs);
+    },
+    takeAlong: (nowMs) => (nowMs < refused.nextMs() ? takeTogether(nowMs) : undefined),
+    nextMs,
+    answered(batch, unsettled) {
+      for (const settling of batch) answer(settling, unsettled.get(settling.held.job.id));
+      // The trigger works again, at least for this one.
+      if (batch.some(({ isFaulty }) => isFaulty)) gathered.push(...refused.takeFaulty());
+    },
+    errored(batch, error) {
+      const remedy = refused.add(batch, error);
+      if (remedy !== "none") return remedy === "at once";
+      const isUnanswered = mayHaveBeenSent(error) && !isAnswered(error);
+      for (const settling of batch) settling.isResent ||= isUnanswered;
+      gathered.unshift(...batch);
+      return false;
+    },
+    hurry() {
+      refused.hurry();
+      for (const settling of busy) Object.assign(settling, { notBeforeMs: 0, busyMs: BUSY_MS });
+    },
+    size,
+    fillsBatch: () => gathered.length >= MAX_BATCH,
+    isFull: () => size() >= MOST_WAITING,
+  };
+}
+
+const DONE: Settling["outcome"] = { kind: "done", result: null, by: "handler" };
+
+/** Somebody had asked for its end, which weighs more than how its attempt ended; an error stays on record. */
+const asCancelled = (settling: Settling): Settling => {
+  const { outcome } = settling;
+  const error = "error" in outcome ? outcome.error : undefined;
+  return { ...settling, outcome: { kind: "cancel", ...(error !== undefined && { error }) } };
+};
+
+/** No worker could read its payload for a day. */
+const asFailed = (settling: Settling): Settling => {
+  const { outcome } = settling;
+  return outcome.kind === "release"
+    ? { ...settling, outcome: { kind: "fail", error: outcome.error } }
+    : settling;
+};
+
+/** Writes how attempts ended, one batch after the other, while the claims go on. */
+export interface SettleLoop {
+  /** Runs until `finish` has been called and every outcome is written, or until `end` is called. */
+  run(): Promise<void>;
+  /**
+   * A statement is about to leave, and what has gathered leaves with it, by `send`. If a batch is under way,
+   * only a full one does: otherwise jobs that end faster than one batch after the other can tell would pile up.
+   */
+  sendAlong(send: SettleLoopOptions["send"]): void;
+  /** The end is near: nothing is put off any more. */
+  hurry(): void;
+  finish(): void;
+  /** Ends the loop once its statement has been answered. */
+  end(): void;
+}
+
+export interface SettleLoopOptions {
+  /** Rings when there may be an outcome to write. */
+  readonly alarm: Alarm;
+  readonly outcomes: Outcomes;
+  readonly send: (items: readonly SettleItem[]) => Promise<Settled>;
+  /** A batch was written: some of its jobs may be queued again, and others enqueued for those that have failed. */
+  readonly onSettled: (items: readonly SettleItem[], settled: Settled) => void;
+  readonly onError: (error: unknown, retryInMs: number) => void;
+}
+
+/** Creates the loop that settles. */
+export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
+  const { alarm, outcomes } = options;
+  const pause = createRetryPause();
+  /** Whether a batch of the loop's own is under way, and one that left with a claim. */
+  let isSending = false;
+  let isAlong = false;
+  let isFinishing = false;
+  let isOver = false;
+
+  const settle = async (batch: SettleBatch, send: SettleLoopOptions["send"]): Promise<void> => {
+    const items = batch.map(({ item }) => item);
+    try {
+      const settled = await send(items);
+      pause.succeeded();
+      outcomes.answered(batch, settled.unsettled);
+      options.onSettled(items, settled);
+    } catch (error) {
+      if (!outcomes.errored(batch, error)) options.onError(error, pause.errored());
+    }
+  };
+
+  /** One statement, or a sleep until there is one to send. */
+  const step = async (): Promise<void> => {
+    if (isAlong && !outcomes.fillsBatch()) return alarm.sleep(Number.POSITIVE_INFINITY);
+    const nowMs = monotonicMs();
+    if (nowMs < pause.untilMs()) return alarm.sleep(pause.untilMs() - nowMs);
+    const batch = outcomes.take(nowMs);
+    if (batch === undefined) return alarm.sleep(outcomes.nextMs() - nowMs);
+    isSending = true;
+    await settle(batch, options.send);
+    isSending = false;
+  };
+
+  const hurry = (): void => {
+    outcomes.hurry();
+    alarm.ring();
+  };
+
+  return {
+    async run() {
+      const isDone = (): boolean => isFinishing && outcomes.size() === 0 && !isAlong;
+      while (!isOver && !isDone()) await step();
+    },
+    sendAlong(send) {
+      const nowMs = monotonicMs();
+      if (isAlong || isSending !== outcomes.fillsBatch() || nowMs < pause.untilMs()) return;
+      const batch = outcomes.takeAlong(nowMs);
+      if (batch === undefined) return;
+      isAlong = true;
+      void settle(batch, send).then(() => {
+        isAlong = false;
+        alarm.ring();
+      });
+    },
+    hurry,
+    finish() {
+      isFinishing = true;
+      hurry();
+    },
+    end() {
+      isOver = true;
+      alarm.ring();
+    },
+  };
+}

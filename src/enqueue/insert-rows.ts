@@ -1,0 +1,145 @@
+import { replacedPart, waitingPart } from "../features/debounce/sql.js";
+import { blockersOf } from "../features/ordering/sql.js";
+import { insertSql, type Shape, type Source } from "../row/insert.js";
+import { BLOCKED, DEBOUNCED } from "../row/states.js";
+import { hashOf, placesOf } from "./new-job.js";
+
+/** Jobs that come as the rows of a query: a batch, or the follow-ups of a settling statement. */
+export interface Rows {
+  /**
+   * The query. It has the columns of `fieldsOf(shape)`, `place` for the order of the jobs, and
+   * `due_at`. If the shape is keyed it has `input`, and if it is debounced `max_delay`.
+   */
+  readonly given: (shape: Shape) => string;
+  /**
+   * - `batch`: nothing is written if an idempotency key belongs to another input. A job may become the
+   *   head of its ordering key.
+   * - `follow-ups`: the job that has an idempotency key stands for the new one, whatever its input. A
+   *   job with an ordering key is blocked, and no id is drawn beforehand, which would take a privilege.
+   */
+  readonly kind: "batch" | "follow-ups";
+  readonly gate?: Gate | undefined;
+}
+
+/** A check that may keep a statement from writing. */
+export interface Gate {
+  /** @param newJobs A table and a condition: the jobs that would be added. */
+  readonly parts: (newJobs: string) => string;
+  /** Whether the statement may write. */
+  readonly isOpen: string;
+}
+
+const known = placesOf("given.name", "given.idempotency_key");
+
+/**
+ * Looks up each idempotency key by itself. A join would be planned for 100 rows, which is
+ * PostgreSQL's estimate for any JSON text.
+ *
+ * The jobs are searched before the processed keys, since their rows say more.
+ */
+const lookUp = (given: string, idColumn: string): string => `
+  select given.*, case when idempotency_key is not null then ${hashOf("coalesce(input, payload)")} end as hash,
+    known.id as ${idColumn}, known.status as known_status, known.input_hash as known_hash
+  from (${given}) given
+  left join lateral (
+    select id, status, input_hash from ${known.jobs}
+    union all select job_id, 'done', input_hash from ${known.processedKeys}
+    limit 1
+  ) known on true`;
+
+/** The jobs get their ids in the given order, since jobs that are due at the same time run in the order of their ids. */
+const withIds = (jobs: string): string => `
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (${jobs} order by place) ordered`;
+
+/** Of several jobs of one ordering key, only the first may become its head. */
+const withBlockers = (jobs: string): string => `
+  select added.*, case when ordering_key is null then 0 when nth > 1 then ${BLOCKED} else ${blockersOf("added.queue", "added.ordering_key")} end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth from (${jobs}) drawn
+  ) added`;
+
+/**
+ * Every transaction inserts its idempotency keys in the same order. Otherwise two could wait for
+ * each other.
+ */
+const BY_KEY = 'name collate "C", idempotency_key collate "C"';
+
+/** Without ids that were drawn before, the jobs of an ordering key have to be inserted in their order. */
+const BY_ORDERING_KEY = `ordering_key collate "C" nulls first, case when ordering_key is not null then place end, ${BY_KEY}`;
+
+const FROM_ROWS: Source = {
+  read: ({ column }) => column,
+  dueAt: "due_at",
+  hash: "hash",
+};
+
+const returned = (shape: Shape): string =>
+  `id, queue, name, ${shape.includes("ordered") ? "ordering_key, " : ""}available_at as due_at`;
+
+/**
+ * The part `written` for jobs that have neither an idempotency key nor an ordering key. They need no
+ * lookup, no hash and no sort, which took 8 of the server's 19 µs for a job.
+ *
+ * `order by place` needs no sort, since the rows come in that order. The ids are drawn in the same order.
+ */
+export const keylessPart = (shape: Shape, given: string): string =>
+  `written as (${insertSql(shape, { ...FROM_ROWS, from: `(${given}) given order by place` }, returned(shape))})`;
+
+/** The query of the part `added`: the jobs that are to be inserted, with what their insert needs. */
+function addedOf(shape: Shape, kind: Rows["kind"], jobs: string): string {
+  if (kind === "follow-ups") return jobs;
+  return shape.includes("ordered") ? withBlockers(withIds(jobs)) : withIds(jobs);
+}
+
+/** Inserts the jobs of the part `added`. A debounced one gets its mark in place of a hash. */
+function insertAdded(shape: Shape, kind: Rows["kind"]): string {
+  const source: Source =
+    kind === "batch"
+      ? { ...FROM_ROWS, blockers: "blockers", more: { id: "id" }, from: `added order by ${BY_KEY}` }
+      : { ...FROM_ROWS, from: `added order by ${BY_ORDERING_KEY}` };
+  if (!shape.includes("debounced")) return insertSql(shape, source, returned(shape));
+  const hash = `case when max_delay is null then hash else ${DEBOUNCED} end`;
+  return insertSql([...shape, "keyed"], { ...source, hash }, returned(shape));
+}
+
+/**
+ * The parts of a statement that insert jobs, find those whose idempotency key is known, and let
+ * debounced ones replace a waiting job. A batch needs the value `jobsTable`. What follows may read:
+ *
+ * - `item`: each given job. It has a `known_id` if another job stands for it.
+ * - `added`: the other jobs. In a batch each has the `id` that it has drawn.
+ * - `written`: the rows that were inserted or replaced. With debounced jobs, `inserted` has the former.
+ *   A job is missing if another transaction has just taken its key.
+ */
+export function insertRowsParts(shape: Shape, rows: Rows): string {
+  const { given, kind, gate } = rows;
+  const isDebounced = shape.includes("debounced");
+  const listed = lookUp(given([...shape, "keyed"]), isDebounced ? "found_id" : "known_id");
+  const noConflictIn = (part: string): string =>
+    kind === "batch" ? ` and not exists (select from ${part} where known_hash <> hash)` : "";
+  const isOpen = gate === undefined ? "" : ` and ${gate.isOpen}`;
+  const newJobs = `select * from item where known_id is null${noConflictIn("item")}${isOpen}`;
+  const added = `added as (${addedOf(shape, kind, newJobs)})`;
+  const insert = insertAdded(shape, kind);
+  const parts = isDebounced
+    ? [
+        `listed as (${listed})`,
+        waitingPart(noConflictIn("listed")),
+        gate?.parts("listed where found_id is null and place not in (select place from waiting)"),
+        replacedPart(shape, isOpen),
+        `item as (
+          select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place)
+        )`,
+        added,
+        `inserted as (${insert})`,
+        "written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)",
+      ]
+    : [
+        `item as (${listed})`,
+        gate?.parts("item where known_id is null"),
+        added,
+        `written as (${insert})`,
+      ];
+  return parts.filter((part) => part !== undefined).join(", ");
+}

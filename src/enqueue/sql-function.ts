@@ -1,0 +1,284 @@
+import type { TableNames } from "../db/table-names.js";
+import { replacedPart, waitingPart } from "../features/debounce/sql.js";
+import { blockersOf } from "../features/ordering/sql.js";
+import { insertSql, type Shape } from "../row/insert.js";
+import { DEBOUNCED, NEVER_CHECKED } from "../row/states.js";
+import { wakeForOne } from "./insert-one.js";
+import { hashOf, placesOf, tooLate } from "./new-job.js";
+
+/**
+ * PostgreSQL keeps the digits of a number in JSON, and JavaScript reads the nearest double. This is
+ * SQL about the numbers of `$payload`, an argument of the functions for other writers.
+ */
+
+/**
+ * Whether a handler would get another number than was sent, and one beyond the safe integers, as for
+ * a large id. A double is printed with its shortest digits or with 15, and either may be what was sent.
+ */
+const HAS_ROUNDED_NUMBER = `exists (
+    select from jsonb_path_query($payload, 'strict $.** ? (@.type() == "number")') as found (number)
+    where case when abs(number::numeric) <= ${Number.MAX_SAFE_INTEGER} then false when abs(number::numeric) > 1e308 then true
+      else number::numeric not in (number::float8::text::numeric, number::float8::numeric) end
+  )`;
+
+/** A string, a number with a fraction (the second group), or what lies between them. With `E`, no setting changes what a backslash means. */
+const TOKEN = String.raw`E'("(?:[^"\\\\]|\\\\.)*"|([0-9]+[.][0-9]+)|[0-9]+|[^"0-9]+)'`;
+
+/**
+ * The payload with its fractions as `JSON.stringify` writes them: 19.90 is 19.9, and 5.0 is 5. So its
+ * hash equals that of the same payload from TypeScript.
+ */
+const inJavaScriptForm = `(
+  select string_agg(case
+      when token[2] is null then token[1]
+      when token[2]::numeric between 1e-307 and ${Number.MAX_SAFE_INTEGER} then token[2]::float8::text
+      else trim_scale(token[2]::numeric)::text
+    end, '' order by place)
+  from regexp_matches($payload::text, ${TOKEN}, 'g') with ordinality as tokens (token, place)
+)::jsonb`;
+
+/** In a body, `$name` stands for an argument. The defaults are those of `defineJob`. */
+const SETTINGS = `
+  queue text default 'default',
+  priority integer default 5,
+  max_attempts integer default 10,`;
+
+const check = (condition: string, message: string, code = "INVALID_OPTION"): string => `
+  if (${condition}) is not true then
+    raise invalid_parameter_value using message = 'drizzle-queue: ${code}, ${message}';
+  end if;`;
+
+const checkName = (name: string): string =>
+  check(`octet_length($${name}) between 1 and 128`, `${name} must have 1 to 128 bytes`);
+
+const checkKey = (key: string): string =>
+  check(
+    `$${key} is null or octet_length($${key}) between 1 and 512`,
+    `${key} must be null or have 1 to 512 bytes`,
+  );
+
+/** Numbers are hashed in their shortest form. Each statement is planned at each call: a plan that was kept from an empty table would read the whole table later. */
+const FUNCTION_SETTINGS = "set plan_cache_mode = force_custom_plan set extra_float_digits = 1";
+
+/**
+ * Finds whether the queue has a limit for each key. Only a caller with a limit key needs the privilege
+ * for that: workers put a job without a key into its line by themselves, a little later.
+ */
+const FIND_PER_KEY = `
+  begin
+    is_per_key := exists (select from {limits} where queue = $queue and max_per_key is not null);
+  exception when insufficient_privilege then
+    if $limit_key is not null then raise; end if;
+  end;`;
+
+const indented = (text: string, spaces: number): string =>
+  text.replaceAll("\n", `\n${" ".repeat(spaces)}`);
+
+/** The checks of the arguments that both functions have. */
+const sharedChecks = (maxPayloadBytes: number): string =>
+  [
+    ...["name", "queue"].map(checkName),
+    ...["ordering_key", "limit_key"].map(checkKey),
+    check("$priority between 0 and 9", "priority must be from 0 to 9"),
+    check("$max_attempts >= 1", "max_attempts must be 1 or more"),
+    check(
+      `octet_length($payload::text) <= ${maxPayloadBytes}`,
+      `payload must be JSON of at most ${maxPayloadBytes} bytes`,
+      "INVALID_PAYLOAD",
+    ),
+    // Few payloads have so many digits in a row, and the others are spared a query.
+    `
+  if $payload::text ~ '[0-9]{16}' then${indented(
+    check(
+      `not ${HAS_ROUNDED_NUMBER}`,
+      "payload has a number above 2^53, which JavaScript would round. Pass it as text, such as id::text",
+      "INVALID_PAYLOAD",
+    ),
+    2,
+  )}
+  end if;`,
+    FIND_PER_KEY,
+    // Without a limit for each key, no claim would ever look for the job.
+    check(
+      "is_per_key or $limit_key is null",
+      "limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once",
+    ),
+  ].join("");
+
+/** The values of the columns that have no argument of their own name. */
+const VALUES: Readonly<Record<string, string>> = {
+  holds_key: "nullif($hold_key_when_failed, false)",
+  fair_key: "$limit_key",
+  is_per_key: "is_per_key",
+};
+
+/** Inserts the job, which is due at `new_due_at`. */
+const insert = (shape: Shape, more: Readonly<Record<string, string>> = {}): string =>
+  `${insertSql(
+    shape,
+    {
+      read: ({ column }) => VALUES[column] ?? `$${column}`,
+      dueAt: "new_due_at",
+      hash: "new_hash",
+      blockers: "new_blockers",
+      more: { payload_version: `${NEVER_CHECKED}`, ...more },
+    },
+    "id",
+  )} into found_id;`;
+
+const FIND_BLOCKERS = `new_blockers :=${indented(blockersOf("$queue", "$ordering_key"), 2)};`;
+
+/** Wakes a worker for the job `found_id`. */
+const WAKE = `
+  perform ${wakeForOne(tooLate("new_due_at"))} from (select found_id as id, $queue as queue) as job;`;
+
+/** Repeats a round until it returns. A further round follows if another transaction has just taken one of the keys. */
+const rounds = (round: string): string => `
+  for round in 1..100 loop${indented(round, 2)}
+    continue when found_id is null;${indented(WAKE, 2)}
+    return found_id;
+  end loop;
+  raise serialization_failure using message =
+    'drizzle-queue: KEY_CONTENDED, a key was taken and freed 100 times, or the sequence of the jobs table is behind. Try again';`;
+
+/** A function that the command line prints. */
+interface SqlFunction {
+  /** Without the prefix of the tables. */
+  readonly name: string;
+  readonly parameters: string;
+  /** Beside those that both functions have. */
+  readonly variables: string;
+  readonly checks: readonly string[];
+  readonly round: string;
+}
+
+const known = placesOf("$name", "$idempotency_key");
+
+/** Its parameters never change: other ones would make a second function of this name, and each call would be ambiguous. */
+const ENQUEUE: SqlFunction = {
+  name: "enqueue",
+  parameters: `
+  name text,
+  payload jsonb,${SETTINGS}
+  run_at timestamptz default null,
+  idempotency_key text default null,
+  ordering_key text default null,
+  limit_key text default null,
+  hold_key_when_failed boolean default false,
+  sequence_number bigint default null`,
+  variables: `
+  new_due_at timestamptz := coalesce($run_at, statement_timestamp());
+  new_hash bytea;
+  found_hash bytea;`,
+  checks: [
+    checkKey("idempotency_key"),
+    check(
+      "$ordering_key is not null or ($hold_key_when_failed is not true and $sequence_number is null)",
+      "hold_key_when_failed and sequence_number need an ordering_key",
+    ),
+    check(
+      `coalesce($sequence_number, 0) between ${Number.MIN_SAFE_INTEGER} and ${Number.MAX_SAFE_INTEGER}`,
+      "sequence_number must be null or a safe integer",
+    ),
+    check(
+      "new_due_at >= '0001-01-01 00:00+00' and new_due_at < '10000-01-01 00:00+00'",
+      "run_at must be null or in the years 1 to 9999",
+    ),
+  ],
+  round: `
+  if $idempotency_key is not null then
+    new_hash := ${hashOf("$payload")};
+    if $payload::text ~ '[0-9][.][0-9]' then
+      new_hash := ${hashOf(indented(inJavaScriptForm, 6))};
+    end if;
+    select id, input_hash into found_id, found_hash from (
+      select id, input_hash from ${known.jobs}
+      union all select job_id, input_hash from ${known.processedKeys}
+    ) as known limit 1;
+    -- An earlier version of this function has hashed the numbers as they were written.
+    if found_hash not in (new_hash, ${hashOf("$payload")}) then
+      raise unique_violation using message =
+        format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key', found_id);
+    elsif found_id is not null then
+      return found_id;
+    end if;
+  end if;
+  if $ordering_key is not null then
+    ${indented(FIND_BLOCKERS, 2)}
+  end if;${insert(["ordered", "keyed", "ruled", "perKey", "limited", "far"])}`,
+};
+
+/** Replaces the waiting job, if there is one. */
+const replace = (shape: Shape): string => `
+  with listed as (
+    select 1 as place, $queue as queue, $name as name, $payload as payload, $priority as priority, $max_attempts as max_attempts,
+      $ordering_key as ordering_key, is_per_key, $limit_key as fair_key, new_due_at as due_at, $max_delay as max_delay
+  ),${waitingPart()},${replacedPart(shape, "", { payload_version: `${NEVER_CHECKED}`, trace_context: "null" })}
+  select id into found_id from replaced;`;
+
+const DEBOUNCE: SqlFunction = {
+  name: "debounce",
+  parameters: `
+  name text,
+  payload jsonb,
+  ordering_key text,
+  delay interval,
+  max_delay interval,${SETTINGS}
+  limit_key text default null`,
+  variables: `
+  new_due_at timestamptz;`,
+  checks: [
+    check("$ordering_key is not null", "ordering_key must not be null"),
+    check("$delay between '0' and '10 years'", "delay must be from 0 to ten years"),
+    check("$max_delay between $delay and '10 years'", "max_delay must be from delay to ten years"),
+  ],
+  round: `
+  new_due_at := statement_timestamp() + $delay;
+  -- Only a queue with a limit for each key takes the privilege to change a limit key.
+  if is_per_key then${indented(replace(["limited"]), 2)}
+  else${indented(replace([]), 2)}
+  end if;
+  if found_id is null then
+    ${indented(FIND_BLOCKERS + insert(["ordered", "perKey", "limited"], { input_hash: DEBOUNCED }), 2)}
+  end if;`,
+};
+
+const FUNCTIONS = [ENQUEUE, DEBOUNCE];
+
+/** The names of the functions in the schema of these tables. */
+export const enqueueFunctionNames = ({ prefix }: TableNames): readonly string[] =>
+  FUNCTIONS.map(({ name }) => prefix + name);
+
+function functionSql(tables: TableNames, maxPayloadBytes: number, own: SqlFunction): string {
+  const name = `"${tables.prefix}${own.name}"`;
+  const body = `
+#variable_conflict use_column
+declare${own.variables}
+  new_blockers smallint := 0;
+  is_per_key boolean := false;
+  found_id bigint;
+begin${own.checks.join("")}${sharedChecks(maxPayloadBytes)}
+${rounds(own.round)}
+end
+`;
+  // In one pass, since the name of a table may look like a mark.
+  const text = body.replaceAll(
+    /\$(\w+)|\{([a-z]\w*)\}/g,
+    (_, argument: string | undefined, place: keyof TableNames) =>
+      argument === undefined ? tables[place] : `${name}.${argument}`,
+  );
+  let tag = "body";
+  while (text.includes(`$${tag}$`)) tag += "_";
+  return `create or replace function "${tables.schema}".${name}(${own.parameters}
+) returns bigint
+language plpgsql ${FUNCTION_SETTINGS} as $${tag}$${text}$${tag}$;`;
+}
+
+/**
+ * SQL that creates the functions by which triggers, scripts and other languages enqueue a job. They
+ * are made of the same parts as the library's own inserts.
+ */
+export const enqueueFunctionSql = (tables: TableNames, maxPayloadBytes: number): string =>
+  FUNCTIONS.map((own) => functionSql(tables, maxPayloadBytes, own))
+    // The comment makes drizzle-kit send two statements, since some drivers take only one at a time.
+    .join("\n--> statement-breakpoint\n");

@@ -1,0 +1,207 @@
+import { createServerClock, monotonicMs } from "../../base/time.js";
+import { mayHaveBeenSent } from "../../db/connection.js";
+import { isAnswered } from "../../db/sql-errors.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { ClaimedJob } from "../../engine/claim/answer.js";
+import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
+import { ENDINGS } from "../../engine/settle/endings.js";
+import { addActivity, bucketOf, type MinuteActivity, sumUpActivity, TIME_BUCKETS } from "./sql.js";
+
+/** What is written in one statement. */
+interface Batch {
+  readonly minuteMs: number;
+  readonly ended: readonly MinuteActivity[];
+}
+
+const MINUTE_MS = 60_000;
+/** Workers write within so many milliseconds after the end of a minute, and not all at once. */
+const SPREAD_MS = 4_000;
+/** Each worker sums up after one of so many minutes. */
+const MINUTES_PER_SUM = 5;
+/** So many queues and job names go in one statement, which locks their rows for some milliseconds. */
+const BATCH = 1_000;
+/** So many batches are kept while the server does not take them. */
+const MOST_KEPT = 20;
+
+const activityStatements = (tables: TableNames) => ({
+  add: addActivity(tables),
+  sumUp: sumUpActivity(tables),
+});
+
+/**
+ * Counts what a worker runs, and adds the duty that writes it to the activity table when a minute is over (ADR 0032).
+ * While nothing runs, it sends nothing. The jobs of a test are not counted.
+ */
+export function activityWorker(
+  { tables, isAlone, over, duties, report }: WorkerContext,
+  statements = activityStatements(tables),
+): WorkerFeature {
+  if (isAlone) return {};
+  const clock = createServerClock();
+  let minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined;
+  let unwritten: Batch[] = [];
+  let underWay = Promise.resolve();
+  /** When to write next. */
+  let writeAtMs = Number.POSITIVE_INFINITY;
+  /** Workers take turns. Those that run only for a moment have theirs now and then, too. */
+  const turn = Math.floor(Math.random() * MINUTES_PER_SUM);
+
+  const send = async (batch: Batch): Promise<void> => {
+    try {
+      await statements.add(over("aside"), batch.minuteMs, batch.ended);
+    } catch (error) {
+      report("write activity", error, MINUTE_MS);
+      // If its answer was lost, it may be written, and must not be added twice.
+      const isUnwritten = isAnswered(error) || !mayHaveBeenSent(error);
+      if (isUnwritten) unwritten.push(batch);
+    }
+  };
+
+  const write = async (): Promise<void> => {
+    const batches = [...unwritten.slice(-MOST_KEPT), ...batchesOf(minute)];
+    unwritten = [];
+    minute = undefined;
+    for (const batch of batches) await send(batch);
+    const isTurn = batches.some(
+      ({ minuteMs }) => (minuteMs / MINUTE_MS) % MINUTES_PER_SUM === turn,
+    );
+    if (isTurn)
+      await statements
+        .sumUp(over("aside"))
+        .catch((error: unknown) => report("write activity", error, MINUTE_MS));
+    if (unwritten.length > 0) writeIn(MINUTE_MS);
+  };
+
+  const writeNow = (): Promise<void> => {
+    writeAtMs = Number.POSITIVE_INFINITY;
+    underWay = underWay.then(write);
+    return underWay;
+  };
+
+  const writeIn = (delayMs: number): void => {
+    if (writeAtMs === Number.POSITIVE_INFINITY) writeAtMs = monotonicMs() + delayMs;
+  };
+
+  const ring = duties.add({
+    name: "write activity",
+    async run() {
+      if (monotonicMs() >= writeAtMs) await writeNow();
+      return writeAtMs - monotonicMs();
+    },
+    hasWork: () => false,
+    flush: writeNow,
+  });
+
+  const tallyOf = (job: ClaimedJob): Tally => {
+    if (minute === undefined) {
+      const nowMs = clock.at(monotonicMs());
+      const beginsMs = Math.floor(nowMs / MINUTE_MS) * MINUTE_MS;
+      minute = { beginsMs, tallies: createTallies() };
+      writeIn(beginsMs + MINUTE_MS - nowMs + Math.random() * SPREAD_MS);
+      ring();
+    }
+    return minute.tallies.of(job);
+  };
+
+  return {
+    afterClaim({ answer: { nowUs, tookMs, jobs }, sentAtMs }) {
+      // A claim by id does not tell the time.
+      if (nowUs > 0) clock.set(nowUs / 1_000, tookMs, sentAtMs);
+      for (const job of jobs) if (job.isRecovered) tallyOf(job).retried += 1;
+    },
+    afterEnd(job, end, held) {
+      const { countsAs } = ENDINGS[end];
+      if (countsAs === undefined) return;
+      const tally = tallyOf(job);
+      tally[countsAs] += 1;
+      // No handler was called here if a scan has ended the job, or if its idempotency key was processed before.
+      if (held === undefined || held.startedAtMs === 0) return;
+      const { startedAtMs, tookMs } = held;
+      countIn(tally.took, tookMs ?? monotonicMs() - startedAtMs);
+      // A job that was recovered had begun before.
+      if (!job.isRecovered) countIn(tally.waited, clock.at(startedAtMs) - dueMs(job));
+    },
+  };
+}
+
+function countIn(counts: number[], ms: number): void {
+  const bucket = bucketOf(ms);
+  counts[bucket] = (counts[bucket] ?? 0) + 1;
+}
+
+/** Since when a job could start. One that is enqueued for a time in the past begins to wait then. */
+const dueMs = ({ place, createdMs }: ClaimedJob): number => Math.max(createdMs, place.atUs / 1_000);
+
+function batchesOf(
+  minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined,
+): readonly Batch[] {
+  if (minute === undefined) return [];
+  const all = minute.tallies.all();
+  return Array.from({ length: Math.ceil(all.length / BATCH) }, (_, nth) => ({
+    minuteMs: minute.beginsMs,
+    ended: all.slice(nth * BATCH, (nth + 1) * BATCH),
+  }));
+}
+
+/** What has been counted of one queue and job name. Its lists have a number for each bucket. */
+export interface Tally {
+  readonly queue: string;
+  readonly name: string;
+  done: number;
+  failed: number;
+  retried: number;
+  readonly waited: number[];
+  readonly took: number[];
+}
+
+/** The counts of one minute. */
+export interface Tallies {
+  /** Gives the tally of a job's queue and name. */
+  of(job: Pick<ClaimedJob, "queue" | "name">): Tally;
+  /** Gives all of them as they are stored. */
+  all(): readonly MinuteActivity[];
+}
+
+/** Creates empty counts. */
+function createTallies(): Tallies {
+  const byQueue = new Map<string, Map<string, Tally>>();
+  /** Jobs of one name mostly end together. */
+  let last: Tally | undefined;
+
+  const find = (queue: string, name: string): Tally => {
+    let byName = byQueue.get(queue);
+    if (byName === undefined) byQueue.set(queue, (byName = new Map()));
+    let tally = byName.get(name);
+    if (tally === undefined) byName.set(name, (tally = emptyTally(queue, name)));
+    return tally;
+  };
+
+  return {
+    of({ queue, name }) {
+      if (last === undefined || last.name !== name || last.queue !== queue)
+        last = find(queue, name);
+      return last;
+    },
+    all: () =>
+      [...byQueue.values()].flatMap((byName) =>
+        [...byName.values()].map((tally) => ({
+          ...tally,
+          waited: withoutLastZeros(tally.waited),
+          took: withoutLastZeros(tally.took),
+        })),
+      ),
+  };
+}
+
+const emptyTally = (queue: string, name: string): Tally => ({
+  queue,
+  name,
+  done: 0,
+  failed: 0,
+  retried: 0,
+  waited: Array<number>(TIME_BUCKETS).fill(0),
+  took: Array<number>(TIME_BUCKETS).fill(0),
+});
+
+const withoutLastZeros = (counts: readonly number[]): readonly number[] =>
+  counts.slice(0, counts.findLastIndex((count) => count > 0) + 1);

@@ -1,0 +1,83 @@
+import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
+import { lengthText } from "../../admin/report/texts.js";
+import type { Executor } from "../../db/executor.js";
+import { template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { isBlocked, isReady } from "../../row/states.js";
+import { PAYLOAD_BYTES, queuedJobs } from "./sql.js";
+
+/** What waits in a queue. */
+export interface Backlog {
+  readonly queue: string;
+  /** Queued jobs, due or not. */
+  readonly jobs: number;
+  /** What their payloads take in the table. */
+  readonly bytes: number;
+  /** How long ago the oldest of them was enqueued, in milliseconds. */
+  readonly oldestAgeMs: number;
+  /** Whether counting stopped at the limit, so that all three may be higher. */
+  readonly isAtLeast: boolean;
+}
+
+/** Finds each queue by an index lookup. Grouping would read the whole table. */
+function queuesIn(part: string, isInIndex: string): string {
+  const first = (condition: string): string =>
+    `(select queue from {jobs} where ${isInIndex} ${condition} order by queue limit 1)`;
+  return `${part} as (
+    ${first("")} union all
+    select next.queue from ${part} cross join lateral ${first(`and queue > ${part}.queue`)} as next
+  )`;
+}
+
+const text = `
+  with recursive ${queuesIn("free", isReady())}, ${queuesIn("blocked", isBlocked())}
+  select json_build_object('queue', queue, 'jobs', jobs, 'bytes', bytes, 'isAtLeast', jobs >= $limit::int,
+    'oldestAgeMs', greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000), 0))::text as backlog
+  from (select queue from free union select queue from blocked) as named cross join lateral (
+    select count(*) as jobs, sum(size) as bytes, min(created_at) filter (where isfinite(created_at)) as oldest_at
+    from (${queuedJobs("named.queue", `created_at, ${PAYLOAD_BYTES} as size`, "$limit::int")}) as queued
+  ) as found
+  where jobs > 0 order by queue`;
+
+/** Measures the backlog of each queue that has one, up to `limit` jobs of each. Locks nothing. */
+export function listBacklogs(
+  tables: TableNames,
+): (executor: Executor, limit: number) => Promise<readonly Backlog[]> {
+  const prepared = template("list_backlogs", withoutJit(text, "backlog"), tables);
+  return async (executor, limit) => {
+    const rows = await executor.run(prepared.bind({ limit }));
+    return rows.map((row): Backlog => JSON.parse(String(row["backlog"])));
+  };
+}
+
+const UNITS = ["bytes", "kB", "MB", "GB", "TB"];
+
+function bytesText(bytes: number): string {
+  const power = Math.min(Math.floor(Math.log10(Math.max(bytes, 1)) / 3), UNITS.length - 1);
+  return `${Number((bytes / 1_000 ** power).toPrecision(3))} ${UNITS[power]}`;
+}
+
+/** Says in a few words how much waits in a queue. */
+export const backlogText = ({ queue, jobs, bytes, oldestAgeMs, isAtLeast }: Backlog): string =>
+  `"${queue}" (${isAtLeast ? "at least " : ""}${jobs} ${jobs === 1 ? "job" : "jobs"}, ${bytesText(bytes)}, oldest enqueued ${lengthText(oldestAgeMs)} ago)`;
+
+/** From here on a backlog is worth a hint. Its limit is in the app's code, which `doctor` does not read. */
+const MANY_JOBS = 10_000;
+const MANY_BYTES = 50_000_000;
+
+/** Tells of large backlogs. */
+export async function checkBacklogs({ admin, db }: Examined): Promise<readonly Finding[]> {
+  const backlogs = await admin.listBacklogs(db);
+  const large = backlogs.filter(({ jobs, bytes }) => jobs >= MANY_JOBS || bytes >= MANY_BYTES);
+  if (large.length === 0) return [];
+  return [
+    {
+      level: "hint",
+      check: "backlog",
+      fact: `Queues have a large backlog: ${listText(large.map(backlogText))}.`,
+      remedy:
+        "If it keeps growing, add workers, or limit it with waiting: atMost({ jobs, bytes }). Count further: drizzle-queue status --limit 1000000",
+    },
+  ];
+}

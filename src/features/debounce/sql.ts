@@ -1,0 +1,169 @@
+import type { Shape } from "../../row/insert.js";
+import {
+  hasEnded,
+  hasOutcome,
+  hasStatus,
+  isDebounced,
+  isDue,
+  isUnblocked,
+} from "../../row/states.js";
+import { debounceTo, lineCheckedAt } from "../../row/transitions.js";
+import { firstOf, HAS_OLD_SNAPSHOT, headLock, lastWaitingOf } from "../ordering/sql.js";
+
+/**
+ * A debounced job replaces the waiting job of its ordering key if it can. The replaced row stays
+ * locked until the caller's transaction ends, and until then workers skip it.
+ *
+ * The statement that would insert the job does that. A second statement would be sent after an
+ * `await`. If the app forgets to await the enqueue, it could end up in another transaction.
+ */
+
+const [queue, key] = ["given.queue", "given.ordering_key"];
+
+/**
+ * The part `waiting`: the jobs of the part `listed`, each with the `job_id` of the job to replace.
+ * That job is the last of its ordering key, so that the order stays. It has the same name, and was
+ * never claimed.
+ *
+ * A locked row is skipped: a worker is claiming the job, or another transaction has replaced it.
+ */
+export const waitingPart = (condition = ""): string => `
+  waiting as materialized (
+    select given.*, job.id as job_id
+    from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+    cross join lateral (
+      select id from {jobs}
+      where id = coalesce((${lastWaitingOf(queue, key)}), (${firstOf(queue, key, 0)}))
+        and name = given.name and ${hasStatus("queued")} and lease_version = 0
+      for no key update skip locked
+    ) as job
+    -- Only the first job of a key in this batch may replace the waiting job. The others come after
+    -- it.
+    where max_delay is not null and nth = 1${condition}
+      -- An update from an old snapshot would abort the transaction if the row has changed since.
+      and not ${HAS_OLD_SNAPSHOT}
+  )`;
+
+/**
+ * The part `replaced`, which gives the jobs of `waiting` their new payloads.
+ *
+ * It writes `trace_context` also without a tracer. That marks the payload as checked (`isUnchecked`).
+ *
+ * @param more Values by their columns that take the place of these, or add to them.
+ */
+export function replacedPart(
+  shape: Shape,
+  condition = "",
+  more: Readonly<Record<string, string>> = {},
+): string {
+  const due = `case
+      -- A job that is due keeps its place. Otherwise, enqueues that never pause would put it off
+      -- for ever.
+      when ${isUnblocked("job.")} and ${isDue()} and job.priority = waiting.priority then available_at
+      -- Never before now: workers have moved their scan positions past that.
+      else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp()))
+    end`;
+  const values = {
+    payload: "waiting.payload",
+    priority: "waiting.priority",
+    max_attempts: "waiting.max_attempts",
+    trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
+    ...(shape.includes("limited") && {
+      fair_key: "waiting.fair_key",
+      // The replaced job may be older than the queue's `perKey`.
+      line_checked_at: lineCheckedAt("waiting.is_per_key"),
+    }),
+    ...more,
+  };
+  const assignments = [
+    ...Object.entries(values).map(([column, value]) => `${column} = ${value}`),
+    debounceTo(due, shape.includes("far")),
+  ];
+  return `
+  replaced as (
+    update {jobs} as job
+    set ${assignments.join(", ")}
+    from waiting
+    where job.id = job_id and job.id = any(array(select job_id from waiting))${condition}
+    returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+  )`;
+}
+
+/**
+ * Requeueing a debounced job can do harm: it holds data that was the latest when it was enqueued.
+ * If it ran again after a later job of its ordering key, it would bring the old data back.
+ */
+
+/** How many of the latest jobs are checked for gaps in their ids. */
+const LATEST = 1_000;
+
+/** The id that was drawn last. Null if this role may not know it. */
+const lastDrawn = `(
+  select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
+  from (select pg_get_serial_sequence('{jobs}', 'id')::regclass as sequence) as own
+)`;
+
+/** The jobs that a table knows of. A job is in the jobs table or in the journal, never in both. */
+const knownJobs = (readsJournal: boolean): string => {
+  const columns = "id, queue, name, ordering_key, outcome, finished_at";
+  return readsJournal
+    ? `(select ${columns} from {jobs} union all select ${columns} from {journal})`
+    : "{jobs}";
+};
+
+/**
+ * CTEs that find the `debounced` jobs of `item`, and those of them that are `refused`, with the `answer`:
+ *
+ * - `outdated`: a table has a later job of the same key, in any state.
+ * - `unknown`: no table has one, but later jobs may have been deleted without a record.
+ *
+ * No later job was deleted without a record in two cases:
+ *
+ * - No id after the job's own is missing.
+ * - A job of the same name that was done earlier is still known. Pruning deletes the oldest jobs and
+ *   entries first. This assumes that no worker has had `done: 0` since that job ended, which no table records.
+ *
+ * `is_held` says whether the key's lock was taken. From then on, new jobs of this key come after
+ * the requeued job. `$debounced` names job definitions. It is needed for rows of older versions,
+ * which are not marked.
+ */
+export const outdatedParts = (readsJournal: boolean): string => `
+  debounced as materialized (
+    select id, queue, name, ordering_key, finished_at, ${headLock("queue", "ordering_key")} as is_held
+    from {jobs}
+    where id = any(array(select job_id from item where job_id is not null)) and ordering_key is not null
+      and (${isDebounced()} or name = any($debounced::text::text[]))
+  ),
+  later as materialized (
+    select queue, ordering_key, max(id) as id from ${knownJobs(readsJournal)} as known
+    -- No index finds ended jobs by their keys, so this reads the table, but only if there is a
+    -- debounced job.
+    where exists (select from debounced) and id > (select min(id) from debounced) and ordering_key is not null
+      -- With "is true" the plan is always a hash lookup, whatever the estimates are.
+      and (ordering_key in (select ordering_key from debounced)) is true
+    group by queue, ordering_key
+  ),
+  complete as materialized (
+    select min(id) as from_id
+    from (
+      select id, row_number() over (order by id desc) as nth from ${knownJobs(readsJournal)} as known
+      order by id desc limit ${LATEST}
+    ) as latest
+    where exists (select from debounced) and id + nth = ${lastDrawn} + 1
+  ),
+  kept as materialized (
+    select name, (
+      select finished_at from ${knownJobs(readsJournal)} as done
+      where ${hasOutcome("done")} and ${hasEnded()} and done.name = named.name
+      order by finished_at limit 1
+    ) as since
+    from (select distinct name from debounced) as named
+  ),
+  refused as materialized (
+    select debounced.id, case when later.id > debounced.id then 'outdated' else 'unknown' end as answer
+    from debounced left join later using (queue, ordering_key) join kept using (name) cross join complete
+    where is_held and (
+      later.id > debounced.id
+      or (debounced.id >= complete.from_id or debounced.finished_at >= kept.since) is not true
+    )
+  )`;

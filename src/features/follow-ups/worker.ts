@@ -1,0 +1,257 @@
+import { jittered, monotonicMs } from "../../base/time.js";
+import type { Executor } from "../../db/executor.js";
+import { isDataError } from "../../db/sql-errors.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import { presentNameOf } from "../../define/earlier-names.js";
+import type { JobMap } from "../../define/job-definition.js";
+import { storedError } from "../../engine/attempt/outcome.js";
+import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
+import type { HeldJob } from "../../engine/hold/held-job.js";
+import { type Admission, hasPerKey, prepareJob } from "../../enqueue/prepare-job.js";
+import type { NewJob } from "../../row/insert.js";
+import type { DueDuty } from "../../worker/find-next-due.js";
+import type { OrderingWorker } from "../ordering/worker.js";
+import type { StepOfCancelled } from "../steps/cancelled-sql.js";
+import type { ChildEnd } from "../steps/children-sql.js";
+import { type AwaitingJob, CANCELLED, cancelFollowUps } from "./cancelled-sql.js";
+import type { CancelledJob, DoneStep, FailedJob } from "./define.js";
+import { type FollowUp, failLostJobs } from "./sql.js";
+
+/** The payload of the job that has ended was already checked when it was enqueued. */
+const ANY_SIZE = Number.MAX_SAFE_INTEGER;
+
+/** What the job that follows is checked against. */
+export type FollowUpAdmission = Omit<Admission, "maxPayloadBytes">;
+
+/**
+ * Makes the job that `whenFailed` asks for when this job has failed for good. Undefined if its
+ * definition names none.
+ */
+export function followUpOf(
+  admission: FollowUpAdmission,
+  held: HeldJob,
+  thrown: unknown,
+): NewJob | undefined {
+  const { job, definition } = held;
+  const name = definition.whenFailed;
+  if (name === undefined) return undefined;
+  const { code, name: errorName, message } = storedError(thrown);
+  const { step } = held.stepsOf(thrown);
+  const failed: FailedJob = {
+    id: job.id,
+    name: definition.presentName ?? job.name,
+    attempts: job.attempts,
+    payload: job.payload,
+    error: { name: errorName, message, code, ...(step !== undefined && { step }) },
+  };
+  const traceContext = job.traceContext && JSON.stringify(job.traceContext);
+  return { ...prepared(admission, name, failed), traceContext };
+}
+
+/** Those of the names, earlier ones included, whose definitions have `whenCancelled`. */
+export const namesWithWhenCancelled = (jobs: JobMap, names: readonly string[]): readonly string[] =>
+  names.filter((name) => jobs[presentNameOf(jobs, name)]?.whenCancelled !== undefined);
+
+/** Makes the job that `whenCancelled` asks for. Undefined if the definition names none. */
+export function cancelFollowUpOf(
+  admission: FollowUpAdmission,
+  job: Omit<AwaitingJob, "version">,
+  steps: readonly StepOfCancelled[],
+): NewJob | undefined {
+  const definition = definitionOf(admission.jobs, job.name);
+  if (definition.whenCancelled === undefined) return undefined;
+  const cancelled: CancelledJob = {
+    id: job.id,
+    name: definition.presentName ?? job.name,
+    payload: job.payload,
+    hasStarted: job.hasStarted,
+    isReplaced: job.isReplaced,
+    steps: steps.filter(({ isDone }) => isDone).map(doneStep),
+    otherChildren: steps.flatMap(({ children }) => children ?? []),
+  };
+  const { traceContext } = job;
+  return { ...prepared(admission, definition.whenCancelled, cancelled), traceContext };
+}
+
+function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
+  if (text === null) return hasValue ? { name, isTooLarge: true } : { name };
+  if (kind === "step") return { name, value: JSON.parse(text) };
+  const ends: readonly ChildEnd[] = JSON.parse(text);
+  if (ends.some(({ isTooLarge }) => isTooLarge)) return { name, isTooLarge: true };
+  return { name, results: ends.map(({ result = null }) => result) };
+}
+
+/**
+ * If its schema or one of its key functions throws, the job is enqueued all the same: with the
+ * payload as it is, and without keys. A strict schema that does not know `error.step` gets the
+ * payload without that.
+ */
+function prepared(
+  admission: FollowUpAdmission,
+  name: string,
+  ended: FailedJob | CancelledJob,
+): NewJob {
+  try {
+    return prepareJob({ ...admission, maxPayloadBytes: ANY_SIZE }, name, ended);
+  } catch {
+    if ("error" in ended) {
+      const { step, ...error } = ended.error;
+      if (step !== undefined) return prepared(admission, name, { ...ended, error });
+    }
+    const { queue, priority, maxAttempts, debounce } = definitionOf(admission.jobs, name);
+    return {
+      name,
+      queue,
+      priority,
+      maxAttempts,
+      runAt: null,
+      delayMs: debounce?.delayMs ?? 0,
+      idempotencyKey: null,
+      orderingKey: null,
+      holdsKey: null,
+      sequenceNumber: null,
+      isPerKey: hasPerKey(admission.limits, queue),
+      limitKey: null,
+      maxDelayMs: null,
+      payload: JSON.stringify(ended),
+      input: null,
+      traceContext: null,
+    };
+  }
+}
+
+type Followed = AwaitingJob & { readonly followUp: NewJob };
+
+/** So many jobs go in one statement. Each may have a mebibyte of values. */
+const BATCH = 20;
+/** A search ends when so many jobs were locked or refused. */
+const MOST_PASSED = 1_000;
+
+/** Enqueues the follow-up of a failed job in the statement that settles it, and that of a cancelled job by a duty. */
+export function followUpsWorker(context: WorkerContext, ordering: OrderingWorker): WorkerFeature {
+  const { jobs, names } = context;
+  const enqueued = ({ id, name, queue, orderingKey: key, created }: FollowUp): void => {
+    context.emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
+    if (key !== null) ordering.unblock({ queue, key });
+    context.loops.expect(monotonicMs());
+  };
+  const ofFailed: WorkerFeature = {
+    beforeClaim: failLostJobs(names.filter((name) => jobs[name]?.whenFailed !== undefined)),
+    settleRules: {
+      followUpOf: (held, error) => context.inContext(() => followUpOf(context, held, error)),
+    },
+    afterSettle: ({ followUps }) => followUps.forEach(enqueued),
+  };
+  const cancelNames = namesWithWhenCancelled(jobs, names);
+  if (cancelNames.length === 0) return ofFailed;
+  const searchNow = followUpCancelledJobs(context, cancelNames, enqueued);
+  return {
+    ...ofFailed,
+    cancelNames,
+    onNotification(payload) {
+      if (payload === CANCELLED) searchNow();
+    },
+    afterEnd(_, end) {
+      if (end === "cancel") searchNow();
+    },
+  };
+}
+
+/**
+ * Adds the duty that enqueues the follow-ups of cancelled jobs. It searches with each poll, since
+ * any process may cancel a job.
+ *
+ * @returns A function to call when a job was cancelled: a search follows at once.
+ */
+function followUpCancelledJobs(
+  context: WorkerContext,
+  names: readonly string[],
+  enqueued: (followUp: FollowUp) => void,
+): () => void {
+  const connection = (): Executor => context.over("aside");
+  const statements = cancelFollowUps(context.tables, names);
+  const startedAtMs = monotonicMs();
+  let isStopped = false;
+  /** Whether there is work for the next search, and whether this search has work. */
+  let hasNews = true;
+  let isAtNews = false;
+
+  const find = async (passed: readonly number[]): Promise<readonly AwaitingJob[]> => {
+    const { needsRegistration, jobs } = await statements.find(connection(), BATCH, passed);
+    if (!needsRegistration) return jobs;
+    await statements.register(connection(), monotonicMs() - startedAtMs);
+    return (await statements.find(connection(), BATCH, passed)).jobs;
+  };
+
+  const withFollowUps = async (jobs: readonly AwaitingJob[]): Promise<readonly Followed[]> => {
+    const ids = jobs.filter(({ hasStarted }) => hasStarted).map(({ id }) => id);
+    const steps = await statements.steps(connection(), ids);
+    return jobs.flatMap((job) => {
+      const own = steps.filter(({ jobId }) => jobId === job.id);
+      const followUp = cancelFollowUpOf(context, job, own);
+      return followUp === undefined ? [] : [{ ...job, followUp }];
+    });
+  };
+
+  /**
+   * If the database refuses a follow-up, such as by a trigger, the others are enqueued one by one.
+   *
+   * @returns The ids of the jobs that have theirs now.
+   */
+  const enqueue = async (
+    jobs: readonly Followed[],
+    refusals: unknown[],
+  ): Promise<readonly number[]> => {
+    try {
+      const { marked, followUps } = await statements.enqueue(connection(), jobs);
+      for (const followUp of followUps) enqueued(followUp);
+      return marked;
+    } catch (error) {
+      if (!isDataError(error)) throw error;
+      const marked: number[] = [];
+      if (jobs.length === 1) refusals.push(error);
+      else for (const job of jobs) marked.push(...(await enqueue([job], refusals)));
+      return marked;
+    }
+  };
+
+  /** @throws the first refusal, when all other jobs have their follow-ups. */
+  const search = async (): Promise<void> => {
+    const passed: number[] = [];
+    const refusals: unknown[] = [];
+    for (let goesOn = true; goesOn && !isStopped; ) {
+      const jobs = await find(passed);
+      if (jobs.length === 0) break;
+      isAtNews = true;
+      const marked = await enqueue(await withFollowUps(jobs), refusals);
+      passed.push(...jobs.map(({ id }) => id).filter((id) => !marked.includes(id)));
+      goesOn = jobs.length === BATCH && passed.length < MOST_PASSED;
+    }
+    if (refusals.length > 0) throw refusals[0];
+  };
+
+  const hurry = (): void => {
+    hasNews = true;
+  };
+
+  const ring = context.duties.add({
+    name: "follow up cancelled jobs" satisfies DueDuty,
+    async run() {
+      isAtNews = hasNews;
+      hasNews = false;
+      await search();
+      isAtNews = false;
+      return hasNews ? 0 : jittered(context.settings.pollIntervalMs);
+    },
+    hasWork: () => hasNews || isAtNews,
+    hurry,
+    stop() {
+      isStopped = true;
+    },
+  });
+
+  return () => {
+    hurry();
+    ring();
+  };
+}

@@ -1,0 +1,205 @@
+import { checkId, executorOf } from "../../admin/arguments.js";
+import {
+  checkInteger,
+  checkText,
+  invalidOption,
+  MAX_INT32,
+  refuseUnknownOptions,
+} from "../../base/options.js";
+import type { Executor, PgExecutor } from "../../db/executor.js";
+import { template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
+import { QueueError } from "../../errors.js";
+import { requireInstalled } from "../../row/installed.js";
+import { instant, instantOrNull } from "../../row/read.js";
+import { hasEnded, hasOutcome } from "../../row/states.js";
+import { JOB_OUTCOMES, type JobOutcome } from "../../row/types.js";
+
+/** Which entries of the journal to list. */
+export interface JournalFilter {
+  /** Only the job with this id. */
+  readonly id?: number | undefined;
+  /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. */
+  readonly name?: string | undefined;
+  /** Only jobs with this idempotency key, as it is stored. Needs `name`. */
+  readonly idempotencyKey?: string | undefined;
+  /** Only jobs that ended before this time. */
+  readonly before?: Date | undefined;
+  /** The `next` of the page before. */
+  readonly after?: string | null | undefined;
+  /** How many at most: 1 to 1,000. @default 50 */
+  readonly limit?: number | undefined;
+}
+
+const WHO = "listJournal()";
+
+/** Lists jobs that have ended, as `Admin` describes it. */
+export async function listJournal(
+  { tables, jobs }: { readonly tables: TableNames; readonly jobs: JobNames },
+  db: PgExecutor,
+  filter: JournalFilter = {},
+): Promise<JournalPage> {
+  const request = checkFilter(filter, jobs);
+  const executor = executorOf("listJournal", db);
+  await requireInstalled(executor, tables, ["read the journal"]);
+  return readJournal(executor, tables, request);
+}
+
+function checkFilter(filter: JournalFilter, jobs: JobNames): JournalRequest {
+  refuseUnknownOptions(WHO, filter, ["id", "name", "idempotencyKey", "before", "after", "limit"]);
+  const { id, name, before, after = null, limit = 50 } = filter;
+  if (id !== undefined) checkId(`${WHO}: id`, id);
+  if (name !== undefined) checkText(`${WHO}: name`, name);
+  checkInteger(`${WHO}: limit`, limit, 1, 1_000);
+  return {
+    id: id ?? null,
+    names: name === undefined ? null : allNamesOf(jobs, name),
+    key: keyOf(filter),
+    beforeMs: timeOf(before),
+    after: placeOf(after),
+    limit,
+  };
+}
+
+function keyOf({ name, idempotencyKey }: JournalFilter): string | null {
+  if (idempotencyKey === undefined) return null;
+  checkText(`${WHO}: idempotencyKey`, idempotencyKey, MAX_INT32);
+  if (name !== undefined) return idempotencyKey;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${WHO}: an idempotency key belongs to a job name. Give the name too.`,
+  );
+}
+
+function timeOf(before: unknown): number | null {
+  if (before === undefined) return null;
+  if (before instanceof Date && before.getTime() >= 0) return before.getTime();
+  throw invalidOption(`${WHO}: before`, "a valid Date of 1970 or later", before);
+}
+
+function placeOf(after: unknown): string | null {
+  if (after === null || (typeof after === "string" && PLACE.test(after))) return after;
+  throw new QueueError("INVALID_OPTION", `${WHO}: after must be the "next" of an earlier page.`);
+}
+
+/** What the journal tells of a job that has ended. */
+export interface JournalEntry {
+  /** The id of the job. */
+  readonly id: number;
+  readonly name: string;
+  readonly queue: string;
+  readonly idempotencyKey: string | null;
+  readonly orderingKey: string | null;
+  readonly outcome: JobOutcome;
+  /** How many attempts it had used at its end. */
+  readonly attempts: number;
+  readonly createdAt: Date;
+  /** When a worker claimed it for the last time. Null if none did. */
+  readonly startedAt: Date | null;
+  readonly finishedAt: Date;
+  /** The worker that held it at its end, as `host:pid:random`. Null if none did, or if that is not known. */
+  readonly worker: string | null;
+}
+
+/** Which entries to read. Null selects all. */
+export interface JournalRequest {
+  readonly id: number | null;
+  readonly names: readonly string[] | null;
+  readonly key: string | null;
+  readonly beforeMs: number | null;
+  /** The `next` of an earlier page. */
+  readonly after: string | null;
+  readonly limit: number;
+}
+
+/** Some entries of the journal, the latest first. */
+export interface JournalPage {
+  readonly entries: readonly JournalEntry[];
+  /** Pass it as `after` for the next page. Null on the last page. */
+  readonly next: string | null;
+}
+
+/** The place of an entry: when its job ended, in microseconds since 1970, and the id of its row. */
+const PLACE = /^\d{1,17}_-?\d{1,16}$/;
+
+const OF_ID = "id = $id::bigint";
+
+/** The entries of earlier jobs of an id stand among the negative ids, of which there are mostly none. */
+const inJournal = (condition: string): string =>
+  condition === OF_ID ? `(${OF_ID} or (id < 0 and reused_id = $id::bigint))` : condition;
+
+const FILTERS = [
+  ["id", OF_ID],
+  ["key", "idempotency_key = $key::text"],
+  ["beforeMs", "finished_at < to_timestamp($beforeMs::float8 / 1000)"],
+  [
+    "after",
+    `(finished_at, id) < (
+      'epoch'::timestamptz + split_part($after::text, '_', 1)::bigint * interval '1 microsecond',
+      split_part($after::text, '_', 2)::bigint
+    )`,
+  ],
+] as const;
+
+const LATEST = "order by finished_at desc, id desc limit $limit::int + 1";
+
+const latestOf = (table: string, own: string, conditions: readonly string[]): string => `(
+  select id, name, queue, idempotency_key, ordering_key, outcome, attempts, created_at, started_at, finished_at, ${own}
+  from ${table} where ${[hasEnded(), ...conditions].join(" and ")} ${LATEST}
+)`;
+
+/** One statement reads both tables, so a job that moves meanwhile is seen once. Each part follows an index. */
+function textOf(alternatives: readonly (readonly string[])[]): string {
+  const parts = alternatives.flatMap((conditions) => [
+    latestOf("{journal}", "coalesce(reused_id, id) as job_id, worker", conditions.map(inJournal)),
+    ...JOB_OUTCOMES.map((outcome) =>
+      latestOf("{jobs}", "id, locked_by", [hasOutcome(outcome), ...conditions]),
+    ),
+  ]);
+  return `
+    select round(extract(epoch from finished_at) * 1000000) || '_' || id as place,
+      json_build_object(
+        'id', job_id, 'name', name, 'queue', queue, 'idempotencyKey', idempotency_key, 'orderingKey', ordering_key,
+        'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000,
+        'startedAt', extract(epoch from started_at) * 1000, 'finishedAt', extract(epoch from finished_at) * 1000,
+        'worker', worker
+      )::text as entry
+    from (${parts.join(" union all ")}) as ended ${LATEST}`;
+}
+
+/** An entry as JSON, which no driver parses in a way of its own. Times are milliseconds since 1970. */
+interface EntryJson extends Omit<JournalEntry, "createdAt" | "startedAt" | "finishedAt"> {
+  readonly createdAt: number;
+  readonly startedAt: number | null;
+  readonly finishedAt: number;
+}
+
+const entryOf = (json: EntryJson): JournalEntry => ({
+  ...json,
+  createdAt: instant(json.createdAt),
+  startedAt: instantOrNull(json.startedAt),
+  finishedAt: instant(json.finishedAt),
+});
+
+/** Reads jobs that have ended: those in the journal table, and those that are still in the jobs table. Locks nothing. */
+async function readJournal(
+  executor: Executor,
+  tables: TableNames,
+  request: JournalRequest,
+): Promise<JournalPage> {
+  const filters = FILTERS.filter(([filter]) => request[filter] !== null);
+  const names = (request.names ?? []).map((each, place) => [`name${place}`, each] as const);
+  const name = ["read_journal", names.length, ...filters.map(([filter]) => filter)].join("_");
+  const conditions = filters.map(([, condition]) => condition);
+  // Each name by itself, since the index has the order of time only within a name.
+  const byName = names.map(([parameter]) => [`name = $${parameter}::text`, ...conditions]);
+  const text = textOf(request.names === null ? [conditions] : byName);
+  const { names: _, ...values } = { ...request, ...Object.fromEntries(names) };
+  const rows = await executor.run(template(name, text, tables).bind(values));
+  const page = rows.slice(0, request.limit);
+  return {
+    entries: page.map((row) => entryOf(JSON.parse(String(row["entry"])))),
+    next: rows.length > page.length ? String(page.at(-1)?.["place"]) : null,
+  };
+}

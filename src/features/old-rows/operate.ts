@@ -1,0 +1,17 @@
+import type { Examined, Finding } from "../../admin/doctor/finding.js";
+import { conversion, MOST_COUNTED } from "./sql.js";
+
+/** Tells `doctor` how many old rows are left. */
+export async function checkOldRows({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  const count = await conversion(tables).count(executor);
+  if (count === 0) return [];
+  return [
+    {
+      level: "hint",
+      check: "old_rows",
+      fact: `Jobs that are still stored in the format of 0.2.0: ${count}${count === MOST_COUNTED ? " or more" : ""}.`,
+      remedy:
+        "Workers and drains of this version convert them. If the number does not fall to 0, start one, and replace the processes of 0.2.0.",
+    },
+  ];
+}

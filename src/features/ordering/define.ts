@@ -1,0 +1,70 @@
+import { checkBoolean, checkFunction, invalidOption, refusePromise } from "../../base/options.js";
+import type { JobDefinition, JobMap } from "../../define/job-definition.js";
+import { QueueError } from "../../errors.js";
+import type { NewJob } from "../../row/insert.js";
+
+/** The options of a job that change how its ordering key goes on. */
+export interface OrderRules<Payload> {
+  /**
+   * Whether the job holds its ordering key when it has failed for good, whatever failed it. No other
+   * job of the key starts until this one is requeued, cancelled or skipped, and it is not pruned
+   * meanwhile. Needs an `orderingKey`, and excludes `debounce`. @default false
+   */
+  readonly holdKeyWhenFailed?: boolean | undefined;
+  /**
+   * Derives the producer's sequence number from the parsed payload: a safe integer, or null for no
+   * number. Of the waiting jobs of an ordering key, the one with the smallest number starts next. No
+   * job waits for a number that is missing. Needs an `orderingKey`, and excludes `debounce`.
+   * @default jobs run in the order in which they were enqueued
+   */
+  readonly sequenceNumber?: ((payload: Payload) => number | null) | undefined;
+}
+
+/**
+ * Checks the order rules of a job.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when one has a wrong type, or does not go with the other options.
+ */
+export function orderRulesOf(
+  spec: OrderRules<never> & { readonly orderingKey?: unknown; readonly debounce?: unknown },
+): Pick<JobDefinition, keyof OrderRules<never>> {
+  const { holdKeyWhenFailed = false, sequenceNumber } = spec;
+  checkBoolean("defineJob(): holdKeyWhenFailed", holdKeyWhenFailed);
+  if (sequenceNumber !== undefined) checkFunction("defineJob(): sequenceNumber", sequenceNumber);
+  if ((holdKeyWhenFailed || sequenceNumber) && (!spec.orderingKey || spec.debounce))
+    throw new QueueError(
+      "INVALID_OPTION",
+      "defineJob(): holdKeyWhenFailed and sequenceNumber take an orderingKey and no debounce.",
+    );
+  return { holdKeyWhenFailed, sequenceNumber };
+}
+
+/**
+ * Whether one of an app's jobs has `holdKeyWhenFailed` or a `sequenceNumber`. Jobs of all names may
+ * share its keys, so it matters to every worker of the app.
+ */
+export const hasOrderRules = (jobs: JobMap): boolean =>
+  Object.values(jobs).some((job) => job.holdKeyWhenFailed || job.sequenceNumber !== undefined);
+
+type Rules = Pick<NewJob, "holdsKey" | "sequenceNumber">;
+
+/** The order rules of a job without an ordering key. */
+export const NO_RULES: Rules = { holdsKey: null, sequenceNumber: null };
+
+/**
+ * Derives the order rules of a job that has an ordering key from its parsed payload.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when its sequence number is neither a safe integer nor null.
+ */
+export function rulesOfJob(
+  name: string,
+  { holdKeyWhenFailed, sequenceNumber }: JobDefinition,
+  payload: unknown,
+): Rules {
+  const given = sequenceNumber ? sequenceNumber(payload as never) : null;
+  if (given === null || Number.isSafeInteger(given))
+    return { holdsKey: holdKeyWhenFailed || null, sequenceNumber: given };
+  const what = `Job "${name}": sequenceNumber`;
+  refusePromise(what, given);
+  throw invalidOption(what, "a safe integer or null", given);
+}

@@ -1,0 +1,116 @@
+import type { Executor } from "../../db/executor.js";
+import { integerList, template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { hasStatus, keepsProgress } from "../../row/states.js";
+import type { Progress } from "../../row/types.js";
+import { openChildrenOf, openJobsOf } from "../steps/children-sql.js";
+import { childCount } from "../steps/kinds.js";
+
+/**
+ * SQL for the progress of the job at hand, as jsonb. Null: nothing was reported.
+ *
+ * No claim and no retry clears the column, so that jobs without progress cost nothing. Instead, what
+ * an earlier attempt has reported does not count once the next one has begun. A durable function goes on
+ * where it was, so its progress stays until the next report.
+ */
+export const presentProgress = `
+  case when started_at is not null and (progress -> 'run' = to_jsonb(lease_version) or ${keepsProgress()}) then progress end`;
+
+/** Reads the stored JSON, which may have been written by hand. */
+export function readProgress(json: unknown): Progress | null {
+  if (typeof json !== "object" || json === null) return null;
+  const { done, of, note } = json as Readonly<Record<string, unknown>>;
+  return {
+    ...(typeof done === "number" && { done }),
+    ...(typeof of === "number" && { of }),
+    ...(typeof note === "string" && { note }),
+  };
+}
+
+/**
+ * SQL for whether the job at hand may wait for children: it is open, and one of its runs has ended. The children of other
+ * jobs are not counted, so a job costs no statement in its first run. `waits_for` would tell more, but a role that follows
+ * progress may not read it.
+ */
+export const MAY_WAIT_FOR_CHILDREN = `
+  case when ${hasStatus("queued")} then lease_version > 0 when ${hasStatus("running")} then lease_version > 1 else false end`;
+
+const mayRead = (table: string, columns: readonly string[]): string =>
+  columns
+    .map((column) => `has_column_privilege(${table}::text, '${column}', 'select')`)
+    .join(" and ");
+
+/** A statement that names a column is refused to a role without a grant on it, and that ends the app's transaction. */
+const mayCountText = `
+  select ${mayRead("$steps", ["id", "job_id", "children", "started_at", "ended_at"])}
+    and ${mayRead("$jobs", ["created_at", "finished_at", "parent_id", "input_hash"])} as may_count`;
+
+const countText = `
+  select parent.id::text as id, counted.total::text as total, counted.open::text as open
+  from unnest($ids::text::bigint[]) as parent(id)
+  cross join lateral (
+    select sum(${childCount("step")}) as total, sum(case
+      when ended_at is not null then 0
+      -- The step has inserted all its jobs, so their index has them. Otherwise some may have another parent.
+      when children -> 'range' is not null then (select count(*) from (${openChildrenOf("step")}) as open)
+      else (select count(*) from (${openJobsOf("step")}) as open)
+    end) as open
+    from {steps} as step
+    where job_id = parent.id and children is not null
+      -- An older step is left over from an earlier job of this id.
+      and started_at >= (select created_at from {jobs} where id = parent.id limit 1)
+    having bool_or(ended_at is null)
+  ) as counted`;
+
+/** A job whose progress is to be shown. */
+interface Reported {
+  readonly id: number;
+  readonly progress: Progress | null;
+}
+
+/** The progress of jobs that wait for children, by their ids. */
+export type CountChildren = (
+  executor: Executor,
+  jobs: readonly Reported[],
+) => Promise<ReadonlyMap<number, Progress>>;
+
+/**
+ * Counts the children of jobs that wait for some: `of` all that their steps have enqueued, `done` have ended. If each
+ * child counted itself as it ends, all would wait for one row. Locks nothing.
+ *
+ * A handler's note is kept. A job is left out if its handler has reported numbers, and all are if this role may not count.
+ *
+ * @param hasOneRole Whether all calls come with the same role. Then its grants are read only until they suffice.
+ */
+export function countChildren(tables: TableNames, hasOneRole = false): CountChildren {
+  const grants = template("may_count_children", mayCountText, tables);
+  const count = template("count_children", withoutJit(countText, "id", "total", "open"), tables);
+  let isGranted = false;
+  const mayCount = async (executor: Executor): Promise<boolean> => {
+    if (hasOneRole && isGranted) return true;
+    const [row] = await executor.run(grants.bind({ steps: tables.steps, jobs: tables.jobs }));
+    isGranted = row?.["may_count"] === true;
+    return isGranted;
+  };
+  return async (executor, jobs) => {
+    const silent = jobs.filter(({ progress }) => (progress?.done ?? progress?.of) === undefined);
+    if (silent.length === 0 || !(await mayCount(executor))) return new Map();
+    const notes = new Map(silent.map(({ id, progress }) => [id, progress]));
+    const rows = await executor.run(count.bind({ ids: integerList([...notes.keys()]) }));
+    return new Map(
+      rows.map(({ id, total, open }) => [
+        Number(id),
+        { done: Number(total) - Number(open), of: Number(total), ...notes.get(Number(id)) },
+      ]),
+    );
+  };
+}
+
+/** Writes what a handler has reported: "3 of 12, Reading page 4". */
+export function progressText({ done = 0, of, note }: Progress): string {
+  const count = done.toLocaleString("en");
+  const numbers = of === undefined ? count : `${count} of ${of.toLocaleString("en")}`;
+  if (note === undefined) return numbers;
+  return done === 0 && of === undefined ? note : `${numbers}, ${note}`;
+}

@@ -1,0 +1,18 @@
+import { type Duration, durationMs, invalidOption } from "../../base/options.js";
+
+const LEAST_MS = 1_000;
+const MOST_MS = 86_400_000;
+
+/**
+ * Checks the option `letDatabaseSleep` of a worker or a scheduler.
+ *
+ * @returns Milliseconds; undefined where it is not given.
+ * @throws {QueueError} `INVALID_OPTION` when it is no time from a second to a day.
+ */
+export function checkDatabaseSleep(who: string, given: Duration | undefined): number | undefined {
+  if (given === undefined) return undefined;
+  const option = `${who}: letDatabaseSleep`;
+  const sleepMs = durationMs(option, given);
+  if (sleepMs !== undefined && sleepMs >= LEAST_MS && sleepMs <= MOST_MS) return Math.ceil(sleepMs);
+  throw invalidOption(option, "a time from a second to a day, such as { hours: 1 }", sleepMs);
+}

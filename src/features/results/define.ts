@@ -1,0 +1,124 @@
+import type { InContext } from "../../base/async-context.js";
+import type { QueueEvent } from "../../base/events.js";
+import type { QueueWork } from "../../base/instrumentation.js";
+import type { PgExecutor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { JobMap, ResultOutput } from "../../define/job-definition.js";
+import type { JobError } from "../../errors.js";
+import type { JobState, Progress } from "../../row/types.js";
+
+/** A job to wait for: what an enqueue has returned, or its id and name. */
+export interface JobReference<N extends string = string> {
+  readonly id: number;
+  readonly name: N;
+}
+
+/** The options of `waitForJob`. */
+export interface WaitOptions {
+  /**
+   * How long to wait, in milliseconds: 1 to 2,147,483,647. A server that answers requests should always set it.
+   * @default as long as it takes
+   */
+  readonly timeoutMs?: number | undefined;
+  /** Ends the wait, such as the `signal` of a request whose sender has gone. @default none */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** How a job has ended. `D` is its definition. */
+export type JobEnd<D> =
+  | { readonly status: "done"; readonly id: number; readonly result: ResultOutput<D> }
+  | {
+      readonly status: "failed" | "cancelled";
+      readonly id: number;
+      /** Its latest error in one line. It may name internals, so do not show it to everybody. */
+      readonly error: string | null;
+      /** The code of the error with which it has failed, or of the first cause that has one. */
+      readonly code?: string;
+      /** The error with which it has failed, as plain JSON. Missing if this role may not read `error_history`. */
+      readonly cause?: JobError;
+    };
+
+/** The options of `watch`. Everybody who may open the stream sees what they add. */
+export interface WatchOptions {
+  /** Whether the job's result is sent when it is done. @default false */
+  readonly showResult?: boolean | undefined;
+  /** Whether its latest error is sent, in one line. @default false */
+  readonly showError?: boolean | undefined;
+}
+
+/** What a browser hears of a job: the JSON in the `data` of each message. */
+export interface WatchedJob {
+  readonly id: number;
+  /**
+   * `queued` also while it waits for a retry or in a step. `deleted`: its row is gone, and nothing tells how it
+   * ended.
+   */
+  readonly status: JobState | "deleted";
+  /** Whether this was the last message. */
+  readonly hasEnded: boolean;
+  /**
+   * What its handler has reported. While the job waits for children and has reported no numbers, `done` and `of` count
+   * these. Null if there is neither.
+   */
+  readonly progress: Progress | null;
+  /** Only with `showResult`. As it is stored. Left out if only the journal knows the job. */
+  readonly result?: unknown;
+  /** Only with `showError`. */
+  readonly error?: string | null;
+}
+
+/** A job that is followed from a browser. */
+export interface JobWatch {
+  /**
+   * Answers a request of a browser's `EventSource` with a stream of server-sent events: one message at once, one at
+   * each change, and the last one at the job's end. Each is a {@link WatchedJob}.
+   *
+   * Pass the request on: by it the browser learns that the job has ended, and does not connect again.
+   */
+  toResponse(request?: Request): Promise<Response>;
+}
+
+/** The functions that tell what becomes of a job. */
+export interface Answers<M extends JobMap> {
+  /**
+   * Waits until a job is done, has failed for good or was cancelled. The job does not notice.
+   *
+   * What counts is the job's row: retries, lost workers and lost connections only make the wait longer. The waits
+   * on one pool share a statement, sent up to 18 times a second at first, and later once a second.
+   *
+   * In a handler use `step.job`, which holds no worker while it waits.
+   *
+   * @returns The end, or undefined if the job has not ended after `timeoutMs`.
+   * @throws {QueueError} `INVALID_OPTION` or `UNKNOWN_JOB` for a wrong argument, also if the job has another name.
+   * `JOB_DELETED` when the job's row was deleted, and no table has its end or its result. `INVALID_PAYLOAD` when its result does
+   * not fit the schema. `TABLES_HIDDEN` when row-level security hides all jobs.
+   * @throws The signal's reason, when it is aborted. Errors of the database that no retry can cure.
+   * @example
+   * const job = await queue.enqueueNow(db, "report", { reportId });
+   * const end = await queue.waitForJob(db, job, { timeoutMs: 20_000 });
+   * if (end?.status === "done") console.log("The report is ready.");
+   */
+  readonly waitForJob: <N extends keyof M & string>(
+    db: PgExecutor,
+    job: JobReference<N>,
+    options?: WaitOptions,
+  ) => Promise<JobEnd<M[N]> | undefined>;
+
+  /**
+   * Follows a job from a browser. Ids are easy to guess, so check first whether the visitor may see this job.
+   *
+   * @example
+   * const GET = (request: Request) => queue.watch(db, jobId).toResponse(request);
+   */
+  readonly watch: (db: PgExecutor, id: number, options?: WatchOptions) => JobWatch;
+}
+
+/** What these functions need of a queue. */
+export interface AnswerParts {
+  readonly jobs: JobMap;
+  readonly tables: TableNames;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+  readonly follow: ((work: QueueWork) => void) | undefined;
+  /** Enters the async context in which the queue was created. */
+  readonly inContext: InContext;
+}

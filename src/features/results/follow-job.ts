@@ -1,0 +1,271 @@
+import { canShareWork } from "../../base/async-context.js";
+import { followedInBackground } from "../../base/instrumentation.js";
+import { checkInteger, invalidOption } from "../../base/options.js";
+import { eventError } from "../../base/read-error.js";
+import {
+  createAlarm,
+  createRetryPause,
+  monotonicMs,
+  timing,
+  withDeadline,
+} from "../../base/time.js";
+import { senderOf } from "../../db/destination.js";
+import { drizzleExecutor, isTransaction, type PgExecutor } from "../../db/executor.js";
+import { sqlState } from "../../db/sql-errors.js";
+import { isQueueError, QueueError } from "../../errors.js";
+import type { AnswerParts } from "./define.js";
+import { type AskedJob, type Look, lookAtJobs, PREPARED, type SeenJob } from "./sql.js";
+
+/** The jobs that share a statement: those of one queue object on one pool. */
+const shared = new WeakMap<AnswerParts, WeakMap<object, FollowedJobs>>();
+
+/**
+ * Follows a job until its end.
+ *
+ * The job joins the others of its queue and pool, whose statement is sent in the async context of `createQueue`. It is
+ * followed alone, in the caller's context, in two cases:
+ *
+ * - Code of the app picks the database, perhaps by that context.
+ * - The runtime lets nothing outlive a request.
+ *
+ * @param who Names the caller in errors.
+ * @returns A function that ends it earlier.
+ * @throws {QueueError} `INVALID_OPTION` when `db` is no database, or the id is none.
+ */
+export function followJob(
+  parts: AnswerParts,
+  who: string,
+  db: PgExecutor,
+  follower: Follower,
+): () => void {
+  if (typeof (db as Partial<PgExecutor> | undefined)?.execute !== "function")
+    throw invalidOption(`${who}: db`, "a Drizzle database", db);
+  if (isTransaction(db))
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${who}: db must be the database, not a transaction. Commit first: the job cannot start before.`,
+    );
+  checkInteger(`${who}: the job's id`, follower.id, 1, Number.MAX_SAFE_INTEGER);
+  const sender = canShareWork() ? senderOf(db) : undefined;
+  if (sender === undefined) return followedJobsOn(parts, db, false).follow(follower);
+  const ofQueue = shared.get(parts) ?? new WeakMap<object, FollowedJobs>();
+  const jobs = ofQueue.get(sender) ?? followedJobsOn(parts, db, true);
+  shared.set(parts, ofQueue.set(sender, jobs));
+  return parts.inContext(() =>
+    followedInBackground(parts.follow, "waits", () => jobs.follow(follower)),
+  );
+}
+
+function followedJobsOn(
+  { tables, emit }: AnswerParts,
+  db: PgExecutor,
+  isShared: boolean,
+): FollowedJobs {
+  const look = lookAtJobs(tables);
+  const executor = drizzleExecutor(db);
+  return createFollowedJobs({
+    isShared,
+    look: (asked) => look(executor, asked),
+    onError: (error, retryInMs) =>
+      emit?.({
+        type: "statement.errored",
+        statement: "look at jobs",
+        error: eventError(error),
+        retryInMs: Math.round(retryInMs),
+      }),
+  });
+}
+
+/** Jobs that somebody follows. They share one statement, and nothing is sent for none. */
+export interface FollowedJobs {
+  /** @returns A function that ends it. */
+  follow(follower: Follower): () => void;
+}
+
+export interface FollowedJobsOptions {
+  /** False if there is only ever one job. It is looked at less often then. */
+  readonly isShared: boolean;
+  readonly look: (jobs: readonly AskedJob[]) => Promise<Look>;
+  readonly onError: (error: unknown, retryInMs: number) => void;
+}
+
+/** The most jobs of one statement. The others have their turn in the next one. */
+const MOST = 10_000;
+
+/** Starts with none. */
+export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOptions): FollowedJobs {
+  /** Those that were looked at longest ago come first. */
+  const jobs = new Set<FollowedJob>();
+  const alarm = createAlarm();
+  const pause = createRetryPause({ firstMs: 100 });
+  let nextMs = 0;
+  let isRunning = false;
+
+  const leftMs = (): number => {
+    let dueMs = Number.POSITIVE_INFINITY;
+    for (const job of jobs) dueMs = Math.min(dueMs, job.dueMs);
+    return Math.max(dueMs, nextMs) - monotonicMs();
+  };
+
+  const lookAt = async (asked: readonly FollowedJob[]): Promise<void> => {
+    nextMs = monotonicMs() + SHORTEST_MS;
+    const answer = look(asked.map((job) => job.question));
+    const { found, writers } = await withDeadline(timing.answerMs, "looking at jobs", answer);
+    pause.succeeded();
+    for (const job of asked) {
+      const seen = found.get(job.id);
+      // Nobody may follow it any more.
+      if (seen === undefined || !jobs.has(job)) continue;
+      if (job.hear(seen, writers)) jobs.delete(job);
+    }
+  };
+
+  const lookOnce = async (): Promise<void> => {
+    const nowMs = monotonicMs();
+    const asked = [...jobs].filter((job) => job.isAlmostDue(nowMs)).slice(0, MOST);
+    for (const job of asked) {
+      jobs.delete(job);
+      jobs.add(job);
+      job.lookedAt(nowMs);
+    }
+    try {
+      await lookAt(asked);
+    } catch (error) {
+      if (isFinal(error)) {
+        for (const job of asked) if (jobs.delete(job)) job.fail(error);
+        return;
+      }
+      const retryInMs = pause.errored();
+      nextMs = monotonicMs() + retryInMs;
+      onError(error, retryInMs);
+    }
+  };
+
+  const run = async (): Promise<void> => {
+    isRunning = true;
+    while (jobs.size > 0) {
+      // Ends early if somebody begins or ceases to follow a job.
+      await alarm.sleep(leftMs());
+      if (jobs.size > 0 && leftMs() <= 0) await lookOnce();
+    }
+    isRunning = false;
+  };
+
+  return {
+    follow(follower) {
+      const job = new FollowedJob(follower, isShared);
+      jobs.add(job);
+      if (isRunning) alarm.ring();
+      else void run();
+      return () => {
+        if (jobs.delete(job)) alarm.ring();
+      };
+    },
+  };
+}
+
+/** The app has ended its pool, in the words of node-postgres, postgres.js and PGlite. */
+const POOL_ENDED = /after calling end|CONNECTION_ENDED|is closed/;
+
+/** Whether no retry can help: a lost connection comes back, but not a missing table or permission. */
+const isFinal = (error: unknown): boolean =>
+  isQueueError(error) ||
+  /^(28|3D|42)/.test(sqlState(error) ?? "") ||
+  (error instanceof Error && POOL_ENDED.test(error.message));
+
+/** Somebody who follows a job. */
+export interface Follower extends AskedJob {
+  /** Hears how the job stands, at its end for the last time. `missing`: it was deleted. */
+  readonly hear: (job: SeenJob | "missing") => void;
+  /** Hears of an error that no retry can cure. Then nothing more comes. */
+  readonly fail: (error: unknown) => void;
+}
+
+/** The shortest time from one statement to the next, in milliseconds: 18 a second. */
+const SHORTEST_MS = 55;
+/** The longest time from one look at a job to the next. */
+const LONGEST_MS = 1_000;
+/** Before the next look passes this part of the time for which the job has been followed. */
+const PART = 1 / 20;
+/** The same for a job with a statement of its own: 36 looks in 20 s, where Cloudflare allows a request 50 or more. */
+const PART_ALONE = 1 / 5;
+
+/** A job that somebody follows, and what is known of it. */
+class FollowedJob {
+  /** When to look at it next, on the local clock. */
+  dueMs = monotonicMs();
+  readonly #sinceMs = this.dueMs;
+  readonly #follower: Follower;
+  readonly #part: number;
+  #seen: SeenJob | undefined;
+  /** The transactions that may still bring its row, since the first look at which it was missing. */
+  #writers: readonly string[] | undefined;
+
+  constructor(follower: Follower, isShared: boolean) {
+    this.#part = isShared ? PART : PART_ALONE;
+    this.#follower = follower;
+  }
+
+  get id(): number {
+    return this.#follower.id;
+  }
+
+  get question(): AskedJob {
+    const { id, wantsAll } = this.#follower;
+    const { name, key } = this.#seen ?? this.#follower;
+    // The first answer is needed in any case: it tells which job this is.
+    return { id, name, key, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
+  }
+
+  /** Whether at least half of the time until the next look has passed. So looks come together. */
+  isAlmostDue(nowMs: number): boolean {
+    return this.dueMs - nowMs <= this.#pauseMs(nowMs) / 2;
+  }
+
+  lookedAt(nowMs: number): void {
+    this.dueMs = nowMs + this.#pauseMs(nowMs);
+  }
+
+  /**
+   * Takes what a look has found.
+   *
+   * @returns Whether that was the end.
+   */
+  hear(found: SeenJob | "missing", writers: Look["writers"]): boolean {
+    if (found === "missing" && !this.#isGone(writers)) return false;
+    const job = found !== "missing" && this.#isAnother(found) ? "missing" : found;
+    this.#follower.hear(job);
+    if (job === "missing") return true;
+    this.#seen = job;
+    return job.status !== "queued" && job.status !== "running";
+  }
+
+  fail(error: unknown): void {
+    this.#follower.fail(error);
+  }
+
+  /** After a restore or a failover, the id of a lost job is given to a new one. */
+  #isAnother({ createdUs }: SeenJob): boolean {
+    const before = this.#seen?.createdUs;
+    return typeof before === "number" && typeof createdUs === "number" && before !== createdUs;
+  }
+
+  #pauseMs(nowMs: number): number {
+    return Math.min(LONGEST_MS, Math.max(SHORTEST_MS, (nowMs - this.#sinceMs) * this.#part));
+  }
+
+  /**
+   * Whether a missing row is gone for good. Its enqueue may not be committed yet, and a replica may lag.
+   *
+   * If it was never seen, it is gone once everybody has ended who was writing to the table at the first look.
+   */
+  #isGone(writers: Look["writers"]): boolean {
+    if (writers === null) return false;
+    const earlier = this.#writers;
+    if (this.#seen !== undefined || earlier?.length === 0) return true;
+    this.#writers = writers.filter(
+      (writer) => writer === PREPARED || earlier === undefined || earlier.includes(writer),
+    );
+    return false;
+  }
+}

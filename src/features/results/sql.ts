@@ -1,0 +1,244 @@
+import type { Executor, Row, Value } from "../../db/executor.js";
+import { integerList, type Template, template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { microsecondsOf } from "../../row/fence.js";
+import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
+import { hasFinalStatus, hasStatus } from "../../row/states.js";
+import type { JobState, Progress } from "../../row/types.js";
+import {
+  countChildren,
+  MAY_WAIT_FOR_CHILDREN,
+  presentProgress,
+  readProgress,
+} from "../progress/sql.js";
+
+/** A job to look at. */
+export interface AskedJob {
+  readonly id: number;
+  /** Null if it is not known. Name and key tell the job from an earlier one of its id, once its row is gone. */
+  readonly name: string | null;
+  /** Its idempotency key. Null if it has none, undefined if that is not known. */
+  readonly key: string | null | undefined;
+  /** Whether to tell of a job that has not ended. */
+  readonly wantsAll: boolean;
+}
+
+/** A job as it stands. */
+export interface SeenJob {
+  readonly name: string;
+  readonly key: string | null;
+  /**
+   * When it was enqueued, which tells it from another job of its id. Null if this role may not read that, or only
+   * a processed key knows the job. Undefined if the next look will tell.
+   */
+  readonly createdUs: number | null | undefined;
+  readonly status: JobState;
+  readonly progress: Progress | null;
+  /** As it is stored. Null unless the job is done. Undefined if only the journal knows the job. */
+  readonly result: unknown;
+  /** The latest error in one line. */
+  readonly error: string | null;
+  /** The error with which it has failed. Null if it has not, or if this role may not read that. */
+  readonly thrown: ErrorChain | null;
+}
+
+/** What a look has found. */
+export interface Look {
+  /** By the id. `missing`: no table knows the job. No answer: the job goes on. */
+  readonly found: ReadonlyMap<number, SeenJob | "missing">;
+  /**
+   * The open transactions that may have added jobs; {@link PREPARED} stands for prepared ones. Null if
+   * nobody knows: no row is missing, or this server is a replica, which may lag.
+   */
+  readonly writers: readonly string[] | null;
+}
+
+/** A prepared transaction has another number than before. */
+export const PREPARED = "prepared";
+
+/**
+ * Whoever has inserted a row holds this lock until the row can be seen by all. So a row is gone for good
+ * if it is missing after everybody has let go who held the lock when it was missing before.
+ */
+const openWriters = `
+  select coalesce(json_agg(distinct case when pid is null then '${PREPARED}' else virtualtransaction end), '[]')
+  from pg_locks
+  where locktype = 'relation' and mode = 'RowExclusiveLock' and granted
+    and relation = $table::text::regclass
+    and database = (select oid from pg_database where datname = current_database())`;
+
+/** A job whose row is gone. `$known` has the name of each job, and its key if that is known, by the id. */
+const GONE = {
+  id: "gone.id",
+  isItsKey: `(known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))`,
+  isItsEntry: "(known ->> 1 is null or idempotency_key = known ->> 1)",
+};
+
+/**
+ * Whether the row at hand is a later job than the one that was asked for: that one's processed key names this id,
+ * and the row has another key. An enqueue that finds a processed key answers with the id of a job that may be long gone.
+ */
+const isLaterJob = `case when (select $known::text::jsonb) -> id::text ->> 1 is not null then (
+  select (name, idempotency_key) is distinct from (job.name, job.idempotency_key) from {processedKeys}
+  where name = (select $known::text::jsonb) -> job.id::text ->> 0
+    and idempotency_key = (select $known::text::jsonb) -> job.id::text ->> 1 and job_id = job.id
+  limit 1
+) end is true`;
+
+/** What a statement names beyond the grants that every waiting role has. */
+interface Reads {
+  readonly journal: boolean;
+  readonly createdAt: boolean;
+  readonly errors: boolean;
+}
+
+const text = (reads: Reads): string => `
+  -- Each list is read once here. A cast from a text would be repeated for each row.
+  with asked as materialized (select unnest($ids::text::bigint[]) as id),
+  seen as materialized (
+    select id, status from {jobs} as job where id = any(array(select id from asked)) and not (${isLaterJob})
+  ),
+  gone as materialized (
+    select id, (select $known::text::jsonb) -> id::text as known from asked
+    -- Mostly all are there, and nobody has to look which are not.
+    where (select count(*) from seen) < $count::int and id not in (select id from seen)
+  ),
+  found as materialized (
+    -- The limits keep these lookups by index, whatever the planner thinks of the tables.
+    select job.* from (
+      select id from seen where ${hasFinalStatus()} or id in (select unnest($wanted::text::bigint[]))
+    ) as told
+    cross join lateral (
+      select id, status, name, idempotency_key as key, ${presentProgress} as progress,
+        case when ${hasStatus("done")} then result end as result, true as has_result, last_error as error,
+        ${reads.createdAt ? microsecondsOf("created_at") : "null::bigint"} as created_us,
+        (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
+        ${reads.errors ? errorChain() : "null::json"} as thrown,
+        (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+        ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children
+      from {jobs} where id = told.id limit 1
+    ) as job
+    union all
+    select gone.id, deleted.status, deleted.name, null, null, deleted.result, deleted.has_result, null,
+      ${microsecondsOf("deleted.created_at")}, false, null, false, false
+    from gone left join lateral (${deletedJob(GONE, reads.journal)}) as deleted on true
+  )
+  select to_json(found)::text as job, null as writers, null as may_read_journal from found
+  union all
+  select null, case when not pg_is_in_recovery() then (${openWriters})::text end,
+    has_table_privilege($journal::text, 'select')
+  where exists (select from found where status is null)`;
+
+/** A row of the answer as JSON. */
+interface FoundJson extends Omit<SeenJob, "status" | "progress" | "createdUs"> {
+  readonly id: number;
+  /** Null: the row is missing, and all else is null too. */
+  readonly status: JobState | null;
+  readonly progress: unknown;
+  readonly has_result: boolean;
+  readonly created_us: number | null;
+  readonly may_read_created_at: boolean;
+  readonly may_read_errors: boolean;
+  readonly may_wait_for_children: boolean;
+}
+
+/**
+ * Looks at any number of jobs by their ids. Locks nothing.
+ *
+ * Jobs that are missing are looked for again with the journal, if this role may read it. The time of an enqueue is
+ * read once an answer has said that this role may. Errors are read once a job has failed, if this role may.
+ */
+export function lookAtJobs(
+  tables: TableNames,
+): (executor: Executor, jobs: readonly AskedJob[]) => Promise<Look> {
+  const templates = new Map<string, Template>();
+  const count = countChildren(tables, true);
+  let createdAt = false;
+  let errors = false;
+  const look = async (
+    executor: Executor,
+    jobs: readonly AskedJob[],
+    journal: boolean,
+  ): Promise<Answer> => {
+    const reads = { journal, createdAt, errors };
+    const name = `look_at_jobs${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`;
+    const statement = templates.get(name) ?? template(name, text(reads), tables);
+    templates.set(name, statement);
+    const answer = readLook(await executor.run(statement.bind(valuesOf(jobs, tables))));
+    createdAt ||= answer.mayReadCreatedAt;
+    errors ||= answer.hasReadableError;
+    return answer.hasReadableError && !reads.errors ? look(executor, jobs, journal) : answer;
+  };
+  const lookAndCount = async (executor: Executor, jobs: readonly AskedJob[]): Promise<Answer> => {
+    const answer = await look(executor, jobs, false);
+    const counted = await count(executor, answer.parents);
+    const found = new Map(answer.found);
+    for (const { id, ...job } of answer.parents)
+      found.set(id, { ...job, progress: counted.get(id) ?? job.progress });
+    return { ...answer, found };
+  };
+  return async (executor, jobs) => {
+    const first = await lookAndCount(executor, jobs);
+    if (!first.mayReadJournal) return first;
+    const missing = jobs.filter(({ id }) => first.found.get(id) === "missing");
+    const second = await look(executor, missing, true);
+    // A job whose enqueue was committed in between is not missing any more, even if nothing is told of it.
+    const others = [...first.found].filter(([, seen]) => seen !== "missing");
+    return { found: new Map([...others, ...second.found]), writers: second.writers };
+  };
+}
+
+function valuesOf(jobs: readonly AskedJob[], tables: TableNames): Record<string, Value> {
+  // Several may ask for one job.
+  const ids = new Set(jobs.map(({ id }) => id));
+  const known: Record<number, readonly (string | null)[]> = {};
+  for (const { id, name, key } of jobs) {
+    if (key !== undefined) known[id] = [name, key];
+    else if (name !== null) known[id] ??= [name];
+  }
+  return {
+    ids: integerList([...ids]),
+    count: ids.size,
+    wanted: integerList(jobs.flatMap(({ id, wantsAll }) => (wantsAll ? [id] : []))),
+    known: JSON.stringify(known),
+    table: tables.jobs,
+    journal: tables.journal,
+  };
+}
+
+/** A look, and what it has learnt of the role's grants. */
+interface Answer extends Look {
+  /** True only if a job is missing. */
+  readonly mayReadJournal: boolean;
+  /** True only if a row was told of. */
+  readonly mayReadCreatedAt: boolean;
+  /** Whether a job has failed, and this role may read its error. */
+  readonly hasReadableError: boolean;
+  /** The jobs that may wait for children. */
+  readonly parents: readonly (SeenJob & { readonly id: number })[];
+}
+
+function readLook(rows: readonly Row[]): Answer {
+  const jobs = rows.flatMap(({ job }): FoundJson[] =>
+    typeof job === "string" ? [JSON.parse(job)] : [],
+  );
+  const { writers = null, may_read_journal: mayRead } = rows.find(({ job }) => job === null) ?? {};
+  return {
+    found: new Map(jobs.map((job) => [job.id, seenJob(job)])),
+    writers: JSON.parse(String(writers)),
+    mayReadJournal: mayRead === true,
+    mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
+    hasReadableError: jobs.some((job) => job.status === "failed" && job.may_read_errors),
+    parents: jobs
+      .filter((job) => job.may_wait_for_children)
+      .map((job) => ({ ...(seenJob(job) as SeenJob), id: job.id })),
+  };
+}
+
+function seenJob(job: FoundJson): SeenJob | "missing" {
+  const { status, name, key, progress, error, thrown } = job;
+  if (status === null) return "missing";
+  const result = job.has_result ? job.result : undefined;
+  const createdUs = job.created_us ?? (job.may_read_created_at ? undefined : null);
+  return { status, name, key, createdUs, progress: readProgress(progress), result, error, thrown };
+}

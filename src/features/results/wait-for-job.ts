@@ -1,0 +1,125 @@
+import {
+  checkFunction,
+  checkNumber,
+  invalidOption,
+  isObject,
+  MAX_INT32,
+  refuseUnknownOptions,
+} from "../../base/options.js";
+import { after } from "../../base/time.js";
+import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
+import { refuseHidden } from "../../db/row-security.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import { firstNameOf, presentNameOf } from "../../define/earlier-names.js";
+import type { JobDefinition } from "../../define/job-definition.js";
+import { readResult } from "../../define/parse-payload.js";
+import { keyNotedIn } from "../../enqueue/enqueue.js";
+import { QueueError } from "../../errors.js";
+import { failureOf } from "../../row/how-it-ended.js";
+import type { AnswerParts, JobEnd, JobReference, WaitOptions } from "./define.js";
+import { followJob } from "./follow-job.js";
+import type { SeenJob } from "./sql.js";
+
+const WHO = "waitForJob()";
+
+/** Waits for the end of a job, as `Answers` describes it. */
+export async function waitForJob(
+  parts: AnswerParts,
+  db: PgExecutor,
+  job: JobReference,
+  options: WaitOptions = {},
+): Promise<JobEnd<JobDefinition> | undefined> {
+  checkWait(options);
+  if (!isObject(job))
+    throw invalidOption(`${WHO}: job`, "what enqueue returns, or { id, name }", job);
+  const { id } = job;
+  const name = presentNameOf(parts.jobs, job.name);
+  const definition = definitionOf(parts.jobs, name);
+  const isItsName = (stored: string): boolean =>
+    stored === name || definition.earlierNames?.includes(stored) === true;
+  const asked = { id, name: firstNameOf(definition, name), key: keyNotedIn(job), wantsAll: false };
+  const refuseMissing = async (): Promise<never> => {
+    await refuseHidden(drizzleExecutor(db), parts.tables, "jobs", "unreadable");
+    throw notKnown(id, name);
+  };
+  const seen = await untilHeard(options, (resolve, fail) =>
+    followJob(parts, WHO, db, {
+      ...asked,
+      hear(heard) {
+        if (heard === "missing") refuseMissing().catch(fail);
+        else if (!isItsName(heard.name)) fail(otherName(id, name));
+        else if (heard.status !== "queued" && heard.status !== "running") resolve(heard);
+      },
+      fail,
+    }),
+  );
+  // Only here, back in the caller's async context, the app's schema reads the result.
+  return seen && endOf({ id, name }, definition, seen);
+}
+
+/**
+ * Waits for what `follow` hears, for the time-out or for the signal.
+ *
+ * @param follow Returns a function that ends it.
+ */
+async function untilHeard(
+  { timeoutMs, signal }: WaitOptions,
+  follow: (resolve: (seen: SeenJob) => void, reject: (error: unknown) => void) => () => void,
+): Promise<SeenJob | undefined> {
+  signal?.throwIfAborted();
+  const endings: (() => void)[] = [];
+  try {
+    return await new Promise((resolve, reject) => {
+      endings.push(follow(resolve, reject));
+      if (timeoutMs !== undefined) endings.push(after(timeoutMs, () => resolve(undefined)));
+      if (signal === undefined) return;
+      const abort = (): void => reject(signal.reason);
+      signal.addEventListener("abort", abort);
+      endings.push(() => signal.removeEventListener("abort", abort));
+    });
+  } finally {
+    for (const end of endings) end();
+  }
+}
+
+function checkWait(options: WaitOptions): void {
+  refuseUnknownOptions(WHO, options, ["timeoutMs", "signal"]);
+  const { timeoutMs, signal } = options;
+  if (timeoutMs !== undefined) checkNumber(`${WHO}: timeoutMs`, timeoutMs, 1, MAX_INT32);
+  if (signal !== undefined)
+    checkFunction(`${WHO}: signal.addEventListener`, signal?.addEventListener);
+}
+
+/**
+ * How a job has ended.
+ *
+ * @throws {QueueError} `JOB_DELETED` when it has a result that no table has kept.
+ */
+function endOf(
+  { id, name }: JobReference,
+  definition: JobDefinition,
+  { status, result, error, thrown }: SeenJob,
+): JobEnd<JobDefinition> {
+  if (status === "failed" || status === "cancelled")
+    return { status, id, error, ...failureOf(thrown) };
+  if (result === undefined && definition.result !== undefined) throw resultGone(id, name);
+  return { status: "done", id, result: readResult({ id, name }, definition, result) };
+}
+
+const KEEP_RESULTS =
+  "keep done jobs, such as retention: { done: { days: 1 } }, or give the job an idempotency key, with which its result is kept.";
+
+const otherName = (id: number, name: string): QueueError =>
+  new QueueError("INVALID_OPTION", `${WHO}: job ${id} is not called ${JSON.stringify(name)}.`);
+
+const resultGone = (id: number, name: string): QueueError =>
+  new QueueError(
+    "JOB_DELETED",
+    `Job ${id} ("${name}") was done, says the journal, but the journal keeps no results. To get them, ${KEEP_RESULTS}`,
+  );
+
+const notKnown = (id: number, name: string): QueueError =>
+  new QueueError(
+    "JOB_DELETED",
+    `It is not known how job ${id} ("${name}") ended: no table that this role may read has it. With retention: { done: 0 }, workers delete each job as soon as it is done: ${KEEP_RESULTS} With done: "journal", grant this role select on the journal. Otherwise the job or its key has expired, somebody has deleted it, a restore has lost it, or its enqueue was rolled back.`,
+  );

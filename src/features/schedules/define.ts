@@ -1,0 +1,301 @@
+import {
+  checkInteger,
+  checkNumber,
+  checkText,
+  invalidOption,
+  isObject,
+  refusePromise,
+  refuseUnknownOptions,
+} from "../../base/options.js";
+import type { JobMap, PayloadInput } from "../../define/job-definition.js";
+import type { EnqueueOptions } from "../../enqueue/options.js";
+import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
+import { QueueError } from "../../errors.js";
+import { type Occurrences, occurrencesOf } from "./occurrences.js";
+
+/** Which occurrences of a schedule become jobs. */
+export interface ScheduleRules {
+  /**
+   * Which occurrences are made up for after no scheduler has run for a while:
+   *
+   * - `"none"`: an occurrence is left out if it is later than `maxLateMs`, a minute by default.
+   * - `"latest"`: one job stands for all of them.
+   * - `"all"`: each gets its job, the oldest first, up to `maxMissed`.
+   *
+   * @default "latest"
+   */
+  readonly missed?: "none" | "latest" | "all" | undefined;
+  /**
+   * How many occurrences `missed: "all"` makes up for: 1 to 1,000. Of more, the oldest are left out.
+   * @default 100
+   */
+  readonly maxMissed?: number | undefined;
+  /**
+   * How late an occurrence may still be enqueued, in milliseconds: 1,000 or more.
+   * @default 60_000 with `missed: "none"`, otherwise however late
+   */
+  readonly maxLateMs?: number | undefined;
+  /**
+   * `"skip"` leaves an occurrence out while the job of the one before has not ended. Not together
+   * with `missed: "all"`. @default "allow"
+   */
+  readonly overlap?: "allow" | "skip" | undefined;
+}
+
+/** The rules, checked and complete. */
+export interface CheckedRules {
+  /** Of the occurrences that are due, the latest so many count. */
+  readonly mostDue: number;
+  readonly maxLateMs: number;
+  readonly skipsOverlap: boolean;
+}
+
+/** The names of these options. */
+export const RULES = ["overlap", "maxLateMs", "missed", "maxMissed"] as const;
+
+/** @throws {QueueError} `INVALID_OPTION` when a rule is out of its range, or clashes with another. */
+export function checkRules(where: string, given: ScheduleRules): CheckedRules {
+  const { missed, overlap = "allow" } = given;
+  const { maxLateMs = missed === "none" ? 60_000 : Number.MAX_SAFE_INTEGER } = given;
+  if (overlap !== "allow" && overlap !== "skip")
+    throw invalidOption(`${where}.overlap`, '"allow" or "skip"', overlap);
+  checkNumber(`${where}.maxLateMs`, maxLateMs, 1_000, Number.MAX_SAFE_INTEGER);
+  if (missed === "all" && overlap === "skip")
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${where}: overlap: "skip" would leave out what missed: "all" makes up for. To run the jobs one at a time, give them an orderingKey.`,
+    );
+  return { mostDue: checkMissed(where, given), maxLateMs, skipsOverlap: overlap === "skip" };
+}
+
+/** @returns How many of the occurrences that are due count. */
+function checkMissed(where: string, { missed = "latest", maxMissed }: ScheduleRules): number {
+  if (missed !== "none" && missed !== "latest" && missed !== "all")
+    throw invalidOption(`${where}.missed`, '"none", "latest" or "all"', missed);
+  if (maxMissed === undefined) return missed === "all" ? 100 : 1;
+  if (missed !== "all")
+    throw new QueueError("INVALID_OPTION", `${where}.maxMissed needs missed: "all".`);
+  checkInteger(`${where}.maxMissed`, maxMissed, 1, 1_000);
+  return maxMissed;
+}
+
+/** One time at which a schedule is due. */
+export interface Occurrence {
+  /** The name of the schedule. */
+  readonly schedule: string;
+  /** The time that the pattern names, even if the job is enqueued later. */
+  readonly dueAt: Date;
+}
+
+/** The options of a scheduled job, as in `enqueue`. */
+export interface OccurrenceOptions
+  extends Omit<EnqueueOptions, "runAt" | "delayMs" | "idempotencyKey"> {
+  /**
+   * Null for no key. Any other key would be the same at each occurrence. @default the key that the
+   * job's definition derives from the payload
+   */
+  readonly idempotencyKey?: null | undefined;
+}
+
+/** The payload itself, or a function that makes it for an occurrence. */
+type PayloadSource<I> = unknown extends I
+  ? // With `unknown` in this union, the function's parameter would have no type.
+      | string
+      | number
+      | boolean
+      | null
+      | readonly unknown[]
+      | { readonly [key: string]: unknown }
+      | ((occurrence: Occurrence) => unknown)
+  : I | ((occurrence: Occurrence) => I);
+
+/** Optional if the job needs no payload. */
+type SchedulePayload<I> = undefined extends I
+  ? {
+      /** The job needs no payload. */
+      readonly payload?: PayloadSource<I> | undefined;
+    }
+  : {
+      /**
+       * The payload, or a function that makes it for an occurrence.
+       *
+       * The function is also called when the scheduler is created, to find mistakes early: for the
+       * next occurrence and, if the job has an idempotency key, for an occurrence a year later,
+       * whose key must differ. So it must have no side effects.
+       *
+       * If the function throws later, its occurrence is tried again after a second at first, and
+       * after up to a minute in the end. The other schedules go on.
+       */
+      readonly payload: PayloadSource<I>;
+    };
+
+/** A job that is enqueued at each occurrence. */
+export type ScheduleOf<M extends JobMap, N extends keyof M & string> = ScheduleSettings<N> &
+  SchedulePayload<PayloadInput<M[N]>>;
+
+/** When to enqueue a job, and how. */
+export interface ScheduleSettings<N extends string> extends ScheduleRules {
+  /** The job's name in the registry. */
+  readonly job: N;
+  /**
+   * A cron pattern: minute, hour, day of the month, month, day of the week, such as `"30 2 * *
+   * 1-5"`. A sixth field in front is for seconds, a seventh at the end for the year. `@daily` and
+   * the like work too. If both days are given, one of them is enough.
+   *
+   * If you change a pattern, the new one counts from the start of the new version. If one of its
+   * times has passed since the last occurrence, that time counts as missed and is made up for.
+   * While old and new versions run, each enqueues at its own times.
+   */
+  readonly cron: string;
+  /**
+   * The time zone of `cron`, such as `"Europe/Berlin"`. A time that is skipped in spring is due
+   * right after the skipped hour, and one that comes twice in autumn is due once. A pattern for
+   * every hour keeps its spacing. @default "UTC"
+   */
+  readonly timeZone?: string | undefined;
+  /** @default the settings of the job's definition */
+  readonly options?: OccurrenceOptions | undefined;
+}
+
+/**
+ * The schedules of an app by name, 1 to 128 bytes. Keep the names: the database stores under each
+ * name how far its schedule has come.
+ */
+export type Schedules<M extends JobMap> = Readonly<
+  Record<string, { [N in keyof M & string]: ScheduleOf<M, N> }[keyof M & string]>
+>;
+
+/** A schedule, checked and complete. */
+export interface CheckedSchedule {
+  readonly name: string;
+  readonly job: string;
+  readonly occurrences: Occurrences;
+  readonly payloadAt: (dueMs: number) => unknown;
+  readonly options: OccurrenceOptions;
+  readonly rules: CheckedRules;
+}
+
+type Given = ScheduleSettings<string> & { readonly payload?: unknown };
+
+const OPTIONS = ["job", "cron", "timeZone", "payload", "options", ...RULES] as const;
+
+/** The options of `enqueue` that a scheduled job may have. */
+export const ENQUEUE_OPTIONS = ["priority", "idempotencyKey", "maxAttempts", "queue"] as const;
+
+/** What to say about options that are in the wrong place. */
+export const NOT_HERE = new Map([
+  ...["runAt", "delayMs"].map((option) => hint(option, "Its job is due at its occurrence.")),
+  ...ENQUEUE_OPTIONS.map((option) => hint(option, "It belongs into the schedule's `options`.")),
+  hint("timezone", "It is `timeZone`."),
+]);
+
+function hint(option: string, text: string): readonly [string, string] {
+  return [option, text];
+}
+
+/**
+ * A year of whole weeks. Keys that repeat with the hour, the weekday or the month are then the
+ * same.
+ */
+const YEAR_MS = 364 * 86_400_000;
+
+/**
+ * Checks the schedules of an app, and tries each with its next occurrence.
+ *
+ * @throws {QueueError} `INVALID_OPTION`, `UNKNOWN_JOB` or `INVALID_PAYLOAD`.
+ * @throws what a payload function throws.
+ */
+export function checkSchedules(
+  admission: Admission,
+  schedules: unknown,
+  mayBeEmpty: boolean,
+): readonly CheckedSchedule[] {
+  if (!isPlainObject(schedules) || (Object.keys(schedules).length === 0 && !mayBeEmpty))
+    throw new QueueError(
+      "INVALID_OPTION",
+      "createScheduler(): schedules must be an object with a schedule or more, by their names. To run only those of queue.schedule(), set userSchedules: true.",
+    );
+  return Object.entries(schedules).map(([name, given]) => {
+    checkText("createScheduler(): a schedule's name", name);
+    const schedule = checkSchedule(name, given as Given);
+    named(name, () => tryOut(admission, schedule));
+    return schedule;
+  });
+}
+
+/**
+ * Refuses a list, whose names would be numbers. Refuses `{ __proto__: … }` too, which sets the
+ * prototype and loses that schedule.
+ */
+function isPlainObject(value: unknown): value is object {
+  if (!isObject(value)) return false;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || prototype === Object.prototype;
+}
+
+/** Adds the schedule's name to an error of an enqueue, which names only the job. */
+function named(name: string, check: () => void): void {
+  try {
+    check();
+  } catch (error) {
+    if (!(error instanceof QueueError)) throw error;
+    throw new QueueError(error.code, `schedules.${name}: ${error.message}`, {
+      issues: error.issues,
+      cause: error,
+    });
+  }
+}
+
+function checkSchedule(name: string, given: Given): CheckedSchedule {
+  const where = `schedules.${name}`;
+  refuseUnknownOptions(where, given, OPTIONS, NOT_HERE);
+  const { job, cron, timeZone = "UTC", payload, options = {} } = given;
+  refuseUnknownOptions(`${where}.options`, options, ENQUEUE_OPTIONS, NOT_HERE);
+  return {
+    name,
+    job,
+    occurrences: occurrencesOf(where, cron, timeZone),
+    payloadAt: (dueMs) =>
+      typeof payload === "function"
+        ? payloadOf(where, payload as PayloadFunction, { schedule: name, dueAt: new Date(dueMs) })
+        : payload,
+    options,
+    rules: checkRules(where, given),
+  };
+}
+
+type PayloadFunction = (occurrence: Occurrence) => unknown;
+
+function payloadOf(where: string, payload: PayloadFunction, occurrence: Occurrence): unknown {
+  const given = payload(occurrence);
+  refusePromise(`${where}.payload`, given);
+  return given;
+}
+
+/**
+ * Tells whether the job of an occurrence has the same idempotency key a year later. Then only the
+ * first occurrence would become a job.
+ */
+export function hasConstantKey(
+  occurrences: Occurrences,
+  dueMs: number,
+  keyAt: (dueMs: number) => string | null,
+): boolean {
+  const key = keyAt(dueMs);
+  if (key === null) return false;
+  const later = occurrences.nextAfter(dueMs + YEAR_MS - 1) ?? occurrences.nextAfter(dueMs);
+  return later !== undefined && key === keyAt(later);
+}
+
+/** Checks the next job of a schedule. */
+function tryOut(admission: Admission, schedule: CheckedSchedule): void {
+  const { job, occurrences, payloadAt, options } = schedule;
+  const keyAt = (dueMs: number): string | null =>
+    prepareJob(admission, job, payloadAt(dueMs), options).idempotencyKey;
+  const first = occurrences.nextAfter(Date.now());
+  if (first !== undefined && hasConstantKey(occurrences, first, keyAt))
+    throw new QueueError(
+      "INVALID_OPTION",
+      `Its idempotency key is the same at its next occurrence and at one a year later, so not each would become a job. Let the payload, or the key that job "${job}" derives from it, depend on dueAt, or set options.idempotencyKey to null.`,
+    );
+}

@@ -1,0 +1,283 @@
+import { followed } from "../../base/instrumentation.js";
+import {
+  checkFunction,
+  checkInteger,
+  checkNumber,
+  type Duration,
+  durationMs,
+  invalidOption,
+  MAX_INT32,
+  refuseUnknownOptions,
+} from "../../base/options.js";
+import { attemptEventError, eventError } from "../../base/read-error.js";
+import { after, monotonicMs } from "../../base/time.js";
+import { isSequenceBehind } from "../../db/sql-errors.js";
+import { DEFAULT_BACKOFF, delayOf } from "../../define/backoff.js";
+import type { Backoff, RetryDecision } from "../../define/job-definition.js";
+import { decisionOf } from "../../engine/attempt/outcome.js";
+import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
+import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../errors.js";
+import type { StepOptions, StepTry } from "./define.js";
+import { copyError } from "./error-copy.js";
+import { idOf, type WriteEnd } from "./known-steps.js";
+import type { EndedStep, NewStep } from "./sql.js";
+import type { StoredFailure } from "./step-errors.js";
+import type { Interest } from "./step-promises.js";
+import type { StepRun, StepRunParts } from "./step-run.js";
+import { noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
+
+/** A step with a function: `step` or `step.commit`. */
+export interface StepCall {
+  readonly name: string;
+  readonly options: StepOptions | undefined;
+  readonly interest: Interest;
+  /** Calls the function once, and writes its value. It gets a try only if the step has options. */
+  readonly once: (write: WriteEnd, inTry: Try | undefined) => Promise<void>;
+}
+
+/** The options of a step, checked and filled in. */
+interface Tries {
+  readonly maxAttempts: number;
+  readonly backoff: Backoff;
+  readonly retryIf: RetryDecision;
+  readonly timeoutMs: number | undefined;
+}
+
+/** One try of a step with options. */
+export class Try {
+  /** What the step's function gets. */
+  readonly given: StepTry;
+  readonly timeoutMs: number | undefined;
+  readonly #timeout = new AbortController();
+
+  constructor(held: HeldJob, step: string, attempt: number, timeoutMs: number | undefined) {
+    const own = this.#timeout.signal;
+    let signal: AbortSignal | undefined;
+    this.timeoutMs = timeoutMs;
+    this.given = {
+      attempt,
+      // Only a step that asks for it counts as one that an abort may cut short.
+      get signal(): AbortSignal {
+        noteSignalUse(held, step);
+        signal ??= AbortSignal.any([held.signal, own]);
+        return signal;
+      },
+    };
+  }
+
+  /**
+   * Calls the step's function, and throws a `TimeoutError` if its time is over first.
+   *
+   * @param isWaitedFor Whether to wait for its end all the same. A function that still uses a transaction after its
+   * rollback would write outside of it.
+   */
+  async inTime(call: () => unknown, isWaitedFor: boolean): Promise<unknown> {
+    const { timeoutMs } = this;
+    if (timeoutMs === undefined) return call();
+    const { signal } = this.#timeout;
+    const endMs = monotonicMs() + timeoutMs;
+    const end = (): void =>
+      this.#timeout.abort(
+        new DOMException(
+          `The step ran longer than its timeoutMs, ${timeoutMs} ms.`,
+          "TimeoutError",
+        ),
+      );
+    const callOff = after(timeoutMs, end);
+    const timedOut = new Promise((resolve) => signal.addEventListener("abort", resolve));
+    const called = (async () => call())();
+    await Promise.race([called, ...(isWaitedFor ? [] : [timedOut])]).catch(() => {
+      // The server has the same limit, and its error may come before this timer.
+      if (monotonicMs() >= endMs) end();
+    });
+    callOff();
+    signal.throwIfAborted();
+    return called;
+  }
+}
+
+/**
+ * Takes a step with a function. That is called unless the step has a value or a stored error.
+ *
+ * A step with options is tried until it succeeds or has failed for good. Each pause between two tries is a wait.
+ */
+export function callStep(
+  run: StepRun,
+  parts: StepRunParts,
+  held: HeldJob,
+  { name, options, interest, once }: StepCall,
+): Promise<unknown> {
+  const { steps, errors } = run;
+  const { emit, errorClasses } = parts;
+  const takenAfter = errors.count;
+  const pauseId = idOf("retry", name);
+
+  const tryOnce = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
+    const earlier = steps.ended(pauseId)?.value as StoredFailure | undefined;
+    const attempt = (earlier?.attempts ?? 0) + 1;
+    let startedAtMs: number | undefined;
+    try {
+      return await run.first(() => {
+        startedAtMs = monotonicMs();
+        if (tries !== undefined) run.attempts.noteTry(name, attempt >= tries.maxAttempts);
+        return record(tries && new Try(held, name, attempt, tries.timeoutMs));
+      }, "function");
+    } catch (error) {
+      if (startedAtMs === undefined) throw error;
+      if (saysNothingOfStep(error, held)) run.breakOff(error);
+      if (run.isBrokenBy(error)) throw error;
+      // To snooze is no failure.
+      return failed(
+        error,
+        startedAtMs,
+        attempt,
+        errorKind(error) === "SnoozeJob" ? undefined : tries,
+      );
+    }
+  };
+
+  /** Begins the pause before the next try, or gives the handler the error. */
+  const failed = async (
+    error: unknown,
+    startedAtMs: number,
+    attempt: number,
+    tries: Tries | undefined,
+  ): Promise<undefined> => {
+    const retryInMs = tries === undefined ? null : pauseAfter(error, attempt, tries);
+    const told = { step: name, error: attemptEventError(error), retryInMs };
+    emit?.({ type: "step.errored", ...eventAttempt(held), ...told });
+    if (retryInMs !== null)
+      return pause({ error: copyError(error, errorClasses), attempts: attempt }, retryInMs);
+    if (tries !== undefined) steps.drop(pauseId);
+    return errors.add(
+      name,
+      error,
+      { takenAfter, startedAtMs, attempts: tries && attempt },
+      interest,
+    );
+  };
+
+  /** After an error, the next run looks again. */
+  const look = (position: number): Promise<void> => run.waits.look(position).catch(() => undefined);
+
+  const record = async (inTry: Try | undefined): Promise<EndedStep> => {
+    const startedAtMs = monotonicMs();
+    const work = (write: WriteEnd): Promise<void> =>
+      once((value, executor) => {
+        refuseIfCutShort(held, name);
+        return write(value, executor);
+      }, inTry);
+    held.stepsAtWork += 1;
+    const ended = await followed(
+      parts.follow,
+      () => steps.end(name, work, look),
+      (begin) => ({ type: "step", ...eventAttempt(held), step: name, run: begin }),
+    ).finally(() => {
+      held.stepsAtWork -= 1;
+    });
+    const tookMs = Math.round(monotonicMs() - startedAtMs);
+    emit?.({ type: "step.done", ...eventAttempt(held), step: name, durationMs: tookMs });
+    return ended;
+  };
+
+  /** How long to wait for the next try. Null if there is none. */
+  const pauseAfter = (error: unknown, attempt: number, tries: Tries): number | null => {
+    const { maxAttempts, backoff, retryIf } = tries;
+    const isFinal =
+      attempt >= maxAttempts ||
+      errorKind(error) === "FailJob" ||
+      isQueueError(error, "STEP_MISUSED") ||
+      !answerOf("retryIf", () => decisionOf(retryIf, error, { attempt, maxAttempts }), true);
+    if (isFinal) return null;
+    return Math.round(
+      answerOf("backoff", () => delayOf(backoff, attempt), DEFAULT_BACKOFF(attempt)),
+    );
+  };
+
+  /** A function among the options that throws must not cost the step its tries. */
+  const answerOf = <T>(option: "backoff" | "retryIf", ask: () => T, otherwise: T): T => {
+    try {
+      return ask();
+    } catch (error) {
+      // The job's own functions tell of their errors by themselves.
+      if (options?.[option] !== undefined)
+        emit?.({
+          type: "option.errored",
+          jobName: held.job.name,
+          option,
+          error: eventError(error),
+        });
+      return otherwise;
+    }
+  };
+
+  const pause = async (failure: StoredFailure, dueInMs: number): Promise<undefined> => {
+    const value = JSON.stringify(failure);
+    const wait: NewStep = { kind: "retry", name, position: null, value, dueInMs };
+    await run.open(wait, await run.vital(steps.write(wait)), false);
+    return undefined;
+  };
+
+  /** Gives the step's end in its turn, or nothing if it pauses. */
+  const goOn = async (
+    tries: Tries | undefined,
+    hasPaused: boolean,
+  ): Promise<EndedStep | undefined> => {
+    await run.load();
+    const replayed = errors.replay(name, takenAfter, interest);
+    if (replayed !== undefined) return replayed;
+    // The end of a pause takes its turn too: the step may have lost a race before.
+    const pauses = steps.hasWait(pauseId) && !hasPaused;
+    const ended = steps.ended(idOf("step", name)) ?? (pauses ? undefined : await tryOnce(tries));
+    if (ended !== undefined) await run.order.turn(ended.position);
+    interest.position = ended?.position;
+    return ended;
+  };
+
+  /** Nobody needs a step that has lost a race, and another attempt would not change a final failure. */
+  const failsLateReturn = (error: unknown): boolean =>
+    !interest.isLost && !interest.isOutrun && !errors.isFinal(error);
+
+  return run.take({ kind: "step", name }, async () => {
+    const tries = options === undefined ? undefined : triesOf(name, options, held);
+    for (let hasPaused = false; ; hasPaused = true) {
+      const ended = await run.work.add(() => goOn(tries, hasPaused), failsLateReturn);
+      if (ended !== undefined) return ended.value;
+      await run.waits.until(pauseId, interest);
+      interest.position = undefined;
+    }
+  });
+}
+
+/** Whether an error comes from the attempt's end or from the queue's tables. The step might well succeed in another run. */
+const saysNothingOfStep = (error: unknown, { abortReason, job }: HeldJob): boolean =>
+  abortReason !== undefined ||
+  isSequenceBehind(error) ||
+  (isAttemptError(error) && error.jobId === job.id);
+
+/** @throws {QueueError} `INVALID_OPTION` that names the step and the option. */
+function triesOf(name: string, options: StepOptions, { job, definition }: HeldJob): Tries {
+  const of = `step("${name}")`;
+  refuseUnknownOptions(of, options, ["maxAttempts", "backoff", "retryIf", "timeoutMs"]);
+  const { maxAttempts = job.maxAttempts, retryIf = definition.retryIf, timeoutMs } = options;
+  const { backoff = definition.backoff ?? DEFAULT_BACKOFF } = options;
+  checkInteger(`${of}: maxAttempts`, maxAttempts, 1, MAX_INT32);
+  checkFunction(`${of}: retryIf`, retryIf);
+  const pauseMs = typeof backoff === "function" ? 0 : msOf(`${of}: backoff`, backoff);
+  if (typeof timeoutMs === "number") checkNumber(`${of}: timeoutMs`, timeoutMs, 1, MAX_DELAY_MS);
+  return {
+    maxAttempts,
+    retryIf,
+    backoff: typeof backoff === "function" ? backoff : () => pauseMs,
+    timeoutMs:
+      timeoutMs === undefined || typeof timeoutMs === "number"
+        ? timeoutMs
+        : msOf(`${of}: timeoutMs`, timeoutMs),
+  };
+}
+
+function msOf(option: string, time: Duration): number {
+  const ms = durationMs(option, time);
+  if (ms === undefined) throw invalidOption(option, "a time such as { seconds: 10 }", time);
+  return ms;
+}

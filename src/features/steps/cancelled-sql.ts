@@ -1,0 +1,68 @@
+import type { Executor } from "../../db/executor.js";
+import { integerList, template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { gatherChildEnds, valueText } from "./children-sql.js";
+import { childIds, isOwnStep } from "./kinds.js";
+
+/** A step of a cancelled job: a function, or a wait for children. */
+export interface StepOfCancelled {
+  readonly kind: "step" | "jobs";
+  readonly name: string;
+  /** Whether it has succeeded, with all its children. */
+  readonly isDone: boolean;
+  readonly hasValue: boolean;
+  /** Its value as JSON: for children, how they ended. Null if it has none, or if that is too large. */
+  readonly text: string | null;
+  /** The ids of its children, if it is not done. */
+  readonly children: readonly number[] | null;
+}
+
+/** How large the values of a job's steps may be in its follow-up's payload, in bytes of JSON. */
+export const MAX_VALUES_BYTES = 1_024 * 1_024;
+
+/** Whether a value fits beside all smaller ones of its job. */
+const fits = (bytes: string): string =>
+  `sum(${bytes}) over (partition by job_id order by ${bytes}, id) <= ${MAX_VALUES_BYTES}`;
+
+const text = `
+  with stored as materialized (
+    select own.* from unnest($ids::text::bigint[]) as given (id)
+    cross join lateral (select * from {steps} where job_id = given.id and kind in ('step', 'jobs') offset 0) as own
+    where ${isOwnStep("own")}
+  ),
+  step as materialized (
+    select id, job_id, kind, name, position, children, value, not has_failed as is_done from stored where position is not null
+    union all
+    -- The children may have ended while their parent waited for a worker.
+    select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
+    from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
+    left join lateral (${gatherChildEnds(false)}) as ended on true
+  ),
+  -- By their stored size first, so that large values are not read.
+  written as materialized (
+    select id, job_id, case when ${fits("pg_column_size(value)")} then ${valueText} end as text from step where is_done
+  ),
+  kept as materialized (
+    select id, case when ${fits("octet_length(text)")} then text end as text from written
+  )
+  select coalesce(json_agg(json_build_object(
+    'jobId', job_id, 'kind', kind, 'name', name, 'isDone', is_done, 'text', text, 'hasValue', value is not null,
+    'children', case when not is_done then ${childIds("step")} end
+  ) order by position, id), '[]')::text as steps
+  from step left join kept using (id)`;
+
+/** Reads the steps of cancelled jobs for their follow-ups, in the order of their ends. */
+export function readCancelledSteps(
+  tables: TableNames,
+): (
+  executor: Executor,
+  ids: readonly number[],
+) => Promise<readonly (StepOfCancelled & { readonly jobId: number })[]> {
+  const prepared = template("read_cancelled_steps", withoutJit(text, "steps"), tables);
+  return async (executor, ids) => {
+    if (ids.length === 0) return [];
+    const [row] = await executor.run(prepared.bind({ ids: integerList(ids) }));
+    return JSON.parse(String(row?.["steps"]));
+  };
+}

@@ -1,0 +1,341 @@
+import { createHash } from "node:crypto";
+import { type Duration, invalidOption, timeLeftMs } from "../../base/options.js";
+import type { Executor } from "../../db/executor.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import { firstNameOf } from "../../define/earlier-names.js";
+import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.js";
+import { parsePayload, readResult, readStored } from "../../define/parse-payload.js";
+import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
+import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
+import type { HeldJob } from "../../engine/hold/held-job.js";
+import type { Holdings } from "../../engine/hold/holdings.js";
+import { databaseTime, messageKeyOf } from "../../enqueue/options.js";
+import { isQueueError, JobFailedError, MAX_DELAY_MS, QueueError } from "../../errors.js";
+import { failureOf } from "../../row/how-it-ended.js";
+import { callStep, type StepCall, type Try } from "./call-step.js";
+import type { EnqueueChildren } from "./children.js";
+import { type ChildEnd, MAX_RESULTS_BYTES } from "./children-sql.js";
+import {
+  type ChildOptions,
+  type ChildResult,
+  keptOf,
+  type Step,
+  type StepName,
+  type StepOptions,
+  type StepTry,
+  type WaitTime,
+} from "./define.js";
+import { idOf } from "./known-steps.js";
+import { hasNoValue, type MessageMap, messageSchema } from "./messages.js";
+import type { NewStep, WrittenStep } from "./sql.js";
+import type { Interest } from "./step-promises.js";
+import { inside, misused, stepValueText } from "./step-rules.js";
+import { StepRun, type StepRunParts } from "./step-run.js";
+
+export interface StepsParts extends StepRunParts {
+  readonly jobs: JobMap;
+  readonly messages: MessageMap;
+  /** How large a value may be as JSON, in bytes. */
+  readonly maxValueBytes: number;
+  /** How large a payload or a result may be as JSON, in bytes. */
+  readonly maxResultBytes: number;
+  readonly transact: GuardedTransaction;
+  readonly enqueue: EnqueueChildren;
+}
+
+/** The steps of one run of a handler. */
+export interface RunSteps {
+  /** What the handler is given. */
+  readonly step: Step<JobMap, MessageMap, unknown>;
+  readonly run: StepRun;
+}
+
+/** The function of a step. */
+type Call<First> = (first: First, given?: StepTry) => unknown;
+
+/** Creates the steps of one run. */
+export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings): RunSteps {
+  const { jobs, messages, maxValueBytes } = parts;
+  const run = new StepRun(held, parts, holdings);
+
+  const textOf = (name: string, value: unknown): string | null => {
+    const text = stepValueText(name, value, maxValueBytes);
+    run.steps.countValue(name, text);
+    return text;
+  };
+
+  /** Only a step with options gets a second argument: a function of 0.2.0 may have an optional one of its own. */
+  const callIn = <First>(name: string, call: Call<First>, first: First, inTry?: Try): unknown =>
+    inside(held, name, () => (inTry === undefined ? call(first) : call(first, inTry.given)));
+
+  const step = (
+    interest: Interest,
+    name: string,
+    call: Call<string>,
+    options?: StepOptions,
+  ): Promise<unknown> => {
+    const once: StepCall["once"] = async (write, inTry) => {
+      const { id: jobId, createdMs } = held.job;
+      const key = stepKey({ jobId, createdMs, startId: run.steps.startId, name });
+      const called = (): unknown => callIn(name, call, key, inTry);
+      const value = await (inTry?.inTime(called, false) ?? called());
+      await run.vital(write(textOf(name, value)));
+    };
+    return callStep(run, parts, held, { name, options, interest, once });
+  };
+
+  const commit = (
+    interest: Interest,
+    name: string,
+    effect: Call<unknown>,
+    options?: StepOptions,
+  ): Promise<unknown> => {
+    const once: StepCall["once"] = async (write, inTry) => {
+      const end = await parts.transact(held, {
+        limitMs: inTry?.timeoutMs,
+        effect(tx) {
+          const called = (): unknown => callIn(name, effect, tx, inTry);
+          return inTry?.inTime(called, true) ?? called();
+        },
+        async guard(executor, value) {
+          await write(textOf(name, keptOf(value)), executor);
+        },
+      });
+      if (end.fate === "unknown") run.breakOff(end.error);
+      if (end.fate !== "committed") throw end.error;
+    };
+    return callStep(run, parts, held, { name, options, interest, once });
+  };
+
+  const open = async (wait: NewStep, mayBeOver: boolean): Promise<void> =>
+    run.open(wait, await run.vital(run.steps.write(wait)), mayBeOver);
+
+  const sleep = async (interest: Interest, name: string, time: Duration | Date): Promise<void> => {
+    const kind = "sleep";
+    const begin = async (): Promise<void> => {
+      const due = dueOf(time);
+      await open({ kind, name, position: null, ...due }, "dueAt" in due || due.dueInMs === 0);
+    };
+    await run.wait({ kind, name }, interest, begin);
+  };
+
+  const waitFor = async (
+    interest: Interest,
+    message: string,
+    givenKey: JobKey,
+    options?: WaitTime & StepName,
+  ): Promise<unknown> => {
+    const kind = "message";
+    const schema = messageSchema(messages, message);
+    const key = messageKeyOf(`step.waitFor("${message}"): key`, givenKey);
+    const { name, shown } = namesOfWait(message, key, options);
+    const begin = async (): Promise<void> =>
+      open({ kind, name, position: null, message, key, ...timeoutOf(message, options) }, true);
+    const { value } = await run.wait({ kind, name, shown }, interest, begin);
+    if (value === undefined) {
+      run.errors.noteFailure();
+      return undefined;
+    }
+    const read = readStored(schema, value);
+    if (read.ok) return hasNoValue(schema) && mayHaveTime(options) ? true : read.output;
+    throw new QueueError(
+      "INVALID_PAYLOAD",
+      `The value of message "${message}" does not fit the schema of this worker. Lift it with changedShape(), or give the new shape a new name.`,
+      { issues: read.issues },
+    );
+  };
+
+  const children = async (
+    interest: Interest,
+    name: string,
+    payloads: readonly unknown[],
+    { as = firstNameOf(jobs[name], name), ...options }: ChildOptions = {},
+  ): Promise<readonly ChildEnd[]> => {
+    const wait: NewStep = { kind: "jobs", name: as, position: null };
+    const write = (executor: Executor): Promise<WrittenStep> => run.steps.write(wait, executor);
+    const enqueue = async (): Promise<void> => {
+      const enqueued = await parts.enqueue(held, { name, payloads, options }, write).catch(refused);
+      await run.open(wait, enqueued.step, enqueued.hadSome || payloads.length === 0);
+      if (run.steps.ended(idOf("jobs", as)) === undefined)
+        await enqueued.checkAgain?.().catch(refused);
+    };
+    const ends = (await run.wait(wait, interest, enqueue)).value as readonly ChildEnd[];
+    if (ends.some(({ status }) => status !== "done")) run.errors.noteFailure();
+    return ends;
+  };
+
+  /** A handler may catch that its children are refused. After any other error they may be running, or a later run would enqueue them. */
+  const refused = (error: unknown): never => {
+    const isRefusal = isQueueError(error) && error.code !== "SEQUENCE_BEHIND";
+    if (!isRefusal) run.breakOff(error);
+    throw error;
+  };
+
+  const job = async (
+    interest: Interest,
+    name: string,
+    payload: unknown,
+    options?: ChildOptions,
+  ): Promise<unknown> => {
+    const definition = definitionOf(jobs, name);
+    return resultOfOne(name, definition, await children(interest, name, [payload], options));
+  };
+
+  const all = async (
+    interest: Interest,
+    name: string,
+    payloads: readonly unknown[],
+    options?: ChildOptions,
+  ): Promise<unknown> => {
+    const definition = definitionOf(jobs, name);
+    const ends = await children(interest, name, payloads, options);
+    return ends.map((end) => childResult(name, definition, end));
+  };
+
+  const restart = async (interest: Interest, payload: unknown): Promise<void> => {
+    const { definition } = held;
+    const name = definition.presentName ?? held.job.name;
+    await run.restart(
+      parsePayload(name, definition, payload, parts.maxResultBytes).stored,
+      interest,
+    );
+  };
+
+  const track =
+    (take: (interest: Interest, ...given: never[]) => Promise<unknown>) =>
+    (...given: never[]): Promise<unknown> => {
+      refuseInDeferred(held, "A step was taken");
+      return run.promises.track((interest) => take(interest, ...given));
+    };
+  const functions = { commit, sleep, waitFor, job, jobs: all, race: run.race.bind(run), restart };
+  const tracked = Object.entries(functions).map(([name, take]) => [name, track(take)]);
+  return { step: Object.assign(track(step), Object.fromEntries(tracked)), run };
+}
+
+/** A wait for a message is named after the message and its key. Events do not show the key. */
+const namesOfWait = (
+  message: string,
+  key: string,
+  options: StepName | undefined,
+): Record<"name" | "shown", string> => ({
+  name: options?.as ?? `${message} ${key}`,
+  shown: options?.as ?? `${message} <key>`,
+});
+
+/** Whether the options of a wait have the type of a time. That includes `isUrgent ? { hours: 1 } : {}`. */
+const mayHaveTime = (options: object | undefined): boolean =>
+  options !== undefined && Object.keys(options).join() !== "as";
+
+/** When a wait is over: after a time, or at an instant in ISO 8601. */
+type Due = { readonly dueInMs: number } | { readonly dueAt: string };
+
+/**
+ * When a sleep is over: after a time, or at a `Date`.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when that is no time, or is more than ten years from now.
+ */
+export function dueOf(time: Duration | Date): Due {
+  const of = "step.sleep()";
+  if (time instanceof Date) return dueAt(of, time);
+  refuseText(of, time, "new Date(text)");
+  const dueInMs = timeLeftMs(of, time, []);
+  if (dueInMs !== undefined) return { dueInMs };
+  throw invalidOption(of, "a Date, or a time such as { days: 14 }", time);
+}
+
+/**
+ * When a wait for a message times out. Undefined if it has no time.
+ *
+ * @throws {QueueError} `INVALID_OPTION` as {@link dueOf} does, and when it has two times.
+ */
+export function timeoutOf(message: string, time: WaitTime = {}): Due | undefined {
+  const of = `step.waitFor("${message}")`;
+  // A `Date` has no parts, so the job would wait for ever.
+  if (time instanceof Date)
+    throw invalidOption(`${of}: time`, "an object such as { until: date }", time);
+  refuseText(`${of}: time`, time, "{ until: new Date(text) }");
+  const dueInMs = timeLeftMs(of, time, ["until", "as"]);
+  if (time.until === undefined) return dueInMs === undefined ? undefined : { dueInMs };
+  refuseText(`${of}.until`, time.until, "new Date(text)");
+  if (dueInMs === undefined) return dueAt(`${of}.until`, time.until);
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${of} has both until and a length of time. Give one of them.`,
+  );
+}
+
+function refuseText(of: string, time: unknown, remedy: string): void {
+  if (typeof time !== "string") return;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${of} cannot be a string. A Date comes back from a step as a string: write ${remedy}. Give a length of time as an object such as { days: 14 }.`,
+  );
+}
+
+function dueAt(of: string, date: Date): Due {
+  const atMs = date instanceof Date ? date.getTime() : Number.NaN;
+  // PostgreSQL cannot read the earliest times of JavaScript.
+  if (atMs <= Date.now() + MAX_DELAY_MS)
+    return { dueAt: databaseTime(new Date(Math.max(0, atMs)), "wait") };
+  throw invalidOption(of, "a valid Date, at most ten years from now", date);
+}
+
+/** What a step's key is made of. */
+export interface KeyParts {
+  readonly jobId: number;
+  /** When the job was enqueued, in milliseconds since 1970: a database that begins anew gives out the ids of the old one. */
+  readonly createdMs: number;
+  /** Which start anew this is; 0: none. */
+  readonly startId: number;
+  readonly name: string;
+}
+
+/** Makes the key of a step, a UUID: it is the same at each try, in every process. */
+export function stepKey({ jobId, createdMs, startId, name }: KeyParts): string {
+  const hash = createHash("sha256").update(JSON.stringify([jobId, createdMs, startId, name]));
+  const hex = hash.digest("hex");
+  // Version 8: a UUID whose bits an application has chosen.
+  const variant = ((Number.parseInt(hex.slice(16, 17), 16) & 0x3) | 0x8).toString(16);
+  return [
+    hex.slice(0, 8),
+    hex.slice(8, 12),
+    `8${hex.slice(13, 16)}`,
+    `${variant}${hex.slice(17, 20)}`,
+    hex.slice(20, 32),
+  ].join("-");
+}
+
+/**
+ * Tells how a job of a step ended, with its result read by its schema.
+ *
+ * @throws {QueueError} `INVALID_PAYLOAD` when the stored result does not fit that; `STEP_MISUSED` when the results are too large.
+ */
+export function childResult(
+  name: string,
+  definition: JobDefinition,
+  { id, status, error = null, thrown, result, isTooLarge, isResultGone }: ChildEnd,
+): ChildResult<JobDefinition> {
+  if (status !== "done") return { status, id, error, ...failureOf(thrown) };
+  if (isResultGone && definition.result !== undefined)
+    return { status: "deleted", id, error: "It was done, but no table has kept its result." };
+  if (isTooLarge)
+    throw misused(
+      `The results of step.jobs("${name}") are larger than ${MAX_RESULTS_BYTES} bytes in all. Store them in a table of your own, and return their ids.`,
+    );
+  return { status, id, result: readResult({ id, name }, definition, result) };
+}
+
+/**
+ * The result of the only job of a step.
+ *
+ * @throws {JobFailedError} when that did not succeed.
+ */
+export function resultOfOne(
+  jobName: string,
+  definition: JobDefinition,
+  [end]: readonly ChildEnd[],
+): unknown {
+  const child = childResult(jobName, definition, end as ChildEnd);
+  if (child.status === "done") return child.result;
+  throw new JobFailedError({ jobId: child.id, jobName }, child.status, child.error, child.cause);
+}

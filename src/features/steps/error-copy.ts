@@ -1,0 +1,399 @@
+import { clean, type ReadError, readError, tried } from "../../base/read-error.js";
+import { DRIZZLE_ERROR_CLASSES } from "../../db/statement-error.js";
+import {
+  AttemptError,
+  FailJob,
+  JobFailedError,
+  QueueError,
+  SnoozeJob,
+  StepFailedError,
+} from "../../errors.js";
+import type { ErrorClasses } from "./messages.js";
+
+export type { ErrorClasses };
+
+/**
+ * What is stored of a step's error: JSON of limited size, without values of a row.
+ *
+ * `name`, `message` and `code` are what lists show. For a failed query they are the driver's.
+ */
+export interface ErrorCopy extends ReadError {
+  readonly cause?: ErrorCopy;
+  readonly errors?: readonly ErrorCopy[];
+  /** What was thrown, if that was no object. Empty for `undefined`. */
+  readonly primitive?: readonly [] | readonly [unknown];
+  /** Its class, or the nearest ancestor that is known. */
+  readonly class?: string;
+  /** The name of its class, if that is not known. */
+  readonly lostClass?: string;
+  /** Its simple fields, such as `status`. */
+  readonly fields?: Fields;
+  /** Its simple fields whose keys are from `Symbol.for`. Libraries know their errors by them. */
+  readonly brands?: Fields;
+  /** The names of the fields that are not kept. */
+  readonly lostFields?: readonly string[];
+}
+
+type Fields = Readonly<Record<string, unknown>>;
+
+const BUILT_IN_CLASSES: ErrorClasses = {
+  Object,
+  Error,
+  AggregateError,
+  DOMException,
+  EvalError,
+  RangeError,
+  ReferenceError,
+  SyntaxError,
+  TypeError,
+  URIError,
+};
+
+const KNOWN_CLASSES: ErrorClasses = {
+  ...BUILT_IN_CLASSES,
+  ...DRIZZLE_ERROR_CLASSES,
+  AttemptError,
+  FailJob,
+  JobFailedError,
+  QueueError,
+  SnoozeJob,
+  StepFailedError,
+};
+
+/** The longest texts of the error that was thrown, and of each of its causes. */
+const THROWN = { message: 2_000, stack: 700 };
+const CAUSE = { message: 500, stack: 300 };
+/** How many causes are kept, at all depths together. */
+const MOST_CAUSES = 10;
+/** How long the fields of one error may be as JSON: each, and all together. */
+const MAX_FIELD_LENGTH = 500;
+const MAX_FIELDS_LENGTH = 1_500;
+const MOST_FIELDS = 50;
+const MAX_NAME_LENGTH = 100;
+const MOST_ANCESTORS = 20;
+const MAX_CHAIN_LENGTH = 1_000;
+
+/** The fields of a database error that hold no data, in the spellings of all drivers. */
+const SAFE_IN_DATABASE_ERROR =
+  /^(code|errno|routine|severity(_local)?|(schema|table|column|constraint|data_?type)(_name)?)$/i;
+
+/** The fields that a copy holds apart from the others. */
+const APART = new Set<string | symbol>(["name", "message", "stack", "cause"]);
+
+/** The prototypes that stand in for a lost class, each with the name of that class. */
+const standIns = new WeakMap<object, string>();
+
+/** The getters that stand in for lost fields. */
+const lostGetters = new WeakSet<object>();
+
+/** True while this file reads an error. If that error is a copy, its `onMiss` is not called. */
+let isReading = false;
+
+function quietly<T>(read: () => T): T | undefined {
+  const before = isReading;
+  isReading = true;
+  const answer = tried(read);
+  isReading = before;
+  return answer;
+}
+
+/** Makes what is stored of anything that a step has thrown. Never throws. */
+export function copyError(thrown: unknown, classes: ErrorClasses): ErrorCopy {
+  const copying = { classes: { ...KNOWN_CLASSES, ...classes }, path: [], left: MOST_CAUSES };
+  return quietly(() => copyOf(thrown, copying)) ?? { ...shownOf(thrown, THROWN), lostClass: "?" };
+}
+
+interface Copying {
+  readonly classes: ErrorClasses;
+  /** The errors that the present one is a cause of. Causes may form a ring. */
+  readonly path: unknown[];
+  left: number;
+}
+
+function copyOf(thrown: unknown, copying: Copying): ErrorCopy {
+  const limits = copying.path.length === 0 ? THROWN : CAUSE;
+  const shown = shownOf(thrown, limits);
+  if (!isObject(thrown)) {
+    if (typeof thrown !== "string")
+      return { ...shown, primitive: isSimple(thrown) ? [thrown] : [] };
+    const message = clean(thrown, limits.message);
+    return { ...shown, message, primitive: [message] };
+  }
+  copying.path.push(thrown);
+  const causes = causesOf(thrown, copying);
+  copying.path.pop();
+  const classOfIt = classOf(thrown, copying.classes);
+  const kept = copying.classes[classOfIt.class]?.prototype as object;
+  const { fields, brands, lost } = fieldsOf(thrown, shown, kept);
+  const lostFields = [...causes.lost, ...lost];
+  return {
+    ...shown,
+    ...classOfIt,
+    ...causes.kept,
+    ...(fields.length > 0 && { fields: Object.fromEntries(fields) }),
+    ...(brands.length > 0 && { brands: Object.fromEntries(brands) }),
+    ...(lostFields.length > 0 && { lostFields }),
+  };
+}
+
+function shownOf(thrown: unknown, limits: typeof THROWN): ErrorCopy {
+  const { name, message, code, stack } = readError(thrown);
+  const [head = "", ...frames] = stack?.split(/(?=\n[ \t]+at )/) ?? [];
+  const short = clean(head.slice(0, limits.stack / 3) + frames.join(""), limits.stack);
+  return { name, message: clean(message, limits.message), code, stack: short || null };
+}
+
+/** Copies the causes that are errors or texts. Any other cause is lost, since it may be data of the app. */
+function causesOf(
+  error: object,
+  copying: Copying,
+): { readonly kept: Pick<ErrorCopy, "cause" | "errors">; readonly lost: readonly string[] } {
+  const copyOne = (cause: unknown): readonly ErrorCopy[] => {
+    const isError = typeof cause === "string" || typeof fieldOf(cause, "message") === "string";
+    if (!isError || copying.left === 0 || copying.path.includes(cause)) return [];
+    copying.left -= 1;
+    return [copyOf(cause, copying)];
+  };
+  const [given, members] = [fieldOf(error, "cause"), membersOf(error)];
+  const [cause] = copyOne(given);
+  const errors = members?.flatMap(copyOne);
+  const lacksCause = cause === undefined && (given !== undefined || isLost(error, "cause"));
+  const lacksErrors = errors?.length !== members?.length;
+  return {
+    kept: { ...(cause && { cause }), ...(errors && { errors }) },
+    lost: [...(lacksCause ? ["cause"] : []), ...(lacksErrors ? ["errors"] : [])],
+  };
+}
+
+/** The errors that an `AggregateError` stands for. */
+function membersOf(error: unknown): readonly unknown[] | undefined {
+  return tried(() => {
+    const isAggregate =
+      error instanceof AggregateError || fieldOf(error, "name") === "AggregateError";
+    const errors = isAggregate && fieldOf(error, "errors");
+    return Array.isArray(errors) ? errors.slice(0, MAX_CHAIN_LENGTH) : undefined;
+  });
+}
+
+function classOf(
+  error: object,
+  classes: ErrorClasses,
+): { readonly class: string; readonly lostClass?: string } {
+  const [own, ...further] = ancestorsOf(error);
+  if (own === undefined) return { class: "Object" };
+  const known = nameIn(classes, own);
+  if (known !== undefined) return { class: known };
+  const name = standIns.get(own) ?? fieldOf(fieldOf(own, "constructor"), "name");
+  return {
+    class: further.map((each) => nameIn(classes, each)).find(Boolean) ?? "Object",
+    lostClass: (typeof name === "string" && clean(name, MAX_NAME_LENGTH)) || "(anonymous)",
+  };
+}
+
+/** The name of the class that has this prototype. */
+function nameIn(classes: ErrorClasses, prototype: object): string | undefined {
+  if (standIns.has(prototype)) return undefined;
+  const made: unknown = Object.hasOwn(prototype, "constructor") && prototype.constructor;
+  // Under Jest, the errors of Node have built-in classes of another realm.
+  const isBuiltIn = typeof made === "function" && Object.hasOwn(BUILT_IN_CLASSES, made.name);
+  const listed = Object.keys(classes).find((name) => classes[name]?.prototype === prototype);
+  return listed ?? (isBuiltIn ? made.name : undefined);
+}
+
+function ancestorsOf(error: object): readonly object[] {
+  const ancestors: object[] = [];
+  let next = Reflect.getPrototypeOf(error);
+  for (; next !== null && ancestors.length < MOST_ANCESTORS; next = Reflect.getPrototypeOf(next))
+    ancestors.push(next);
+  return ancestors;
+}
+
+type Entry = readonly [string, unknown];
+
+/**
+ * Sorts the fields of an error into those that are kept and those that are lost.
+ *
+ * @param kept The prototype that its copy will have.
+ */
+function fieldsOf(
+  error: object,
+  shown: ErrorCopy,
+  kept: object,
+): Readonly<{ fields: readonly Entry[]; brands: readonly Entry[]; lost: readonly string[] }> {
+  const [fields, brands, lost]: [Entry[], Entry[], string[]] = [namingOf(error, shown), [], []];
+  const mayHoldData = dataFieldsOf(error);
+  let room = MAX_FIELDS_LENGTH;
+  for (const [name, key] of keysOf(error, kept)) {
+    const value = mayHoldData(name) ? undefined : keptOf(fieldOf(error, key), name === "issues");
+    const length = value === undefined ? Number.POSITIVE_INFINITY : JSON.stringify(value).length;
+    if (length <= Math.min(room, MAX_FIELD_LENGTH)) {
+      room -= length + name.length;
+      (typeof key === "string" ? fields : brands).push([name, value]);
+    } else if (typeof key === "string") lost.push(key);
+  }
+  return { fields, brands, lost };
+}
+
+/** The name and the message as fields: if the error has them as such, or if they are not what lists show. */
+function namingOf(error: object, shown: ErrorCopy): Entry[] {
+  // The message of Drizzle's error holds the values that were bound.
+  if (isQueryError(error))
+    return [
+      ["name", "Error"],
+      ["message", `Failed query: ${shown.message}`],
+    ];
+  const has = (key: string): boolean =>
+    Object.prototype.propertyIsEnumerable.call(error, key) &&
+    typeof fieldOf(error, key) === "string";
+  return (["name", "message"] as const).filter(has).map((key) => [key, shown[key]]);
+}
+
+/** Tells which fields may hold bound values or data of a row. */
+function dataFieldsOf(error: object): (name: string) => boolean {
+  if (isDatabaseError(error)) return (name) => !SAFE_IN_DATABASE_ERROR.test(name);
+  return (name) => (name === "query" || name === "params") && isQueryError(error);
+}
+
+/** The names and keys of an error's own fields, and of what its classes add. Methods that the copy will have are left out. */
+function keysOf(error: object, kept: object): readonly (readonly [string, string | symbol])[] {
+  const inherited = ancestorsOf(error)
+    .filter((each) => nameIn(BUILT_IN_CLASSES, each) === undefined)
+    .flatMap((each) => Reflect.ownKeys(each))
+    .filter((key) => typeof fieldOf(error, key) !== "function" || !(key in kept));
+  const isApart = (key: string | symbol): boolean =>
+    key === "errors" ? membersOf(error) !== undefined : APART.has(key);
+  return [...new Set(["code", ...Reflect.ownKeys(error), ...inherited])]
+    .filter((key) => !isApart(key) && (fieldOf(error, key) !== undefined || isLost(error, key)))
+    .flatMap((key) => {
+      const name = typeof key === "string" ? key : Symbol.keyFor(key);
+      return name !== undefined && name === clean(name, MAX_NAME_LENGTH)
+        ? [[name, key] as const]
+        : [];
+    })
+    .slice(0, MOST_FIELDS);
+}
+
+/**
+ * The value as it is stored, or undefined if it is not simple. Objects are left out, since they hold
+ * requests with their secrets. Of the issues of a validation, the place and the message are kept.
+ */
+function keptOf(value: unknown, mayBeIssues = false): unknown {
+  if (typeof value === "string") return clean(value, MAX_FIELD_LENGTH);
+  if (!Array.isArray(value)) return isSimple(value) ? value : undefined;
+  const items = Array.from(value.slice(0, MAX_FIELD_LENGTH), (item: unknown) => {
+    if (!isObject(item)) return keptOf(item);
+    if (!mayBeIssues || Object.keys(item).sort().join() !== "message,path") return undefined;
+    return { path: keptOf(fieldOf(item, "path")), message: keptOf(fieldOf(item, "message")) };
+  });
+  return items.includes(undefined) ? undefined : items;
+}
+
+const isSimple = (value: unknown): boolean =>
+  value === null || typeof value === "boolean" || Number.isFinite(value);
+
+const isObject = (value: unknown): value is object => Object(value) === value;
+
+const isDatabaseError = (error: unknown): boolean =>
+  typeof fieldOf(error, "severity") === "string" &&
+  /^[0-9A-Z]{5}$/.test(readError(error).code ?? "");
+
+const isQueryError = (error: object): boolean =>
+  "query" in error && "params" in error && !isDatabaseError(error);
+
+/** Whether the error is itself a copy, which has lost this field. */
+const isLost = (error: object, key: string | symbol): boolean =>
+  lostGetters.has(Reflect.getOwnPropertyDescriptor(error, key)?.get ?? error);
+
+const fieldOf = (error: unknown, key: string | symbol): unknown =>
+  tried(() => Reflect.get(Object(error) as object, key) as unknown);
+
+/**
+ * Makes the error that a later run gets. No constructor of the app is called.
+ *
+ * @param onMiss Called when somebody asks the error, or a cause, for what it has lost: a field, or its
+ * class. Each `instanceof` asks for the class, also `instanceof Error`.
+ */
+export function errorOf(copy: ErrorCopy, classes: ErrorClasses, onMiss?: () => void): unknown {
+  if (copy.primitive !== undefined) return copy.primitive[0];
+  const miss = (): void => void (isReading || onMiss?.());
+  const error = errorWithFields(copy, prototypeOf(copy, { ...KNOWN_CLASSES, ...classes }, miss));
+  if (copy.cause) define(error, "cause", errorOf(copy.cause, classes, onMiss), false);
+  const members = copy.errors?.map((each) => errorOf(each, classes, onMiss));
+  if (members) define(error, "errors", members, false);
+  for (const key of copy.lostFields ?? []) {
+    const get = (): unknown => {
+      miss();
+      return key === "errors" ? members : undefined;
+    };
+    lostGetters.add(get);
+    const set = (value: unknown): void => define(error, key, value);
+    Object.defineProperty(error, key, { get, set, configurable: true });
+  }
+  return error;
+}
+
+function errorWithFields(copy: ErrorCopy, prototype: object): object {
+  const error = prototype === Object.prototype ? {} : namedError(copy, prototype);
+  for (const [key, value] of Object.entries(structuredClone(copy.fields ?? {})))
+    define(error, key, value);
+  for (const [key, value] of Object.entries(copy.brands ?? {}))
+    define(error, Symbol.for(key), value);
+  return error;
+}
+
+function namedError({ name, message, stack }: ErrorCopy, prototype: object): object {
+  const error = Object.setPrototypeOf(new Error(message), prototype) as object;
+  define(error, "name", name, false);
+  define(error, "stack", stack ?? `${name}: ${message}`, false);
+  return error;
+}
+
+/** Sets a field without calling a setter of the class. */
+function define(error: object, key: string | symbol, value: unknown, enumerable = true): void {
+  Object.defineProperty(error, key, { value, enumerable, writable: true, configurable: true });
+}
+
+function prototypeOf(copy: ErrorCopy, classes: ErrorClasses, miss: () => void): object {
+  const name = copy.class ?? "Error";
+  const known = Object.hasOwn(classes, name) ? (classes[name]?.prototype as object) : undefined;
+  if (known !== undefined && copy.lostClass === undefined) return known;
+  const ancestor = known ?? Error.prototype;
+  const standIn = new Proxy(Object.create(ancestor) as object, {
+    getPrototypeOf(): object {
+      miss();
+      return ancestor;
+    },
+    get(target: object, key: string | symbol, receiver: unknown): unknown {
+      if (key === "constructor") miss();
+      return Reflect.get(target, key, receiver);
+    },
+  });
+  standIns.set(standIn, copy.lostClass ?? name);
+  return standIn;
+}
+
+/**
+ * The name of the first class in the error or its causes that a copy cannot keep.
+ *
+ * The errors of the database driver and of Node's own modules are left out: apps know them by `code`.
+ */
+export function unlistedClassOf(thrown: unknown, classes: ErrorClasses): string | undefined {
+  const lostIn = (copy: ErrorCopy): string | undefined => {
+    const isKnownByCode =
+      typeof copy.fields?.["severity"] === "string" || /^(UND_ERR|ABORT_ERR)/.test(copy.code ?? "");
+    const causes = [...(copy.cause ? [copy.cause] : []), ...(copy.errors ?? [])];
+    return (isKnownByCode ? undefined : copy.lostClass) ?? causes.map(lostIn).find(Boolean);
+  };
+  return lostIn(copyError(thrown, classes));
+}
+
+/** The error, its causes, and the members of each `AggregateError` among them. Never throws. */
+export function chainOf(thrown: unknown): ReadonlySet<unknown> {
+  const chain = new Set([thrown]);
+  quietly(() => {
+    for (const each of chain)
+      for (const cause of [fieldOf(each, "cause"), ...(membersOf(each) ?? [])])
+        if (cause !== undefined && chain.size < MAX_CHAIN_LENGTH) chain.add(cause);
+  });
+  return chain;
+}

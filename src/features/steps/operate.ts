@@ -1,0 +1,251 @@
+import type { Executor } from "../../db/executor.js";
+import { template, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { instant, instantOrNull } from "../../row/read.js";
+import { isOpen, NEVER, shownDueAt } from "../../row/states.js";
+import type { JobState, StoredCause } from "../../row/types.js";
+import { childEnds, openJobsOf } from "./children-sql.js";
+import {
+  childCount,
+  childIds,
+  isListedChild,
+  isOwnStep,
+  listedChildren,
+  type StepKind,
+} from "./kinds.js";
+
+/** A job that a step has enqueued. */
+export interface StoredChild {
+  readonly id: number;
+  /** `deleted`: its row is gone, and nothing says that it was done. */
+  readonly status: JobState | "deleted";
+}
+
+/** The jobs that a step has enqueued and waits for. */
+export interface StoredChildren {
+  /** The name of all of them. */
+  readonly name: string;
+  readonly count: number;
+  /** How many have not ended. */
+  readonly open: number;
+  /**
+   * The first 20: of many, those that have not ended; once all have ended, those that did not
+   * succeed come first.
+   */
+  readonly first: readonly StoredChild[];
+}
+
+/**
+ * A step as it is stored: one that has ended, or a wait that the job is in. An error that the function has gone past has
+ * an entry of its own, so a name may come several times.
+ */
+export interface StoredStep {
+  /** `step` a function that has run · `sleep` also the pause between two tries of a step · `message` a wait for a message · `jobs` a wait for other jobs. */
+  readonly kind: Exclude<StepKind, "start" | "retry" | "error">;
+  readonly name: string;
+  /** When the wait began, or the call of the function that succeeded or threw. */
+  readonly startedAt: Date;
+  /** When a sleep is over, or a wait times out. Null without a time. */
+  readonly dueAt: Date | null;
+  /** Null: the job waits for it. */
+  readonly endedAt: Date | null;
+  /** Whether the function threw, the wait has timed out, or not all its jobs have succeeded. */
+  readonly hasFailed: boolean;
+  /** What the function of the step threw. In a pause, that is the error of the last try. */
+  readonly error?: Pick<StoredCause, "name" | "message" | "code">;
+  /** How often a step with options was tried: before this pause, or before it failed for good. */
+  readonly attempts?: number;
+  /** True if the wait or the pause has lost a `step.race`. Its jobs run on. */
+  readonly hasLost?: boolean;
+  /** True if the wait was closed because the function no longer reaches it. */
+  readonly isUnreached?: boolean;
+  /** The message that a step of kind `message` waits for. */
+  readonly message: string | null;
+  readonly key: string | null;
+  /** What it gave, as it is stored. Undefined if that was nothing or is too large, and for jobs: their rows have the results. */
+  readonly value?: unknown;
+  /** How many bytes the value takes in the table; 0 without one. */
+  readonly valueBytes: number;
+  /** The jobs of a step of kind `jobs`. */
+  readonly children: StoredChildren | null;
+}
+
+/** The steps of a job, and the job whose step waits for it. */
+export interface StoredSteps {
+  /** In the order in which they have ended; behind them those that the job waits for. */
+  readonly steps: readonly StoredStep[];
+  /** The job that has enqueued this one in a step, and waits for its end, or did. */
+  readonly parent: {
+    readonly id: number;
+    readonly name: string;
+    readonly status: JobState;
+    /** Whether its step has not ended. A step that has ended ignores what a requeue of this job gives. */
+    readonly isWaiting: boolean;
+  } | null;
+}
+
+/** So many children of a step are listed. */
+const CHILDREN_LISTED = 20;
+
+/** The listed children of few: each with the state of its row. What was done may be pruned by now. */
+const ofFew = `
+  select listed.id, place, coalesce(child.status, (
+    select ended ->> 'status' from jsonb_array_elements(${childEnds("value")}) as ended where ended -> 'id' = to_jsonb(listed.id)
+  ), 'deleted') as status
+  from ${listedChildren("step")}
+  left join lateral (select status from {jobs} where ${isListedChild("step")} limit 1) as child on true`;
+
+/** The listed children of many that have ended. */
+const ofEnded = `
+  select (entry ->> 'id')::bigint as id, entry ->> 'status' as status, place
+  from jsonb_array_elements(${childEnds("value")}) with ordinality as listed(entry, place)
+  order by entry ->> 'status' = 'done', place limit ${CHILDREN_LISTED}`;
+
+const childList = (children: string): string => `(
+  select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+  from (${children}) as child
+)`;
+
+/** SQL for the name of the step to which a row belongs. The name of an error begins with its number. */
+export const STEP_NAME =
+  "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";
+
+/** SQL for whether a row is a wait or a pause that has lost a race, or is no longer reached. */
+export const HAS_LOST =
+  "(kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)";
+
+/** So much is listed of an error's message: a job may have thousands. */
+const MESSAGE_LENGTH = 500;
+
+/** What only some rows have. */
+const extras = `json_strip_nulls(case
+  when kind in ('error', 'retry') then json_build_object('attempts', value -> 'attempts', 'error', json_build_object(
+    'name', value #> '{error,name}', 'message', left(value #>> '{error,message}', ${MESSAGE_LENGTH}), 'code', value #> '{error,code}'
+  ), 'hasLost', nullif(${HAS_LOST}, false))
+  when ${HAS_LOST} and races_lost is null then json_build_object('isUnreached', true)
+  when ${HAS_LOST} then json_build_object('hasLost', true)
+end)`;
+
+const HAS_VALUE = "kind in ('step', 'message')";
+
+/**
+ * The rows that are listed. A pause counts unless its time has ended it. An error is open only after a requeue of 0.2.0,
+ * which has taken it back. A wait that has lost comes behind what had ended by then.
+ */
+const listed = `
+  select *, coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
+  from {steps} as step
+  where job_id = $job_id::bigint and ${isOwnStep("step")} and (ended_at is null or not $only_open::boolean)
+    and case kind when 'start' then false when 'retry' then position is null when 'error' then ended_at is not null else true end`;
+
+const listStepsText = `
+  select json_build_object(
+    'steps', (select coalesce(json_agg(json_build_object(
+      'kind', case kind when 'error' then 'step' when 'retry' then 'sleep' else kind end, 'name', ${STEP_NAME},
+      'message', message, 'key', key, 'hasFailed', has_failed or kind = 'error', 'extras', ${extras},
+      'startedAt', date_part('epoch', started_at) * 1000, 'dueAt', date_part('epoch', due_at) * 1000,
+      'endedAt', date_part('epoch', ended_at) * 1000,
+      'valueBytes', case when ${HAS_VALUE} and value is not null then pg_column_size(value) else 0 end,
+      'given', case when ${HAS_VALUE} and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
+      'children', case when children is not null then jsonb_build_object(
+        'name', children ->> 'name',
+        'count', ${childCount("step")},
+        'open', case when ended_at is null or ${HAS_LOST} then (select count(*) from (${openJobsOf("step")}) as open) else 0 end,
+        'first', coalesce(case
+          when ${childCount("step")} <= ${CHILDREN_LISTED} then ${childList(ofFew)}
+          when ended_at is not null and not ${HAS_LOST} then ${childList(ofEnded)}
+          else ${childList(`select id, status, id as place from (${openJobsOf("step")} order by id limit ${CHILDREN_LISTED}) as open`)}
+        end, '[]')
+      ) end
+    ) order by rank, position, kind <> 'error', id), '[]') from (${listed}) as step),
+    'parent', (
+      select json_build_object('id', parent.id, 'name', parent.name, 'status', parent.status, 'isWaiting', step.ended_at is null)
+      from {jobs} as job join {steps} as step on step.id = job.parent_id join {jobs} as parent on parent.id = step.job_id
+      where job.id = $job_id::bigint and ${isOwnStep("step")} and (job.id = any(${childIds("step")})) is not false
+    )
+  )::text as found`;
+
+type StepJson = Omit<StoredStep, "startedAt" | "dueAt" | "endedAt" | "value"> & {
+  readonly startedAt: number;
+  readonly dueAt: number | null;
+  readonly endedAt: number | null;
+  /** The value in an array: JSON has no undefined. */
+  readonly given: readonly [value: unknown] | null;
+  readonly extras: Pick<StoredStep, "error" | "attempts" | "hasLost" | "isUnreached"> | null;
+};
+
+/** What a job without steps has, for those who know that without asking. */
+export const NO_STEPS: StoredSteps = { steps: [], parent: null };
+
+/** Which steps to read, and what of them. */
+export interface StepsRequest {
+  /** Only those that the job waits for. */
+  readonly onlyOpen: boolean;
+  /** Values that take more bytes are left out. */
+  readonly maxValueBytes: number;
+}
+
+/** Reads the steps of a job. Locks nothing. */
+export function listSteps(
+  tables: TableNames,
+): (executor: Executor, jobId: number, request: StepsRequest) => Promise<StoredSteps> {
+  const prepared = template("list_steps", listStepsText, tables);
+  return async (executor, jobId, { onlyOpen, maxValueBytes }) => {
+    const [row] = await executor.run(
+      prepared.bind({ job_id: jobId, only_open: onlyOpen, value_bytes: maxValueBytes }),
+    );
+    const found: { readonly steps: readonly StepJson[]; readonly parent: StoredSteps["parent"] } =
+      JSON.parse(String(row?.["found"]));
+    return { steps: found.steps.map(stepOf), parent: found.parent };
+  };
+}
+
+function stepOf({ startedAt, dueAt, endedAt, given, extras: more, ...told }: StepJson): StoredStep {
+  return {
+    ...told,
+    ...more,
+    startedAt: instant(startedAt),
+    dueAt: instantOrNull(dueAt),
+    endedAt: instantOrNull(endedAt),
+    ...(given !== null && { value: given[0] }),
+  };
+}
+
+/** The jobs of one name that wait for one message, and for no time: nothing else wakes them. */
+export interface MessageWaits {
+  /** Their name in the table. */
+  readonly name: string;
+  readonly message: string;
+  readonly ids: readonly number[];
+}
+
+const listMessageWaitsText = `
+  select json_build_object('name', job.name, 'message', message, 'ids', array_agg(distinct job_id order by job_id))::text as waits
+  from {steps} as step
+  cross join lateral (
+    select name, queue from {jobs}
+    where id = step.job_id and ${isOpen()} and ${shownDueAt()} = ${NEVER} limit 1
+  ) as job
+  where message is not null and ended_at is null and ${isOwnStep("step")}
+    and ($queues::text is null or job.queue = any($queues::text::text[]))
+  group by job.name, message order by job.name, message`;
+
+/**
+ * Lists the jobs that wait for a message without a time. Locks nothing.
+ *
+ * @param queues Undefined for all queues.
+ */
+export async function listMessageWaits(
+  executor: Executor,
+  tables: TableNames,
+  queues: readonly string[] | undefined,
+): Promise<readonly MessageWaits[]> {
+  const statement = template(
+    "list_message_waits",
+    withoutJit(listMessageWaitsText, "waits"),
+    tables,
+  );
+  const rows = await executor.run(statement.bind({ queues: queues ? textList(queues) : null }));
+  return rows.map(({ waits }): MessageWaits => JSON.parse(String(waits)));
+}

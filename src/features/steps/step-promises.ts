@@ -1,0 +1,280 @@
+import { errorKind, isAttemptError } from "../../errors.js";
+import { misused } from "./step-rules.js";
+
+/**
+ * Who wants the end of one step. JavaScript does not tell a promise that it has lost a race, so `step.race` tells this.
+ *
+ * A step has lost when a race is decided without it, and nothing else awaits it. It counts again once something does.
+ */
+export class Interest {
+  isLost = false;
+  /** How often it has lost in this run. */
+  losses = 0;
+  /** Whether the handler has looked at the step's promise. */
+  isAwaited = false;
+  /** Whether the handler has come to its end with another step that it took together with this one, as by `Promise.any`. */
+  isOutrun = false;
+  /** Where its end stands in the order of all ends, once that was handed over. */
+  position: number | undefined;
+  onAwait: (() => void) | undefined;
+  /** Called when `isLost` has changed. */
+  onChange: (() => void) | undefined;
+  readonly #listeners = new Set<object>();
+
+  /** @param instead The promise that the listener is derived from. That one does not count by itself any more. */
+  listen(listener: object, instead: object): void {
+    this.isAwaited = true;
+    this.onAwait?.();
+    this.#listeners.delete(instead);
+    this.#listeners.add(listener);
+    if (!this.isLost) return;
+    this.isLost = false;
+    this.onChange?.();
+  }
+
+  leave(listener: object): void {
+    if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
+    this.isLost = true;
+    this.losses += 1;
+    this.onChange?.();
+  }
+}
+
+/** The promise of a step, or one that `then` has derived from it. `await` calls `then` only if a promise is of another class than `Promise`. */
+class StepPromise extends Promise<unknown> {
+  #interest: Interest | undefined;
+
+  static of(taken: Promise<unknown>, interest: Interest): StepPromise {
+    const promise = new StepPromise((resolve) => resolve(taken));
+    promise.#interest = interest;
+    return promise;
+  }
+
+  static interestIn(given: unknown): Interest | undefined {
+    return given instanceof StepPromise ? given.#interest : undefined;
+  }
+
+  // oxlint-disable-next-line unicorn/no-thenable -- It is a promise.
+  override then<A = unknown, B = never>(
+    onValue?: ((value: unknown) => A | PromiseLike<A>) | null,
+    onError?: ((error: unknown) => B | PromiseLike<B>) | null,
+  ): Promise<A | B> {
+    const derived = super.then(onValue, onError);
+    (derived as Promise<unknown> as StepPromise).#interest = this.#interest;
+    this.#interest?.listen(derived, this);
+    return derived;
+  }
+}
+
+/** Listens to a promise without counting as its listener. */
+const watch = (
+  promise: Promise<unknown>,
+  onValue: (value: unknown) => void,
+  onError: (error: unknown) => void,
+): void => void Promise.prototype.then.call(promise, onValue, onError);
+
+interface Failure {
+  readonly error: unknown;
+}
+
+interface Tracked {
+  readonly interest: Interest;
+  readonly group: { hasEnd: boolean };
+  failure?: Failure;
+}
+
+/**
+ * The promises that a handler gets from its steps.
+ *
+ * The error of a step that nobody awaits ends the attempt. Left unhandled, it would end the process. Swallowed, it would
+ * let the job go on without the step.
+ */
+export class StepPromises {
+  readonly #onEnd: (failure?: Failure) => void;
+  readonly #steps: Tracked[] = [];
+  /** The steps that the handler is taking in one go. */
+  #group: Tracked["group"] | undefined;
+
+  /** @param onEnd Hears of the end of each step before the handler does. */
+  constructor(onEnd: (failure?: Failure) => void) {
+    this.#onEnd = onEnd;
+  }
+
+  /** Gives the promise of a step as the handler gets it. */
+  track(take: (interest: Interest) => Promise<unknown>): Promise<unknown> {
+    if (this.#group === undefined) queueMicrotask(() => (this.#group = undefined));
+    const group = (this.#group ??= { hasEnd: false });
+    const step: Tracked = { interest: new Interest(), group };
+    const promise = StepPromise.of(take(step.interest), step.interest);
+    const noteEnd = (failure?: Failure): void => {
+      group.hasEnd = true;
+      this.#onEnd(failure);
+    };
+    watch(
+      promise,
+      () => noteEnd(),
+      (error) => {
+        noteEnd({ error });
+        // The failure of a child stands in its own row, so it is not lost.
+        if (errorKind(error) !== "JobFailedError" && !isAttemptError(error, "RUN_ENDED"))
+          step.failure = { error };
+      },
+    );
+    this.#steps.push(step);
+    return promise;
+  }
+
+  /** The handler is at its end. */
+  noteOutrun(): void {
+    for (const { interest, group } of this.#steps) interest.isOutrun = group.hasEnd;
+  }
+
+  /** Whether the handler has not looked at one of its steps so far. */
+  hasUnawaited(): boolean {
+    return this.#steps.some(({ interest }) => !interest.isAwaited);
+  }
+
+  /** The first error of such a step, if there is one by now. */
+  unawaitedFailure(): Failure | undefined {
+    return this.#steps.find(({ interest, failure }) => failure && !interest.isAwaited)?.failure;
+  }
+}
+
+/**
+ * Settles as the first of these steps does, and tells the others that they have lost. They also lose while the race
+ * itself has lost another one.
+ *
+ * @param turn Resolves once the handler has got all that ended before a position.
+ * @throws {QueueError} `STEP_MISUSED` when one of them is no step: nobody could end the waits inside of it.
+ */
+export function raceSteps(
+  own: Interest,
+  given: unknown,
+  turn: (position: number) => Promise<void>,
+): Promise<unknown> {
+  const steps: readonly Promise<unknown>[] = Array.isArray(given) ? [...given] : [];
+  const interests = steps.flatMap((step) => StepPromise.interestIn(step) ?? []);
+  if (steps.length === 0 || interests.length < steps.length)
+    return Promise.reject(
+      misused(
+        "step.race takes a list of steps and waits, each as it comes from step, or from its .then(). Put other work into a step, and pass the promise of an async function to Promise.race.",
+      ),
+    );
+  /** Once the race is decided, only its winner is in it. */
+  let entrants = interests;
+  const listen = (): void =>
+    entrants.forEach((each) => each.listen(own, steps[interests.indexOf(each)] ?? own));
+  const leave = (): void => entrants.forEach((each) => each.leave(own));
+  own.onChange = () => (own.isLost ? leave() : listen());
+  listen();
+  const wasOver = interests.map(({ position }) => position !== undefined);
+  return new Promise((resolve, reject) => {
+    const ends: { readonly winner: Interest; readonly settle: () => void }[] = [];
+    const decide = (): void => {
+      const [{ winner, settle }] = ends.sort(
+        (a, b) => (a.winner.position ?? 0) - (b.winner.position ?? 0),
+      ) as [(typeof ends)[number]];
+      own.position = winner.position;
+      entrants = [winner];
+      for (const each of interests) if (each !== winner) each.leave(own);
+      settle();
+    };
+    const note = (at: number, settle: (end: unknown) => void) => (end: unknown) => {
+      const winner = interests[at] as Interest;
+      if (ends.push({ winner, settle: () => settle(end) }) > 1) return;
+      // If it was over before the race began, another one may have been over even earlier. That one has won in the first run.
+      if (wasOver[at]) void turn(winner.position ?? 0).then(decide);
+      else decide();
+    };
+    for (const [at, step] of steps.entries()) watch(step, note(at, resolve), note(at, reject));
+  });
+}
+
+interface Asked {
+  readonly position: number;
+  readonly go: () => void;
+}
+
+/**
+ * Gives a handler the values and errors of its steps in the order in which the steps have ended, in the first run as in
+ * all later ones: so a race has one winner for ever.
+ */
+export interface ValueOrder {
+  /** All that ends in this run comes behind this position, the last one of earlier runs. */
+  beginAfter(position: number): void;
+  /** Gives the first of so many positions for ends that are about to be written. Those behind it wait until that is `written`. */
+  reserve(count: number): number;
+  written(position: number): void;
+  /** Gives the position of an error: the next one. So no step begins for a value that was still being written when the error came. */
+  ofError(): number;
+  /** Resolves when it is the turn of this position among those that have been asked for. An error goes before a value of its position. */
+  turn(position: number, isError?: boolean): Promise<void>;
+  /** The highest position whose turn has come in this run; 0: none. */
+  lastGiven(): number;
+}
+
+/** Creates the order of one run. */
+export function createValueOrder(): ValueOrder {
+  const beingWritten = new Set<number>();
+  let asked: Asked[] = [];
+  let isAtWork = false;
+  /** The highest position that was reserved, and the highest that no error may come before. */
+  let reserved = 0;
+  let passed = 0;
+  let lastGiven = 0;
+
+  const next = (): Asked | undefined => {
+    const first = asked.reduce<Asked | undefined>(
+      (lowest, each) => (lowest === undefined || each.position < lowest.position ? each : lowest),
+      undefined,
+    );
+    const isHeldUp = first !== undefined && [...beingWritten].some((at) => at < first.position);
+    return isHeldUp ? undefined : first;
+  };
+
+  const work = async (): Promise<void> => {
+    if (isAtWork) return;
+    isAtWork = true;
+    // Whatever the handler asks for at the same time is there by then, however deep its async functions are.
+    await new Promise(setImmediate);
+    for (let first = next(); first !== undefined; first = next()) {
+      const given = first;
+      asked = asked.filter((each) => each !== given);
+      lastGiven = Math.max(lastGiven, Math.ceil(given.position));
+      passed = Math.max(passed, lastGiven);
+      given.go();
+      // What follows from one value comes before the next value. Where there is no other, nobody has to wait.
+      if (asked.length > 0) await new Promise(setImmediate);
+    }
+    isAtWork = false;
+  };
+
+  return {
+    beginAfter(position) {
+      passed = position;
+    },
+    reserve(count) {
+      const position = Math.max(reserved, passed) + 1;
+      reserved = position + count - 1;
+      beingWritten.add(position);
+      return position;
+    },
+    written(position) {
+      // Whoever has written it asks for it first, and only then is it the turn of those behind it.
+      setImmediate(() => {
+        beingWritten.delete(position);
+        void work();
+      });
+    },
+    lastGiven: () => lastGiven,
+    ofError() {
+      passed += 1;
+      return passed;
+    },
+    turn: (position, isError = false) =>
+      new Promise((go) => {
+        asked.push({ position: isError ? position - 0.5 : position, go });
+        void work();
+      }),
+  };
+}

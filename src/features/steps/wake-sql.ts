@@ -1,0 +1,286 @@
+import type { Executor } from "../../db/executor.js";
+import { integerList, readIntegers, template } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { DuePiece } from "../../engine/next-due.js";
+import { wakeFor } from "../../enqueue/new-job.js";
+import { isOpen } from "../../row/states.js";
+import { WAKE } from "../../row/transitions.js";
+import { openChildOf, openJobsOf } from "./children-sql.js";
+import { isLeftOver, isOwnStep, isQueuedForWaits } from "./kinds.js";
+
+/** The payload of a notification that is for every worker: a job was cancelled that a step may wait for. */
+export const CHILD_CANCELLED = "children";
+
+/**
+ * Invariant: whoever ends what a job waits for wakes the job after that is committed. Inside of the same statement
+ * two workers that end the last two children at once would each see the other one's as open.
+ *
+ * A job that still runs is woken too, and stays due when it then ends its run to wait. So nothing can fall between the two.
+ *
+ * A job whose row is locked is left out, and has to be woken later: {@link isLeftOut} tells.
+ *
+ * @param jobIds A query that gives the ids of the jobs.
+ */
+const wakeJobs = (jobIds: string): string => `
+  sleeping as materialized (
+    select id from {jobs} where id = any(array(${jobIds})) and ${isOpen()}
+    -- A transaction of the app may hold a row for long: the others must not wait for it.
+    for no key update skip locked
+  ),
+  woken as (
+    update {jobs} as job
+    set ${WAKE}
+    where id in (select id from sleeping)
+    returning queue, name
+  )`;
+
+/** Whether `wakeJobs` has left out this job. */
+const isLeftOut = (jobId: string): string => `(
+  ${jobId} not in (select id from sleeping)
+  and (select id from {jobs} where id = ${jobId} and ${isOpen()} limit 1) is not null
+)`;
+
+/** The number of jobs that were woken; workers that wait are told of them. */
+const countWoken = `
+  select (select count(*) from woken)::int as woken,
+    ${wakeFor("select queue, name, count(*) as jobs from woken group by queue, name")} as told`;
+
+const text = `
+  with answered as materialized (
+    select id, job_id from {steps} as step
+    where id = any($ids::text::bigint[]) and ended_at is null and (${openChildOf("step")}) is null and ${isOwnStep("step")}
+  ),
+  ${wakeJobs("select job_id from answered")}
+  select counted.*, (select string_agg(id::text, ',') from answered where ${isLeftOut("job_id")}) as left_out
+  from (${countWoken}) as counted`;
+
+/**
+ * Wakes the jobs whose steps have waited for children, as far as these have all ended.
+ *
+ * @returns A function that answers the steps whose jobs could not be woken, since somebody has locked them.
+ */
+export function wakeParents(
+  tables: TableNames,
+): (executor: Executor, stepIds: readonly number[]) => Promise<readonly number[]> {
+  const prepared = template("wake_parents", text, tables);
+  return async (executor, stepIds) => {
+    const [row] = await executor.run(prepared.bind({ ids: integerList(stepIds) }));
+    return readIntegers(row?.["left_out"]);
+  };
+}
+
+/** SQL for the open steps that wait for jobs. Their index has them in the order of their ids. */
+export const WAITS_FOR_JOBS =
+  "select id, job_id, job_created_at, started_at, ended_at, children from {steps} where children is not null and ended_at is null";
+
+/**
+ * Whether all jobs have ended that `step` of {@link WAITS_FOR_JOBS} waits for, and nobody has woken its job.
+ *
+ * A job that waits for a retry or was snoozed keeps its time. It may not reach its steps in the next run, and would be
+ * woken again and again.
+ */
+export const IS_FORGOTTEN = `
+  case
+    when (${openChildOf("step")}) is not null then false
+    when (select ${isQueuedForWaits("parent")} from {jobs} as parent where id = step.job_id limit 1) is not true then false
+    when not ${isOwnStep("step")} then false
+    -- Another step may be the parent of the last open one: whoever ends that wakes only the other.
+    else (select id from (${openJobsOf("step")}) as open limit 1) is null
+  end`;
+
+/** Looks at the open steps that `which` chooses, and wakes their jobs if none of those that they wait for is open. */
+const wakeAmong = (which: string): string => `
+  looked_at as materialized (${WAITS_FOR_JOBS} and ${which}),
+  ${wakeJobs(`select job_id from looked_at as step where ${IS_FORGOTTEN}`)}`;
+
+const watchedText = `
+  with ${wakeAmong("id = any($ids::text::bigint[])")}
+  select (select string_agg(id::text, ',') from looked_at) as open, counted.* from (${countWoken}) as counted`;
+
+/**
+ * Wakes the jobs of steps that wait for earlier jobs, as far as all have ended.
+ *
+ * @returns A function that answers the steps that have not ended yet.
+ */
+export function wakeWatched(
+  tables: TableNames,
+): (executor: Executor, stepIds: readonly number[]) => Promise<readonly number[]> {
+  const prepared = template("wake_watched", watchedText, tables);
+  return async (executor, stepIds) => {
+    const [row] = await executor.run(prepared.bind({ ids: integerList(stepIds) }));
+    return readIntegers(row?.["open"]);
+  };
+}
+
+/** So many steps are looked at in one statement. */
+const MOST = 10_000;
+
+const searchText = `
+  with ${wakeAmong(`id > $after::bigint order by id limit ${MOST}`)}
+  select (select max(id)::text from (select id from looked_at offset ${MOST - 1}) as last) as last, counted.*
+  from (${countWoken}) as counted`;
+
+/**
+ * Wakes the jobs that nobody has woken: their children were ended by a worker that was lost right after that or by
+ * an operator, or were deleted.
+ *
+ * @returns A function that answers where the next call goes on; null after the last one.
+ */
+export function wakeForgotten(
+  tables: TableNames,
+): (executor: Executor, after: number) => Promise<number | null> {
+  const prepared = template("wake_forgotten", searchText, tables);
+  return async (executor, after) => {
+    const [row] = await executor.run(prepared.bind({ after }));
+    const last = row?.["last"] ?? null;
+    return last === null ? null : Number(last);
+  };
+}
+
+/** Only where there are steps does anybody deliver messages. */
+const HAS_NEW_MESSAGE = `
+  (select id from {messages} where delivered_at is null order by id limit 1) is not null
+    and (select id from {steps} order by id limit 1) is not null`;
+
+/** A wait for jobs that is over, and a message that was not delivered, are work for any worker. */
+export const stepsDue = (hasMessages: boolean): DuePiece => ({
+  ctes: `wait as materialized (${WAITS_FOR_JOBS} order by id limit $most::int)`,
+  duty: {
+    name: "wake waiting jobs",
+    hasWork: `${hasMessages ? `${HAS_NEW_MESSAGE} or` : ""} exists (select from wait as step where ${IS_FORGOTTEN})`,
+    isPartial: "(select count(*) from wait) = $most::int",
+    waitingJobs: `
+      select job_id from wait as step where ${IS_FORGOTTEN}
+      union all
+      select job_id from {steps} as step join {messages} as sent on sent.name = step.message and sent.key = step.key
+      where step.ended_at is null and sent.delivered_at is null and ${isOwnStep("step")}`,
+  },
+});
+
+/** So many messages are delivered in one statement. */
+const DELIVER_MESSAGES_MOST = 1_000;
+
+const deliverText = `
+  with fresh as materialized (
+    select id, name, key from {messages} where delivered_at is null and id > $after::bigint
+    order by id limit ${DELIVER_MESSAGES_MOST} for no key update skip locked
+  ),
+  heard as materialized (
+    select fresh.id as message_id, wait.job_id from fresh cross join lateral (
+      select job_id from {steps} as step
+      where message is not null and ended_at is null and message = fresh.name and key = fresh.key and ${isOwnStep("step")}
+    ) as wait
+  ),
+  ${wakeJobs("select job_id from heard")},
+  left_out as materialized (select message_id from heard where ${isLeftOut("job_id")}),
+  delivered as (
+    update {messages} set delivered_at = statement_timestamp()
+    where id in (select id from fresh) and id not in (select message_id from left_out)
+  )
+  select (select max(id)::text from (select id from fresh offset ${DELIVER_MESSAGES_MOST - 1}) as last) as last,
+    exists (select from left_out) as has_left_out, counted.*
+  from (${countWoken}) as counted`;
+
+/** What became of messages. */
+export interface Delivery {
+  /** Where the next call goes on; null after the last message. */
+  readonly last: number | null;
+  /** Whether one has to be delivered again: somebody has locked a job that waits for it. */
+  readonly hasLeftOut: boolean;
+}
+
+/** Wakes the jobs that wait for what was sent. */
+export function deliverMessages(
+  tables: TableNames,
+): (executor: Executor, after: number) => Promise<Delivery> {
+  const prepared = template("deliver_messages", deliverText, tables);
+  return async (executor, after) => {
+    const [row] = await executor.run(prepared.bind({ after }));
+    const last = row?.["last"] ?? null;
+    return {
+      last: last === null ? null : Number(last),
+      hasLeftOut: row?.["has_left_out"] === true,
+    };
+  };
+}
+
+/** So many steps are looked at in one statement. */
+const PRUNE_STEPS_MOST = 10_000;
+
+const stepsText = `
+  with looked_at as materialized (
+    select id, job_id, job_created_at, started_at, ended_at from {steps} where id > $after::bigint order by id limit ${PRUNE_STEPS_MOST}
+  ),
+  deleted as (
+    delete from {steps} where id = any(array(
+      select step.id from looked_at as step
+      left join lateral (select id from {jobs} where id = step.job_id limit 1) as job on true
+      where job.id is null or ${isLeftOver("step")}
+    ))
+    returning id
+  )
+  select (select max(id)::text from (select id from looked_at offset ${PRUNE_STEPS_MOST - 1}) as last) as last,
+    (select count(*) from deleted)::int as deleted`;
+
+/** How far a search for steps of jobs that are gone has come. */
+export interface PrunedSteps {
+  /** Where the next one goes on; 0: it begins anew. */
+  readonly last: number;
+  readonly deleted: number;
+}
+
+/** Deletes the steps of jobs that are gone, as far as they are among the next 10,000 steps. */
+export function pruneSteps(
+  tables: TableNames,
+): (executor: Executor, after: number) => Promise<PrunedSteps> {
+  const prepared = template("prune_steps", stepsText, tables);
+  return async (executor, after) => {
+    const [row] = await executor.run(prepared.bind({ after }));
+    return { last: Number(row?.["last"] ?? 0), deleted: Number(row?.["deleted"]) };
+  };
+}
+
+const messagesText = `
+  delete from {messages} where id = any(array(
+    -- In the order of their ids they grow old.
+    select id from (select id, sent_at from {messages} order by id limit 1000) as oldest
+    where sent_at < statement_timestamp() - $days::int * interval '1 day'
+  ))
+  returning id`;
+
+/**
+ * Deletes up to a thousand messages that were sent so many days ago.
+ *
+ * @returns A function that answers how many there were.
+ */
+export function pruneMessages(
+  tables: TableNames,
+): (executor: Executor, days: number) => Promise<number> {
+  const prepared = template("prune_messages", messagesText, tables);
+  return async (executor, days) => (await executor.run(prepared.bind({ days }))).length;
+}
+
+const hasRows = (table: string): string =>
+  `(select id from ${table} order by id limit 1) is not null`;
+
+/**
+ * Tells whether there are any steps.
+ *
+ * @param orMessages Whether a message counts too: it has to be pruned, though no job has ever waited for one.
+ */
+export function stepsInUse(
+  tables: TableNames,
+  orMessages = false,
+): (executor: Executor) => Promise<boolean> {
+  const inUse = orMessages
+    ? template(
+        "steps_in_use_or_messages",
+        `select ${hasRows("{steps}")} or ${hasRows("{messages}")} as used`,
+        tables,
+      )
+    : template("steps_in_use", `select ${hasRows("{steps}")} as used`, tables);
+  return async (executor) => {
+    const [step] = await executor.run(inUse.bind({}));
+    return step?.["used"] === true;
+  };
+}

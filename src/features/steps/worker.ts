@@ -1,0 +1,352 @@
+import { createOneAtATime } from "../../base/one-at-a-time.js";
+import { createRetryPause, jittered, monotonicMs } from "../../base/time.js";
+import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
+import type { HeldJob } from "../../engine/hold/held-job.js";
+import type { Holdings } from "../../engine/hold/holdings.js";
+import type { Pass, Pruner } from "../../engine/prune/pruning.js";
+import { oldChildren } from "../../engine/prune/sql.js";
+import type { DueDuty } from "../../worker/find-next-due.js";
+import { createEnqueueChildren, findDeadlockedSteps } from "./children.js";
+import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
+import type { StepStatements } from "./known-steps.js";
+import { MESSAGE_SENT } from "./messages.js";
+import { changeSteps, loadSteps, writeStep } from "./sql.js";
+import { mostValueBytes } from "./step-rules.js";
+import { endWaits } from "./waits-sql.js";
+import {
+  CHILD_CANCELLED,
+  deliverMessages,
+  pruneMessages,
+  pruneSteps,
+  stepsInUse,
+  wakeForgotten,
+  wakeParents,
+  wakeWatched,
+} from "./wake-sql.js";
+
+/** Gives handlers their steps, wakes the jobs that wait in one, and deletes what is left of them. */
+export interface StepsWorker extends WorkerFeature {
+  /** The steps of one run of a handler. */
+  ofRun(held: HeldJob, holdings: Holdings): RunSteps;
+}
+
+/** How long messages are kept, taken or not, in days: a job may begin to wait for them later. */
+const MESSAGE_DAYS = 30;
+
+/** Creates the steps of one worker. */
+export function stepsWorker(context: WorkerContext): StepsWorker {
+  const { tables, settings, maxResultBytes } = context;
+  const connection = context.connections.main;
+  const waiting = createWaitingJobs(context);
+  const statements = stepStatements(tables, settings.retention.keepsJournal, connection);
+  const enqueue = createEnqueueChildren({
+    ...context,
+    connection,
+    maxPayloadBytes: maxResultBytes,
+  });
+  const parts: StepsParts = {
+    ...context,
+    connection,
+    maxValueBytes: context.maxStepBytes,
+    maxBytesOfJob: mostValueBytes(maxResultBytes),
+    unlistedClasses: new Set(),
+    statements: {
+      ...statements,
+      // Only a step that is taken counts: a copy of a handler's context asks for `step` too.
+      async load(executor, attempt) {
+        const steps = await statements.load(executor, attempt);
+        waiting.use();
+        return steps;
+      },
+    },
+    async enqueue(parent, children, write) {
+      const enqueued = await enqueue(parent, children, write);
+      if (enqueued.hadSome) waiting.watch(enqueued.step.id);
+      return enqueued;
+    },
+  };
+  return {
+    ofRun: (held, holdings) => createSteps(parts, held, holdings),
+    onNotification(payload) {
+      if (payload === MESSAGE_SENT) waiting.messageSent();
+      if (payload === CHILD_CANCELLED) waiting.searchSoon();
+    },
+    afterEnd({ parentId }) {
+      if (parentId !== null) waiting.childEnded(parentId);
+    },
+    prunes(pruner) {
+      const pass = pruningSteps(context, pruner);
+      return [async () => (waiting.isInUse() ? pass() : undefined)];
+    },
+  };
+}
+
+/** Creates the pass that deletes old children, the steps of deleted jobs, and old messages. */
+function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass {
+  const children = pruner.jobs(settings.retention.childrenMs, oldChildren);
+  const orphanedSteps = pruneSteps(tables);
+  const oldMessages = pruneMessages(tables);
+  let lastStep = 0;
+  return async () => {
+    for (const pass of children) await pass();
+    for (let goesOn = true; goesOn && !pruner.isStopped(); ) {
+      const { last, deleted } = await orphanedSteps(pruner.connection, lastStep);
+      lastStep = last;
+      // Where nothing is to be deleted, the rest has time until the next minute: 100,000 jobs may sleep.
+      goesOn = last > 0 && deleted > 0;
+    }
+    for (let goesOn = true; goesOn && !pruner.isStopped(); )
+      goesOn = (await oldMessages(pruner.connection, MESSAGE_DAYS)) > 0;
+  };
+}
+
+/** A value of more characters keeps the connection busy for longer than a claim does. */
+const LARGE_VALUE = 65_536;
+
+/**
+ * Prepares the statements on steps for one worker.
+ *
+ * Loads and large values go over its own connection one at a time. The steps of a job may take a second to read. If
+ * many such statements were sent at once, claims would wait behind them all, and the last would miss their deadline.
+ */
+export function stepStatements(
+  tables: TableNames,
+  keepsJournal: boolean,
+  connection: Executor,
+): StepStatements {
+  const load = loadSteps(tables);
+  const write = writeStep(tables);
+  const inTurn = createOneAtATime();
+  return {
+    load: (executor, attempt) => inTurn(() => load(executor, attempt)),
+    findDeadlocked: findDeadlockedSteps(tables),
+    write: (executor, attempt, step, hints) =>
+      executor === connection && (step.value?.length ?? 0) > LARGE_VALUE
+        ? inTurn(() => write(executor, attempt, step, hints))
+        : write(executor, attempt, step, hints),
+    change: changeSteps(tables),
+    endWaits: endWaits(tables, keepsJournal),
+  };
+}
+
+/**
+ * Wakes jobs that wait in a step: when the last of their children has ended, and when a message has come. What
+ * nobody has woken is found once a minute, whatever was lost.
+ *
+ * Until the worker knows that anybody uses steps, it only asks that: at its start, and then once in 60 polls or once a
+ * minute. If the app declares messages, it asks with each poll, so that no message waits for the answer.
+ */
+export interface WaitingJobs {
+  /** Whether there are steps, as far as is known. */
+  isInUse(): boolean;
+  /** A handler takes steps, here or on another worker: there is something to see to from now on. */
+  use(): void;
+  /** A job has ended that this step waits for. */
+  childEnded(stepId: number): void;
+  /** This step waits for a job that it has not enqueued itself. */
+  watch(stepId: number): void;
+  /** Somebody has sent a message. */
+  messageSent(): void;
+  /** Somebody has cancelled a job that a step may wait for: a search is to follow, as soon as it may. */
+  searchSoon(): void;
+}
+
+const NEVER = Number.POSITIVE_INFINITY;
+const MINUTE_MS = 60_000;
+const POLLS_PER_ASK = 60;
+/** A search that somebody asks for rests for so many times as long as the last one took. */
+const REST = 9;
+
+const declaresMessages = ({ messages }: WorkerContext): boolean => Object.keys(messages).length > 0;
+
+const waitingStatements = (context: WorkerContext) => ({
+  inUse: stepsInUse(context.tables, declaresMessages(context)),
+  wakeParents: wakeParents(context.tables),
+  wakeWatched: wakeWatched(context.tables),
+  deliver: deliverMessages(context.tables),
+  search: wakeForgotten(context.tables),
+});
+
+/** Adds the duty for one worker. */
+export function createWaitingJobs(
+  context: WorkerContext,
+  statements = waitingStatements(context),
+): WaitingJobs {
+  const { over } = context;
+  const { pollIntervalMs } = context.settings;
+  /** How often to look for messages: not every worker hears notifications. */
+  const messagePollMs = declaresMessages(context) ? pollIntervalMs : NEVER;
+  const askEveryMs = Math.min(messagePollMs, POLLS_PER_ASK * pollIntervalMs, MINUTE_MS);
+  const lockedPause = createRetryPause();
+  const watched = createWatchedSteps(pollIntervalMs, (ids) =>
+    statements.wakeWatched(over("aside"), ids),
+  );
+  let ended = new Set<number>();
+  let nextAskMs = 0;
+  let isInUse = false;
+  let hasMessages = false;
+  let nextPollMs = 0;
+  let nextSearchMs = 0;
+  let restedAtMs = 0;
+  let isStopped = false;
+  /** Whether there is work for the next run, and whether this run has work. Jobs that somebody has locked do not count. */
+  let hasNews = false;
+  let isAtNews = false;
+
+  const use = (): void => {
+    if (isInUse) return;
+    isInUse = true;
+    ring();
+  };
+
+  const wakeEnded = async (): Promise<void> => {
+    if (ended.size === 0) return;
+    // A step cannot be over while this worker holds one of its open jobs, whose end is told too.
+    const inHand = new Set([...context.held.all()].filter(isOpen).map(({ job }) => job.parentId));
+    let ids: readonly number[] = [...ended].filter((id) => !inHand.has(id));
+    ended = new Set();
+    try {
+      if (ids.length > 0) ids = await statements.wakeParents(over("aside"), ids);
+    } finally {
+      for (const id of ids) ended.add(id);
+    }
+  };
+
+  const deliver = async (): Promise<void> => {
+    if (!hasMessages && monotonicMs() < nextPollMs) return;
+    hasMessages = false;
+    nextPollMs = monotonicMs() + jittered(messagePollMs);
+    for (let after: number | null = 0; after !== null && !isStopped; ) {
+      const { last, hasLeftOut } = await statements.deliver(over("aside"), after);
+      after = last;
+      hasMessages ||= hasLeftOut;
+    }
+  };
+
+  const search = async (): Promise<void> => {
+    const beganMs = monotonicMs();
+    if (beganMs < nextSearchMs) return;
+    nextSearchMs = beganMs + jittered(MINUTE_MS);
+    for (let after: number | null = 0; after !== null && !isStopped; )
+      after = await statements.search(over("aside"), after);
+    restedAtMs = monotonicMs() + (monotonicMs() - beganMs) * REST;
+  };
+
+  const ask = async (): Promise<void> => {
+    if (isInUse || monotonicMs() < nextAskMs) return;
+    if (await statements.inUse(over("aside"))) use();
+    nextAskMs = monotonicMs() + jittered(askEveryMs);
+  };
+
+  const run = async (): Promise<number> => {
+    isAtNews = hasNews;
+    hasNews = false;
+    await wakeEnded();
+    if (monotonicMs() >= watched.dueMs()) await watched.look();
+    await ask();
+    if (isInUse) {
+      await deliver();
+      await search();
+    }
+    isAtNews = false;
+    if (hasNews) return 0;
+    // Somebody has locked a job that is to be woken.
+    if (ended.size > 0 || hasMessages) return lockedPause.errored();
+    lockedPause.succeeded();
+    const dueMs = isInUse ? Math.min(nextPollMs, nextSearchMs, watched.dueMs()) : nextAskMs;
+    return dueMs - monotonicMs();
+  };
+
+  const ring = context.duties.add({
+    name: "wake waiting jobs" satisfies DueDuty,
+    run,
+    hasWork: () => hasNews || isAtNews,
+    hurry() {
+      hasNews = true;
+      nextAskMs = nextPollMs = nextSearchMs = 0;
+    },
+    stop() {
+      isStopped = true;
+    },
+    async flush() {
+      await wakeEnded();
+      await watched.look();
+    },
+  });
+
+  const tell = (): void => {
+    use();
+    hasNews = true;
+    ring();
+  };
+
+  return {
+    isInUse: () => isInUse,
+    use,
+    childEnded(stepId) {
+      ended.add(stepId);
+      tell();
+    },
+    watch(stepId) {
+      watched.add(stepId);
+      ring();
+    },
+    messageSent() {
+      hasMessages = true;
+      tell();
+    },
+    searchSoon() {
+      nextSearchMs = Math.min(nextSearchMs, restedAtMs);
+      use();
+      ring();
+    },
+  };
+}
+
+/** After a commit or an abort, a job may have ended while its handler goes on. */
+const isOpen = ({ commit, abortReason }: HeldJob): boolean =>
+  commit === "none" && abortReason === undefined;
+
+/**
+ * Steps that wait for an earlier job, which had the idempotency key of their own. Whoever ends that job may not know of
+ * the step: the job was running already, or another step is its parent. So the step's worker polls for it, until the
+ * search for forgotten jobs takes over.
+ */
+export interface WatchedSteps {
+  add(stepId: number): void;
+  /** When to look next; Infinity if no step is watched. */
+  dueMs(): number;
+  look(): Promise<void>;
+}
+
+/** How long a step is watched, in milliseconds. */
+const WATCH_MS = 60_000;
+
+/**
+ * Creates them for one worker.
+ *
+ * @param wake Wakes the jobs of these steps as far as their waits are over. Answers the steps that have not ended.
+ */
+function createWatchedSteps(
+  pollMs: number,
+  wake: (stepIds: readonly number[]) => Promise<readonly number[]>,
+): WatchedSteps {
+  /** Until when each step is watched. */
+  const watched = new Map<number, number>();
+  let nextMs = 0;
+  return {
+    add: (stepId) => void watched.set(stepId, monotonicMs() + WATCH_MS),
+    dueMs: () => (watched.size > 0 ? nextMs : Number.POSITIVE_INFINITY),
+    async look() {
+      const nowMs = monotonicMs();
+      for (const [id, untilMs] of watched) if (untilMs < nowMs) watched.delete(id);
+      if (watched.size === 0) return;
+      nextMs = nowMs + jittered(pollMs);
+      const ids = [...watched.keys()];
+      const open = new Set(await wake(ids));
+      for (const id of ids) if (!open.has(id)) watched.delete(id);
+    },
+  };
+}

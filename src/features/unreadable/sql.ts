@@ -1,0 +1,83 @@
+import type { DuePiece } from "../../engine/next-due.js";
+import { hasStatus, isFromSql } from "../../row/states.js";
+import { attemptFacts, dueAt, endAttempt, unlessCancelled } from "../../row/transitions.js";
+
+/**
+ * A worker that cannot read a stored payload leaves the job to the other workers, which may run
+ * another version of the app. The last entry of the job's errors says how that stands: since when
+ * (`at`), which workers have tried (`triedBy`), and when the job was due then (`dueAt`). A retry
+ * adds another entry; a snooze, a requeue and "run now" make the job due at another time. So each
+ * of them ends it.
+ */
+
+/** What no worker can read for so long has failed. */
+export const UNREADABLE_FOR_MS = 86_400_000;
+/** For so long a worker stays away from a job that it has tried, unless somebody changes the job. */
+export const STAYS_AWAY_MS = 300_000;
+
+const entry = "(error_history -> -1)";
+
+/** Whether the payload of the row at hand is known to be unreadable, and nobody has read it since. */
+export const isUnreadable = `
+  (last_error like 'STORED_PAYLOAD_INVALID%' and ${entry} -> 'dueAt' = to_jsonb(extract(epoch from available_at)))`;
+
+/** Since when; null where that is not so. */
+export const unreadableSince = `case when ${isUnreadable} then (${entry} ->> 'at')::timestamptz end`;
+
+/** How many workers have tried; of a row that is unreadable. */
+export const unreadableBy = `jsonb_array_length(${entry} -> 'triedBy')`;
+
+/** The random part of a worker's id is enough. */
+const shortId = (worker: string): string => `right(${worker}::text, 12)`;
+
+/**
+ * For a claim: the row at hand is none that this worker has just tried.
+ *
+ * @param dueTime SQL: when the job at hand is due.
+ */
+export const notJustTried = (
+  dueTime: string,
+): string => ` and (${isUnreadable} and ${entry} -> 'triedBy' @> to_jsonb(${shortId("$worker")})
+  and ${dueTime} > statement_timestamp() - interval '${STAYS_AWAY_MS} milliseconds') is not true`;
+
+/** Queued again, unless the payload came from SQL or the time is over. */
+const status = `
+  case when ${isFromSql()} then 'failed'
+    when ${unreadableSince} <= statement_timestamp() - interval '${UNREADABLE_FOR_MS} milliseconds' then 'failed'
+    else 'queued' end`;
+
+/** Those that have tried, this one last. More than ever run at once, since each restart makes another one. */
+const triedBy = `
+  jsonb_path_query_array(
+    coalesce(case when ${isUnreadable} then ${entry} -> 'triedBy' end, '[]') - ${shortId("locked_by")},
+    '$[last - 998 to last]'
+  ) || to_jsonb(${shortId("locked_by")})`;
+
+/**
+ * What is set in the row of a job whose payload its worker cannot read.
+ *
+ * It is due again at once: the others are to find it, and this one stays away. Where that fails the job, the attempt counts.
+ *
+ * @param history The row's errors with room for one more.
+ * @param error What the worker says, as jsonb; `errorLine`: the same in a line of text.
+ */
+export const leftToOthers = (history: string, error: string, errorLine: string): string => `
+  ${endAttempt(status)}, ${dueAt("statement_timestamp()")},
+  attempts = attempts - (${unlessCancelled(status)} <> 'failed')::int, last_error = ${errorLine},
+  error_history = case when ${isUnreadable} then error_history - -1 else ${history} end
+    || (case when ${isUnreadable} then ${entry} else ${error} || ${attemptFacts} end
+    || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${triedBy}))`;
+
+/**
+ * The lines of `part`, which holds such jobs, for which workers are to be woken: all that wait, once for each job. Of two at
+ * random, as for a new job, neither may be of another version.
+ */
+export const newlyLeft = (part: string): string => `
+  select queue, name, 10000 as jobs from ${part}
+  where ${hasStatus("queued")} and ${unreadableBy} = 1 group by queue, name`;
+
+/** A worker leaves a job that was unreadable to other workers for so many milliseconds. */
+export const unreadableDue = (staysAwayMs: number): DuePiece => ({
+  jobOpensAt: `case when ${isUnreadable} then available_at + $stays_away_ms::int * interval '1 millisecond' end`,
+  values: { stays_away_ms: staysAwayMs },
+});

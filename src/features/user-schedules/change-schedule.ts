@@ -1,0 +1,186 @@
+import { checkText, isObject, refuseUnknownOptions } from "../../base/options.js";
+import type { Executor } from "../../db/executor.js";
+import { findHiddenRows } from "../../db/row-security.js";
+import { template, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import { allNamesOf, firstNameOf } from "../../define/earlier-names.js";
+import { messageKeyOf } from "../../enqueue/options.js";
+import { prepareJob } from "../../enqueue/prepare-job.js";
+import { QueueError } from "../../errors.js";
+import { checkRules, ENQUEUE_OPTIONS, NOT_HERE, RULES } from "../schedules/define.js";
+import { occurrencesOf } from "../schedules/occurrences.js";
+import { instantOf } from "../schedules/sql.js";
+import type { Scheduled, UserScheduleOptions, UserScheduleParts } from "./define.js";
+import type { TransactionMark } from "./enqueue.js";
+import { type JobPattern, payloadAt, tryOccurrence } from "./occurrence-job.js";
+
+/** One call in a transaction of the app. */
+export interface ScheduleCall extends UserScheduleParts {
+  readonly executor: Executor;
+  readonly mark: TransactionMark;
+}
+
+const OPTIONS = ["key", "cron", "timeZone", "dueAtField", "options", ...RULES] as const;
+
+/** Checks a user schedule and stores it: `queue.schedule`. */
+export async function schedule(
+  call: ScheduleCall,
+  name: string,
+  given: unknown,
+  options: UserScheduleOptions<string>,
+): Promise<Scheduled> {
+  const { jobs, executor, tables, mark } = call;
+  refuseUnknownOptions("schedule()", options, OPTIONS, NOT_HERE);
+  const { key, cron, timeZone = "UTC", ...settings } = options;
+  checkRules("schedule()", settings);
+  const occurrences = occurrencesOf("schedule()", cron, timeZone);
+  const nextDueMs = occurrences.nextAfter(mark.nowMs) ?? null;
+  const triedMs = nextDueMs ?? mark.nowMs;
+  const payload = storedPayload(call, { name, payload: given, settings }, triedMs);
+  tryOccurrence(call, { name, payload: JSON.parse(payload), settings }, occurrences, triedMs);
+  const id = await storeUserSchedule(executor, tables, {
+    ...mark,
+    names: allNamesOf(jobs, name),
+    firstName: firstNameOf(jobs[name], name),
+    key: messageKeyOf("schedule().key", key),
+    cron,
+    timeZone,
+    settings: JSON.stringify(settings),
+    payload,
+    nextDueMs,
+  });
+  if (id === undefined) throw transactionEnded("schedule()");
+  return { id, nextDueAt: nextDueMs === null ? null : new Date(nextDueMs) };
+}
+
+/** Removes a user schedule: `queue.unschedule`. */
+export async function unschedule(
+  { jobs, executor, tables, mark }: ScheduleCall,
+  name: string,
+  options: Pick<UserScheduleOptions, "key">,
+): Promise<boolean> {
+  // A misspelt name would remove nothing, and the schedule would go on.
+  definitionOf(jobs, name);
+  refuseUnknownOptions("unschedule()", options, ["key"]);
+  const key = messageKeyOf("unschedule().key", options.key);
+  const names = allNamesOf(jobs, name);
+  const isRemoved = await removeUserSchedule(executor, tables, { ...mark, names, key });
+  if (isRemoved === undefined) throw transactionEnded("unschedule()");
+  if (isRemoved) return true;
+  if ((await findHiddenRows(executor, tables))?.closed.includes(tables.userSchedules) === true)
+    throw new QueueError(
+      "TABLES_HIDDEN",
+      `unschedule(): row-level security hides all schedules from the role of this transaction, so none was removed. Call it before \`set local role\` or after \`reset role\`.`,
+    );
+  return false;
+}
+
+/** Checks a job as an enqueue does, and gives the JSON text of its payload. */
+function storedPayload(call: ScheduleCall, pattern: JobPattern, dueMs: number): string {
+  const { options = {}, dueAtField } = pattern.settings;
+  refuseUnknownOptions("schedule().options", options, ENQUEUE_OPTIONS, NOT_HERE);
+  if (dueAtField !== undefined) checkText("schedule().dueAtField", dueAtField);
+  const { payload } = prepareJob(call, pattern.name, payloadAt(pattern, dueMs), options);
+  const stored: unknown = JSON.parse(payload);
+  if (dueAtField === undefined || (isObject(stored) && Object.hasOwn(stored, dueAtField)))
+    return payload;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `schedule().dueAtField: the payload of job "${pattern.name}" has no field ${JSON.stringify(dueAtField)}. Add it to the schema, as z.iso.datetime().`,
+  );
+}
+
+const transactionEnded = (who: string): QueueError =>
+  new QueueError(
+    "NOT_A_TRANSACTION",
+    `${who} has changed nothing, since its transaction has ended. Await it inside of db.transaction().`,
+  );
+
+/** Which user schedule a transaction changes. */
+export interface ScheduleChange extends TransactionMark {
+  /** All names that its job has had. */
+  readonly names: readonly string[];
+  readonly key: string;
+}
+
+/** A user schedule that has been checked. `settings` and `payload` are JSON. */
+export interface NewUserSchedule extends ScheduleChange {
+  /** The name that a new row gets: the one that all versions of the app look for. */
+  readonly firstName: string;
+  readonly cron: string;
+  readonly timeZone: string;
+  readonly settings: string;
+  readonly payload: string;
+  readonly nextDueMs: number | null;
+}
+
+/** If the caller's transaction has ended, its connection may by now serve another request. */
+const IS_SAME_TRANSACTION = "pg_current_xact_id_if_assigned()::text = $transactionId::text";
+const HAS_SAME_TIMES = "(stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone)";
+
+const IS_OF_JOB = "name = any($names::text::text[])";
+
+const storeText = `
+  with kept as materialized (
+    select name from {userSchedules} where key = $key::text and ${IS_OF_JOB}
+    order by name <> $firstName::text, id limit 1
+  ), doubles as (
+    -- A job that was renamed without earlierNames may have got a row under each name.
+    delete from {userSchedules}
+    where key = $key::text and ${IS_OF_JOB} and name <> (select name from kept) and ${IS_SAME_TRANSACTION}
+  )
+  insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at)
+  select coalesce((select name from kept), $firstName::text),
+    $key::text, $cron::text, $timeZone::text, $settings::text::jsonb, $payload::text::jsonb,
+    ${instantOf("$nowMs")}, ${instantOf("$nextDueMs")}
+  where ${IS_SAME_TRANSACTION}
+  on conflict (name, key) do update set
+    cron = excluded.cron, time_zone = excluded.time_zone, settings = excluded.settings, payload = excluded.payload,
+    errors = 0, last_error = null,
+    last_due_at = case when ${HAS_SAME_TIMES} then stored.last_due_at
+      -- Never back: a scheduler may have enqueued an occurrence while this statement waited.
+      else greatest(stored.last_due_at, excluded.last_due_at) end,
+    next_due_at = case when not ${HAS_SAME_TIMES} then excluded.next_due_at
+      -- The new payload may be the cure, so it is tried at once.
+      when stored.errors > 0 then excluded.last_due_at
+      else stored.next_due_at end
+  returning id`;
+
+const removeText = `
+  with removed as (
+    delete from {userSchedules} where ${IS_OF_JOB} and key = $key::text and ${IS_SAME_TRANSACTION}
+    returning id
+  )
+  select exists (select from removed) as removed where ${IS_SAME_TRANSACTION}`;
+
+/**
+ * Stores a user schedule, or replaces the one of its job and key. With the same pattern and zone it
+ * keeps its progress, otherwise it begins now.
+ *
+ * @returns Its id. Undefined if the transaction has ended: then nothing was written.
+ */
+async function storeUserSchedule(
+  executor: Executor,
+  tables: TableNames,
+  schedule: NewUserSchedule,
+): Promise<number | undefined> {
+  const store = template("store_user_schedule", storeText, tables);
+  const [row] = await executor.run(store.bind({ ...schedule, names: textList(schedule.names) }));
+  return row && Number(row["id"]);
+}
+
+/**
+ * Deletes a user schedule.
+ *
+ * @returns Whether there was one. Undefined if the transaction has ended: then nothing was deleted.
+ */
+async function removeUserSchedule(
+  executor: Executor,
+  tables: TableNames,
+  change: ScheduleChange,
+): Promise<boolean | undefined> {
+  const remove = template("remove_user_schedule", removeText, tables);
+  const [row] = await executor.run(remove.bind({ ...change, names: textList(change.names) }));
+  return row && row["removed"] === true;
+}

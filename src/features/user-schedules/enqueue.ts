@@ -1,0 +1,52 @@
+import {
+  drizzleExecutor,
+  type Executor,
+  isTransaction,
+  type PgExecutor,
+} from "../../db/executor.js";
+import type { JobMap } from "../../define/job-definition.js";
+import { QueueError } from "../../errors.js";
+import type { UserScheduleParts, UserSchedules } from "./define.js";
+
+/**
+ * Creates `schedule` and `unschedule`. Their code is loaded at the first call, so an app that only
+ * enqueues does without it, and without croner.
+ *
+ * Each marks its transaction before it awaits anything, and writes only in that one. Otherwise the
+ * write could land in the transaction of another request.
+ */
+export function createUserSchedules<M extends JobMap>(parts: UserScheduleParts): UserSchedules<M> {
+  const onDemand =
+    (change: keyof UserSchedules<M>) =>
+    async (tx: PgExecutor, ...given: [never, never, never]): Promise<unknown> => {
+      if (!isTransaction(tx))
+        throw new QueueError(
+          "NOT_A_TRANSACTION",
+          `${change}() needs the \`tx\` of db.transaction(async (tx) => …).`,
+        );
+      const executor = drizzleExecutor(tx);
+      const mark = await markTransaction(executor);
+      return (await import("./change-schedule.js"))[change]({ ...parts, executor, mark }, ...given);
+    };
+  return {
+    schedule: onDemand("schedule"),
+    unschedule: onDemand("unschedule"),
+  } as unknown as UserSchedules<M>;
+}
+
+/** Which transaction a call belongs to, and when it was made. */
+export interface TransactionMark {
+  readonly transactionId: string;
+  /** Milliseconds since 1970 on the server's clock. */
+  readonly nowMs: number;
+}
+
+/** Reads the mark of the open transaction. The statement is sent before this function returns. */
+async function markTransaction(executor: Executor): Promise<TransactionMark> {
+  const [row] = await executor.run({
+    name: "drizzle_queue_mark_transaction",
+    text: "select pg_current_xact_id()::text as id, floor(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now",
+    values: [],
+  });
+  return { transactionId: String(row?.["id"]), nowMs: Number(row?.["now"]) };
+}

@@ -1,0 +1,101 @@
+import { isObject } from "../../base/options.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import type { JobMap } from "../../define/job-definition.js";
+import { parseStored } from "../../define/parse-payload.js";
+import {
+  type Admission,
+  PARSED,
+  type ParsedOptions,
+  prepareJob,
+} from "../../enqueue/prepare-job.js";
+import { QueueError } from "../../errors.js";
+import { hasConstantKey } from "../schedules/define.js";
+import type { Occurrences } from "../schedules/occurrences.js";
+import type { UserScheduleOptions } from "./define.js";
+
+/** The options of `schedule` that have no column of their own. */
+export type StoredSettings = Omit<UserScheduleOptions<string>, "key" | "cron" | "timeZone">;
+
+/** What a user schedule says about its jobs. */
+export interface JobPattern {
+  readonly name: string;
+  readonly payload: unknown;
+  readonly settings: StoredSettings;
+}
+
+/** The job of an occurrence, as `enqueueMany` takes it. */
+export interface OccurrenceJob {
+  readonly name: string;
+  readonly payload: unknown;
+  readonly options: ParsedOptions;
+}
+
+/** The payload of an occurrence: that of its schedule, with the time in its `dueAtField`. */
+export const payloadAt = (
+  { payload, settings: { dueAtField } }: JobPattern,
+  dueMs: number,
+): unknown =>
+  dueAtField !== undefined && isObject(payload)
+    ? { ...payload, [dueAtField]: new Date(dueMs).toISOString() }
+    : payload;
+
+/**
+ * Makes the job of an occurrence. The payload may have been stored years ago, so it is read as a
+ * worker will read it, and goes into the job as it is.
+ *
+ * @throws {QueueError} `INVALID_PAYLOAD` when no worker of this version could read it. The message
+ * has paths, and no values.
+ */
+export function occurrenceJob(jobs: JobMap, pattern: JobPattern, dueMs: number): OccurrenceJob {
+  const { name, settings } = pattern;
+  const payload = payloadAt(pattern, dueMs);
+  const stored = JSON.stringify(payload);
+  const read = parseStored(definitionOf(jobs, name), JSON.parse(stored));
+  if (!read.ok) {
+    const issues = read.issues
+      .slice(0, 5)
+      .map(({ path, message }) => `${["payload", ...path].join(".")}: ${message}`);
+    throw new QueueError(
+      "INVALID_PAYLOAD",
+      `The stored payload does not fit job "${name}" (${issues.join("; ")}). Let the job read it, or store the schedule again.`,
+      { issues: read.issues },
+    );
+  }
+  const parsed = { output: read.output, stored, input: stored };
+  return { name, payload, options: { ...settings.options, [PARSED]: parsed } };
+}
+
+/**
+ * Whether all jobs of a user schedule would have one idempotency key.
+ *
+ * @throws {QueueError} as an enqueue does.
+ */
+export const repeatsKey = (
+  admission: Admission,
+  pattern: JobPattern,
+  occurrences: Occurrences,
+  dueMs: number,
+): boolean =>
+  hasConstantKey(occurrences, dueMs, (ms) => {
+    const { name, payload, options } = occurrenceJob(admission.jobs, pattern, ms);
+    return prepareJob(admission, name, payload, options).idempotencyKey;
+  });
+
+/**
+ * Tries the job of a user schedule with one of its occurrences.
+ *
+ * @throws {QueueError} as an enqueue does, and `INVALID_OPTION` when all its jobs would have one
+ * idempotency key.
+ */
+export function tryOccurrence(
+  admission: Admission,
+  pattern: JobPattern,
+  occurrences: Occurrences,
+  dueMs: number,
+): void {
+  if (repeatsKey(admission, pattern, occurrences, dueMs))
+    throw new QueueError(
+      "INVALID_OPTION",
+      `Job "${pattern.name}" would have the same idempotency key at each occurrence of its schedule, so only the first would run. Let the key depend on a dueAtField, or schedule it with options: { idempotencyKey: null }.`,
+    );
+}

@@ -1,0 +1,306 @@
+import {
+  type Attributes,
+  type Context,
+  context,
+  createContextKey,
+  type Link,
+  propagation,
+  ROOT_CONTEXT,
+  type Span,
+  SpanKind,
+  SpanStatusCode,
+  type TimeInput,
+  type Tracer,
+  trace,
+} from "@opentelemetry/api";
+import type { AttemptEndEvent, EventJob } from "../base/events.js";
+import type { EnqueuedJob, QueueWork, TraceContext } from "../base/instrumentation.js";
+import { attemptEventError, type EventError } from "../base/read-error.js";
+import { causesOf, errorTitle } from "../errors.js";
+import { type Meters, QUEUE } from "./meters.js";
+
+/** What {@link traceAttempt} needs. */
+export interface AttemptTracing {
+  readonly tracer: Tracer;
+  readonly meters: () => Meters;
+  readonly startsNewTrace: boolean;
+}
+
+const OUTCOMES: Readonly<Record<AttemptEndEvent["type"], string>> = {
+  "job.done": "done",
+  "attempt.errored": "retry",
+  "job.failed": "failed",
+  "job.waits": "waits",
+  "job.restarted": "restarted",
+  "job.snoozed": "snoozed",
+  "job.released": "released",
+  "job.cancelled": "cancelled",
+  "lease.lost": "lost",
+};
+
+/**
+ * Traces an attempt. Its handler runs within the span, which is a child of the enqueue's span or
+ * linked to it. A handler that runs several jobs at once runs within the span of their batch.
+ */
+export async function traceAttempt(
+  work: Extract<QueueWork, { type: "attempt" }>,
+  { tracer, meters, startsNewTrace }: AttemptTracing,
+): Promise<void> {
+  const shared = attributesOf("process", [work]);
+  // Not the worker's own context, which has nothing to do with the job.
+  const origin = propagation.extract(ROOT_CONTEXT, work.context ?? {});
+  const creation = trace.getSpanContext(origin);
+  const batch = traceBatch(work, tracer);
+  const span = tracer.startSpan(
+    spanName("process", [work]),
+    {
+      kind: SpanKind.CONSUMER,
+      root: startsNewTrace,
+      links: [creation, batch?.span.spanContext()].flatMap((to) => (to ? [{ context: to }] : [])),
+      attributes: {
+        ...shared,
+        "messaging.message.id": String(work.jobId),
+        "messaging.drizzle_queue.attempt": work.attempt,
+      },
+    },
+    origin,
+  );
+  const active = batch ? trace.setSpan(ROOT_CONTEXT, batch.span) : trace.setSpan(origin, span);
+  const startedMs = performance.now();
+  const { end, handlerMs } = await context.with(active, work.run);
+  const attributes = { ...shared, ...recordEnd(span, end, startedMs + handlerMs) };
+  span.end(startedMs + handlerMs);
+  batch?.leave(startedMs + handlerMs, "error.type" in attributes);
+  const { consumed, processDuration, waitDuration } = meters();
+  consumed.add(1, attributes);
+  processDuration.record(handlerMs / 1_000, attributes);
+  if (work.waitedMs !== undefined) waitDuration.record(work.waitedMs / 1_000, shared);
+}
+
+/** Adds the outcome to the span. Returns the attributes that are also fit for metrics. */
+function recordEnd(span: Span, end: AttemptEndEvent | undefined, atMs: number) {
+  // The worker has stopped, and gives up the leases that it still holds.
+  const outcome = end === undefined ? "lost" : OUTCOMES[end.type];
+  span.setAttribute("messaging.drizzle_queue.outcome", outcome);
+  const attributes = { "messaging.drizzle_queue.outcome": outcome };
+  if (outcome === "lost") {
+    span.setStatus({ code: SpanStatusCode.ERROR, message: "The lease was lost." });
+    span.setAttribute("error.type", "LEASE_LOST");
+    return { ...attributes, "error.type": "LEASE_LOST" };
+  }
+  if (end === undefined || !("error" in end) || end.error === undefined) return attributes;
+  // Not for metrics: in a loop the name holds an id, and each would be a series.
+  if (end.error.step !== undefined)
+    span.setAttribute("messaging.drizzle_queue.step", end.error.step);
+  return { ...attributes, "error.type": recordFailure(span, end.error, atMs) };
+}
+
+/** One call of a handler for several jobs. */
+export interface TracedBatch {
+  readonly span: Span;
+  /** Says when the attempt of one job has ended. The span ends with the last one, and has errored if any has. */
+  leave(atMs: number, hasErrored: boolean): void;
+}
+
+const batches = new WeakMap<object, TracedBatch>();
+
+/**
+ * Gives the span of an attempt's batch, and starts it for the first attempt. It begins a trace of its
+ * own with a link to each enqueue, since the handler's work belongs to no single job.
+ *
+ * @returns Undefined if the job runs by itself.
+ */
+function traceBatch(
+  work: Extract<QueueWork, { type: "attempt" }>,
+  tracer: Tracer,
+): TracedBatch | undefined {
+  const { batch, jobName } = work;
+  if (batch === undefined) return undefined;
+  if (batches.has(batch)) return batches.get(batch);
+  const attributes = {
+    ...attributesOf("process", [work]),
+    "messaging.batch.message_count": batch.length,
+  };
+  const links = batch.flatMap(linkTo);
+  const span = tracer.startSpan(
+    `batch ${jobName}`,
+    { kind: SpanKind.CONSUMER, attributes, links },
+    ROOT_CONTEXT,
+  );
+  const endsMs: number[] = [];
+  const leave = (atMs: number, hasErrored: boolean): void => {
+    if (hasErrored) span.setStatus({ code: SpanStatusCode.ERROR });
+    endsMs.push(atMs);
+    if (endsMs.length === batch.length) span.end(Math.max(...endsMs));
+  };
+  batches.set(batch, { span, leave });
+  return { span, leave };
+}
+
+function linkTo(stored: TraceContext | undefined): readonly Link[] {
+  const context = trace.getSpanContext(propagation.extract(ROOT_CONTEXT, stored ?? {}));
+  return context === undefined ? [] : [{ context }];
+}
+
+/** Traces an enqueue. The trace context is stored with each job. */
+export async function traceEnqueue(
+  work: Extract<QueueWork, { type: "enqueue" }>,
+  tracer: Tracer,
+  meters: () => Meters,
+): Promise<void> {
+  const { jobs } = work;
+  // An empty batch sends no statement.
+  if (jobs.length === 0) return;
+  const shared = attributesOf("enqueue", jobs);
+  const batch = jobs.length > 1 && { "messaging.batch.message_count": jobs.length };
+  // A scheduler does not enqueue for a request, so each occurrence begins a new trace.
+  const around = context.active() === UNTRACED ? ROOT_CONTEXT : context.active();
+  const attributes = { ...shared, ...batch };
+  const options = { kind: SpanKind.PRODUCER, attributes };
+  const span = tracer.startSpan(spanName("enqueue", jobs), options, around);
+  const startedMs = performance.now();
+  const within = trace.setSpan(around, span);
+  const carrier = carried(within);
+  // Nothing may be awaited before this, or the statement could land in another request's
+  // transaction. It stands before the try block, since an error that is thrown here comes from the
+  // trace context and not from the enqueue.
+  const enqueued = context.with(within, () => work.run(carrier));
+  let answers: readonly EnqueuedJob[] = [];
+  let failure = {};
+  try {
+    answers = [await enqueued].flat();
+    if (!batch) span.setAttributes(toldOf(answers[0]));
+  } catch (error) {
+    failure = { "error.type": recordFailure(span, attemptEventError(error)) };
+  }
+  span.end();
+  const { sent, sendDuration } = meters();
+  sendDuration.record((performance.now() - startedMs) / 1_000, { ...shared, ...failure });
+  for (const { job, count } of tally(jobs, answers))
+    sent.add(count, { ...attributesOf("enqueue", [job]), ...failure });
+}
+
+/** The trace context, as the app's propagator writes it. Undefined if there is none. */
+function carried(within: Context): TraceContext | undefined {
+  const carrier: Record<string, string> = {};
+  propagation.inject(within, carrier);
+  return Object.keys(carrier).length > 0 ? carrier : undefined;
+}
+
+const toldOf = (answer: EnqueuedJob | undefined) =>
+  answer === undefined
+    ? {}
+    : {
+        "messaging.message.id": String(answer.id),
+        "messaging.drizzle_queue.created": answer.created,
+      };
+
+/**
+ * Counts the new jobs by queue and name. To call the counter once for each job of a batch would
+ * take long.
+ */
+function tally(jobs: readonly TracedJob[], answers: readonly EnqueuedJob[]) {
+  const counts = new Map<string, { readonly job: TracedJob; count: number }>();
+  for (const [index, job] of jobs.entries()) {
+    if (answers[index]?.created === false) continue;
+    const kind = `${job.queue}\0${job.jobName}`;
+    const counted = counts.get(kind);
+    if (counted === undefined) counts.set(kind, { job, count: 1 });
+    else counted.count += 1;
+  }
+  return counts.values();
+}
+
+/** Times a step, and puts a span around it, within which its function runs: a child of the attempt's span. */
+export async function traceStep(
+  work: Extract<QueueWork, { type: "step" }>,
+  tracer: Tracer,
+  meters: () => Meters,
+): Promise<void> {
+  const { step, jobName, jobId } = work;
+  const span = tracer.startSpan(`step ${step}`, {
+    attributes: {
+      "messaging.message.id": String(jobId),
+      "messaging.drizzle_queue.job.name": jobName,
+      "messaging.drizzle_queue.step": step,
+    },
+  });
+  // Without the step's name: in a loop it holds an id, and each would be a series.
+  const attributes = attributesOf("process", [work]);
+  const startedMs = performance.now();
+  try {
+    await context.with(trace.setSpan(context.active(), span), work.run);
+  } catch (error) {
+    attributes["error.type"] = recordFailure(span, attemptEventError(error));
+  }
+  span.end();
+  meters().stepDuration.record((performance.now() - startedMs) / 1_000, attributes);
+}
+
+/** A job that has no id yet. */
+export type TracedJob = Pick<EventJob, "jobName" | "queue">;
+
+/** The operations of the queue, and their names in the semantic conventions. */
+const OPERATIONS = { enqueue: "send", process: "process" } as const;
+type Operation = keyof typeof OPERATIONS;
+
+/** The value that all jobs of a batch share, if they do. */
+function common(jobs: readonly TracedJob[], field: keyof TracedJob): string | undefined {
+  const value = jobs[0]?.[field];
+  return jobs.every((job) => job[field] === value) ? value : undefined;
+}
+
+/**
+ * The attributes of spans and metrics, by the semantic conventions for messaging. None has many
+ * different values.
+ */
+function attributesOf(operation: Operation, jobs: readonly TracedJob[]): Attributes {
+  const queue = common(jobs, "queue");
+  const jobName = common(jobs, "jobName");
+  return {
+    "messaging.system": "drizzle_queue",
+    "messaging.operation.name": operation,
+    "messaging.operation.type": OPERATIONS[operation],
+    ...(queue !== undefined && { [QUEUE]: queue }),
+    ...(jobName !== undefined && { "messaging.drizzle_queue.job.name": jobName }),
+  };
+}
+
+/**
+ * The name of a span, such as "process report". It names the job and not the queue, which may have
+ * many jobs. A batch of several jobs has the operation alone.
+ */
+const spanName = (operation: Operation, jobs: readonly TracedJob[]): string =>
+  [operation, common(jobs, "jobName")].join(" ").trimEnd();
+
+/** Adds an error to a span. Its causes are a part of the stack, as other languages do it. */
+export function recordError(span: Span, error: EventError, at?: TimeInput): void {
+  const { name, message, stack } = error;
+  const causes = causesOf(error).map((cause) => `Caused by: ${stackOf(cause)}`);
+  const hasStack = stack !== undefined || causes.length > 0;
+  span.recordException(
+    { name, message, ...(hasStack && { stack: [stackOf(error), ...causes].join("\n") }) },
+    at,
+  );
+}
+
+const stackOf = ({ name, message, stack }: EventError): string =>
+  [`${name}: ${message}`, ...(stack ? [stack] : [])].join("\n");
+
+/** Marks a span as failed by an error. Returns the error's type. */
+function recordFailure(span: Span, error: EventError, at?: TimeInput): string {
+  recordError(span, error, at);
+  span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });
+  const type = errorTitle(error);
+  span.setAttribute("error.type", type);
+  return type;
+}
+
+/**
+ * A context in which no span is made. `suppressTracing()` of the SDK sets the same key, but the SDK
+ * would have to be installed. The API gives the same key to everybody who uses its name.
+ */
+export const UNTRACED = ROOT_CONTEXT.setValue(
+  createContextKey("OpenTelemetry SDK Context Key SUPPRESS_TRACING"),
+  true,
+);

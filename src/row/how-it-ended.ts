@@ -1,0 +1,99 @@
+import { codeOf, type JobError, ofAnotherJob } from "../errors.js";
+import { hasStatus } from "./states.js";
+
+/** The error with which a job has failed, followed by its causes. None of them has a `cause`. */
+export type ErrorChain = readonly JobError[];
+
+/**
+ * SQL for the {@link ErrorChain} of the job at hand, as json. Null unless the job has failed. Stacks are left out, since
+ * they are most of a stored error.
+ *
+ * @param maxLength SQL: after how many characters a message is cut.
+ */
+export const errorChain = (maxLength = "2000"): string => `
+  case when ${hasStatus("failed")} and error_history is not null then (
+    with recursive chain as (
+      select error_history -> -1 as error, 0 as depth
+      union all
+      select error -> 'cause', depth + 1 from chain where error -> 'cause' is not null and depth < 5
+    )
+    select json_strip_nulls(json_agg(json_build_object(
+      'name', coalesce(left(error ->> 'name', 100), 'Error'), 'message', left(error ->> 'message', ${maxLength}),
+      'code', left(error ->> 'code', 100), 'step', left(error ->> 'step', 1024)
+    ) order by depth))
+    from chain where error ->> 'message' is not null
+  ) end`;
+
+/** Why a job has failed. Empty if it has not, or if its row is gone. */
+interface JobFailure {
+  /** The code of its error, or of the first cause that has one. */
+  readonly code?: string;
+  /** Its error, as plain JSON. */
+  readonly cause?: JobError;
+}
+
+/** Links each error of a chain to its cause. */
+export function failureOf(chain: ErrorChain | null | undefined): JobFailure {
+  const cause = chain?.reduceRight<JobError | undefined>(
+    (inner, error) => ofAnotherJob({ ...error, ...(inner && { cause: inner }) }),
+    undefined,
+  );
+  const code = codeOf(cause);
+  return { ...(code !== undefined && { code }), ...(cause && { cause }) };
+}
+
+/** Which job to look for, as SQL. */
+export interface WantedJob {
+  readonly id: string;
+  /** A condition on `name` and `idempotency_key` of a processed key. Ids come again if their sequence was set back. */
+  readonly isItsKey: string;
+  /** The same for an entry of the journal, which may have no key. */
+  readonly isItsEntry: string;
+}
+
+/**
+ * How a job ended whose row is gone from the jobs table: `name`, `status`, `result`, `has_result` and `created_at`.
+ * No row means that nobody knows.
+ *
+ * | table | knows |
+ * |---|---|
+ * | processed keys | that a job with an idempotency key was done, and its result |
+ * | journal | when any job was enqueued and how it ended, without result and error |
+ *
+ * If several processed keys fit, none of them counts: the result of another job must never be handed out.
+ *
+ * @param readsJournal A statement that names the journal is refused to a role without a grant on it.
+ */
+export function deletedJob({ id, isItsKey, isItsEntry }: WantedJob, readsJournal: boolean): string {
+  const processed = `
+    select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+    from (
+      select name, result, count(*) over () as fitting from {processedKeys} where job_id = ${id} and ${isItsKey}
+    ) as processed
+    where fitting = 1`;
+  const journaled = `select name, outcome, null, false, created_at from {journal} where id = ${id} and ${isItsEntry}`;
+  return `${processed} ${readsJournal ? `union all ${journaled}` : ""} limit 1`;
+}
+
+/** What comes before the name of the step, at the end of `last_error`. */
+export const IN_STEP = ' (in step "';
+
+/** What words are made of. No classes such as `\w`, whose meaning depends on the database's locale. */
+const LETTER = `[^][ "''(){}<>,;]`;
+
+/** A status code counts, since 404 and 429 are two troubles. Most errors have none, and are soon done with. */
+const WORDS = ["status", "code", "HTTP"];
+const STATUS = `case when ${WORDS.map((word) => `last_error like '%${word}%'`).join(" or ")}
+      then coalesce(substring(last_error from '(?:${WORDS.join("|")})[ :=]+([1-5][0-9][0-9])'), '') else '' end`;
+
+/**
+ * SQL for the kind of the error in the row at hand: a 64-bit number that is the same for errors
+ * that are alike. They are if they differ only in words with a digit, a slash, a backslash or an
+ * "@": ids, times, paths and addresses. The step does not count, since in a loop its name holds the item.
+ *
+ * It takes the server some 2 µs for each row. No index holds it: a claim that takes over a lost job
+ * changes `last_error` (ADR 0009).
+ */
+export const ERROR_KIND = `hashtextextended(
+    left(regexp_replace(split_part(coalesce(last_error, ''), '${IN_STEP}', 1), '${LETTER}*[0-9/@\\\\]${LETTER}*', '', 'g'), 200)
+      || ${STATUS}, 0)`;

@@ -1,0 +1,101 @@
+import type { Executor } from "../db/executor.js";
+import { template, textList } from "../db/statement.js";
+import type { TableNames } from "../db/table-names.js";
+import { withoutJit } from "../db/transaction-settings.js";
+import { type DuePiece, nextDueText } from "../engine/next-due.js";
+import { followUpsDue } from "../features/follow-ups/cancelled-sql.js";
+import { type ClaimLimit, limitsDue } from "../features/limits/sql.js";
+import { OLD_ROWS_DUE } from "../features/old-rows/sql.js";
+import { orderingDue } from "../features/ordering/unblock-sql.js";
+import { schedulesDue } from "../features/schedules/sql.js";
+import { stepsDue } from "../features/steps/wake-sql.js";
+import { unreadableDue } from "../features/unreadable/sql.js";
+
+/** The jobs that a worker serves. */
+export interface ServedJobs {
+  readonly queues: readonly string[];
+  readonly names: readonly string[];
+}
+
+/** What is known of the worker that the question is about. */
+export interface NextDueOptions extends ServedJobs {
+  /** The limits of its queues, with those of their keys. */
+  readonly limits: readonly ClaimLimit[];
+  readonly hasOrderRules: boolean;
+  /** Whether the app sends messages to jobs that wait. */
+  readonly hasMessages: boolean;
+  /** Those of its names that have `whenCancelled`. @default none */
+  readonly cancelNames?: readonly string[];
+  /** How long it leaves a job that was unreadable to other workers, in milliseconds. */
+  readonly staysAwayMs: number;
+  /** The names of the schedules that it runs. Without any, their table is not read: not every role may. */
+  readonly schedules?: readonly string[] | undefined;
+  /** The jobs whose user schedules it runs. */
+  readonly userSchedulesOf?: readonly string[] | undefined;
+}
+
+/** The duties of a worker whose work is found in the database. */
+export type DueDuty = "unblock" | "wake waiting jobs" | "follow up cancelled jobs";
+
+/** What is to be done next. Times are milliseconds since 1970 on the server's clock. */
+export interface NextDue {
+  readonly nowMs: number;
+  /** When a job may start or a duty has work: now, if that time has passed. Null: never. */
+  readonly jobsMs: number | null;
+  /** The first such time after now. It counts if what is due now turns out to be locked. */
+  readonly laterMs: number | null;
+  /** The duties that have work. They are not looked at while a job is due. */
+  readonly duties: readonly DueDuty[];
+  /** Whether a quick look has left out ordering keys or waits. */
+  readonly isPartial: boolean;
+  /** How many of the schedules have a row. A new one has none. */
+  readonly schedules: number;
+  /** When the next schedule is due. Null if none is. */
+  readonly schedulesMs: number | null;
+}
+
+/** A `full` look reads each ordering key that has blocked jobs, and each wait for jobs. A `quick` one reads the first few. */
+export type Look = "quick" | "full";
+
+/** So many keys and so many waits a quick look reads. */
+const FEW = 50;
+
+/** What the features add to the question. A feature that holds jobs back, or has a duty that jobs wait for, has a line here. */
+export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
+  limitsDue(options.limits),
+  unreadableDue(options.staysAwayMs),
+  orderingDue(options.hasOrderRules),
+  stepsDue(options.hasMessages),
+  followUpsDue(options.cancelNames ?? []),
+  OLD_ROWS_DUE,
+  schedulesDue(options.schedules ?? [], options.userSchedulesOf),
+];
+
+/**
+ * Finds out whether a worker has anything to do, and when it will. Locks nothing. Drains, resting workers and
+ * `drainJobs` all go by this answer, so it must count whatever a worker finds by a timer:
+ *
+ * - Jobs, when their time has come, their lease has run out, and the limits of their queue and key allow it.
+ * - Ordering keys that have no head.
+ * - Jobs whose wait for other jobs is over, and messages that were not delivered.
+ * - Cancelled jobs that await their follow-ups.
+ * - Rows of 0.2.0 that are not converted.
+ * - Schedules.
+ *
+ * Paused queues and schedules do not count, nor do rows that are to be pruned. If many jobs of another app are due later, the time may be
+ * too early. It is never too late.
+ */
+export function findNextDue(
+  tables: TableNames,
+  options: NextDueOptions,
+): (executor: Executor, look: Look) => Promise<NextDue> {
+  const pieces = duePieces(options);
+  const prepared = template("find_next_due", withoutJit(nextDueText(pieces), "found"), tables);
+  const served = { queues: textList(options.queues), names: textList(options.names) };
+  const values = Object.assign(served, ...pieces.map((piece) => piece.values));
+  return async (executor, look) => {
+    const most = look === "quick" ? FEW : null;
+    const [row] = await executor.run(prepared.bind({ ...values, most }));
+    return JSON.parse(String(row?.["found"]));
+  };
+}

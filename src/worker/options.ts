@@ -1,0 +1,251 @@
+import type { Listeners } from "../base/instrumentation.js";
+import {
+  checkBoolean,
+  checkInteger,
+  checkListeners,
+  checkText,
+  type Duration,
+  invalidOption,
+  isObject,
+  MAX_INT32,
+  refuseUnknownOptions,
+} from "../base/options.js";
+import type { PgDatabase, TxOf } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
+import { unknownJob } from "../define/define-jobs.js";
+import { allNamesOf } from "../define/earlier-names.js";
+import type { JobMap } from "../define/job-definition.js";
+import type { AnyHandlers } from "../engine/attempt/handlers.js";
+import {
+  type CheckedRetention,
+  checkRetention,
+  type Retention,
+} from "../engine/prune/retention.js";
+import type { QueueLimits } from "../features/limits/define.js";
+import { checkDatabaseSleep } from "../features/rest/define.js";
+import type { ErrorClasses, MessageMap, NoMessages } from "../features/steps/messages.js";
+
+/** The settings of a worker, beside queue, database and handlers. */
+export interface WorkerSettings {
+  /** How many handlers run at once: 1 to 10,000. @default 10 */
+  readonly concurrency?: number | undefined;
+  /**
+   * The queues to serve: one or more, each of 1 to 128 bytes. @default the queues of the jobs that
+   * it runs
+   */
+  readonly queues?: readonly string[] | undefined;
+  /**
+   * How often to look for jobs when none is due, in milliseconds: 10 to 3,600,000. An enqueue
+   * notifies idle workers, so its job starts at once. Other jobs, such as those of a killed worker,
+   * are found at this interval. @default 1_000
+   */
+  readonly pollIntervalMs?: number | undefined;
+  /**
+   * Lets a database sleep that is billed by the hour (scale to zero), such as Neon's. A worker that has had nothing to
+   * do for half a minute sends no statement until the next job is due, until it is notified, or until the next poll:
+   * these are so far apart, from a second to a day. @default it never rests
+   */
+  readonly letDatabaseSleep?: Duration | undefined;
+  /**
+   * How long ended jobs and processed keys are kept. @default 7 days for done jobs, 30 days for
+   * failed and cancelled jobs, for ever for processed keys
+   */
+  readonly retention?: Retention | undefined;
+  /**
+   * Whether the database is behind a pooler in transaction mode, such as PgBouncer. Then the worker
+   * uses no named statements, no session settings and no LISTEN, and finds new jobs by polling.
+   * @default found out for each connection
+   */
+  readonly throughPooler?: boolean | undefined;
+  /**
+   * One listener or several for this worker's events. `[]` switches them off. @default the queue's
+   * instrumentation, otherwise warnings and errors go to the console
+   */
+  readonly instrumentation?: Listeners | undefined;
+}
+
+/** The parts of a queue that a worker needs. `createQueue` makes it. */
+export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages> {
+  readonly jobs: M;
+  readonly tables: TableNames;
+  readonly maxPayloadBytes: number;
+  readonly maxStepBytes: number;
+  readonly errorClasses: ErrorClasses;
+  readonly limits: QueueLimits;
+  readonly messages: S;
+  readonly instrumentation: Listeners | undefined;
+}
+
+/** The options of {@link createWorker}. */
+export interface WorkerOptions<
+  M extends JobMap,
+  DB extends PgDatabase,
+  N extends keyof M & string,
+  S extends MessageMap = NoMessages,
+> extends WorkerSettings {
+  readonly queue: WorkerQueue<M, S>;
+  /**
+   * The app's Drizzle database. `commit` uses its pool. The worker opens connections of its own,
+   * with the same options.
+   */
+  readonly db: DB;
+  /** The names of the jobs to run, one or more. @default every job of the registry */
+  readonly only?: readonly N[] | undefined;
+  /**
+   * One handler for each job that this worker runs: a function, or `{ batch: { max }, run }`.
+   * Handlers of other jobs are ignored, so workers can share one object.
+   */
+  // Without `NoInfer`, the compiler would take `N` from the handlers, and never miss one.
+  readonly handlers: AnyHandlers<M, TxOf<DB>, NoInfer<N>, NoInfer<S>>;
+}
+
+/** Every option of a worker. */
+export const OPTIONS = [
+  "queue",
+  "db",
+  "handlers",
+  "only",
+  "concurrency",
+  "queues",
+  "pollIntervalMs",
+  "letDatabaseSleep",
+  "retention",
+  "throughPooler",
+  "instrumentation",
+] as const;
+
+/** Options of a job, which do not belong to the worker. */
+export const MISPLACED: ReadonlyMap<string, string> = new Map(
+  ["leaseMs", "timeoutMs", "maxAttempts", "backoff", "retryIf", "priority"].map((option) => [
+    option,
+    `It is an option of defineJob().`,
+  ]),
+);
+
+/** The settings of a worker with every default filled in. */
+export interface CheckedSettings {
+  readonly concurrency: number;
+  readonly queues: readonly string[];
+  readonly pollIntervalMs: number;
+  /** How far apart the polls of a resting worker are; undefined: it never rests. */
+  readonly databaseSleepMs: number | undefined;
+  readonly retention: CheckedRetention;
+  readonly throughPooler: boolean | undefined;
+}
+
+interface RequiredOptions {
+  readonly queue: unknown;
+  readonly db: unknown;
+  readonly handlers: unknown;
+}
+
+/**
+ * Checks the options that a worker must have.
+ *
+ * @throws {QueueError} `INVALID_OPTION` that names the option.
+ */
+export function checkRequired({ queue, db, handlers }: RequiredOptions): void {
+  if (!isObject(queue) || !("jobs" in queue) || !("tables" in queue))
+    throw invalidOption("createWorker(): queue", "made by createQueue()", queue);
+  if (!isObject(db) || typeof (db as { transaction?: unknown }).transaction !== "function")
+    throw invalidOption("createWorker(): db", "a Drizzle database, such as drizzle(pool)", db);
+  if (!isObject(handlers))
+    throw invalidOption(
+      "createWorker(): handlers",
+      "an object with a function for each job",
+      handlers,
+    );
+}
+
+/**
+ * Fills in defaults and checks every setting.
+ *
+ * @throws {QueueError} `INVALID_OPTION` that names the setting.
+ */
+export function checkSettings(
+  given: WorkerSettings,
+  jobs: JobMap,
+  names: readonly string[],
+): CheckedSettings {
+  const {
+    concurrency = 10,
+    pollIntervalMs = 1_000,
+    throughPooler,
+    queues = names.map((name) => jobs[name]?.queue ?? "default"),
+  } = given;
+  checkInteger("createWorker(): concurrency", concurrency, 1, 10_000);
+  checkInteger("createWorker(): pollIntervalMs", pollIntervalMs, 10, 3_600_000);
+  if (throughPooler !== undefined) checkBoolean("createWorker(): throughPooler", throughPooler);
+  checkListeners("createWorker()", given.instrumentation);
+  return {
+    concurrency,
+    queues: checkQueues(queues),
+    pollIntervalMs,
+    databaseSleepMs: checkDatabaseSleep("createWorker()", given.letDatabaseSleep),
+    retention: checkRetention(given.retention),
+    throughPooler,
+  };
+}
+
+function checkQueues(queues: readonly string[]): readonly string[] {
+  if (!Array.isArray(queues) || queues.length === 0) {
+    throw invalidOption("createWorker(): queues", "a list of at least one queue name", queues);
+  }
+  for (const queue of queues) checkText("createWorker(): queues", queue);
+  return [...new Set(queues)];
+}
+
+/**
+ * The job names that a worker serves.
+ *
+ * @throws {QueueError} `UNKNOWN_JOB` when `only` names a job that is not in the registry,
+ *   `INVALID_OPTION` when there is none to serve.
+ */
+export function servedNames(
+  jobs: JobMap,
+  only: readonly string[] = Object.keys(jobs),
+): readonly string[] {
+  if (Object.keys(jobs).length === 0)
+    throw invalidOption("createWorker(): queue.jobs", "a registry of at least one job", jobs);
+  if (!Array.isArray(only) || only.length === 0) {
+    throw invalidOption("createWorker(): only", "a list of at least one job name", only);
+  }
+  for (const name of only) {
+    if (!Object.hasOwn(jobs, name)) throw unknownJob("createWorker(): only: job", jobs, name);
+  }
+  return [...new Set(only)];
+}
+
+/** The names and queues that a worker with these options serves. */
+export function servedBy({ queue: { jobs }, only, queues }: ServedOptions): {
+  readonly names: readonly string[];
+  readonly queues: readonly string[];
+} {
+  const names = servedNames(jobs, only);
+  const all = names.flatMap((name) => allNamesOf(jobs, name));
+  return { names: all, queues: checkSettings({ queues }, jobs, names).queues };
+}
+
+interface ServedOptions {
+  readonly queue: { readonly jobs: JobMap };
+  readonly only?: readonly string[] | undefined;
+  readonly queues?: readonly string[] | undefined;
+}
+
+/** How long `stop` waits for handlers by default, in milliseconds. */
+const DEFAULT_GRACE_MS = 30_000;
+
+/**
+ * @throws {QueueError} `INVALID_OPTION` when the grace period is not a number from 0 to
+ * 2,147,483,647.
+ */
+export function checkGrace(
+  given: { readonly gracePeriodMs?: number | undefined } | undefined,
+): number {
+  // If `stop` is a signal handler, its argument is the name of the signal.
+  const options = typeof given === "object" ? given : {};
+  refuseUnknownOptions("stop()", options, ["gracePeriodMs"]);
+  const { gracePeriodMs = DEFAULT_GRACE_MS } = options;
+  checkInteger("stop(): gracePeriodMs", gracePeriodMs, 0, MAX_INT32);
+  return gracePeriodMs;
+}
