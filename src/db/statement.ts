@@ -1,6 +1,42 @@
 import type { Statement, Value } from "./executor.js";
 import type { TableNames } from "./table-names.js";
 
+/** The values of a statement's parameters, by their names. */
+export type Values = Readonly<Record<string, Value>>;
+
+/** Defines a statement that has one text. The function that it returns adds tables and values. */
+export function statement(
+  name: string,
+  text: string,
+): (tables: TableNames, values?: Values) => Statement {
+  const bind = statementByShape<undefined>(
+    () => name,
+    () => text,
+  );
+  return (tables, values = {}) => bind(tables, undefined, values);
+}
+
+/**
+ * Defines a statement whose text is a function of a shape. Shapes of one name must have the same text,
+ * since that is made only once for each set of tables.
+ */
+export function statementByShape<Shape>(
+  nameOf: (shape: Shape) => string,
+  textOf: (shape: Shape) => string,
+): (tables: TableNames, shape: Shape, values: Values) => Statement {
+  const byTables = new WeakMap<TableNames, Map<string, Template>>();
+  return (tables, shape, values) => {
+    const byName = byTables.get(tables) ?? new Map<string, Template>();
+    const name = nameOf(shape);
+    let prepared = byName.get(name);
+    if (prepared === undefined) {
+      prepared = template(name, textOf(shape), tables);
+      byTables.set(tables, byName.set(name, prepared));
+    }
+    return prepared.bind(values);
+  };
+}
+
 /** A prepared SQL text. `bind` adds the values of one call. */
 export interface Template {
   /** @throws {TypeError} when a value is missing, which is a bug of this library. */
