@@ -90,6 +90,8 @@ export function createFleet(options: FleetOptions): Fleet {
   let spawns = 0;
 
   const launch = async (member: Member): Promise<void> => {
+    // The proxy of a run that was broken off is closed by now.
+    if (isStopping) return;
     const url = await options.urlFor(member.slot);
     if (isStopping || member.child !== undefined) return;
     member.incarnation += 1;
