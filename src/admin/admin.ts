@@ -1,7 +1,6 @@
 import type { PgExecutor } from "../db/executor.js";
 import type { ActivityPeriod, JobActivity } from "../features/activity/operate.js";
 import type { Backlog } from "../features/backlog/operate.js";
-import type { JournalFilter, JournalPage } from "../features/journal/operate.js";
 import type { FullKey } from "../features/limits/operate.js";
 import type { HeldUpKey, SkipAnswer } from "../features/ordering/operate.js";
 import type {
@@ -14,6 +13,7 @@ import type { ListUserSchedules } from "../features/user-schedules/operate.js";
 import type { StoredJobDetails } from "../row/read.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "./arguments.js";
 import type { JobAnswer } from "./change-jobs.js";
+import type { FeatureAdmin } from "./features.js";
 import type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
 import type { KeyLookup } from "./key-lookup.js";
 import type { JobReason } from "./report/explain-job.js";
@@ -33,7 +33,8 @@ export interface Admin<N extends string = string>
   extends JobInspector,
     KeyLookup<N>,
     JobChanges<N>,
-    TroubleFinder<N> {
+    TroubleFinder<N>,
+    FeatureAdmin {
   /**
    * Lists the jobs of one state, page by page. Queued and running jobs come queue by queue, in the
    * order in which workers take them. Jobs with steps come after the others of
@@ -165,17 +166,6 @@ export interface Admin<N extends string = string>
       readonly limit?: number | undefined;
     },
   ) => Promise<readonly FullKey[]>;
-
-  /**
-   * Lists jobs that have ended, the latest first: those that workers with `retention: { done: "journal" }`
-   * have moved to the journal, and those that are still in the jobs table.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role
-   * may not read the journal.
-   * @example
-   * const { entries } = await admin.listJournal(db, { name: "charge", idempotencyKey: "INV-7" });
-   */
-  readonly listJournal: (db: PgExecutor, filter?: JournalFilter) => Promise<JournalPage>;
 
   /** Lists the paused queues, by name. */
   readonly listPausedQueues: (db: PgExecutor) => Promise<readonly PausedQueue[]>;

@@ -7,11 +7,30 @@ import {
 } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { writingExecutor } from "../db/read-only.js";
+import type { TableNames } from "../db/table-names.js";
 import { allNamesOf, type JobNames } from "../define/earlier-names.js";
 import type { JobKey } from "../define/job-definition.js";
 import { messageKeyOf as requiredKeyOf } from "../enqueue/options.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { KeyRequest, KeyState } from "./sql/find-by-key.js";
+
+/** The parts of a job definition that the admin uses. */
+export type AnyJobs = Readonly<
+  Record<
+    string,
+    {
+      readonly queue: string;
+      readonly debounce?: unknown;
+      readonly earlierNames?: readonly string[];
+    }
+  >
+>;
+
+/** The queue for which an admin is made. */
+export interface AdminQueue {
+  readonly tables: TableNames;
+  readonly jobs: AnyJobs;
+}
 
 /**
  * Makes the executor for one call.

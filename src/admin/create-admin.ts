@@ -10,7 +10,6 @@ import type { TableNames } from "../db/table-names.js";
 import { allNamesOf } from "../define/earlier-names.js";
 import { activityIn, checkPeriod } from "../features/activity/operate.js";
 import { listBacklogs } from "../features/backlog/operate.js";
-import { listJournal } from "../features/journal/operate.js";
 import { listFullKeys } from "../features/limits/operate.js";
 import { listHeldUpKeys, skipJobs } from "../features/ordering/operate.js";
 import { scheduleControls } from "../features/schedules/operate.js";
@@ -19,8 +18,9 @@ import { listSteps } from "../features/steps/operate.js";
 import { userSchedulesIn } from "../features/user-schedules/operate.js";
 import { getJob } from "../row/read.js";
 import type { Admin } from "./admin.js";
-import { checkId, checkIds, executorOf } from "./arguments.js";
+import { type AnyJobs, checkId, checkIds, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
+import { featureAdmin } from "./features.js";
 import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from "./job-pages.js";
 import { createKeyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
@@ -32,18 +32,6 @@ import { listFailures } from "./sql/list-failures.js";
 import { listJobIds } from "./sql/list-job-ids.js";
 import { listJobs } from "./sql/list-jobs.js";
 import { listWorkers, queueControls } from "./sql/queue-controls.js";
-
-/** The parts of a job definition that are used here. */
-type AnyJobs = Readonly<
-  Record<
-    string,
-    {
-      readonly queue: string;
-      readonly debounce?: unknown;
-      readonly earlierNames?: readonly string[];
-    }
-  >
->;
 
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
 
@@ -152,6 +140,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
       const period = checkPeriod(options);
       return activity(executorOf("activity", db), period);
     },
+    ...featureAdmin(queue),
     ...createKeyLookup(tables, jobs),
     cancel: cancel.one,
     cancelMany: cancel.many,
@@ -177,7 +166,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
       checkInteger("listFullKeys(): limit", limit, 1, 1_000);
       return fullKeys(executorOf("listFullKeys", db), limit);
     },
-    listJournal: (db, filter) => listJournal(queue, db, filter),
     async listPausedQueues(db) {
       return queues.list(executorOf("listPausedQueues", db));
     },

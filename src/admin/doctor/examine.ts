@@ -1,10 +1,8 @@
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import { checkBacklogs } from "../../features/backlog/operate.js";
-import { checkOldRows } from "../../features/old-rows/operate.js";
-import { checkUserSchedules } from "../../features/user-schedules/operate.js";
 import { expectedTables, findMissing, grantsOf } from "../../row/installed.js";
 import type { Admin } from "../admin.js";
+import { FEATURE_CHECKS } from "../features.js";
 import { checkWork } from "../report/stuck-work.js";
 import { shellWord } from "../report/texts.js";
 import { type FailureFacts, failureFacts } from "../sql/list-failures.js";
@@ -57,14 +55,7 @@ export interface Examination {
   readonly findings: readonly Finding[];
 }
 
-const CHECKS: readonly Check[] = [
-  checkBacklogs,
-  checkFailures,
-  checkUserSchedules,
-  checkSequences,
-  checkAccess,
-  checkOldRows,
-];
+const CHECKS: readonly Check[] = [checkFailures, ...FEATURE_CHECKS, checkSequences, checkAccess];
 
 const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];
 
@@ -77,7 +68,7 @@ const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];
 export async function examine(db: PgExecutor, options: ExamineOptions): Promise<Examination> {
   const { admin, tables, isPooled } = options;
   const executor = drizzleExecutor(db);
-  const queue = { db, executor, admin, tables };
+  const queue = { db, executor, tables };
   const server = await serverFacts(executor);
   const ofServer = checkServer(server, isPooled);
   const missing = await findMissing(executor, tables, grantsOf(["examine the queue"]));

@@ -1,6 +1,5 @@
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { Admin } from "../admin.js";
 
 /**
  * How serious a finding is:
@@ -59,7 +58,6 @@ export interface Examined {
   readonly db: PgExecutor;
   /** Runs statements through `db`. */
   readonly executor: Executor;
-  readonly admin: Admin;
   readonly tables: TableNames;
 }
 

@@ -67,8 +67,8 @@ const MANY_JOBS = 10_000;
 const MANY_BYTES = 50_000_000;
 
 /** Tells of large backlogs. */
-export async function checkBacklogs({ admin, db }: Examined): Promise<readonly Finding[]> {
-  const backlogs = await admin.listBacklogs(db);
+export async function checkBacklogs({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  const backlogs = await listBacklogs(tables)(executor, MANY_JOBS);
   const large = backlogs.filter(({ jobs, bytes }) => jobs >= MANY_JOBS || bytes >= MANY_BYTES);
   if (large.length === 0) return [];
   return [

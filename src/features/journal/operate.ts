@@ -1,4 +1,4 @@
-import { checkId, executorOf } from "../../admin/arguments.js";
+import { type AdminQueue, checkId, executorOf } from "../../admin/arguments.js";
 import {
   checkInteger,
   checkText,
@@ -34,17 +34,28 @@ export interface JournalFilter {
 
 const WHO = "listJournal()";
 
-/** Lists jobs that have ended, as `Admin` describes it. */
-export async function listJournal(
-  { tables, jobs }: { readonly tables: TableNames; readonly jobs: JobNames },
-  db: PgExecutor,
-  filter: JournalFilter = {},
-): Promise<JournalPage> {
-  const request = checkFilter(filter, jobs);
-  const executor = executorOf("listJournal", db);
-  await requireInstalled(executor, tables, ["read the journal"]);
-  return readJournal(executor, tables, request);
+/** The part of `Admin` that reads the journal. */
+export interface JournalAdmin {
+  /**
+   * Lists jobs that have ended, the latest first: those that workers with `retention: { done: "journal" }`
+   * have moved to the journal, and those that are still in the jobs table.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role
+   * may not read the journal.
+   * @example
+   * const { entries } = await admin.listJournal(db, { name: "charge", idempotencyKey: "INV-7" });
+   */
+  readonly listJournal: (db: PgExecutor, filter?: JournalFilter) => Promise<JournalPage>;
 }
+
+export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
+  async listJournal(db, filter = {}) {
+    const request = checkFilter(filter, jobs);
+    const executor = executorOf("listJournal", db);
+    await requireInstalled(executor, tables, ["read the journal"]);
+    return readJournal(executor, tables, request);
+  },
+});
 
 function checkFilter(filter: JournalFilter, jobs: JobNames): JournalRequest {
   refuseUnknownOptions(WHO, filter, ["id", "name", "idempotencyKey", "before", "after", "limit"]);

@@ -253,10 +253,10 @@ const KINDS = [
 ] as const;
 
 /** Finds user schedules for which nothing is enqueued. */
-export async function checkUserSchedules({ admin, db }: Examined): Promise<readonly Finding[]> {
-  const stuck = await admin
-    .listUserSchedules(db, { stuck: true, limit: 1_000 })
-    .catch(noneWithoutGrant);
+export async function checkUserSchedules({ db, tables }: Examined): Promise<readonly Finding[]> {
+  const stuck = await userSchedulesIn(tables, {})(db, { stuck: true, limit: 1_000 }).catch(
+    noneWithoutGrant,
+  );
   return KINDS.flatMap(({ hasError, fact, remedy }): readonly Finding[] => {
     const ofKind = stuck.filter(({ lastError }) => (lastError !== null) === hasError);
     if (ofKind.length === 0) return [];
