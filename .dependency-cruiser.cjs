@@ -1,179 +1,108 @@
-/** The import rule of src/: which room may import which beside errors.ts, and which npm package at run time. */
-const rooms = {
-  context: { rooms: [], npm: [] },
-  instrumentation: { rooms: [], npm: [] },
-  options: { rooms: [], npm: [] },
-  time: { rooms: [], npm: [] },
-  drizzle: { rooms: [], npm: ["drizzle-orm"] },
-  tables: { rooms: ["options"], npm: [] },
-  schema: { rooms: ["row", "tables"], npm: ["drizzle-orm"] },
-  registry: { rooms: ["options"], npm: ["zod"] },
-  row: { rooms: ["tables"], npm: [] },
-  queries: { rooms: ["row", "drizzle", "tables"], npm: [] },
-  logging: { rooms: ["instrumentation", "options", "time"], npm: [] },
-  enqueue: {
-    rooms: ["row", "queries", "registry", "drizzle", "tables", "instrumentation", "options"],
-    npm: [],
-  },
-  answers: {
-    rooms: [
-      "context",
-      "enqueue",
-      "queries",
-      "registry",
-      "drizzle",
-      "tables",
-      "instrumentation",
-      "options",
-      "time",
-    ],
-    npm: [],
-  },
-  postgres: {
-    rooms: ["context", "queries", "drizzle", "instrumentation", "time"],
-    // Loaded only by the driver of an app whose database runs on it.
-    npm: ["postgres"],
-  },
-  worker: {
-    rooms: [
-      "row",
-      "context",
-      "enqueue",
-      "postgres",
-      "queries",
-      "registry",
-      "drizzle",
-      "tables",
-      "instrumentation",
-      "logging",
-      "options",
-      "time",
-    ],
-    npm: [],
-  },
-  scheduler: {
-    rooms: [
-      "context",
-      "enqueue",
-      "postgres",
-      "queries",
-      "registry",
-      "drizzle",
-      "tables",
-      "instrumentation",
-      "logging",
-      "options",
-      "time",
-    ],
-    npm: ["croner"],
-  },
-  drain: {
-    rooms: [
-      "context",
-      "worker",
-      "scheduler",
-      "http",
-      "postgres",
-      "queries",
-      "registry",
-      "drizzle",
-      "instrumentation",
-      "logging",
-      "options",
-      "time",
-    ],
-    npm: [],
-  },
-  testing: {
-    rooms: [
-      "row",
-      "drain",
-      "worker",
-      "enqueue",
-      "postgres",
-      "queries",
-      "registry",
-      "drizzle",
-      "tables",
-      "instrumentation",
-      "options",
-      "time",
-    ],
-    npm: [],
-  },
-  otel: { rooms: ["instrumentation", "options"], npm: ["@opentelemetry/api"] },
-  admin: {
-    rooms: ["enqueue", "scheduler", "registry", "queries", "row", "drizzle", "tables", "options"],
-    npm: [],
-  },
-  // It compares what is there with the definitions.
-  doctor: { rooms: ["admin", "queries", "drizzle", "tables", "schema"], npm: ["drizzle-orm"] },
-  cli: {
-    rooms: ["admin", "doctor", "queries", "drizzle", "tables", "schema"],
-    npm: ["drizzle-orm", "pg", "postgres"],
-  },
-  http: { rooms: ["instrumentation", "options"], npm: [] },
-  // It has no SQL.
-  dashboard: {
-    rooms: ["admin", "http", "drizzle", "tables", "instrumentation", "options"],
-    npm: [],
-  },
+/** The import rule of src/. docs/architecture.md explains the tree. */
+
+/** The layers, from the bottom. A folder imports from its own layer and from those below. */
+const LAYERS = [
+  ["base"],
+  ["db"],
+  ["row", "schema", "define"],
+  ["enqueue"],
+  ["engine"],
+  ["features"],
+  ["worker", "scheduler", "admin"],
+  ["drain", "cli", "dashboard", "otel"],
+  ["testing"],
+];
+
+/** What a folder may import from a layer above its own, and why. */
+const UPWARD = {
+  // The options of a feature are options of a definition, and its rules are part of the one insert.
+  define: ["features/[^/]+/define"],
+  enqueue: ["features/[^/]+/(define|enqueue|sql)"],
+  engine: [
+    // Handler batches are on the path of every job, where a hook would cost time.
+    "features/batches/",
+    // `step` is a part of the context that a handler gets.
+    "features/steps/(define|create-steps|watched-signal)",
+  ],
 };
 
-const npmTypes = ["npm", "npm-dev", "npm-peer", "npm-optional", "npm-no-pkg", "npm-unknown"];
+/** Who may load a package at run time. Everybody may import its types. */
+const PACKAGES = {
+  "drizzle-orm": "(db|schema|cli)/|row/installed",
+  zod: "define/|features/[^/]+/define",
+  croner: "features/schedules/",
+  "@opentelemetry/api": "otel/",
+  pg: "cli/",
+  // The driver loads it only in an app whose database runs on it.
+  postgres: "cli/|db/drivers/postgres-js",
+};
 
-/** What a room may import beside itself and errors.ts; npm packages may lend their types to all. */
-const rulesOf = ([room, may]) => [
-  {
-    name: `${room}: rooms`,
-    severity: "error",
-    from: { path: `^src/${room}/` },
-    to: {
-      path: "^src/",
-      pathNot: `^src/(errors\\.ts|(${[room, ...may.rooms].join("|")})/)`,
-    },
-  },
-  {
-    name: `${room}: npm`,
-    severity: "error",
-    from: { path: `^src/${room}/` },
-    to: {
-      dependencyTypes: npmTypes,
-      dependencyTypesNot: ["type-only"],
-      ...(may.npm.length > 0 && { pathNot: `node_modules/(${may.npm.join("|")})/` }),
-    },
-  },
-];
+/** Who may load a `node:` module. An enqueue also runs where there are none. */
+const ON_NODE = "(engine|worker|testing|cli)/|db/session|features/steps/";
+
+const NPM = ["npm", "npm-dev", "npm-peer", "npm-optional", "npm-no-pkg", "npm-unknown"];
+const AT_RUN_TIME = { dependencyTypesNot: ["type-only"] };
+const inSource = (...paths) => `^src/(${paths.join("|")})`;
+const forbid = (name, from, to) => ({ name, severity: "error", from, to });
+
+const layerRules = LAYERS.slice(0, -1).flatMap((layer, index) => {
+  const above = LAYERS.slice(index + 1).flat();
+  return layer.map((folder) =>
+    forbid(
+      `${folder} imports no layer above it`,
+      { path: inSource(`${folder}/`) },
+      {
+        path: inSource(...above.map((name) => `${name}/`), "index", "create-queue"),
+        ...(UPWARD[folder] && { pathNot: inSource(...UPWARD[folder]) }),
+      },
+    ),
+  );
+});
+
+const packageRules = Object.entries(PACKAGES).map(([name, loaders]) =>
+  forbid(
+    `${name} is not loaded here`,
+    { path: "^src/", pathNot: inSource(loaders) },
+    { path: `node_modules/${name}/`, ...AT_RUN_TIME },
+  ),
+);
 
 module.exports = {
   forbidden: [
-    { name: "no cycles", severity: "error", from: {}, to: { circular: true } },
-    {
-      name: "no orphans",
-      severity: "error",
-      from: { orphan: true, pathNot: "\\.d\\.ts$" },
-      to: {},
-    },
-    {
-      name: "errors and instrumentation stand alone",
-      severity: "error",
-      from: { path: "^src/errors\\.ts$" },
-      to: { path: "." },
-    },
-    {
-      name: "the front doors: no worker code",
-      comment: "The web process imports these and must not pay for the worker.",
-      severity: "error",
-      from: { path: "^src/(index|create-queue)\\.ts$" },
-      to: { path: "^src/(worker|postgres|schema)/", dependencyTypesNot: ["type-only"] },
-    },
-    {
-      name: "node modules only in postgres, worker, testing and cli",
-      severity: "error",
-      from: { path: "^src/", pathNot: "^src/(postgres|worker|testing|cli)/" },
-      to: { dependencyTypes: ["core"], dependencyTypesNot: ["type-only"] },
-    },
-    ...Object.entries(rooms).flatMap(rulesOf),
+    forbid("no cycles", {}, { circular: true }),
+    forbid("no orphans", { orphan: true, pathNot: "\\.d\\.ts$" }, {}),
+    forbid("errors.ts stands alone", { path: inSource("errors") }, { path: "." }),
+    ...layerRules,
+    ...packageRules,
+    forbid(
+      "no other package is loaded",
+      { path: "^src/" },
+      {
+        dependencyTypes: NPM,
+        pathNot: `node_modules/(${Object.keys(PACKAGES).join("|")})/`,
+        ...AT_RUN_TIME,
+      },
+    ),
+    forbid(
+      "node modules are not loaded here",
+      { path: "^src/", pathNot: inSource(ON_NODE) },
+      { dependencyTypes: ["core"], ...AT_RUN_TIME },
+    ),
+    forbid(
+      "a process that only enqueues loads no worker code",
+      {
+        path: inSource(
+          "index",
+          "create-queue",
+          "(define|enqueue)/",
+          "features/[^/]+/(define|enqueue)",
+        ),
+      },
+      {
+        path: inSource("(engine|worker|schema|admin)/", "features/[^/]+/(worker|operate)"),
+        ...AT_RUN_TIME,
+      },
+    ),
   ],
   options: {
     tsConfig: { fileName: "tsconfig.json" },
