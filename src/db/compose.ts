@@ -1,5 +1,6 @@
+/** Statements that are composed of pieces, such as a settle and a claim, and the format of their answers. */
 import type { Executor, Row, Value } from "./executor.js";
-import { type Template, template } from "./statement.js";
+import { statementByShape } from "./statement.js";
 import { fingerprint, type TableNames } from "./table-names.js";
 
 /** A piece of a statement: common table expressions, and those of them whose rows are the answer. */
@@ -12,46 +13,38 @@ export interface Piece {
 }
 
 /**
- * Runs pieces as one statement. Each composition is planned once per connection.
+ * Runs pieces as one statement. Each composition gets its query plan once per connection.
  *
  * @returns What its rows say, read when that is first asked for: of many jobs it takes milliseconds,
  *   and the next claim may leave before.
  */
-export type Compose = (
+export async function runPieces(
   executor: Executor,
+  tables: TableNames,
   pieces: readonly Piece[],
-) => Promise<() => readonly Said[]>;
+): Promise<() => readonly Said[]> {
+  const values = Object.assign({}, ...pieces.map((piece) => piece.values));
+  const rows = await executor.run(COMPOSED(tables, pieces, values));
+  let said: readonly Said[] | undefined;
+  return () => (said ??= readSaid(rows));
+}
 
-/** PostgreSQL tells prepared statements apart by 63 bytes of their names, of which `template` takes 14. */
+const COMPOSED = statementByShape<readonly Piece[]>(
+  (pieces) => shortened(pieces.map(({ name }) => name).join("_")),
+  (pieces) => {
+    const results = pieces.flatMap((piece) => piece.results());
+    const answer = results.map((result) => `select said from ${result}`).join(" union all ");
+    return `with ${pieces.map((piece) => piece.text()).join(", ")} ${answer}`;
+  },
+);
+
+/** PostgreSQL tells prepared statements apart by 63 bytes of their names, of which our prefix takes 14. */
 const MAX_NAME = 49;
 
 function shortened(name: string): string {
   if (name.length <= MAX_NAME) return name;
   const hash = `_${fingerprint(name).toString(36)}`;
   return name.slice(0, MAX_NAME - hash.length) + hash;
-}
-
-/** Creates the function for a set of tables. */
-export function composer(tables: TableNames): Compose {
-  const templates = new Map<string, Template>();
-  return async (executor, pieces) => {
-    const name = pieces.map((piece) => piece.name).join("_");
-    let prepared = templates.get(name);
-    if (prepared === undefined) {
-      const results = pieces.flatMap((piece) => piece.results());
-      const answer = results.map((result) => `select said from ${result}`).join(" union all ");
-      const text = pieces.map((piece) => piece.text()).join(", ");
-      prepared = template(shortened(name), `with ${text} ${answer}`, tables);
-      templates.set(name, prepared);
-    }
-    const values = Object.assign({}, ...pieces.map((piece) => piece.values));
-    const rows = await executor.run(prepared.bind(values));
-    let said: readonly Said[] | undefined;
-    return () => {
-      said ??= readSaid(rows);
-      return said;
-    };
-  };
 }
 
 /**

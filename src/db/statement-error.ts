@@ -31,19 +31,28 @@ export function explained(error: unknown, statement: SentStatement): unknown {
   // An error of ours says what to do already, and callers tell it by its code.
   if (!(error instanceof Error) || isQueueError(error)) return error;
   const met = (error.cause ?? error) as ServerError;
-  const { where } = met;
   const code = (errorCode(met) ?? "") as string;
   printLess(met, code);
-  // If the error comes from a trigger, the missing table is one of the app's.
-  if (!where && /^(42P01|42703|3F000)$/.test(code))
-    // Write the table's name as SQL does: "public"."queue_jobs".
-    return tablesMissing(met.message.replace(/"(\w+)\./, '"$1"."'), met);
-  if (!where && code === "23505" && OF_SEQUENCE.test(met.message)) return sequenceBehind(met);
-  if (!where && code === "42501") addRemedies(met, statement, met !== error);
+  // An error from a trigger or function of the app is about the app's tables, and may hold values of the row.
+  const isAboutQueue = !met.where;
+  const own = isAboutQueue ? queueErrorOf(met, code) : undefined;
+  if (own !== undefined) return own;
+  if (isAboutQueue && code === "42501") addRemedies(met, statement, met !== error);
   if (met === error) return error;
-  // The message of an app's function may hold values of the row.
-  const reason = where ? code : met.message || code;
+  const reason = (isAboutQueue && met.message) || code;
   return new DrizzleQueryError(`${statement.name}: ${reason}`, ["not shown"], met);
+}
+
+function queueErrorOf(cause: Error, code: string): QueueError | undefined {
+  if (/^(42P01|42703|3F000)$/.test(code))
+    // Write the table's name as SQL does: "public"."queue_jobs".
+    return tablesMissing(cause.message.replace(/"(\w+)\./, '"$1"."'), cause);
+  if (code !== "23505" || !OF_SEQUENCE.test(cause.message)) return undefined;
+  return new QueueError(
+    "SEQUENCE_BEHIND",
+    `A sequence of the queue gives out ids that are taken, as after a switch to a logical replica (${cause.message}). Run npx drizzle-queue doctor, which prints the statement that mends all sequences.`,
+    { cause },
+  );
 }
 
 const remedied = new WeakSet<Error>();
@@ -72,13 +81,6 @@ function printLess(error: Error, code: string): void {
 
 /** The primary keys that a sequence fills. The server names the constraint in every language. */
 const OF_SEQUENCE = /(jobs|keys|steps|messages|activity|user_schedules)_pkey/;
-
-const sequenceBehind = (cause: Error): QueueError =>
-  new QueueError(
-    "SEQUENCE_BEHIND",
-    `A sequence of the queue gives out ids that are taken, as after a switch to a logical replica (${cause.message}). Run npx drizzle-queue doctor, which prints the statement that mends all sequences.`,
-    { cause },
-  );
 
 /** The error for tables or columns that are missing. `fact` names them. */
 export const tablesMissing = (fact: string, cause?: Error): QueueError =>
@@ -113,10 +115,7 @@ export function repeatRefusal(
 export const DRIZZLE_ERROR_CLASSES = { DrizzleError, DrizzleQueryError, TransactionRollbackError };
 
 /** The parts of a statement that explain its error. */
-export interface SentStatement {
-  readonly name: string;
-  readonly text: string;
-}
+type SentStatement = Readonly<Record<"name" | "text", string>>;
 
 /** The statements of an app whose role may read only some columns, by their names. */
 const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [

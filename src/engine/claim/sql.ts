@@ -1,4 +1,4 @@
-import { composer, type Piece, readSaid, together } from "../../db/compose.js";
+import { type Piece, readSaid, runPieces, together } from "../../db/compose.js";
 import type { Executor } from "../../db/executor.js";
 import { integerList, template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -37,11 +37,10 @@ import {
 export function claimJobs(
   tables: TableNames,
 ): (executor: Executor, request: ClaimRequest) => Promise<() => ClaimAnswer> {
-  const run = composer(tables);
   const claimThese = claimById(tables);
   return async (executor, request) => {
     if (request.ids.length > 0) return claimThese(executor, request);
-    const said = await run(executor, [claimPiece(request, tables)]);
+    const said = await runPieces(executor, tables, [claimPiece(request, tables)]);
     return () => readClaim(said(), request);
   };
 }

@@ -1,4 +1,4 @@
-import { composer, type Piece, type Said } from "../../db/compose.js";
+import { type Piece, runPieces, type Said } from "../../db/compose.js";
 import type { Executor, Value } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import {
@@ -36,9 +36,8 @@ export type Settle = (executor: Executor, items: readonly SettleItem[]) => Promi
 
 /** Creates the function for a set of tables. */
 export function settleJobs(tables: TableNames, processedKeysMs: number | null = null): Settle {
-  const run = composer(tables);
   return async (executor, items) =>
-    readSettled((await run(executor, [settlePiece(items, processedKeysMs)]))());
+    readSettled((await runPieces(executor, tables, [settlePiece(items, processedKeysMs)]))());
 }
 
 /**
@@ -55,10 +54,9 @@ export function settleAndClaim(
   items: readonly SettleItem[],
   request: ClaimRequest,
 ) => Promise<{ readonly settled: () => Settled; readonly claimed: () => ClaimAnswer }> {
-  const run = composer(tables);
   return async (executor, items, request) => {
     const pieces = [settlePiece(items, processedKeysMs), claimPiece(request, tables)];
-    const said = await run(executor, pieces);
+    const said = await runPieces(executor, tables, pieces);
     return {
       settled: () => readSettled(said()),
       claimed: () => readClaim(said(), request),

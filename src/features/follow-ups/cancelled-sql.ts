@@ -1,4 +1,4 @@
-import { composer } from "../../db/compose.js";
+import { runPieces } from "../../db/compose.js";
 import type { Executor } from "../../db/executor.js";
 import { integerList, template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -183,7 +183,6 @@ export interface CancelFollowUps {
 export function cancelFollowUps(tables: TableNames, names: readonly string[]): CancelFollowUps {
   const register = template("when_cancelled_since", registerText, tables);
   const find = template("find_cancelled", findText, tables);
-  const run = composer(tables);
   const values = { cancel_names: textList(names) };
   return {
     async register(executor, agoMs) {
@@ -200,7 +199,7 @@ export function cancelFollowUps(tables: TableNames, names: readonly string[]): C
     async enqueue(executor, jobs) {
       const shape = shapeOfFollowUps(jobs.map(({ followUp }) => followUp));
       const inserts = followUpParts(["followed"], shape, "cancelled");
-      const said = await run(executor, [
+      const said = await runPieces(executor, tables, [
         {
           name: ["follow_up_cancelled", ...shape].join("_"),
           text: () => [enqueueText, inserts, wakeForSettled(false, true)].join(","),
