@@ -24,6 +24,8 @@ const UPWARD = {
     // `step` is a part of the context that a handler gets.
     "features/steps/(define|create-steps|watched-signal)",
   ],
+  // A feature's part of the admin checks arguments and words its findings as the admin does.
+  features: ["admin/(arguments|doctor/finding|report/texts)"],
 };
 
 /** Who may load a package at run time. Everybody may import its types. */
