@@ -33,14 +33,14 @@ export function explained(error: unknown, statement: SentStatement): unknown {
   const met = (error.cause ?? error) as ServerError;
   const code = (errorCode(met) ?? "") as string;
   printLess(met, code);
+  const wrapped = (reason: string): Error =>
+    met === error
+      ? error
+      : new DrizzleQueryError(`${statement.name}: ${reason}`, ["not shown"], met);
   // An error from a trigger or function of the app is about the app's tables, and may hold values of the row.
-  const isAboutQueue = !met.where;
-  const own = isAboutQueue ? queueErrorOf(met, code) : undefined;
-  if (own !== undefined) return own;
-  if (isAboutQueue && code === "42501") addRemedies(met, statement, met !== error);
-  if (met === error) return error;
-  const reason = (isAboutQueue && met.message) || code;
-  return new DrizzleQueryError(`${statement.name}: ${reason}`, ["not shown"], met);
+  if (met.where) return wrapped(code);
+  if (code === "42501") addRemedies(met, statement, met !== error);
+  return queueErrorOf(met, code) ?? wrapped(met.message || code);
 }
 
 function queueErrorOf(cause: Error, code: string): QueueError | undefined {
