@@ -3,6 +3,7 @@ import { checkInteger, checkListeners, refuseUnknownOptions } from "./base/optio
 import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
 import { defineJobs } from "./define/define-jobs.js";
 import type { JobMap } from "./define/job-definition.js";
+import type { QueueLimits } from "./define/queue-limits.js";
 import { createEnqueue } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/idle-worker-cache.js";
 import { batchStatement, insertInBatch } from "./enqueue/insert-many.js";
@@ -11,7 +12,7 @@ import { withdrawJobsTemplate } from "./enqueue/insert-or-find.js";
 import type { Enqueue } from "./enqueue/types.js";
 import type { createBacklogGuard } from "./features/backlog/enqueue.js";
 import type { WithFollowUps } from "./features/follow-ups/define.js";
-import { checkLimits, type QueueLimits } from "./features/limits/define.js";
+import { checkLimits } from "./features/limits/define.js";
 import type { Answers } from "./features/results/define.js";
 import { createAnswers } from "./features/results/enqueue.js";
 import {

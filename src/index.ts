@@ -47,6 +47,7 @@ export type {
   RetryContext,
   RetryDecision,
 } from "./define/job-definition.js";
+export type { BacklogLimit, QueueLimit, QueueLimits, StartLimit } from "./define/queue-limits.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
   BatchDatabase,
@@ -79,12 +80,6 @@ export {
   type FailedJob,
   failedJob,
 } from "./features/follow-ups/define.js";
-export type {
-  BacklogLimit,
-  QueueLimit,
-  QueueLimits,
-  StartLimit,
-} from "./features/limits/define.js";
 export type {
   Answers,
   JobEnd,

@@ -7,7 +7,7 @@ import type { Driver } from "../db/drivers/driver.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobMap } from "../define/job-definition.js";
-import type { QueueLimits } from "../features/limits/define.js";
+import type { QueueLimits } from "../define/queue-limits.js";
 import type { ErrorClasses, MessageMap } from "../features/steps/messages.js";
 import type { CheckedSettings } from "../worker/options.js";
 import type { GuardedTransaction } from "./attempt/guarded-transaction.js";

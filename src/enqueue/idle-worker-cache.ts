@@ -1,6 +1,6 @@
 import { destinationOf } from "../db/destination.js";
 import type { PgExecutor } from "../db/executor.js";
-import { limitsClaims, type QueueLimits } from "../features/limits/define.js";
+import { limitsClaims, type QueueLimits } from "../define/queue-limits.js";
 import type { NewJob } from "../row/insert.js";
 import { LOOK_HOLDS_MS } from "./new-job.js";
 

@@ -1,7 +1,7 @@
 import type { Executor, Statement } from "../db/executor.js";
 import { type Template, template } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import { blockersOf, HAS_OLD_SNAPSHOT } from "../features/ordering/sql.js";
+import { blockersOf, HAS_OLD_SNAPSHOT } from "../row/heads.js";
 import {
   insertSql,
   type NewJob,

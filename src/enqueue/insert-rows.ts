@@ -1,5 +1,5 @@
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
-import { blockersOf } from "../features/ordering/sql.js";
+import { blockersOf } from "../row/heads.js";
 import { insertSql, type Shape, type Source } from "../row/insert.js";
 import { BLOCKED, DEBOUNCED } from "../row/states.js";
 import { hashOf, placesOf } from "./new-job.js";

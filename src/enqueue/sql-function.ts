@@ -1,6 +1,6 @@
 import type { TableNames } from "../db/table-names.js";
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
-import { blockersOf } from "../features/ordering/sql.js";
+import { blockersOf } from "../row/heads.js";
 import { insertSql, type Shape } from "../row/insert.js";
 import { DEBOUNCED, NEVER_CHECKED } from "../row/states.js";
 import { wakeForOne } from "./insert-one.js";

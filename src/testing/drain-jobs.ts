@@ -9,10 +9,10 @@ import { type Alarm, createAlarm, within } from "../base/time.js";
 import { drizzleExecutor, type Executor, isTransaction, type PgDatabase } from "../db/executor.js";
 import { presentNameOf } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
+import { HIGHEST_LIMIT, type QueueLimits } from "../define/queue-limits.js";
 import { untilDrained } from "../drain/drain-round.js";
 import { hasDueWork, type Workload } from "../engine/workload.js";
 import type { QueueError } from "../errors.js";
-import { MOST, type QueueLimits } from "../features/limits/define.js";
 import type { MessageMap, NoMessages } from "../features/steps/messages.js";
 import { createWorkerAlone, type DrainWorker } from "../worker/create-worker.js";
 import { findNextDue, type NextDueOptions } from "../worker/find-next-due.js";
@@ -155,7 +155,9 @@ export async function drainJobs<
 const withoutLimits = (limits: QueueLimits = {}): QueueLimits =>
   Object.fromEntries(
     Object.entries(limits).flatMap(([queue, { perKey }]) =>
-      perKey === undefined ? [] : [[queue, { running: MOST, perKey: { running: MOST } }]],
+      perKey === undefined
+        ? []
+        : [[queue, { running: HIGHEST_LIMIT, perKey: { running: HIGHEST_LIMIT } }]],
     ),
   );
 

@@ -15,13 +15,13 @@ import type { TableNames } from "../db/table-names.js";
 import { unknownJob } from "../define/define-jobs.js";
 import { allNamesOf } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
+import type { QueueLimits } from "../define/queue-limits.js";
 import type { AnyHandlers } from "../engine/attempt/handlers.js";
 import {
   type CheckedRetention,
   checkRetention,
   type Retention,
 } from "../engine/prune/retention.js";
-import type { QueueLimits } from "../features/limits/define.js";
 import { checkDatabaseSleep } from "../features/rest/define.js";
 import type { ErrorClasses, MessageMap, NoMessages } from "../features/steps/messages.js";
 

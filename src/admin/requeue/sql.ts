@@ -4,13 +4,13 @@ import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { outdatedParts } from "../../features/debounce/sql.js";
 import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
-import { firstOf, keepsOutNewHeads } from "../../features/ordering/sql.js";
 import {
   hasRestarted,
   messagesSince,
   startValue,
   withTaken,
 } from "../../features/steps/messages-sql.js";
+import { firstOf, keepsOutNewHeads } from "../../row/heads.js";
 import { mayRead } from "../../row/installed.js";
 import { hasEnded, hasEndedBadly, isDue, isOpen } from "../../row/states.js";
 import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";

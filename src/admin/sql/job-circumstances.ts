@@ -6,7 +6,6 @@ import { PAUSED } from "../../engine/claim/request.js";
 import { IS_ALIVE } from "../../enqueue/new-job.js";
 import { type KeyState, keyState } from "../../features/limits/operate.js";
 import { startsOf } from "../../features/limits/sql.js";
-import { firstOf, holderOf } from "../../features/ordering/sql.js";
 import {
   listSteps,
   NO_STEPS,
@@ -14,6 +13,7 @@ import {
   type StoredSteps,
 } from "../../features/steps/operate.js";
 import { isUnreadable, unreadableBy, unreadableSince } from "../../features/unreadable/sql.js";
+import { firstOf, holderOf } from "../../row/heads.js";
 import {
   HAS_STEPS,
   instant,

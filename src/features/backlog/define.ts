@@ -1,6 +1,6 @@
 import { checkInteger, invalidOption, refuseUnknownOptions } from "../../base/options.js";
+import type { BacklogLimit } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";
-import type { BacklogLimit } from "../limits/define.js";
 import { createBacklogGuard } from "./enqueue.js";
 
 /** The options of {@link atMost}. Give `jobs`, `bytes` or both. */

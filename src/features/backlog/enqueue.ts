@@ -2,11 +2,11 @@ import type { QueueEvent } from "../../base/events.js";
 import { databaseOf, destinationOf } from "../../db/destination.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { BacklogLimit, QueueLimits } from "../../define/queue-limits.js";
 import { type EnqueueStatements, insertOrFindMany } from "../../enqueue/insert-or-find.js";
 import type { InsertedJob } from "../../enqueue/new-job.js";
 import { QueueError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
-import type { BacklogLimit, QueueLimits } from "../limits/define.js";
 import { type BacklogSize, type CheckedBacklog, insertIfRoom } from "./sql.js";
 
 type Answers = readonly (InsertedJob | undefined)[];

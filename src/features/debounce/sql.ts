@@ -1,3 +1,4 @@
+import { firstOf, HAS_OLD_SNAPSHOT, headLock, lastWaitingOf } from "../../row/heads.js";
 import type { Shape } from "../../row/insert.js";
 import {
   hasEnded,
@@ -8,7 +9,6 @@ import {
   isUnblocked,
 } from "../../row/states.js";
 import { debounceTo, lineCheckedAt } from "../../row/transitions.js";
-import { firstOf, HAS_OLD_SNAPSHOT, headLock, lastWaitingOf } from "../ordering/sql.js";
 
 /**
  * A debounced job replaces the waiting job of its ordering key if it can. The replaced row stays

@@ -1,4 +1,5 @@
 import { jittered, monotonicMs, pause } from "../../base/time.js";
+import { HIGHEST_LIMIT, limitsClaims, type QueueLimits } from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import {
   type ClaimPlan,
@@ -10,7 +11,6 @@ import {
 import type { ClaimRoom } from "../../engine/claim/request.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import { limitsClaims, MOST, type QueueLimits } from "./define.js";
 import {
   CALL_WITHIN_MS,
   type ClaimLimit,
@@ -172,7 +172,7 @@ export function inheritedPlans(
         starts: null,
         perMs: null,
         ...own,
-        running: own?.running ?? MOST,
+        running: own?.running ?? HIGHEST_LIMIT,
         perKey,
       };
       return createLimitedPlan(createTurnsPlan(rarely, queue), { ...rarely, limit });

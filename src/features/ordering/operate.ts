@@ -9,6 +9,7 @@ import type { Executor } from "../../db/executor.js";
 import { integerList, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
+import { firstOf, holderOf, openOf } from "../../row/heads.js";
 import { instant, instantOrNull } from "../../row/read.js";
 import {
   BLOCKED,
@@ -20,7 +21,6 @@ import {
 } from "../../row/states.js";
 import { block } from "../../row/transitions.js";
 import type { JobState } from "../../row/types.js";
-import { firstOf, holderOf, openOf } from "./sql.js";
 import { wakeForKeysOf } from "./unblock-sql.js";
 
 /** An ordering key whose first job holds up the others. */

@@ -4,9 +4,10 @@ import type { TableNames } from "../../db/table-names.js";
 import { type ClaimPair, pairValues, requestedPairs } from "../../engine/claim/request.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
+import { firstOf, headLock } from "../../row/heads.js";
 import { BLOCKED, hasNoLease, isBlocked, isDue, isReady } from "../../row/states.js";
 import { unblock } from "../../row/transitions.js";
-import { firstOf, headLock, nextByRules } from "./sql.js";
+import { nextByRules } from "./sql.js";
 
 /** An ordering key of a queue. */
 export interface OrderingKey {

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "vitest";
+import type { QueueLimits } from "../../../src/define/queue-limits.js";
 import { type ClaimPlans, createClaimPlans } from "../../../src/engine/claim/plan.js";
-import type { QueueLimits } from "../../../src/features/limits/define.js";
 import type { LimitAnswer, LimitedRequest } from "../../../src/features/limits/sql.js";
 import { inheritedPlans, limitedPlans } from "../../../src/features/limits/worker.js";
 import { claimAnswer, claimedJob } from "../../support/claims.js";
