@@ -147,11 +147,10 @@ function readStoredJobDetails(row: Row): StoredJobDetails {
 export function withChildrenCounted(
   tables: TableNames,
 ): (executor: Executor, rows: readonly Row[]) => Promise<readonly Row[]> {
-  const count = countChildren(tables);
   return async (executor, rows) => {
     const jobs = rows.map(({ job }): JobJson | null => JSON.parse(String(job)));
     const parents = jobs.flatMap((job) => (job?.may_wait_for_children ? [jobOf(job)] : []));
-    const counted = await count(executor, parents);
+    const counted = await countChildren(executor, tables, parents);
     return rows.map((row, nth) => {
       const job = jobs[nth];
       const progress = job && counted.get(job.id);

@@ -6,8 +6,6 @@ import { admin } from "../admin/fixture.js";
 import { openCountedSession } from "../support/pages-read.js";
 import { openRoom, type Room } from "../worker/room.js";
 
-const add = addActivity(tableNames());
-
 let room: Room;
 beforeAll(async () => {
   room = await openRoom();
@@ -25,7 +23,9 @@ test("a worker adds to a full table without reading more than a few of its pages
   const whole = await pagesOf(() => admin.activity(db, { period: "hour" }));
   const one = { queue: "default", name: "report", done: 1, failed: 0, retried: 0 };
   const adding = await pagesOf(() =>
-    add(drizzleExecutor(db), Date.now(), [{ ...one, waited: [1], took: [1] }]),
+    addActivity(drizzleExecutor(db), tableNames(), Date.now(), [
+      { ...one, waited: [1], took: [1] },
+    ]),
   );
   await close();
   expect(whole).toBeGreaterThan(200);

@@ -2,7 +2,7 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { nextOccurrence } from "../../src/features/rest/sql.js";
+import { nextOccurrence } from "../../src/features/schedules/sql.js";
 import { findNextDue } from "../../src/worker/find-next-due.js";
 import { nextDueOptions } from "../../src/worker/served-jobs.js";
 import { enqueued, FIVE_YEARS, MOVE_BACK, queue } from "../scheduler/user-fixture.js";

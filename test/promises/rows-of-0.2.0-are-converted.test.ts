@@ -5,7 +5,7 @@ import { z } from "zod";
 import { examine } from "../../src/admin/doctor/examine.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { conversion } from "../../src/features/old-rows/sql.js";
+import { convertOldRows, countOldRows } from "../../src/features/old-rows/sql.js";
 import { createEventSpy } from "../support/events.js";
 import { enqueueFunction } from "./database-of-0.2.0.js";
 import { createTablesOf, type ReleasedTables, upgradeTables } from "./released-tables.js";
@@ -111,8 +111,8 @@ async function deploy(release: Release, settings: WorkerSettings) {
 }
 
 const rowsOf = async (query: string) => (await database.pool.query(query)).rows;
-const convert = () => conversion(tables).convert(drizzleExecutor(database.db));
-const countOld = () => conversion(tables).count(drizzleExecutor(database.db));
+const convert = () => convertOldRows(drizzleExecutor(database.db), tables);
+const countOld = () => countOldRows(drizzleExecutor(database.db), tables);
 
 /** Has a release run all jobs that are due. */
 const workOff = (release: Release) =>

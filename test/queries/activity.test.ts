@@ -5,7 +5,7 @@ import { PERIODS, readActivity } from "../../src/features/activity/operate.js";
 import { addActivity, type MinuteActivity } from "../../src/features/activity/sql.js";
 import { openRoom, type Room } from "../worker/room.js";
 
-const add = addActivity(tableNames());
+const tables = tableNames();
 const read = readActivity(tableNames());
 const MINUTE_MS = 60_000;
 
@@ -37,8 +37,8 @@ const rows = () =>
 test("a minute is added to its row", async () => {
   const executor = drizzleExecutor(room.db);
   const minuteMs = Date.now();
-  await add(executor, minuteMs, [ended(), ended({ name: "letter", failed: 2 })]);
-  await add(executor, minuteMs, [ended({ retried: 3, waited: [2, 5], took: [] })]);
+  await addActivity(executor, tables, minuteMs, [ended(), ended({ name: "letter", failed: 2 })]);
+  await addActivity(executor, tables, minuteMs, [ended({ retried: 3, waited: [2, 5], took: [] })]);
   expect(await rows()).toEqual([
     { minutes: 1, name: "letter", done: 1, failed: 2, retried: 0, waited: [1], took: [0, 0, 1] },
     { minutes: 1, name: "report", done: 2, failed: 0, retried: 3, waited: [3, 5], took: [0, 0, 1] },
@@ -52,7 +52,7 @@ test("workers that write the same rows at once lose nothing, and none of them er
   await Promise.all(
     Array.from({ length: 40 }, (_, worker) => {
       const all = names.map((name) => ended({ name }));
-      return add(executor, minuteMs, worker % 2 === 0 ? all : all.toReversed());
+      return addActivity(executor, tables, minuteMs, worker % 2 === 0 ? all : all.toReversed());
     }),
   );
   const found = await rows();
@@ -61,7 +61,7 @@ test("workers that write the same rows at once lose nothing, and none of them er
 });
 
 test("a minute that comes late goes to one that is not summed up yet", async () => {
-  await add(drizzleExecutor(room.db), Date.now() - 3 * 60 * MINUTE_MS, [ended()]);
+  await addActivity(drizzleExecutor(room.db), tables, Date.now() - 3 * 60 * MINUTE_MS, [ended()]);
   const [row] = await room.rows<{ ago: number }>(
     "select date_part('epoch', now() - begins_at) / 60 as ago from queue_activity",
   );
@@ -72,7 +72,8 @@ test("a minute that comes late goes to one that is not summed up yet", async () 
 test("counts stop at the largest number that the table holds", async () => {
   const executor = drizzleExecutor(room.db);
   const most = 2_147_483_647;
-  for (const _ of [1, 2]) await add(executor, Date.now(), [ended({ done: most, took: [most] })]);
+  for (const _ of [1, 2])
+    await addActivity(executor, tables, Date.now(), [ended({ done: most, took: [most] })]);
   const [row] = await room.rows("select done::text, took from queue_activity");
   expect(row).toEqual({ done: `${2 * most}`, took: [most] });
 });
@@ -83,7 +84,7 @@ test("the slices of an hour end with the last minute that all workers have writt
   // The present one comes last, since each is first written to the present minute.
   const agoOf = [65, 62, 59, 30, 2, 1, 0];
   for (const ago of agoOf) {
-    await add(executor, Date.now(), [ended({ done: 100 + ago })]);
+    await addActivity(executor, tables, Date.now(), [ended({ done: 100 + ago })]);
     await room.rows(
       "update queue_activity set begins_at = 'epoch'::timestamptz + $1 * interval '1 minute' where done = $2",
       [beforeMinute - ago, 100 + ago],

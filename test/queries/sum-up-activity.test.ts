@@ -7,14 +7,14 @@ import { sumUpActivity } from "../../src/features/activity/sql.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 const admin = createAdmin({ queue: createQueue({ jobs: defineJobs({}) }) });
-const sumUp = sumUpActivity(tableNames());
+const sumUp = () => sumUpActivity(drizzleExecutor(room.db), tableNames());
 
 let room: Room;
 beforeAll(async () => {
   room = await openRoom();
 });
 // The first time, it only begins to count.
-beforeEach(() => sumUp(drizzleExecutor(room.db)));
+beforeEach(() => sumUp());
 afterEach(() => room.clear());
 afterAll(() => room.close());
 
@@ -43,12 +43,12 @@ const lengths = () =>
 test("a day and a week say the same before and after minutes are summed up, and old rows go", async () => {
   await insertHours(22);
   const before = [await told("day"), await told("week")];
-  await sumUp(drizzleExecutor(room.db));
+  await sumUp();
   expect([await told("day"), await told("week")]).toEqual(before);
   const [, hours] = await lengths();
   expect(hours?.minutes).toBe(60);
   // Whatever may be old next time, nothing is added twice.
-  for (const _again of [1, 2]) await sumUp(drizzleExecutor(room.db));
+  for (const _again of [1, 2]) await sumUp();
   expect([await told("day"), await told("week")]).toEqual(before);
 });
 
@@ -56,14 +56,14 @@ test("after a long time without workers, all is summed up at once, and what nobo
   await insertHours(24 * 12);
   const before = await told("week");
   expect(before[0]?.[1]).toHaveLength(7);
-  await sumUp(drizzleExecutor(room.db));
+  await sumUp();
   expect(await told("week")).toEqual(before);
   // What was just summed up goes with the next step, five minutes later.
   await room.rows("update queue_activity set done = done - 5 where minutes = 0");
   await room.rows(
     "delete from queue_activity where minutes = 1 and begins_at > now() - interval '15 minutes'",
   );
-  await sumUp(drizzleExecutor(room.db));
+  await sumUp();
   const [minutes, hours, days] = await lengths();
   expect([minutes, hours, days].map((each) => each?.minutes)).toEqual([1, 60, 1_440]);
   expect(minutes?.oldest).toBeLessThan(1.3);
@@ -74,13 +74,13 @@ test("after a long time without workers, all is summed up at once, and what nobo
 test("workers that sum up at once make each row once", async () => {
   await insertHours(50);
   const before = await told("week");
-  await Promise.all(Array.from({ length: 8 }, () => sumUp(drizzleExecutor(room.db))));
+  await Promise.all(Array.from({ length: 8 }, () => sumUp()));
   expect(await told("week")).toEqual(before);
 });
 
 test("what is added to the present hour after a sum is in the day, too", async () => {
   await insertHours(5);
-  await sumUp(drizzleExecutor(room.db));
+  await sumUp();
   const [[, before] = ["", []]] = await told("day");
   await room.rows(
     `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)

@@ -2,10 +2,10 @@ import type pg from "pg";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { writeProgress } from "../../src/features/progress/worker.js";
+import { writeProgress } from "../../src/features/progress/sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
-const write = writeProgress(tableNames());
+const tables = tableNames();
 
 let database: TestDatabase;
 let session: pg.PoolClient;
@@ -43,12 +43,12 @@ const stored = async () =>
     .rows;
 
 test("each job gets its own progress", async () => {
-  expect(await write(executor, report())).toEqual([]);
+  expect(await writeProgress(executor, tables, report())).toEqual([]);
   expect(await stored()).toEqual([0, 1, 2].map((done) => ({ progress: { done, of: 3, run: 7 } })));
 });
 
 test("a late worker writes nothing", async () => {
-  expect(await write(executor, report(6))).toEqual([]);
+  expect(await writeProgress(executor, tables, report(6))).toEqual([]);
   expect(await stored()).toEqual([{ progress: null }, { progress: null }, { progress: null }]);
 });
 
@@ -56,7 +56,7 @@ test("nor does a job that has ended get any", async () => {
   await database.pool.query(
     "update queue_jobs set status = 'done', outcome = 'done', finished_at = now(), lease_until = null",
   );
-  expect(await write(executor, report())).toEqual([]);
+  expect(await writeProgress(executor, tables, report())).toEqual([]);
   expect((await stored())[0]).toEqual({ progress: null });
 });
 
@@ -64,7 +64,7 @@ test("a job whose row is locked is answered, and the others do not wait for it",
   const holder = await database.pool.connect();
   await holder.query("begin");
   await holder.query("select from queue_jobs where id = $1 for no key update", [ids[1]]);
-  expect(await write(executor, report())).toEqual([ids[1]]);
+  expect(await writeProgress(executor, tables, report())).toEqual([ids[1]]);
   await holder.query("rollback");
   holder.release();
   expect((await stored()).map(({ progress }) => progress !== null)).toEqual([true, false, true]);
@@ -72,7 +72,7 @@ test("a job whose row is locked is answered, and the others do not wait for it",
 
 test("no index is touched", async () => {
   await session.query("begin");
-  await write(executor, report());
+  await writeProgress(executor, tables, report());
   const { rows } = await session.query<{ all: number; hot: number }>(
     `select pg_stat_get_xact_tuples_updated('queue_jobs'::regclass)::int as all,
        pg_stat_get_xact_tuples_hot_updated('queue_jobs'::regclass)::int as hot`,

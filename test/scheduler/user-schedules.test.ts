@@ -6,7 +6,7 @@ import { createScheduler, type Scheduler } from "drizzle-queue/scheduler";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { nextOccurrence } from "../../src/features/rest/sql.js";
+import { nextOccurrence } from "../../src/features/schedules/sql.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "../worker/room.js";
 import { enqueued, FAR, FAR_AT, FIVE_YEARS, MOVE_BACK, queue, store } from "./user-fixture.js";

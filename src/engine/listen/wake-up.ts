@@ -49,7 +49,6 @@ export function createWakeUp(
   const { workerId, tables, names, settings, pauses, arrivals, report } = context;
   if (settings.throughPooler === true) return undefined;
   const connection = context.connections.listen;
-  const announce = announceRest(tables);
   const registration = {
     workerId,
     served: settings.queues,
@@ -203,7 +202,7 @@ export function createWakeUp(
       isDeaf || (isWaiting && connection.isListening() && !arrivals.pollsClosely()),
     async announceRest(forMs) {
       if (isDeaf) return undefined;
-      const isNotified = await announce(connection, workerId, forMs);
+      const isNotified = await announceRest(connection, tables, workerId, forMs);
       if (isNotified) seenUntilMs = monotonicMs() + forMs;
       // The row is gone, say: the next second writes it anew.
       else stopWaiting();

@@ -1,5 +1,6 @@
+/** How the activity is stored: rows of minutes, hours and days, with lengths of time counted in buckets (ADR 0032). */
 import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 
 /** What ended in a minute, of one queue and job name. */
@@ -9,9 +10,9 @@ export interface MinuteActivity {
   readonly done: number;
   readonly failed: number;
   readonly retried: number;
-  /** How many waited for so long, by the buckets of `sql.ts`. */
+  /** How many jobs waited for so long, by {@link bucketOf}. */
   readonly waited: readonly number[];
-  /** How many took so long. */
+  /** How many jobs took so long. */
   readonly took: readonly number[];
 }
 
@@ -27,7 +28,9 @@ const ADDING = `
   set done = activity.done + excluded.done, failed = activity.failed + excluded.failed,
     retried = activity.retried + excluded.retried, waited = ${sumOf("waited")}, took = ${sumOf("took")}`;
 
-const addActivityText = `
+const ADD_ACTIVITY = statement(
+  "add_activity",
+  `
   insert into {activity} as activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
   select 1, date_bin('1 minute', greatest(
       'epoch'::timestamptz + $minute_ms::bigint * interval '1 millisecond',
@@ -38,7 +41,8 @@ const addActivityText = `
     as ended(queue text, name text, done int, failed int, retried int, waited int[], took int[])
   -- All workers go through the rows in one order. Otherwise two could wait for each other.
   order by queue, name
-  ${ADDING}`;
+  ${ADDING}`,
+);
 
 /**
  * Adds what one worker ran in a minute to the rows of that minute. A minute that comes late is added
@@ -46,16 +50,17 @@ const addActivityText = `
  *
  * It waits for other workers that are adding to the same rows, which takes them some milliseconds.
  *
- * @returns A function that takes the beginning of the minute on the server's clock, in milliseconds
- *   since 1970. Each queue and name may come once.
+ * @param minuteMs The beginning of the minute on the server's clock, in milliseconds since 1970.
+ * @param ended Each queue and name may come once.
  */
-export function addActivity(
+export async function addActivity(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, minuteMs: number, ended: readonly MinuteActivity[]) => Promise<void> {
-  const prepared = template("add_activity", addActivityText, tables);
-  return async (executor, minuteMs, ended) => {
-    await executor.run(prepared.bind({ minute_ms: minuteMs, activity: JSON.stringify(ended) }));
-  };
+  minuteMs: number,
+  ended: readonly MinuteActivity[],
+): Promise<void> {
+  const values = { minute_ms: minuteMs, activity: JSON.stringify(ended) };
+  await executor.run(ADD_ACTIVITY(tables, values));
 }
 
 /** For how many minutes the rows of each length are kept: a little longer than they are shown. */
@@ -65,7 +70,9 @@ const KEPT = "(1, 75), (60, 1500), (1440, 11520)";
  * The row with `minutes = 0` tells how far all is summed up: `done` is a number of minutes since
  * 1970. Who holds its lock adds the next minutes to the rows of their hours and days.
  */
-const sumUpActivityText = `
+const SUM_UP_ACTIVITY = statement(
+  "sum_up_activity",
+  `
   with made as (
     insert into {activity} (minutes, begins_at, queue, name, done, failed, retried, waited, took)
     select 0, 'epoch', '', '', 0, 0, 0, '{}', '{}'
@@ -125,7 +132,8 @@ const sumUpActivityText = `
   insert into {activity} as activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
   select minutes, begins_at, queue, name, done, failed, retried, coalesce(waited, '{}'), coalesce(took, '{}')
   from total left join times using (minutes, begins_at, queue, name)
-  ${ADDING}`;
+  ${ADDING}`,
+);
 
 /**
  * Adds minutes that are over to the rows of their hours and days, each of them once. Then it deletes
@@ -133,11 +141,8 @@ const sumUpActivityText = `
  *
  * Any number of workers may do so, at any time. In a new table, the first call only begins to count.
  */
-export function sumUpActivity(tables: TableNames): (executor: Executor) => Promise<void> {
-  const prepared = template("sum_up_activity", sumUpActivityText, tables);
-  return async (executor) => {
-    await executor.run(prepared.bind({}));
-  };
+export async function sumUpActivity(executor: Executor, tables: TableNames): Promise<void> {
+  await executor.run(SUM_UP_ACTIVITY(tables));
 }
 
 /**

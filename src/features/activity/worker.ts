@@ -1,14 +1,13 @@
 import { createServerClock, monotonicMs } from "../../base/time.js";
 import { mayHaveBeenSent } from "../../db/connection.js";
 import { isAnswered } from "../../db/sql-errors.js";
-import type { TableNames } from "../../db/table-names.js";
 import type { ClaimedJob } from "../../engine/claim/answer.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { ENDINGS } from "../../engine/settle/endings.js";
 import { addActivity, bucketOf, type MinuteActivity, sumUpActivity, TIME_BUCKETS } from "./sql.js";
 
-/** What is written in one statement. */
-interface Batch {
+/** The counts that one statement writes. */
+interface Page {
   readonly minuteMs: number;
   readonly ended: readonly MinuteActivity[];
 }
@@ -19,14 +18,9 @@ const SPREAD_MS = 4_000;
 /** Each worker sums up after one of so many minutes. */
 const MINUTES_PER_SUM = 5;
 /** So many queues and job names go in one statement, which locks their rows for some milliseconds. */
-const BATCH = 1_000;
-/** So many batches are kept while the server does not take them. */
+const PAGE = 1_000;
+/** So many pages are kept while the server does not take them. */
 const MOST_KEPT = 20;
-
-const activityStatements = (tables: TableNames) => ({
-  add: addActivity(tables),
-  sumUp: sumUpActivity(tables),
-});
 
 /**
  * Counts what a worker runs, and adds the duty that writes it to the activity table when a minute is over (ADR 0032).
@@ -34,40 +28,40 @@ const activityStatements = (tables: TableNames) => ({
  */
 export function activityWorker(
   { tables, isAlone, over, duties, report }: WorkerContext,
-  statements = activityStatements(tables),
+  statements = { add: addActivity, sumUp: sumUpActivity },
 ): WorkerFeature {
   if (isAlone) return {};
   const clock = createServerClock();
   let minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined;
-  let unwritten: Batch[] = [];
+  let unwritten: Page[] = [];
   let underWay = Promise.resolve();
   /** When to write next. */
   let writeAtMs = Number.POSITIVE_INFINITY;
-  /** Workers take turns. Those that run only for a moment have theirs now and then, too. */
-  const turn = Math.floor(Math.random() * MINUTES_PER_SUM);
+  /** The minute after which this worker sums up. It is random, so that short-lived workers sum up now and then too. */
+  const sumMinute = Math.floor(Math.random() * MINUTES_PER_SUM);
 
-  const send = async (batch: Batch): Promise<void> => {
+  const send = async (page: Page): Promise<void> => {
     try {
-      await statements.add(over("aside"), batch.minuteMs, batch.ended);
+      await statements.add(over("aside"), tables, page.minuteMs, page.ended);
     } catch (error) {
       report("write activity", error, MINUTE_MS);
       // If its answer was lost, it may be written, and must not be added twice.
       const isUnwritten = isAnswered(error) || !mayHaveBeenSent(error);
-      if (isUnwritten) unwritten.push(batch);
+      if (isUnwritten) unwritten.push(page);
     }
   };
 
   const write = async (): Promise<void> => {
-    const batches = [...unwritten.slice(-MOST_KEPT), ...batchesOf(minute)];
+    const pages = [...unwritten.slice(-MOST_KEPT), ...pagesOf(minute)];
     unwritten = [];
     minute = undefined;
-    for (const batch of batches) await send(batch);
-    const isTurn = batches.some(
-      ({ minuteMs }) => (minuteMs / MINUTE_MS) % MINUTES_PER_SUM === turn,
+    for (const page of pages) await send(page);
+    const isTimeToSum = pages.some(
+      ({ minuteMs }) => (minuteMs / MINUTE_MS) % MINUTES_PER_SUM === sumMinute,
     );
-    if (isTurn)
+    if (isTimeToSum)
       await statements
-        .sumUp(over("aside"))
+        .sumUp(over("aside"), tables)
         .catch((error: unknown) => report("write activity", error, MINUTE_MS));
     if (unwritten.length > 0) writeIn(MINUTE_MS);
   };
@@ -132,21 +126,19 @@ function countIn(counts: number[], ms: number): void {
 /** Since when a job could start. One that is enqueued for a time in the past begins to wait then. */
 const dueMs = ({ place, createdMs }: ClaimedJob): number => Math.max(createdMs, place.atUs / 1_000);
 
-function batchesOf(
+function pagesOf(
   minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined,
-): readonly Batch[] {
+): readonly Page[] {
   if (minute === undefined) return [];
   const all = minute.tallies.all();
-  return Array.from({ length: Math.ceil(all.length / BATCH) }, (_, nth) => ({
+  return Array.from({ length: Math.ceil(all.length / PAGE) }, (_, nth) => ({
     minuteMs: minute.beginsMs,
-    ended: all.slice(nth * BATCH, (nth + 1) * BATCH),
+    ended: all.slice(nth * PAGE, (nth + 1) * PAGE),
   }));
 }
 
-/** What has been counted of one queue and job name. Its lists have a number for each bucket. */
-export interface Tally {
-  readonly queue: string;
-  readonly name: string;
+/** The counts of one queue and job name. The lists have a number for each bucket. */
+interface Tally extends MinuteActivity {
   done: number;
   failed: number;
   retried: number;
@@ -155,7 +147,7 @@ export interface Tally {
 }
 
 /** The counts of one minute. */
-export interface Tallies {
+interface Tallies {
   /** Gives the tally of a job's queue and name. */
   of(job: Pick<ClaimedJob, "queue" | "name">): Tally;
   /** Gives all of them as they are stored. */

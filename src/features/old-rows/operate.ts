@@ -1,9 +1,9 @@
 import type { Examined, Finding } from "../../admin/doctor/finding.js";
-import { conversion, MOST_COUNTED } from "./sql.js";
+import { countOldRows, MOST_COUNTED } from "./sql.js";
 
 /** Tells `doctor` how many old rows are left. */
 export async function checkOldRows({ executor, tables }: Examined): Promise<readonly Finding[]> {
-  const count = await conversion(tables).count(executor);
+  const count = await countOldRows(executor, tables);
   if (count === 0) return [];
   return [
     {

@@ -2,15 +2,17 @@
  * Converts the *old rows*: the rows that 0.2.0 has written in its own format (ADR 0048). It writes such rows for as long as
  * it runs beside this release.
  *
- * The release after this one does not run beside 0.2.0. If it requires that no old row is left, it may drop:
+ * The release after this one does not run beside 0.2.0. If it requires that no old row is left, it may drop this folder, and:
  *
- * - This folder, and its uses: the duty among the worker's features, `OLD_ROWS_DUE` in the question of what is due,
- *   the true time and key in `row/states.ts`, the test of `limit_key` in claims, and the check of `doctor`.
- * - The columns `limit_key` and `unshifted_at`, and the code that writes `unshifted_at`.
- * - The indexes `line_idx` and `old_rows_idx`.
+ * - `worker/start.ts`, `worker/find-next-due.ts`, `admin/doctor`: the duty, `OLD_ROWS_DUE` and the check `old_rows`.
+ * - `row/states.ts`: the uses of `true-times.ts`. What is shown is then the column itself.
+ * - `row/transitions.ts`, `row/insert.ts`: `unshiftedAt`, `SHIFTED_YEARS` and the shape `far`, with their uses.
+ * - `engine/claim/sql-parts.ts`, `features/limits`: the test `limit_key is null`.
+ * - `schema/jobs.ts`: the columns `limit_key` and `unshifted_at`, and the indexes `line_idx` and `old_rows_idx`.
+ * - `db/grants.ts`, `admin/doctor/check-grants.ts`: the grants on these two columns.
  */
 import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
@@ -63,7 +65,9 @@ const waitsFor = `case
   else 'snooze'
 end`;
 
-const convertText = `
+const CONVERT = statement(
+  "convert_old_rows",
+  `
   with open as materialized (${page(isOpen(), `${PAGE}`)}),
   -- Without "is true", a query plan from outdated statistics reads all ended jobs by the index of outcomes.
   ended as materialized (${page(`(${hasEnded()}) is true`, `${PAGE} - (select count(*) from open)`)}),
@@ -82,46 +86,41 @@ const convertText = `
   )
   select count(*)::int as rows, count(*) filter (where is_open)::int as open,
     ${wakeFor("select queue, name, count(*) as jobs from converted where is_open group by queue, name")} as told
-  from converted`;
+  from converted`,
+);
+
+/** Converts one page, and notifies idle workers of its open jobs. Waits for no lock. */
+export async function convertOldRows(
+  executor: Executor,
+  tables: TableNames,
+): Promise<{ readonly rows: number; readonly open: number }> {
+  const [row] = await executor.run(CONVERT(tables));
+  return { rows: Number(row?.["rows"]), open: Number(row?.["open"]) };
+}
+
+const LOOK = statement(
+  "look_for_old_rows",
+  `select ${NEXT_CONVERSION} <= statement_timestamp() as is_due`,
+);
+
+/** Whether there are old rows: `none`, only such as workers have `leased`, or `some` to convert. Locks nothing. */
+export async function lookForOldRows(
+  executor: Executor,
+  tables: TableNames,
+): Promise<"none" | "leased" | "some"> {
+  const [row] = await executor.run(LOOK(tables));
+  if (row?.["is_due"] === null) return "none";
+  return row?.["is_due"] === true ? "some" : "leased";
+}
 
 /** So many old rows are counted at most. */
 export const MOST_COUNTED = 100_000;
 
-/** The statements about old rows. */
-export interface Conversion {
-  /** Whether there are old rows: `none`, only such as workers have `leased`, or `some` to convert. Locks nothing. */
-  look(executor: Executor): Promise<"none" | "leased" | "some">;
-  /** Converts one page, and notifies idle workers of its open jobs. Waits for no lock. */
-  convert(executor: Executor): Promise<{ readonly rows: number; readonly open: number }>;
-  /** Counts up to {@link MOST_COUNTED}. */
-  count(executor: Executor): Promise<number>;
-}
+const COUNT = statement(
+  "count_old_rows",
+  `select count(*)::int as rows from (${firstOldRows(MOST_COUNTED)}) as old`,
+);
 
-/** Prepares the statements for a set of tables. */
-export function conversion(tables: TableNames): Conversion {
-  const prepare = (name: string, text: string) => {
-    const statement = template(name, text, tables).bind({});
-    return async (executor: Executor) => (await executor.run(statement))[0] ?? {};
-  };
-  const look = prepare(
-    "look_for_old_rows",
-    `select ${NEXT_CONVERSION} <= statement_timestamp() as is_due`,
-  );
-  const convert = prepare("convert_old_rows", convertText);
-  const count = prepare(
-    "count_old_rows",
-    `select count(*)::int as rows from (${firstOldRows(MOST_COUNTED)}) as old`,
-  );
-  return {
-    async look(executor) {
-      const { is_due: isDue } = await look(executor);
-      if (isDue === null) return "none";
-      return isDue === true ? "some" : "leased";
-    },
-    async convert(executor) {
-      const { rows, open } = await convert(executor);
-      return { rows: Number(rows), open: Number(open) };
-    },
-    count: async (executor) => Number((await count(executor))["rows"]),
-  };
-}
+/** Counts the old rows, up to {@link MOST_COUNTED}. */
+export const countOldRows = async (executor: Executor, tables: TableNames): Promise<number> =>
+  Number((await executor.run(COUNT(tables)))[0]?.["rows"]);

@@ -1,6 +1,6 @@
 import { jittered, monotonicMs } from "../../base/time.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
-import { CONVERT_OLD_ROWS, conversion } from "./sql.js";
+import { CONVERT_OLD_ROWS, convertOldRows, lookForOldRows } from "./sql.js";
 
 /** After an old row was seen, 0.2.0 is taken to run beside this worker for so long, in milliseconds. */
 const BESIDE_MS = 600_000;
@@ -18,7 +18,6 @@ const MINUTE_MS = 60_000;
 export function oldRowsWorker(context: WorkerContext): WorkerFeature {
   const { pollIntervalMs } = context.settings;
   const quietMs = Math.min(pollIntervalMs * QUIET_POLLS, Math.max(pollIntervalMs, MINUTE_MS));
-  const statements = conversion(context.tables);
   let seenAtMs = Number.NEGATIVE_INFINITY;
   /** Whether there is work for the next run, and whether this run has work. */
   let hasNews = true;
@@ -26,11 +25,11 @@ export function oldRowsWorker(context: WorkerContext): WorkerFeature {
 
   /** @returns Whether a row was converted. Then there may be another page. */
   const convertPage = async (): Promise<boolean> => {
-    const found = await statements.look(context.over("aside"));
+    const found = await lookForOldRows(context.over("aside"), context.tables);
     if (found !== "none") seenAtMs = monotonicMs();
     if (found !== "some") return false;
     isAtNews = true;
-    const { rows, open } = await statements.convert(context.over("aside"));
+    const { rows, open } = await convertOldRows(context.over("aside"), context.tables);
     // The true due times may lie anywhere before the scan positions.
     if (open > 0) context.loops.scanFully();
     return rows > 0;

@@ -1,9 +1,11 @@
+/** How the progress of a job is written, read and shown. */
 import type { Executor } from "../../db/executor.js";
-import { integerList, template } from "../../db/statement.js";
+import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { hasStatus, keepsProgress } from "../../row/states.js";
-import type { Progress } from "../../row/types.js";
+import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
+import { hasStatus, isOpen, keepsProgress } from "../../row/states.js";
+import type { Progress, StoredProgress } from "../../row/types.js";
 import { openChildrenOf, openJobsOf } from "../steps/children-sql.js";
 import { childCount } from "../steps/kinds.js";
 
@@ -42,9 +44,12 @@ const mayRead = (table: string, columns: readonly string[]): string =>
     .join(" and ");
 
 /** A statement that names a column is refused to a role without a grant on it, and that ends the app's transaction. */
-const mayCountText = `
+const MAY_COUNT = statement(
+  "may_count_children",
+  `
   select ${mayRead("$steps", ["id", "job_id", "children", "started_at", "ended_at"])}
-    and ${mayRead("$jobs", ["created_at", "finished_at", "parent_id", "input_hash"])} as may_count`;
+    and ${mayRead("$jobs", ["created_at", "finished_at", "parent_id", "input_hash"])} as may_count`,
+);
 
 const countText = `
   select parent.id::text as id, counted.total::text as total, counted.open::text as open
@@ -63,17 +68,7 @@ const countText = `
     having bool_or(ended_at is null)
   ) as counted`;
 
-/** A job whose progress is to be shown. */
-interface Reported {
-  readonly id: number;
-  readonly progress: Progress | null;
-}
-
-/** The progress of jobs that wait for children, by their ids. */
-export type CountChildren = (
-  executor: Executor,
-  jobs: readonly Reported[],
-) => Promise<ReadonlyMap<number, Progress>>;
+const COUNT_CHILDREN = statement("count_children", withoutJit(countText, "id", "total", "open"));
 
 /**
  * Counts the children of jobs that wait for some: `of` all that their steps have enqueued, `done` have ended. If each
@@ -81,30 +76,28 @@ export type CountChildren = (
  *
  * A handler's note is kept. A job is left out if its handler has reported numbers, and all are if this role may not count.
  *
- * @param hasOneRole Whether all calls come with the same role. Then its grants are read only until they suffice.
+ * @param role Remembers the grants, for a caller that always has the same role. They are read only until they suffice.
+ * @returns The progress of the jobs that wait for children, by their ids.
  */
-export function countChildren(tables: TableNames, hasOneRole = false): CountChildren {
-  const grants = template("may_count_children", mayCountText, tables);
-  const count = template("count_children", withoutJit(countText, "id", "total", "open"), tables);
-  let isGranted = false;
-  const mayCount = async (executor: Executor): Promise<boolean> => {
-    if (hasOneRole && isGranted) return true;
-    const [row] = await executor.run(grants.bind({ steps: tables.steps, jobs: tables.jobs }));
-    isGranted = row?.["may_count"] === true;
-    return isGranted;
-  };
-  return async (executor, jobs) => {
-    const silent = jobs.filter(({ progress }) => (progress?.done ?? progress?.of) === undefined);
-    if (silent.length === 0 || !(await mayCount(executor))) return new Map();
-    const notes = new Map(silent.map(({ id, progress }) => [id, progress]));
-    const rows = await executor.run(count.bind({ ids: integerList([...notes.keys()]) }));
-    return new Map(
-      rows.map(({ id, total, open }) => [
-        Number(id),
-        { done: Number(total) - Number(open), of: Number(total), ...notes.get(Number(id)) },
-      ]),
-    );
-  };
+export async function countChildren(
+  executor: Executor,
+  tables: TableNames,
+  jobs: readonly { readonly id: number; readonly progress: Progress | null }[],
+  role: { mayCount: boolean } = { mayCount: false },
+): Promise<ReadonlyMap<number, Progress>> {
+  const silent = jobs.filter(({ progress }) => (progress?.done ?? progress?.of) === undefined);
+  if (silent.length === 0) return new Map();
+  role.mayCount ||=
+    (await executor.run(MAY_COUNT(tables, { ...tables })))[0]?.["may_count"] === true;
+  if (!role.mayCount) return new Map();
+  const notes = new Map(silent.map(({ id, progress }) => [id, progress]));
+  const rows = await executor.run(COUNT_CHILDREN(tables, { ids: integerList([...notes.keys()]) }));
+  return new Map(
+    rows.map(({ id, total, open }) => [
+      Number(id),
+      { done: Number(total) - Number(open), of: Number(total), ...notes.get(Number(id)) },
+    ]),
+  );
 }
 
 /** Writes what a handler has reported: "3 of 12, Reading page 4". */
@@ -113,4 +106,48 @@ export function progressText({ done = 0, of, note }: Progress): string {
   const numbers = of === undefined ? count : `${count} of ${of.toLocaleString("en")}`;
   if (note === undefined) return numbers;
   return done === 0 && of === undefined ? note : `${numbers}, ${note}`;
+}
+
+/** What a handler has reported of its job. */
+export interface ReportedProgress extends Attempt {
+  readonly progress: StoredProgress;
+}
+
+const isReported = `id = any($report_ids::text::bigint[]) and ${isOpen()} and ${fenceOfList("report")}`;
+
+const WRITE_PROGRESS = statement(
+  "write_progress",
+  `
+  with reported as materialized (select $reports::text::jsonb as by_id),
+  free as materialized (
+    -- The worker's claims and outcomes must not wait behind a row that somebody has locked.
+    select id from {jobs} where ${isReported} for no key update skip locked
+  ),
+  written as (
+    update {jobs} as job set progress = (select by_id from reported) -> id::text
+    where id = any(array(select id from free))
+  )
+  select string_agg(id::text, ',') as busy from {jobs}
+  where ${isReported} and id not in (select id from free)`,
+);
+
+/**
+ * Writes the progress of jobs. The column is in no index, so these updates are HOT.
+ *
+ * Invariant: a late worker writes nothing, since it does not pass the fence. A job that
+ * waits, for a retry or in a step, still stands at the claim of its last attempt.
+ *
+ * @returns The jobs whose rows were locked. They have to be written again.
+ */
+export async function writeProgress(
+  executor: Executor,
+  tables: TableNames,
+  reports: readonly ReportedProgress[],
+): Promise<readonly number[]> {
+  // Of two attempts with one id, the later one has replaced the other.
+  const latest = [...new Map(reports.map((report) => [report.id, report])).values()];
+  const byId = Object.fromEntries(latest.map(({ id, progress }) => [id, progress]));
+  const values = { ...listValues("report", latest), reports: JSON.stringify(byId) };
+  const [row] = await executor.run(WRITE_PROGRESS(tables, values));
+  return readIntegers(row?.["busy"]);
 }

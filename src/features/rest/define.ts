@@ -6,8 +6,8 @@ const MOST_MS = 86_400_000;
 /**
  * Checks the option `letDatabaseSleep` of a worker or a scheduler.
  *
- * @returns Milliseconds; undefined where it is not given.
- * @throws {QueueError} `INVALID_OPTION` when it is no time from a second to a day.
+ * @returns The time in milliseconds, or undefined if the option is not given.
+ * @throws {QueueError} `INVALID_OPTION` when the option is no time from a second to a day.
  */
 export function checkDatabaseSleep(who: string, given: Duration | undefined): number | undefined {
   if (given === undefined) return undefined;

@@ -1,3 +1,4 @@
+/** Lets an idle worker rest, so that a database that is billed by the hour can sleep: `letDatabaseSleep`. */
 import {
   type Alarm,
   createAlarm,
@@ -8,22 +9,22 @@ import {
 } from "../../base/time.js";
 import { watchUse } from "../../db/destination.js";
 import type { Executor } from "../../db/executor.js";
-import { isPermissionDenied } from "../../db/sql-errors.js";
 import type { WorkerContext, WorkerFeature, WorkerSetup } from "../../engine/context.js";
 import type { WakeUp } from "../../engine/listen/wake-up.js";
 import type { Workload } from "../../engine/workload.js";
 import { findNextDue } from "../../worker/find-next-due.js";
 import { nextDueOptions } from "../../worker/served-jobs.js";
-import { nextOccurrence, openTransactions } from "./sql.js";
+import { nextOccurrence } from "../schedules/sql.js";
+import { openTransactions } from "./sql.js";
 
-/** The rest of a worker. It is made before all other parts, and gets those that it asks when it starts. */
+/** The rest of a worker. It is created first, since all loops sleep on its alarms. `start` hands it the other parts. */
 export interface RestWorker
   extends WorkerFeature,
     Pick<Rest, "isResting" | "createAlarm" | "stop"> {
   start(context: WorkerContext, workload: Workload, wakeUp: WakeUp | undefined): void;
 }
 
-/** That of a worker which never rests. */
+/** Stands in for the rest if a worker never rests. */
 const NO_REST: RestWorker = {
   isResting: () => false,
   createAlarm,
@@ -54,7 +55,7 @@ export function restWorker({ workerId, db, driver, settings, emit }: WorkerSetup
         isReady: () => !access.isReadOnly() && wakeUp?.mayAnnounceRest() !== false,
         prepare: createPrepareRest(context, workload, wakeUp, pollMs),
         onResting(forMs) {
-          // Some databases stay awake as long as somebody is connected.
+          // Some databases stay awake as long as a client is connected.
           if (!listen.isListening())
             for (const connection of [main, listen, renewal]) connection.renew();
           emit?.({ type: "worker.resting", workerId, forMs: Math.round(forMs) });
@@ -71,27 +72,25 @@ export function restWorker({ workerId, db, driver, settings, emit }: WorkerSetup
 }
 
 /**
- * Creates the function that prepares a worker's rest, so that nothing is missed:
+ * Creates the function that prepares a worker's rest. So that no job is missed, it makes sure of three things:
  *
  * - Enqueues go on notifying the worker, if it listens.
  * - Every transaction has ended that may have enqueued a job before it could know of this worker.
- * - Nothing is left to do, and the worker learns when the next job or schedule is due.
+ * - No work is left, and the worker learns when the next job or schedule is due.
  *
- * It takes the time since when the worker was not used, and tells how long it may rest, in milliseconds.
  */
 function createPrepareRest(
   context: WorkerContext,
   workload: Workload,
   wakeUp: WakeUp | undefined,
   pollMs: number,
-): (stirredAtMs: number) => Promise<number> {
+): RestOptions["prepare"] {
   const { tables, names, settings } = context;
   const { main, listen } = context.connections;
   const connection = (): Executor => (listen.isListening() ? listen : main);
   const findDue = findNextDue(tables, nextDueOptions(context, { queues: settings.queues, names }));
   const findOccurrence = nextOccurrence(tables, names);
-  let mayReadSchedules = true;
-  /** A transaction that began after enqueues could know of this worker, and since when they could. */
+  /** Since when enqueues can know of this worker, and the number of a transaction that began after that time. */
   let mark: { readonly transaction: bigint; readonly knownSinceMs: number } | undefined;
 
   const jobInMs = async (): Promise<number> => {
@@ -100,43 +99,30 @@ function createPrepareRest(
     return found.jobsMs === null ? NEVER : found.jobsMs - found.nowMs;
   };
 
-  /** The role of a worker need not be able to read schedules. */
-  const occurrenceInMs = async (): Promise<number> => {
-    if (!mayReadSchedules) return NEVER;
-    try {
-      return (await findOccurrence(connection())) ?? NEVER;
-    } catch (error) {
-      if (!isPermissionDenied(error)) throw error;
-      mayReadSchedules = false;
-      return NEVER;
-    }
-  };
-
   return async (stirredAtMs) => {
     await context.duties.flush();
     const knownSinceMs = (await wakeUp?.announceRest(pollMs)) ?? stirredAtMs;
     if (knownSinceMs === NEVER) return 0;
-    // Before the look at the jobs, which then sees all that these transactions have enqueued.
-    const { first, next } = await openTransactions(connection());
+    // The transactions are read first, so that the look at the jobs sees every job that they have enqueued.
+    const { first, next } = await openTransactions(connection(), tables);
     if (mark?.knownSinceMs !== knownSinceMs) mark = { transaction: next, knownSinceMs };
     if (first < mark.transaction) return 0;
-    return Math.min(await jobInMs(), await occurrenceInMs());
+    return Math.min(await jobInMs(), (await findOccurrence(connection())) ?? NEVER);
   };
 }
 
-/** What has ended a rest: its time, a notification, or this process, which uses the database. */
-export type Awakening = "time" | "notification" | "use";
+/** Why a rest has ended: its time was over, a notification came, or this process has used the database. */
+type Awakening = "time" | "notification" | "use";
 
 /**
- * Lets a worker rest that has nothing to do, so that a database can sleep that is billed by the hour.
- *
- * While it rests, none of its loops begins anything. What has become due meanwhile is done when it wakes.
+ * Decides when a worker rests and wakes. During a rest no loop of the worker sends a statement. Work that becomes due
+ * meanwhile is done when the worker wakes.
  */
 export interface Rest {
   isResting(): boolean;
-  /** An alarm for a loop: its sleep does not end by time while the worker rests. Whoever rings it ends the rest. */
+  /** Creates the alarm of a loop. During a rest, time does not end the loop's sleep. A ring of the alarm ends the rest. */
   createAlarm(): Alarm;
-  /** There was something to do, or there will be: the worker stays awake for a while. */
+  /** Keeps the worker awake for a while, since it has had work or is about to get some. */
   stir(): void;
   start(options: RestOptions): void;
   stop(): void;
@@ -145,12 +131,12 @@ export interface Rest {
 export interface RestOptions {
   /** Whether the worker has work in this process. */
   readonly hasWork: () => boolean;
-  /** Whether the server takes writes, and whoever enqueues a job can tell. */
+  /** Whether the server takes writes, and an enqueue can notify the worker. */
   readonly isReady: () => boolean;
   /**
-   * Prepares for a rest. Takes the time since when the worker has had nothing to do.
+   * Prepares for a rest. `stirredAtMs` is when the worker last had work.
    *
-   * @returns How long until there is something to do, in milliseconds; 0 or less: it cannot rest now.
+   * @returns The time until the next work is due, in milliseconds. At 0 or less the worker cannot rest now.
    */
   readonly prepare: (stirredAtMs: number) => Promise<number>;
   readonly onResting: (forMs: number) => void;
@@ -158,10 +144,10 @@ export interface RestOptions {
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
-/** A worker rests when it has had nothing to do for a tenth of its polls' distance, but for no longer than this, in milliseconds. */
+/** A worker rests after it was idle for a tenth of the time between two polls, or for 30 seconds if that is shorter. */
 const MOST_QUIET_MS = 30_000;
 const QUIET_SHARE = 0.1;
-/** How often it looks whether it has something to do; that is no statement. */
+/** How often the process checks whether the worker is idle, in milliseconds. The check sends no statement. */
 const LOOK_MS = 250;
 
 /**
@@ -176,13 +162,13 @@ export function createRest(pollMs: number): Rest {
   let end = createAlarm();
   const loops = new Set<{ isAsleep: boolean; readonly ring: () => void }>();
   let isResting = false;
-  /** Tells that the rest is over. Undefined until its beginning was told: it may not come about. */
+  /** Reports the end of the rest. Undefined until the beginning was reported, since `prepare` may call the rest off. */
   let onAwake: RestOptions["onAwake"] | undefined;
   let isStopped = false;
   let unwatch = (): void => {};
   let stirredAtMs = monotonicMs();
 
-  /** Ends the rest and rings every loop, if it rests. */
+  /** Ends the rest and rings the alarm of every loop. @returns Whether the worker was resting. */
   const wake = (by: Awakening): boolean => {
     if (!isResting || isStopped) return false;
     isResting = false;
@@ -194,7 +180,7 @@ export function createRest(pollMs: number): Rest {
   };
 
   const rest = async (options: RestOptions): Promise<void> => {
-    // From here on no loop begins anything: what comes now is seen by `prepare`, or rings.
+    // From here on no loop begins work. New work is either found by `prepare`, or rings an alarm.
     isResting = true;
     const dueInMs = await options.prepare(stirredAtMs).catch((error: unknown) => {
       if (!isStopped) options.onError(error, pause.errored());
@@ -213,14 +199,14 @@ export function createRest(pollMs: number): Rest {
     end = createAlarm();
     options.onResting(restMs);
     await end.sleep(restMs);
-    // What is due may take a moment: a scheduler has to enqueue its job first.
+    // The worker stays awake for the due work, since a scheduler may have to enqueue its job first.
     if (isResting && dueInMs <= nextPollMs) stirredAtMs = monotonicMs();
     wake("time");
   };
 
   const run = async (options: RestOptions): Promise<void> => {
     while (!isStopped) {
-      // After an awakening, the loops are at work by then.
+      // After a rest, this pause gives the loops time to begin their work.
       await looks.sleep(LOOK_MS);
       if (options.hasWork()) stirredAtMs = monotonicMs();
       const hasWaited = monotonicMs() >= Math.max(stirredAtMs + quietMs, pause.untilMs());

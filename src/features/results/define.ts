@@ -1,3 +1,4 @@
+/** The types of `queue.waitForJob` and `queue.watch`. */
 import type { InContext } from "../../base/async-context.js";
 import type { QueueEvent } from "../../base/events.js";
 import type { QueueWork } from "../../base/instrumentation.js";

@@ -10,9 +10,9 @@ export function createAnswers<M extends JobMap>(queue: Omit<AnswerParts, "inCont
   const parts = { ...queue, inContext: captureContext() };
   const functions: Answers<JobMap> = {
     waitForJob: async (...given) => (await import("./wait-for-job.js")).waitForJob(parts, ...given),
-    watch: (db, id, options) => ({
+    watch: (...given) => ({
       toResponse: async (request) =>
-        (await import("./job-stream.js")).jobStream(parts, { db, id, options, request }),
+        (await import("./job-stream.js")).jobStream(parts, given, request),
     }),
   };
   return functions as unknown as Answers<M>;

@@ -1,3 +1,4 @@
+/** Follows jobs until their end, by looking at their rows again and again. */
 import { canShareWork } from "../../base/async-context.js";
 import { followedInBackground } from "../../base/instrumentation.js";
 import { checkInteger, invalidOption } from "../../base/options.js";
@@ -82,19 +83,19 @@ export interface FollowedJobs {
   follow(follower: Follower): () => void;
 }
 
-export interface FollowedJobsOptions {
+interface FollowedJobsOptions {
   /** False if there is only ever one job. It is looked at less often then. */
   readonly isShared: boolean;
   readonly look: (jobs: readonly AskedJob[]) => Promise<Look>;
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
-/** The most jobs of one statement. The others have their turn in the next one. */
+/** The most jobs of one statement. The other jobs are in the next statement. */
 const MOST = 10_000;
 
-/** Starts with none. */
+/** Starts with no job. */
 export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOptions): FollowedJobs {
-  /** Those that were looked at longest ago come first. */
+  /** The jobs that were looked at longest ago come first. */
   const jobs = new Set<FollowedJob>();
   const alarm = createAlarm();
   const pause = createRetryPause({ firstMs: 100 });

@@ -1,17 +1,10 @@
+/** `queue.watch`: tells a browser of a job by server-sent events. Loaded at the first call. */
 import { checkBoolean, refuseUnknownOptions } from "../../base/options.js";
 import { after } from "../../base/time.js";
-import type { PgExecutor } from "../../db/executor.js";
-import type { AnswerParts, WatchedJob, WatchOptions } from "./define.js";
+import type { JobMap } from "../../define/job-definition.js";
+import type { AnswerParts, Answers, WatchedJob, WatchOptions } from "./define.js";
 import { followJob } from "./follow-job.js";
 import type { SeenJob } from "./sql.js";
-
-/** A browser's request to follow a job. */
-export interface StreamRequest {
-  readonly db: PgExecutor;
-  readonly id: number;
-  readonly options: WatchOptions | undefined;
-  readonly request: Request | undefined;
-}
 
 const WHO = "watch()";
 /** The id of the last message. A browser names it when it connects again. */
@@ -41,8 +34,11 @@ const HEADERS = {
  *
  * Whenever a stream ends, the browser connects again. Only the status 204 ends that.
  */
-export function jobStream(parts: AnswerParts, asked: StreamRequest): Response {
-  const { db, id, options = {}, request } = asked;
+export function jobStream(
+  parts: AnswerParts,
+  [db, id, options = {}]: Parameters<Answers<JobMap>["watch"]>,
+  request: Request | undefined,
+): Response {
   checkWatch(options);
   if (request?.headers.get("last-event-id") === ENDED) return new Response(null, { status: 204 });
 
@@ -100,7 +96,7 @@ function watchedJob(
 }
 
 /** The body of an answer to which messages are added while it is being read. */
-export interface MessageStream {
+interface MessageStream {
   readonly body: ReadableStream<Uint8Array>;
   /** Sends a message. While the reader is slow, only the latest one waits. */
   send(message: string): void;

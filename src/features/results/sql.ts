@@ -1,5 +1,6 @@
-import type { Executor, Row, Value } from "../../db/executor.js";
-import { integerList, type Template, template } from "../../db/statement.js";
+/** The statement that looks at the jobs that an app waits for or watches. */
+import type { Executor, Row } from "../../db/executor.js";
+import { integerList, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { microsecondsOf } from "../../row/fence.js";
 import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
@@ -15,7 +16,7 @@ import {
 /** A job to look at. */
 export interface AskedJob {
   readonly id: number;
-  /** Null if it is not known. Name and key tell the job from an earlier one of its id, once its row is gone. */
+  /** Null if it is not known. Name and idempotency key tell the job from an earlier one of its id, once its row is gone. */
   readonly name: string | null;
   /** Its idempotency key. Null if it has none, undefined if that is not known. */
   readonly key: string | null | undefined;
@@ -67,7 +68,7 @@ const openWriters = `
     and relation = $table::text::regclass
     and database = (select oid from pg_database where datname = current_database())`;
 
-/** A job whose row is gone. `$known` has the name of each job, and its key if that is known, by the id. */
+/** A job whose row is gone. `$known` has the name of each job, and its idempotency key if that is known, by the id. */
 const GONE = {
   id: "gone.id",
   isItsKey: `(known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))`,
@@ -92,7 +93,7 @@ interface Reads {
   readonly errors: boolean;
 }
 
-const text = (reads: Reads): string => `
+const lookText = (reads: Reads): string => `
   -- Each list is read once here. A cast from a text would be repeated for each row.
   with asked as materialized (select unnest($ids::text::bigint[]) as id),
   seen as materialized (
@@ -129,6 +130,12 @@ const text = (reads: Reads): string => `
     has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)`;
 
+const LOOK_AT_JOBS = statementByShape<Reads>(
+  ({ journal, createdAt, errors }) =>
+    `look_at_jobs${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
+  lookText,
+);
+
 /** A row of the answer as JSON. */
 interface FoundJson extends Omit<SeenJob, "status" | "progress" | "createdUs"> {
   readonly id: number;
@@ -143,7 +150,7 @@ interface FoundJson extends Omit<SeenJob, "status" | "progress" | "createdUs"> {
 }
 
 /**
- * Looks at any number of jobs by their ids. Locks nothing.
+ * Creates a function that looks at any number of jobs by their ids, and learns the grants of its role. It locks nothing.
  *
  * Jobs that are missing are looked for again with the journal, if this role may read it. The time of an enqueue is
  * read once an answer has said that this role may. Errors are read once a job has failed, if this role may.
@@ -151,8 +158,7 @@ interface FoundJson extends Omit<SeenJob, "status" | "progress" | "createdUs"> {
 export function lookAtJobs(
   tables: TableNames,
 ): (executor: Executor, jobs: readonly AskedJob[]) => Promise<Look> {
-  const templates = new Map<string, Template>();
-  const count = countChildren(tables, true);
+  const role = { mayCount: false };
   let createdAt = false;
   let errors = false;
   const look = async (
@@ -161,17 +167,16 @@ export function lookAtJobs(
     journal: boolean,
   ): Promise<Answer> => {
     const reads = { journal, createdAt, errors };
-    const name = `look_at_jobs${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`;
-    const statement = templates.get(name) ?? template(name, text(reads), tables);
-    templates.set(name, statement);
-    const answer = readLook(await executor.run(statement.bind(valuesOf(jobs, tables))));
+    const answer = readLook(
+      await executor.run(LOOK_AT_JOBS(tables, reads, valuesOf(jobs, tables))),
+    );
     createdAt ||= answer.mayReadCreatedAt;
     errors ||= answer.hasReadableError;
     return answer.hasReadableError && !reads.errors ? look(executor, jobs, journal) : answer;
   };
   const lookAndCount = async (executor: Executor, jobs: readonly AskedJob[]): Promise<Answer> => {
     const answer = await look(executor, jobs, false);
-    const counted = await count(executor, answer.parents);
+    const counted = await countChildren(executor, tables, answer.parents, role);
     const found = new Map(answer.found);
     for (const { id, ...job } of answer.parents)
       found.set(id, { ...job, progress: counted.get(id) ?? job.progress });
@@ -188,7 +193,7 @@ export function lookAtJobs(
   };
 }
 
-function valuesOf(jobs: readonly AskedJob[], tables: TableNames): Record<string, Value> {
+function valuesOf(jobs: readonly AskedJob[], tables: TableNames): Values {
   // Several may ask for one job.
   const ids = new Set(jobs.map(({ id }) => id));
   const known: Record<number, readonly (string | null)[]> = {};

@@ -1,3 +1,4 @@
+/** `queue.waitForJob`. Loaded at the first call. */
 import {
   checkFunction,
   checkNumber,

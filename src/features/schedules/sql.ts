@@ -1,5 +1,6 @@
 import type { Executor } from "../../db/executor.js";
-import { integerList, template, textList } from "../../db/statement.js";
+import { isPermissionDenied } from "../../db/sql-errors.js";
+import { integerList, statement, template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { lowered } from "../../db/transaction-settings.js";
 import { type DuePiece, dueMs } from "../../engine/next-due.js";
@@ -56,6 +57,43 @@ export function schedulesDue(
       schedulesMs: `(select ${dueMs("at")} from schedule)`,
     },
     values: { schedules: textList(names), scheduled_jobs: textList(userSchedulesOf ?? []) },
+  };
+}
+
+const IS_AHEAD = "between statement_timestamp() and '9999-01-01 00:00:00+00'";
+const AHEAD_IN_CODE = `select name, next_due_at from {schedules} where paused_at is null and next_due_at ${IS_AHEAD}`;
+const firstOf = (schedules: string): string => `
+  select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000)::float8 as due_in_ms
+  from (${schedules}) as schedule`;
+
+const NEXT_IN_CODE = statement("next_occurrence", firstOf(AHEAD_IN_CODE));
+const NEXT_OF_ALL = statement(
+  "next_occurrence_of_all",
+  firstOf(`${AHEAD_IN_CODE} union all ${firstUserSchedules("$names", IS_AHEAD)}`),
+);
+
+/**
+ * Creates a function that tells in how many milliseconds the next schedule is due, as the last scheduler has calculated
+ * it, or null if none is. User schedules count if they are for one of these jobs.
+ *
+ * The role of a worker need not be able to read schedules. A table that it may not read is left out from then on.
+ */
+export function nextOccurrence(
+  tables: TableNames,
+  names: readonly string[],
+): (executor: Executor) => Promise<number | null> {
+  let permitted = [NEXT_OF_ALL(tables, { names: textList(names) }), NEXT_IN_CODE(tables)];
+  return async (executor) => {
+    for (const next of permitted) {
+      try {
+        const dueInMs = (await executor.run(next))[0]?.["due_in_ms"] ?? null;
+        return dueInMs === null ? null : Number(dueInMs);
+      } catch (error) {
+        if (!isPermissionDenied(error)) throw error;
+        permitted = permitted.slice(1);
+      }
+    }
+    return null;
   };
 }
 

@@ -35,7 +35,7 @@ function start(change: Partial<Statements> = {}) {
   const context = contextInTest();
   const { duties, errors } = context;
   const activity = activityWorker(context, {
-    add: async (_, minuteMs, ended) => {
+    add: async (_, _tables, minuteMs, ended) => {
       written.push({ at: new Date(minuteMs).toISOString().slice(11, 19), ended });
     },
     sumUp: async () => void summedUp.push(new Date(Date.now() + SERVER_AHEAD_MS).getUTCMinutes()),
