@@ -22,7 +22,7 @@ test("docs/errors.md has a section for each code of the source, and no other", (
 
 test("docs/errors.md has each code that only rows hold", () => {
   const written = new Set(
-    sourceFiles(["src/queries", "src/worker"]).flatMap((text) =>
+    sourceFiles(["src/engine", "src/features", "src/row"]).flatMap((text) =>
       [...text.matchAll(/\bcode'?[:,] ["']([A-Z]+_[A-Z]+)["']/g)].map(([, code]) => code ?? ""),
     ),
   );
@@ -58,7 +58,7 @@ test("docs/cli.md has each command of the source, in the same words", () => {
 test("docs/cli.md has each check of doctor", () => {
   const checks = tableRows(readPage("docs/cli.md"), ["check", "level", "finds"]);
   expect(checks.flatMap((row) => codesIn(row["check"] ?? "")).sort()).toEqual(
-    union("src/doctor/finding.ts", "CheckName"),
+    union("src/admin/doctor/finding.ts", "CheckName"),
   );
 });
 
@@ -163,14 +163,13 @@ function eventsOfSource(): readonly DocumentedEvent[] {
       fields: fields.filter((field) => field !== "type").sort(),
     });
   };
-  const readUnion = (file: string, name: string): void =>
-    ts.forEachChild(parse(`src/instrumentation/${file}`), (node) => {
+  const readUnion = (name: string): void =>
+    ts.forEachChild(parse("src/base/events.ts"), (node) => {
       if (!ts.isTypeAliasDeclaration(node) || node.name.text !== name) return;
       for (const member of ts.isUnionTypeNode(node.type) ? node.type.types : [])
-        if (member.getText() === "SchedulerEvent")
-          readUnion("scheduler-events.ts", "SchedulerEvent");
+        if (member.getText() === "SchedulerEvent") readUnion("SchedulerEvent");
         else read(member);
     });
-  readUnion("instrumentation.ts", "QueueEvent");
+  readUnion("QueueEvent");
   return found;
 }

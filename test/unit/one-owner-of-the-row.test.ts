@@ -13,14 +13,32 @@ const WRITES = [
   String.raw`insert into \{jobs\}`,
 ];
 
-const writesIn = (source: string): readonly string[] =>
-  source.replaceAll(/--.*$/gm, "").match(new RegExp(WRITES.join("|"), "gm")) ?? [];
+/** The forms in which SQL compares a job's state with a fixed value. A filter that a caller passes interprets nothing. */
+const COMPARISONS = [
+  String.raw`\b(?:status|outcome) (?:=|<>|(?:not )?in|is (?:not )?distinct from) \(?'`,
+  String.raw`\b(?:outcome|finished_at) is (?:not )?null`,
+  String.raw`\bblockers (?:=|<>|<|>) (?:\d|\$\{)`,
+];
 
-test("only src/row writes a job's state and due time, and src/old-rows for the conversion", () => {
-  const writers = readdirSync("src", { recursive: true, encoding: "utf8" })
+const COMMENTS = /--.*$|^\s*(?:\/?\*|\/\/).*$/gm;
+
+const found = (forms: readonly string[], source: string): readonly string[] =>
+  source.replaceAll(COMMENTS, "").match(new RegExp(forms.join("|"), "gm")) ?? [];
+
+/** Searches src without the row's owner, its table definition and the conversion of old rows. */
+const foundElsewhere = (forms: readonly string[]): readonly string[] =>
+  readdirSync("src", { recursive: true, encoding: "utf8" })
     .filter((path) => path.endsWith(".ts") && !/^(row|schema)\b|\bold-rows\b/.test(path))
-    .filter((path) => writesIn(readFileSync(`src/${path}`, "utf8")).length > 0);
-  expect(writers).toEqual([]);
+    .flatMap((path) =>
+      found(forms, readFileSync(`src/${path}`, "utf8")).map((text) => `${path}: ${text}`),
+    );
+
+test("only src/row writes a job's state and due time", () => {
+  expect(foundElsewhere(WRITES)).toEqual([]);
+});
+
+test("only src/row says what a job's state means", () => {
+  expect(foundElsewhere(COMPARISONS)).toEqual([]);
 });
 
 test.for([
@@ -30,5 +48,14 @@ test.for([
   "set (payload, waits_for) = row(1, 2)",
   "insert into {jobs} (name) values ('a')",
 ])("the search finds the write in %j", (source) => {
-  expect(writesIn(source)).toHaveLength(1);
+  expect(found(WRITES, source)).toHaveLength(1);
+});
+
+test.for([
+  "where job.status = 'queued'",
+  "and outcome in ('failed', 'cancelled')",
+  "where finished_at is not null",
+  "and blockers < 1",
+])("the search finds the comparison in %j", (source) => {
+  expect(found(COMPARISONS, source)).toHaveLength(1);
 });
