@@ -155,7 +155,7 @@ describe("if the table", () => {
     end();
     await vi.advanceTimersByTimeAsync(5 * MINUTE_MS);
     expect(errors).toEqual([refused]);
-    const minutes = add.mock.calls.map(([, minuteMs]) => minuteMs - NOON_MS);
+    const minutes = add.mock.calls.map(([, , minuteMs]) => minuteMs - NOON_MS);
     expect(minutes).toEqual([0, 0]);
     expect(vi.getTimerCount()).toBe(0);
   });
