@@ -1,7 +1,7 @@
 import type { QueueEvent } from "../base/events.js";
 import { monotonicMs, withDeadline, within } from "../base/time.js";
+import type { NextDue } from "../engine/next-due.js";
 import { hasDueWork } from "../engine/workload.js";
-import type { NextDue } from "../worker/find-next-due.js";
 import { type DrainParts, runRound } from "./drain-round.js";
 import type { CutOff } from "./tally.js";
 

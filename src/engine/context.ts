@@ -9,7 +9,6 @@ import type { TableNames } from "../db/table-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { ErrorClasses, MessageMap } from "../features/steps/messages.js";
-import type { CheckedSettings } from "../worker/options.js";
 import type { GuardedTransaction } from "./attempt/guarded-transaction.js";
 import type { CheckedHandlers } from "./attempt/handlers.js";
 import type { Outcome } from "./attempt/outcome.js";
@@ -22,8 +21,20 @@ import type { Capacity } from "./hold/capacity.js";
 import type { HeldJob, HeldJobs } from "./hold/held-job.js";
 import type { Arrivals, PausedQueues } from "./listen/arrivals.js";
 import type { Pass, Pruner } from "./prune/pruning.js";
+import type { CheckedRetention } from "./prune/retention.js";
 import type { SettleRules } from "./settle/endings.js";
-import type { Settled } from "./settle/statement.js";
+import type { Settled } from "./settle/sql.js";
+
+/** The settings of a worker with every default filled in. */
+export interface CheckedSettings {
+  readonly concurrency: number;
+  readonly queues: readonly string[];
+  readonly pollIntervalMs: number;
+  /** How far apart the polls of a resting worker are; undefined: it never rests. */
+  readonly databaseSleepMs: number | undefined;
+  readonly retention: CheckedRetention;
+  readonly throughPooler: boolean | undefined;
+}
 
 /** What the app has said about a worker, checked and complete. */
 export interface WorkerSetup {

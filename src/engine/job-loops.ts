@@ -1,12 +1,14 @@
 import { monotonicMs } from "../base/time.js";
+import { runPieces } from "../db/compose.js";
 import type { Connection } from "../db/connection.js";
 import { isAnswered } from "../db/sql-errors.js";
 import type { TableNames } from "../db/table-names.js";
 import type { ClaimAnswer } from "./claim/answer.js";
+import { readClaim } from "./claim/answer.js";
 import { type ClaimLoop, createClaimLoop } from "./claim/loop.js";
 import type { ClaimPlans } from "./claim/plan.js";
 import type { ClaimRequest } from "./claim/request.js";
-import { claimJobs } from "./claim/sql.js";
+import { claimJobs, claimPiece } from "./claim/sql.js";
 import { findUnansweredJobs } from "./claim/unanswered.js";
 import type { Work } from "./connections.js";
 import type { LoopAlarms, RefusedJobs, WorkerContext, WorkerFeature } from "./context.js";
@@ -16,7 +18,14 @@ import type { PausedQueues } from "./listen/arrivals.js";
 import { dueAgainInMs, GIVEN_BACK, isGivenBack } from "./settle/endings.js";
 import { createSettleLoop } from "./settle/outcomes.js";
 import type { SettleItem } from "./settle/sql.js";
-import { type Settle, type Settled, settleAndClaim, settleJobs } from "./settle/statement.js";
+import {
+  type FeatureSql,
+  readSettled,
+  type Settle,
+  type Settled,
+  settleJobs,
+  settlePiece,
+} from "./settle/sql.js";
 
 /** The two loops of a worker: one claims jobs, the other settles them. Neither waits for the other. */
 export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld"> {
@@ -34,17 +43,18 @@ interface LoopParts {
   readonly alarms: LoopAlarms;
   readonly holdings: Holdings;
   readonly keeper: LeaseKeeper;
+  readonly featureSql: FeatureSql;
 }
 
 /** Creates the loops of one worker. */
 export function createJobLoops(
   context: WorkerContext,
   features: readonly WorkerFeature[],
-  { plan, alarms, holdings, keeper }: LoopParts,
+  { plan, alarms, holdings, keeper, featureSql }: LoopParts,
 ): JobLoops {
   const { workerId, tables, over, held, loops } = context;
   const { processedKeysMs } = context.settings.retention;
-  const settle = settleJobs(tables, processedKeysMs);
+  const settle = settleJobs(tables, featureSql, processedKeysMs);
   const find = findUnansweredJobs(tables);
   let running: Promise<unknown> = Promise.resolve();
   let isOver = false;
@@ -75,7 +85,15 @@ export function createJobLoops(
   });
 
   const { sendAlong } = settling;
-  const sendClaim = sendClaims({ tables, processedKeysMs, over, settle, sendAlong, onError });
+  const sendClaim = sendClaims({
+    tables,
+    featureSql,
+    processedKeysMs,
+    over,
+    settle,
+    sendAlong,
+    onError,
+  });
   const send = (request: ClaimRequest): Promise<() => ClaimAnswer> =>
     sendClaim(features.reduce((asked, feature) => feature.beforeClaim?.(asked) ?? asked, request));
 
@@ -149,6 +167,7 @@ export function createJobLoops(
 
 export interface SendClaimsOptions {
   readonly tables: TableNames;
+  readonly featureSql: FeatureSql;
   readonly processedKeysMs: number | null;
   readonly settle: Settle;
   /** Chooses the connection for a statement. */
@@ -162,15 +181,14 @@ export interface SendClaimsOptions {
 export type SendClaim = (request: ClaimRequest) => Promise<() => ClaimAnswer>;
 
 /**
- * Creates the function that sends a worker's claims, and outcomes with them: one statement costs the
- * server less than two (ADR 0011).
+ * Creates the function that sends a worker's claims, and outcomes with them. The number of statements is what costs:
+ * about 130 µs of the server's time for each, against 7 µs for a job (ADR 0011).
  *
  * If the server refuses both together, each goes by itself, and errors for itself.
  */
 export function sendClaims(options: SendClaimsOptions): SendClaim {
-  const { tables, settle, over, sendAlong } = options;
+  const { tables, featureSql, processedKeysMs, settle, over, sendAlong } = options;
   const claim = claimJobs(tables);
-  const both = settleAndClaim(tables, options.processedKeysMs);
   /** Whether the last claim was answered: else outcomes do not share what the next one meets. */
   let claimsWork = true;
 
@@ -180,8 +198,12 @@ export function sendClaims(options: SendClaimsOptions): SendClaim {
     request: ClaimRequest,
   ) => {
     try {
-      const { settled, claimed } = await both(connection, items, request);
-      return { settled: readLater(settled), claimed };
+      const pieces = [settlePiece(items, featureSql, processedKeysMs), claimPiece(request, tables)];
+      const said = await runPieces(connection, tables, pieces);
+      return {
+        settled: readLater(() => readSettled(said())),
+        claimed: () => readClaim(said(), request),
+      };
     } catch (error) {
       if (!isAnswered(error)) throw error;
       const settled = settle(connection, items).then((answer) => {

@@ -34,6 +34,26 @@ export interface DueWork {
   readonly waitingJobs?: string;
 }
 
+/** The names of the duties whose work is found in the database. */
+export type DueDuty = "unblock" | "wake waiting jobs" | "follow up cancelled jobs";
+
+/** What is to be done next. Times are milliseconds since 1970 on the server's clock. */
+export interface NextDue {
+  readonly nowMs: number;
+  /** When a job may start or a duty has work: now, if that time has passed. Null: never. */
+  readonly jobsMs: number | null;
+  /** The first such time after now. It counts if what is due now turns out to be locked. */
+  readonly laterMs: number | null;
+  /** The names of the duties that have work. They are not looked at while a job is due. */
+  readonly duties: readonly DueDuty[];
+  /** Whether a quick look has left out ordering keys or waits. */
+  readonly isPartial: boolean;
+  /** How many of the schedules have a row. A new one has none. */
+  readonly schedules: number;
+  /** When the next schedule is due. Null if none is. */
+  readonly schedulesMs: number | null;
+}
+
 /** So many jobs of each queue and priority are read at first. */
 const FIRST_JOBS = 100;
 

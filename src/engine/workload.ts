@@ -1,7 +1,7 @@
-import type { NextDue } from "../worker/find-next-due.js";
 import type { WorkerContext } from "./context.js";
 import type { Holdings } from "./hold/holdings.js";
 import type { JobLoops } from "./job-loops.js";
+import type { NextDue } from "./next-due.js";
 
 /** Answers whether a worker has anything left to do. A drain, a rest and `drainJobs` all ask here. */
 export interface Workload extends Pick<Holdings, "releaseHandedOver"> {

@@ -2,6 +2,7 @@ import type { Executor } from "../db/executor.js";
 import { template, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transaction-settings.js";
+import type { NextDue } from "../engine/next-due.js";
 import { type DuePiece, nextDueText } from "../engine/next-due.js";
 import { followUpsDue } from "../features/follow-ups/cancelled-sql.js";
 import { type ClaimLimit, limitsDue } from "../features/limits/sql.js";
@@ -32,26 +33,6 @@ export interface NextDueOptions extends ServedJobs {
   readonly schedules?: readonly string[] | undefined;
   /** The jobs whose user schedules it runs. */
   readonly userSchedulesOf?: readonly string[] | undefined;
-}
-
-/** The duties of a worker whose work is found in the database. */
-export type DueDuty = "unblock" | "wake waiting jobs" | "follow up cancelled jobs";
-
-/** What is to be done next. Times are milliseconds since 1970 on the server's clock. */
-export interface NextDue {
-  readonly nowMs: number;
-  /** When a job may start or a duty has work: now, if that time has passed. Null: never. */
-  readonly jobsMs: number | null;
-  /** The first such time after now. It counts if what is due now turns out to be locked. */
-  readonly laterMs: number | null;
-  /** The duties that have work. They are not looked at while a job is due. */
-  readonly duties: readonly DueDuty[];
-  /** Whether a quick look has left out ordering keys or waits. */
-  readonly isPartial: boolean;
-  /** How many of the schedules have a row. A new one has none. */
-  readonly schedules: number;
-  /** When the next schedule is due. Null if none is. */
-  readonly schedulesMs: number | null;
 }
 
 /** A `full` look reads each ordering key that has blocked jobs, and each wait for jobs. A `quick` one reads the first few. */

@@ -17,11 +17,8 @@ import { allNamesOf } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { AnyHandlers } from "../engine/attempt/handlers.js";
-import {
-  type CheckedRetention,
-  checkRetention,
-  type Retention,
-} from "../engine/prune/retention.js";
+import type { CheckedSettings } from "../engine/context.js";
+import { checkRetention, type Retention } from "../engine/prune/retention.js";
 import { checkDatabaseSleep } from "../features/rest/define.js";
 import type { ErrorClasses, MessageMap, NoMessages } from "../features/steps/messages.js";
 
@@ -121,17 +118,6 @@ export const MISPLACED: ReadonlyMap<string, string> = new Map(
     `It is an option of defineJob().`,
   ]),
 );
-
-/** The settings of a worker with every default filled in. */
-export interface CheckedSettings {
-  readonly concurrency: number;
-  readonly queues: readonly string[];
-  readonly pollIntervalMs: number;
-  /** How far apart the polls of a resting worker are; undefined: it never rests. */
-  readonly databaseSleepMs: number | undefined;
-  readonly retention: CheckedRetention;
-  readonly throughPooler: boolean | undefined;
-}
 
 interface RequiredOptions {
   readonly queue: unknown;

@@ -26,16 +26,23 @@ import { createArrivals, createPausedQueues } from "../engine/listen/arrivals.js
 import { workerRow } from "../engine/listen/sql.js";
 import { createWakeUp } from "../engine/listen/wake-up.js";
 import { createMaintenance } from "../engine/prune/maintenance.js";
+import type { FeatureSql } from "../engine/settle/sql.js";
 import { createWorkload, type Workload } from "../engine/workload.js";
 import { activityWorker } from "../features/activity/worker.js";
+import { awaitsFollowUp } from "../features/follow-ups/cancelled-sql.js";
+import { followUpsOfItems } from "../features/follow-ups/sql.js";
 import { followUpsWorker } from "../features/follow-ups/worker.js";
+import { JOURNAL_SQL } from "../features/journal/sql.js";
 import { journalWorker } from "../features/journal/worker.js";
 import { limitedPlans, limitsWorker } from "../features/limits/worker.js";
 import { oldRowsWorker } from "../features/old-rows/worker.js";
 import { orderingWorker } from "../features/ordering/worker.js";
 import { progressWorker } from "../features/progress/worker.js";
 import { type RestWorker, restWorker } from "../features/rest/worker.js";
+import { SETTLE_RESTART } from "../features/steps/messages-sql.js";
+import { SETTLE_WAIT } from "../features/steps/waits-sql.js";
 import { stepsWorker } from "../features/steps/worker.js";
+import { SETTLE_LEAVE } from "../features/unreadable/sql.js";
 import { unreadableWorker } from "../features/unreadable/worker.js";
 import { requireInstalled } from "../row/installed.js";
 import { servedJobs } from "./served-jobs.js";
@@ -47,6 +54,16 @@ export interface Run {
   start(): Promise<void>;
   stop(gracePeriodMs: number): Promise<StopReport>;
 }
+
+/** The SQL that features bring to the statements that settle and prune. It is the same in every worker. */
+export const FEATURE_SQL: FeatureSql = {
+  wait: SETTLE_WAIT,
+  restart: SETTLE_RESTART,
+  leave: SETTLE_LEAVE,
+  journal: JOURNAL_SQL,
+  followUps: followUpsOfItems,
+  isNeeded: awaitsFollowUp,
+};
 
 /** The times that a run learns at its start and at its stop, in milliseconds. Each is `Infinity` until then. */
 interface Lifetime {
@@ -97,10 +114,16 @@ export function createRun(given: WorkerSetup): Run {
   });
   const holdings = createHoldings(context, features, attempts.around(runJob));
   const keeper = createLeaseKeeper(context, holdings);
-  const loops = createJobLoops(context, features, { plan, alarms, holdings, keeper });
+  const loops = createJobLoops(context, features, {
+    plan,
+    alarms,
+    holdings,
+    keeper,
+    featureSql: FEATURE_SQL,
+  });
   const wakeUp = createWakeUp(context, features, { holdings, loops });
   const workload = createWorkload(context, holdings, loops);
-  duties.add(createMaintenance(context, features));
+  duties.add(createMaintenance(context, features, FEATURE_SQL));
 
   return {
     workload,

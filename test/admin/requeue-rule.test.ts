@@ -2,7 +2,9 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { FailJob } from "drizzle-queue";
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { oldChildren } from "../../src/engine/prune/sql.js";
+import { oldJobs } from "../../src/engine/prune/sql.js";
+import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { browse } from "../dashboard/fixture.js";
 import { openRoom, type Room } from "../worker/room.js";
 import { admin, openShop, queue } from "./requeue-fixture.js";
@@ -23,7 +25,12 @@ const reasons = async (id: number) =>
 /** Does what a worker with `done: 0` or the journal does sooner or later. */
 async function pruneDoneChildren(keepsJournal = false): Promise<number> {
   const ids = await admin.listJobIds(room.db, { status: "done" });
-  return oldChildren(queue.tables, "done", 0, keepsJournal).remove(drizzleExecutor(room.db), ids);
+  return oldJobs(
+    queue.tables,
+    FEATURE_SQL,
+    { outcome: "done", olderThanMs: 0, keepsJournal },
+    CHILDREN_TO_PRUNE,
+  ).remove(drizzleExecutor(room.db), ids);
 }
 
 describe("a child whose parent went on without it", () => {

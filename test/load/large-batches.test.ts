@@ -4,7 +4,8 @@ import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import type { SettleItem } from "../../src/engine/settle/sql.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { type QueryPlanNode, recordQueryPlans, rowsSeenBy } from "../support/query-plans.js";
 
@@ -71,7 +72,7 @@ test("three thousand leases are renewed at a fixed cost for each", async () => {
 });
 
 test("two hundred and fifty errors with a stack are settled at a fixed cost for each", async () => {
-  const settle = settleJobs(tables);
+  const settle = settleJobs(tables, FEATURE_SQL);
   const stack = "at somewhere (file.ts:1:1)\n".repeat(120);
   const items = ids.slice(0, ENDS).map(
     (id): SettleItem => ({

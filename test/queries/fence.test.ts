@@ -3,10 +3,11 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
 import { holdBatch } from "../../src/features/batches/sql.js";
 import { checkOrder } from "../../src/features/ordering/sql.js";
 import type { Attempt } from "../../src/row/fence.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();
@@ -58,7 +59,7 @@ test.for([1, 2, 3])(
     expect(sorted((await checkOrder(tables)(executor, attempts)).mayStart)).toEqual(passing);
     const leases = attempts.map((attempt) => ({ ...attempt, leaseMs: 60_000 }));
     expect(await renewLeases(tables)(executor, leases)).toEqual(lost);
-    const { unsettled } = await settleJobs(tables)(
+    const { unsettled } = await settleJobs(tables, FEATURE_SQL)(
       executor,
       attempts.map((attempt) => ({ ...attempt, settlement: { way: "remove" }, recordsKey: false })),
     );

@@ -1,13 +1,18 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import type { Executor, Row } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import type { SettleItem } from "../../src/engine/settle/sql.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import type { Settle, SettleItem } from "../../src/engine/settle/sql.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
+import { readFollowUps } from "../../src/features/follow-ups/sql.js";
 import type { NewJob } from "../../src/row/insert.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;
-const settle = settleJobs(tableNames());
+const settle = async (...given: Parameters<Settle>) => {
+  const { unsettled, said } = await settleJobs(tableNames(), FEATURE_SQL)(...given);
+  return { unsettled, followUps: readFollowUps(said) };
+};
 const executor: Executor = {
   run: async ({ text, values }) => (await database.pool.query<Row>(text, [...values])).rows,
 };

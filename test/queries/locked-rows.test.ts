@@ -5,7 +5,8 @@ import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/sql.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
@@ -13,7 +14,7 @@ import { createDatabase, type TestDatabase } from "../support/database.js";
 const JOBS = 100;
 const tables = tableNames();
 const claim = claimJobs(tables);
-const settleAll = settleJobs(tables);
+const settleAll = settleJobs(tables, FEATURE_SQL);
 const renew = renewLeases(tables);
 
 let database: TestDatabase;

@@ -3,6 +3,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const HOUR_MS = 3_600_000;
@@ -40,7 +41,10 @@ describe("old jobs", () => {
     await database.pool.query(
       "insert into queue_jobs (queue, name, payload, created_at) values ('default', 'note', '{}', now() - interval '1 year')",
     );
-    const found = await oldJobs(tables, "done", HOUR_MS).find(executor, null, 10);
+    const found = await oldJobs(tables, FEATURE_SQL, {
+      outcome: "done",
+      olderThanMs: HOUR_MS,
+    }).find(executor, null, 10);
     expect(found.map(({ id }) => id)).toEqual([older, younger]);
   });
 
@@ -50,7 +54,7 @@ describe("old jobs", () => {
        select 'default', 'note', '{}', 'done', 'done', now() - interval '2 hours' + (n / 2) * interval '1 microsecond'
        from generate_series(0, 9) as n returning id`,
     );
-    const rows = oldJobs(tables, "done", HOUR_MS);
+    const rows = oldJobs(tables, FEATURE_SQL, { outcome: "done", olderThanMs: HOUR_MS });
     const found: number[] = [];
     for (let after = (await rows.find(executor, null, 3)).slice(); after.length > 0; ) {
       found.push(...after.map(({ id }) => id));
@@ -72,7 +76,7 @@ describe("old jobs", () => {
     const other = await database.pool.connect();
     await other.query("begin");
     await other.query("select from queue_jobs where id = $1 for key share", [locked]);
-    const rows = oldJobs(tables, "failed", HOUR_MS);
+    const rows = oldJobs(tables, FEATURE_SQL, { outcome: "failed", olderThanMs: HOUR_MS });
     expect(await rows.remove(executor, [old, requeued, locked, 999_999])).toBe(1);
     await other.query("rollback");
     other.release();
@@ -81,7 +85,7 @@ describe("old jobs", () => {
 
   test("are all of them old where the age is 0", async () => {
     const id = await ended("done", 0);
-    const rows = oldJobs(tables, "done", 0);
+    const rows = oldJobs(tables, FEATURE_SQL, { outcome: "done", olderThanMs: 0 });
     expect((await rows.find(executor, null, 10)).map((row) => row.id)).toEqual([id]);
     expect(await rows.remove(executor, [id])).toBe(1);
   });

@@ -2,16 +2,17 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
 import { writeStep } from "../../src/features/steps/sql.js";
 import { endWaits, POSITIONS_OF_LOOK } from "../../src/features/steps/waits-sql.js";
 import type { Attempt } from "../../src/row/fence.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();
 const write = writeStep(tables);
 const look = endWaits(tables);
-const settle = settleJobs(tables);
+const settle = settleJobs(tables, FEATURE_SQL);
 const SEND =
   "insert into queue_messages (name, key, value) values ('mail', $1, to_jsonb($2::text))";
 

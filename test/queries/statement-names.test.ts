@@ -3,7 +3,8 @@ import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { GIVEN_BACK } from "../../src/engine/settle/endings.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase } from "../support/database.js";
 
 test("one session prepares settling statements that differ only at the end of a long name", async () => {
@@ -13,7 +14,7 @@ test("one session prepares settling statements that differ only at the end of a 
     run: async ({ name, text, values }) =>
       (await client.query({ name, text, values: [...values] })).rows,
   };
-  const settle = settleJobs(tableNames());
+  const settle = settleJobs(tableNames(), FEATURE_SQL);
   for (const result of [{}, { result: "1" }]) {
     const settlements: Settlement[] = [
       { way: "complete" },

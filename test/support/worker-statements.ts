@@ -7,7 +7,7 @@ import { findUnansweredJobs } from "../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
-import { settleJobs } from "../../src/engine/settle/statement.js";
+import { settleJobs } from "../../src/engine/settle/sql.js";
 import { cancelFollowUps } from "../../src/features/follow-ups/cancelled-sql.js";
 import { failLostJobs } from "../../src/features/follow-ups/sql.js";
 import type { UncheckedSearch } from "../../src/features/limits/lines.js";
@@ -16,6 +16,7 @@ import { unblockHeads } from "../../src/features/ordering/unblock-sql.js";
 import { AVOIDING } from "../../src/features/unreadable/worker.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { findNextDue } from "../../src/worker/find-next-due.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 
 const tables = tableNames();
 const limit = { queue: "default", running: 500, starts: 500, perMs: 1_000 };
@@ -168,7 +169,7 @@ export const STATEMENTS: readonly (readonly [
   ),
   ...(
     [
-      ["jobs", oldJobs(tables, "done", 60_000)],
+      ["jobs", oldJobs(tables, FEATURE_SQL, { outcome: "done", olderThanMs: 60_000 })],
       ["processed keys", oldProcessedKeys(tables)],
     ] as const
   ).flatMap(([what, rows]) => [
@@ -224,7 +225,7 @@ export const STATEMENTS: readonly (readonly [
 ];
 
 const claim = claimJobs(tables);
-const settle = settleJobs(tables);
+const settle = settleJobs(tables, FEATURE_SQL);
 const cancels = cancelFollowUps(tables, ["note", "report"]);
 
 const item = (id: number, settlement: Settlement) => ({

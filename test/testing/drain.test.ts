@@ -2,10 +2,10 @@ import { expect, test } from "vitest";
 import { createAlarm } from "../../src/base/time.js";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
+import type { NextDue } from "../../src/engine/next-due.js";
 import { createWorkload } from "../../src/engine/workload.js";
 import { createTestDrain } from "../../src/testing/drain-jobs.js";
 import { createDrainLog } from "../../src/testing/drain-log.js";
-import type { NextDue } from "../../src/worker/find-next-due.js";
 import { nextDueOptions } from "../../src/worker/served-jobs.js";
 import { contextInTest } from "../support/worker-context.js";
 

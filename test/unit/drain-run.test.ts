@@ -3,7 +3,8 @@ import { createAlarm } from "../../src/base/time.js";
 import { runRound, untilDrained } from "../../src/drain/drain-round.js";
 import { createDrainRun } from "../../src/drain/drain-run.js";
 import { createTally } from "../../src/drain/tally.js";
-import type { Look, NextDue } from "../../src/worker/find-next-due.js";
+import type { NextDue } from "../../src/engine/next-due.js";
+import type { Look } from "../../src/worker/find-next-due.js";
 
 const NOTHING: NextDue = {
   nowMs: 1_000,

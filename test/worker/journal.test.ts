@@ -6,7 +6,9 @@ import { createWorker, defineHandlers, type Retention } from "drizzle-queue/work
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { oldChildren } from "../../src/engine/prune/sql.js";
+import { oldJobs } from "../../src/engine/prune/sql.js";
+import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 
@@ -137,7 +139,12 @@ test("a job that a step has enqueued moves once the step has its result", async 
   const worker = await work(2, 1);
   // Otherwise the next round of pruning would be a minute away.
   const ids = room.spy.all("job.done").map(({ jobId }) => jobId);
-  await oldChildren(queue.tables, "done", 0, true).remove(drizzleExecutor(room.db), ids);
+  await oldJobs(
+    queue.tables,
+    FEATURE_SQL,
+    { outcome: "done", olderThanMs: 0, keepsJournal: true },
+    CHILDREN_TO_PRUNE,
+  ).remove(drizzleExecutor(room.db), ids);
   expect(await left()).toEqual([]);
   expect(await entries()).toMatchObject([
     { name: "parent", worker },

@@ -5,7 +5,9 @@ import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { oldChildren, oldJobs } from "../../src/engine/prune/sql.js";
+import { type JobsToPrune, oldJobs } from "../../src/engine/prune/sql.js";
+import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 
 const app = useFlows();
@@ -105,12 +107,15 @@ describe("a parent", () => {
   test("keeps its children from being pruned until it has their results", async () => {
     const id = await untilItWaits(waitsForOne);
     const ids = (await endChildren("'7'")).map((row) => row["id"]);
-    const prune = (rows: typeof oldJobs) =>
-      rows(tableNames(), "done", 0).remove(drizzleExecutor(app.room.db), ids);
-    expect([await prune(oldJobs), await prune(oldChildren)]).toEqual([0, 0]);
+    const prune = (which?: JobsToPrune) =>
+      oldJobs(tableNames(), FEATURE_SQL, { outcome: "done", olderThanMs: 0 }, which).remove(
+        drizzleExecutor(app.room.db),
+        ids,
+      );
+    expect([await prune(), await prune(CHILDREN_TO_PRUNE)]).toEqual([0, 0]);
     await using _worker = await app.start(waitsForOne);
     expect(await app.result(id)).toBe(7);
-    expect(await prune(oldChildren)).toBe(1);
+    expect(await prune(CHILDREN_TO_PRUNE)).toBe(1);
   });
 
   test("refuses results of more than 32 MiB, which stay in their jobs", async () => {

@@ -14,7 +14,9 @@ import { expect, expectTypeOf, test, vi } from "vitest";
 import { z } from "zod";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { oldChildren } from "../../src/engine/prune/sql.js";
+import { oldJobs } from "../../src/engine/prune/sql.js";
+import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
+import { FEATURE_SQL } from "../../src/worker/start.js";
 import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import type { Room } from "./room.js";
@@ -204,7 +206,12 @@ test("children of the last round run on and are pruned; only one with a key answ
 
   await admin.runNow(app.room.db, ids[0] ?? 0);
   await app.result(ids[0] ?? 0);
-  const prune = oldChildren(tableNames(), "done", 0);
+  const prune = oldJobs(
+    tableNames(),
+    FEATURE_SQL,
+    { outcome: "done", olderThanMs: 0 },
+    CHILDREN_TO_PRUNE,
+  );
   expect(await prune.remove(drizzleExecutor(app.room.db), ids)).toBe(1);
   expect(await app.room.job(id)).toMatchObject({ status: "queued", leaseVersion: 2 });
   for (const child of ids.slice(1)) await admin.runNow(app.room.db, child);

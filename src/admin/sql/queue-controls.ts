@@ -1,12 +1,10 @@
 import type { Executor, Row } from "../../db/executor.js";
 import { template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { CONTROLS_CHANGED } from "../../engine/listen/sql.js";
 import { IS_ALIVE } from "../../enqueue/new-job.js";
 import { instant } from "../../row/read.js";
 import { isReady } from "../../row/states.js";
-
-/** The payload of a notification for all workers: a queue was paused or resumed. */
-export const CONTROLS_CHANGED = "controls";
 
 /** A paused queue. No worker claims jobs from it. */
 export interface PausedQueue {

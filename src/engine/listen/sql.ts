@@ -2,6 +2,9 @@ import type { Executor } from "../../db/executor.js";
 import { template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 
+/** The payload of a notification for all workers: a queue was paused or resumed. */
+export const CONTROLS_CHANGED = "controls";
+
 /** What an enqueue has to know about a worker to wake it. */
 export interface WorkerRegistration {
   readonly workerId: string;

@@ -1,12 +1,11 @@
-import { CONTROLS_CHANGED } from "../../admin/sql/queue-controls.js";
 import { after, createRetryPause, monotonicMs, timing, within } from "../../base/time.js";
+import type { Executor } from "../../db/executor.js";
 import { LOOK_HOLDS_MS } from "../../enqueue/new-job.js";
-import { announceRest } from "../../features/rest/sql.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { Holdings } from "../hold/holdings.js";
 import type { JobLoops } from "../job-loops.js";
 import type { NamedJob } from "./arrivals.js";
-import { workerRow } from "./sql.js";
+import { CONTROLS_CHANGED, workerRow } from "./sql.js";
 
 /** Being woken by an enqueue, as far as that is worth it; polling goes on behind it. */
 export interface WakeUp {
@@ -17,9 +16,13 @@ export interface WakeUp {
   /**
    * Has enqueues notify this worker for so long, though it does not refresh its row.
    *
+   * @param announce Writes the rest into the row, and tells whether enqueues will notify.
    * @returns Since when they do; Infinity: they do not; undefined: nobody can.
    */
-  announceRest(forMs: number): Promise<number | undefined>;
+  announceRest(
+    forMs: number,
+    announce: (listen: Executor) => Promise<boolean>,
+  ): Promise<number | undefined>;
 }
 
 interface WokenParts {
@@ -200,9 +203,9 @@ export function createWakeUp(
     },
     mayAnnounceRest: () =>
       isDeaf || (isWaiting && connection.isListening() && !arrivals.pollsClosely()),
-    async announceRest(forMs) {
+    async announceRest(forMs, announce) {
       if (isDeaf) return undefined;
-      const isNotified = await announceRest(connection, tables, workerId, forMs);
+      const isNotified = await announce(connection);
       if (isNotified) seenUntilMs = monotonicMs() + forMs;
       // The row is gone, say: the next second writes it anew.
       else stopWaiting();

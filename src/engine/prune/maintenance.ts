@@ -8,6 +8,7 @@ import { setStorage } from "../../row/storage.js";
 import { JOB_OUTCOMES } from "../../row/types.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { Duty } from "../duties.js";
+import type { FeatureSql } from "../settle/sql.js";
 import { createPruning, type Pass, type Pruner, type PruningOptions, ROUND_MS } from "./pruning.js";
 import { type OldRows, oldJobs, oldProcessedKeys, unreferencedJobs } from "./sql.js";
 
@@ -22,9 +23,10 @@ const FIRST_MS = 100;
 export function createMaintenance(
   context: WorkerContext,
   features: readonly WorkerFeature[],
+  featureSql: FeatureSql,
 ): Duty {
   const { tables, connections, report, emit } = context;
-  const { retention } = context.settings;
+  const { jobsMs, keepsJournal } = context.settings.retention;
   const connection = connections.hasTwo ? connections.listen : connections.main;
   /** A worker that rests does a round at once, and does not spread it over its minute. */
   const isAtOnce = context.settings.databaseSleepMs !== undefined;
@@ -32,9 +34,8 @@ export function createMaintenance(
   const batches = createAlarm();
   let isStopped = false;
 
-  const findUnreferenced = unreferencedJobs(tables);
   const unreferenced = (ids: readonly number[]): Promise<readonly number[]> =>
-    findUnreferenced(connection, ids).catch((error: unknown) => {
+    unreferencedJobs(connection, tables, ids).catch((error: unknown) => {
       // Who may not read the app's table finds out by trying.
       if (!isForbidden(error)) throw error;
       return ids;
@@ -61,17 +62,17 @@ export function createMaintenance(
     connection,
     isStopped: () => isStopped,
     rows: pruning,
-    jobs: (ageMs, rowsOf) =>
+    jobs: (ageMs, which) =>
       JOB_OUTCOMES.flatMap((outcome) => {
         const olderThanMs = ageMs[outcome];
         if (olderThanMs === null) return [];
-        const rows = rowsOf(tables, outcome, olderThanMs, retention.keepsJournal);
+        const rows = oldJobs(tables, featureSql, { outcome, olderThanMs, keepsJournal }, which);
         return [pruning(rows, (count) => ({ type: "jobs.pruned", outcome, count }), unreferenced)];
       }),
   };
 
   const prunings = [
-    ...pruner.jobs(retention.jobsMs, oldJobs),
+    ...pruner.jobs(jobsMs),
     // Whatever the retention is: the app may have set times of its own.
     pruner.rows(oldProcessedKeys(tables), (count) => ({ type: "processed_keys.pruned", count })),
     ...features.flatMap((feature) => feature.prunes?.(pruner) ?? []),

@@ -1,7 +1,7 @@
 import type { QueueEvent } from "../../base/events.js";
 import type { Executor } from "../../db/executor.js";
 import type { CheckedRetention } from "./retention.js";
-import type { OldRow, OldRows, oldJobs } from "./sql.js";
+import type { JobsToPrune, OldRow, OldRows } from "./sql.js";
 
 /** Deletes old rows of one kind, until none is left that can go. */
 export type Pass = () => Promise<void>;
@@ -13,7 +13,7 @@ export interface Pruner {
   /** @param event Tells that so many rows were deleted. */
   rows(rows: OldRows, event: (count: number) => QueueEvent): Pass;
   /** One pass for each outcome whose jobs are not kept for ever. It leaves jobs that a row of the app refers to. */
-  jobs(ageMs: CheckedRetention["jobsMs"], rowsOf: typeof oldJobs): readonly Pass[];
+  jobs(ageMs: CheckedRetention["jobsMs"], which?: JobsToPrune): readonly Pass[];
 }
 
 /** Deletes rows of one kind that have outlived their retention. */

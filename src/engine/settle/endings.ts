@@ -4,7 +4,7 @@ import { monotonicMs } from "../../base/time.js";
 import type { NewJob } from "../../row/insert.js";
 import { errorLine, type Outcome, storedError } from "../attempt/outcome.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
-import type { SettleItem, Settlement } from "./sql.js";
+import type { End, SettleItem, Settlement } from "./sql.js";
 
 /** What becomes of the row of a job when it is done: it stays for now, or goes at once. */
 export type DoneRetention = "keep" | 0;
@@ -33,8 +33,6 @@ type Ending<O extends Outcome> = {
 
 type EndEvent<Type> = Extract<AttemptEndEvent, { readonly type: Type }>;
 type CountedEnd = "done" | "failed" | "retried";
-
-type End = Extract<Settlement, { way: "end" }>;
 
 /** An end about which only `said` is to be written. */
 function ended(status: End["status"], said: Partial<End>): End {

@@ -13,8 +13,7 @@ import {
   stillOurs,
   textLength,
 } from "./refused-outcomes.js";
-import type { SettleAnswer, SettleItem } from "./sql.js";
-import type { Settled } from "./statement.js";
+import type { SettleAnswer, Settled, SettleItem } from "./sql.js";
 
 /**
  * Invariant: an outcome is written under the lease version that it was reached

@@ -1,12 +1,14 @@
-import type { Said } from "../../db/compose.js";
+/**
+ * The statement that settles: it writes how attempts ended, many at once, each under its guard, which is the fence and
+ * `status = 'running'`. Whether the lease has run out does not matter: whoever takes the job over raises the version, and
+ * until then the outcome stands. A row that somebody has locked is not waited for but answered "busy".
+ */
+import { type Piece, runPieces, type Said } from "../../db/compose.js";
+import type { Executor, Value } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/new-job.js";
-import { FOLLOWED, followUpParts } from "../../features/follow-ups/sql.js";
-import { journaledColumns, writeJournal } from "../../features/journal/sql.js";
-import { firstWaitEnds, firstWaitIsFor } from "../../features/steps/kinds.js";
-import { restartParts } from "../../features/steps/messages-sql.js";
-import { leftToOthers, newlyLeft } from "../../features/unreadable/sql.js";
-import { type Attempt, fenceOfList } from "../../row/fence.js";
-import type { NewJob, Shape } from "../../row/insert.js";
+import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
+import type { NewJob } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";
 import {
   attemptFacts,
@@ -14,25 +16,16 @@ import {
   countExpiredLease,
   dueAt,
   endAttempt,
-  TO_QUEUED,
   toDone,
-  toWaiting,
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
 import { recordProcessedKeys } from "../attempt/commit-sql.js";
-
-/**
- * Settling writes how attempts ended, many at once, each under its guard:
- * the fence and `status = 'running'`. Whether the lease has run out does not
- * matter: whoever takes the job over raises the version, and until then the outcome stands.
- * A row that somebody has locked is not waited for but answered "busy".
- */
 
 /** How a job leaves the hands of its worker. */
 export type Settlement =
   /** Done, and the row stays. The result as JSON, if there is one. */
   | { readonly way: "complete"; readonly result?: string }
-  /** Done, and the row goes. The result as JSON, if the job's key is to keep it. */
+  /** Done, and the row goes. The result as JSON, if the job's idempotency key is to keep it. */
   | { readonly way: "remove"; readonly result?: string }
   /** Already done by `commit`; only the row is to go. */
   | { readonly way: "discard" }
@@ -71,7 +64,7 @@ interface WrittenError {
   readonly errorLine: string;
 }
 
-type End = Extract<Settlement, { way: "end" }>;
+export type End = Extract<Settlement, { way: "end" }>;
 
 /** One job to settle. */
 export interface SettleItem extends Attempt {
@@ -86,191 +79,19 @@ export interface SettleItem extends Attempt {
   readonly journalWorker?: string | undefined;
 }
 
-/** What a settling statement is composed of: it holds a part for each way that occurs in its items. */
-export interface SettleShape {
-  readonly ways: readonly SettleWay[];
-  readonly recordsKeys: boolean;
-  /** Whether a job has a result, for its row or its key to keep. */
-  readonly keepsResults: boolean;
-  /** Whether the handler of a job has reported its progress. */
-  readonly keepsProgress: boolean;
-  /** What the follow-ups have. Undefined if there are none. */
-  readonly followUps: Shape | undefined;
-  /** Whether rows that go move to the journal. Rows that end and stay then keep `locked_by`, for when they move. */
-  readonly keepsJournal: boolean;
-}
-
-/** Whether a job is done by this way, and was not before. */
-export const makesDone = (way: SettleWay): boolean => way === "complete" || way === "remove";
-
-const deletes = (way: SettleWay): boolean => way === "remove" || way === "discard";
-
-/** Locks the items of one way under their guard. */
-function guarded(way: SettleWay): string {
-  const status = way === "discard" ? "done" : "running";
-  // A delete needs the stronger lock; whatever else takes the weaker, which an app's foreign key does not block.
-  const strength = deletes(way) ? "update" : "no key update";
-  return `
-  ${way}_item as materialized (
-    select ctid from only {jobs}
-    where id = any($${way}_ids::text::bigint[]) and ${fenceOfList(way)}
-      and ${hasStatus(status)}
-    for ${strength} skip locked
-  )`;
-}
+/** The ways in which jobs are settled, in the order of their parts in a statement. */
+const WAYS = ["complete", "remove", "discard", "wait", "restart", "leave", "end"] as const;
+type Way = (typeof WAYS)[number];
 
 /**
- * By their places, which saves another look into the index. One that was renewed since this
- * statement began is not found there, and is answered "busy". "Only", since a table that
- * inherits from this one has rows at the same places.
- */
-const locked = (way: SettleWay): string => `ctid = any(array(select ctid from ${way}_item))`;
-
-const keyColumns = "name, idempotency_key, input_hash, result, status";
-
-/**
- * What items say beside their way, by their ids, read once: as a parameter the text would be parsed
- * again for each row. An object's keys are searched by halves: 1,000 releases take 13 ms, with a list for each value they took 59.
- */
-const said = `said as materialized (select $ends::text::jsonb as by_id)`;
-
-/** What the item of the row at hand says, as jsonb; null where it says nothing. */
-const own = (what: keyof End | keyof Restart | "result"): string =>
-  `((select by_id from said) -> job.id::text -> '${what}')`;
-const ownText = (what: keyof End): string =>
-  `((select by_id from said) -> job.id::text ->> '${what}')`;
-
-const newResult = `coalesce(${own("result")}, result)`;
-
-const withProgress = (keepsProgress: boolean): string =>
-  keepsProgress
-    ? ", progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)"
-    : "";
-
-/** The row of a job that is removed never had its result. */
-const keyColumnsWithResult = `name, idempotency_key, input_hash, ${newResult} as result, status`;
-
-const delayMs = `${ownText("delayMs")}::bigint`;
-
-/** An attempt that puts its job off without an error has snoozed it. */
-const delayReason = `case when ${own("error")} is null then 'snooze' else 'retry' end`;
-
-/** A job that is cancelled in place of its restart stays as its last round has left it. */
-const forNextRound = (column: string, value: string): string =>
-  `${column} = case when cancel_requested_at is null then ${value} else ${column} end`;
-
-const writes = ({
-  keepsJournal,
-  keepsResults,
-  keepsProgress,
-}: SettleShape): Readonly<Record<SettleWay, string>> => ({
-  complete: `
-    update only {jobs} as job
-    set ${toDone(keepsJournal)}${keepsResults ? `, result = ${newResult}` : ""}${withProgress(keepsProgress)}
-    where ${locked("complete")}`,
-  remove: `delete from only {jobs} as job where ${locked("remove")}`,
-  discard: `delete from only {jobs} as job where ${locked("discard")}`,
-  wait: `
-    update only {jobs} as job
-    set ${toWaiting(firstWaitEnds("job"), firstWaitIsFor("job"))}${withProgress(keepsProgress)}
-    where ${locked("wait")}`,
-  // It goes behind the due jobs. Its keys and the hash of its input stay those of the enqueue.
-  // A cancelled job keeps the payload of the round that has run.
-  restart: `
-    update only {jobs} as job
-    set ${TO_QUEUED}, ${dueAt("statement_timestamp()")},
-      ${forNextRound("payload", own("payload"))}, ${forNextRound("payload_version", "1")},
-      ${forNextRound("attempts", "0")}, ${forNextRound("expired_leases", "0")}${withProgress(keepsProgress)}
-    where ${locked("restart")}`,
-  leave: `
-    update only {jobs} as job
-    set ${leftToOthers(boundedHistory, own("error"), ownText("errorLine"))}
-    where ${locked("leave")}`,
-  end: `
-    update only {jobs} as job
-    set ${endAttempt(ownText("status"), keepsJournal)},
-      ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${delayMs}`, delayReason, `${delayMs} is not null`)},
-      attempts = attempts - (${own("isUncounted")} is not null)::int,
-      ${countExpiredLease(`${own("hasLostLease")} is not null`)},
-      last_error = coalesce(${ownText("errorLine")}, last_error),
-      error_history = case when ${own("error")} is null then error_history
-        else ${boundedHistory} || (${own("error")} || ${attemptFacts}) end${withProgress(keepsProgress)}
-    where ${locked("end")}`,
-});
-
-/** Records the keys of what was done. */
-function recorded(ways: readonly SettleWay[]): string {
-  const sources = ways.filter(makesDone).map((way) => `select id, ${keyColumns} from ${way}_job`);
-  return `recorded as (${recordProcessedKeys(`(${sources.join(" union all ")}) as job`)})`;
-}
-
-/** The worker is not read from the row, where a commit has cleared it. */
-const journaled = (way: SettleWay): string => writeJournal(`${way}_job`, "$journal_worker::text");
-
-/** What a part returns of its jobs. What nobody reads is left out: it would cost a tenth of a completion's time on the server. */
-function returned(
-  way: SettleWay,
-  { recordsKeys, keepsResults, keepsJournal }: SettleShape,
-): string {
-  if (way === "leave") return "id, status, queue, name, error_history";
-  if (way === "wait") return "id, status";
-  if (way === "restart")
-    return `id, status, created_at, started_at, ${own("received")} as received`;
-  const columns = way === "remove" && keepsResults ? keyColumnsWithResult : keyColumns;
-  if (keepsJournal && deletes(way)) return `id, ${columns}, ${journaledColumns}`;
-  return `id${recordsKeys || way === "end" ? `, ${columns}` : ""}`;
-}
-
-/** The parts of a statement that settle; {@link settleResults} are what they answer. */
-export function settleParts(shape: SettleShape): string {
-  const { ways, recordsKeys, keepsResults, followUps } = shape;
-  const parts = ways.flatMap((way) => [
-    guarded(way),
-    `${way}_job as (${writes(shape)[way]} returning ${returned(way, shape)})`,
-    ...(shape.keepsJournal && deletes(way) ? [journaled(way)] : []),
-  ]);
-  if (ways.some(saysMore) || keepsResults) parts.unshift(said);
-  if (ways.includes("restart")) parts.push(restartParts);
-  if (recordsKeys) parts.push(recorded(ways));
-  const answers = ways.map(unsettled);
-  if (ways.includes("end"))
-    answers.push(`
-      select id, 'cancelled' from end_job as job
-      where ${hasStatus("cancelled")} and ${ownText("status")} <> 'cancelled'`);
-  for (const way of ways.filter((way) => way === "leave" || way === "wait" || way === "restart"))
-    answers.push(`select id, status from ${way}_job where not ${hasStatus("queued")}`);
-  const failing = ways.filter(mayFail).map((way) => `${way}_job`);
-  if (followUps) parts.push(followUpParts(failing, followUps));
-  const wake = wakeForSettled(ways.includes("leave"), followUps !== undefined);
-  if (wake !== undefined) parts.push(wake);
-  parts.push(`
-  unsettled as (
-    select concat_ws(',', '"unsettled"', id, to_json(answer)) as said from (${answers.join(" union all ")}) as item
-  )`);
-  return parts.join(",");
-}
-
-const saysMore = (way: SettleWay): boolean => way === "restart" || mayFail(way);
-
-const mayFail = (way: SettleWay): boolean => way === "leave" || way === "end";
-
-/** The parts whose rows are the answer. */
-export const settleResults = ({ ways, followUps }: SettleShape): readonly string[] => [
-  "unsettled",
-  ...(followUps ? ["follow_ups"] : []),
-  ...(followUps || ways.includes("leave") ? ["woken"] : []),
-];
-
-/** The ways in which jobs are settled; `sql.ts` says what each does. */
-export const WAYS = ["complete", "remove", "discard", "wait", "restart", "leave", "end"] as const;
-export type SettleWay = (typeof WAYS)[number];
-
-/**
- * What became of an item that this statement did not settle as it was told:
- * `busy` locked by somebody, try again · `settled` already ended at this lease
- * version, as after a lost answer · `gone` no such row · `lost` another's now ·
- * `cancelled` settled so, since somebody had asked for it · `was_cancelled` the same, before · `failed` settled so, now
- * or before, since no worker could read its payload.
+ * What became of an item that the statement did not settle as it was told:
+ *
+ * - `busy`: somebody has locked the row. Try again.
+ * - `settled`: the job had ended at this lease version already, as after a lost answer.
+ * - `gone`: there is no such row.
+ * - `lost`: the job is another worker's.
+ * - `cancelled`: the job is cancelled now, since somebody had asked for that. `was_cancelled`: it was before.
+ * - `failed`: the job has failed, now or before, since no worker could read its payload.
  */
 export type SettleAnswer =
   | "busy"
@@ -281,8 +102,258 @@ export type SettleAnswer =
   | "failed"
   | "was_cancelled";
 
-/** What a row says that has ended at the item's version. */
-const alreadyEnded: Readonly<Record<SettleWay, string>> = {
+/** The answer of a statement that settles. */
+export interface Settled {
+  /** The items that were not settled. All others were. */
+  readonly unsettled: ReadonlyMap<number, SettleAnswer>;
+  /** All rows of the answer, among which features find their own. */
+  readonly said: readonly Said[];
+}
+
+/** The SQL that features bring to the statements that settle and prune. `worker/start.ts` lists it. */
+export interface FeatureSql extends Readonly<Record<FeatureWay, WayOfFeature>> {
+  readonly journal: JournalSql;
+  /** Enqueues the follow-ups of these items. Undefined if no item has one. */
+  readonly followUps: (items: readonly SettleItem[]) => FollowUpsSql | undefined;
+  /** Whether the row of an ended `job` is still needed, however old it is. */
+  readonly isNeeded: (job: string) => string;
+}
+
+type FeatureWay = "wait" | "restart" | "leave";
+
+/** A way in which a feature queues the row `job` again. The engine guards the row, and answers if the job has ended instead. */
+export type WayOfFeature = (item: typeof ITEM) => {
+  readonly set: string;
+  /** Columns beside `id` and `status`. Each begins with a comma. */
+  readonly returns?: string;
+  /** Further common table expressions. */
+  readonly parts?: string;
+  /** A query for the jobs that workers are woken for, as `wakeFor` takes it. */
+  readonly wakes?: string;
+};
+
+/** Writes an entry for each job that a statement deletes. */
+export interface JournalSql {
+  /** The columns that the delete has to return, beside id, name and idempotency key. */
+  readonly columns: string;
+  readonly parts: (deleted: string, worker: string) => string;
+}
+
+/** Enqueues jobs for those that a statement fails. */
+export interface FollowUpsSql extends Pick<Piece, "name" | "values"> {
+  /** @param settled The parts that return `id` and `status` of the jobs that may have failed. */
+  readonly parts: (settled: readonly string[]) => string;
+  readonly result: string;
+  readonly wakes: string;
+}
+
+/** The text of a statement is a function of its shape. It has a part for each way that occurs in its items. */
+interface SettleShape {
+  readonly ways: readonly Way[];
+  readonly recordsKeys: boolean;
+  /** Whether a job has a result, for its row or its idempotency key to keep. */
+  readonly keepsResults: boolean;
+  /** Whether the handler of a job has reported its progress. */
+  readonly keepsProgress: boolean;
+  readonly followUps: FollowUpsSql | undefined;
+  /** Whether deleted rows move to the journal. Rows that end and stay then keep `locked_by`, for when they move. */
+  readonly keepsJournal: boolean;
+}
+
+/** Settles many jobs in one statement. */
+export type Settle = (executor: Executor, items: readonly SettleItem[]) => Promise<Settled>;
+
+/** Creates the function that settles the jobs of one worker. */
+export const settleJobs =
+  (tables: TableNames, features: FeatureSql, processedKeysMs: number | null = null): Settle =>
+  async (executor, items) =>
+    readSettled(
+      (await runPieces(executor, tables, [settlePiece(items, features, processedKeysMs)]))(),
+    );
+
+/** The piece of a statement that settles these items. */
+export function settlePiece(
+  items: readonly SettleItem[],
+  features: FeatureSql,
+  processedKeysMs: number | null,
+): Piece {
+  const shape: SettleShape = {
+    ways: waysOf(items),
+    recordsKeys: items.some((item) => item.recordsKey && makesDone(item.settlement.way)),
+    keepsResults: items.some(({ settlement }) => "result" in settlement),
+    keepsProgress: items.some(({ progress }) => progress !== undefined),
+    followUps: features.followUps(items),
+    keepsJournal: items[0]?.journalWorker !== undefined,
+  };
+  const { ways, followUps } = shape;
+  return {
+    name: [
+      ...(shape.keepsJournal ? ["journal"] : []),
+      ...ways,
+      ...(followUps ? [followUps.name] : []),
+      ...(shape.recordsKeys ? ["keys"] : []),
+      ...(shape.keepsResults ? ["results"] : []),
+      ...(shape.keepsProgress ? ["progress"] : []),
+    ].join("_"),
+    text: () => settleParts(shape, features),
+    results: () => [
+      "unsettled",
+      ...(followUps ? [followUps.result] : []),
+      ...(wakesOf(shape, features).length > 0 ? ["woken"] : []),
+    ],
+    values: {
+      ...itemValues(items, ways),
+      ...followUps?.values,
+      processed_keys_ms: processedKeysMs,
+    },
+  };
+}
+
+/** Reads the answer of a statement that settles. */
+export const readSettled = (said: readonly Said[]): Settled => ({
+  unsettled: new Map(
+    said
+      .filter(([, about]) => about === "unsettled")
+      .map(([, , id, answer]) => [Number(id), answer as SettleAnswer]),
+  ),
+  said,
+});
+
+/** The part by which a statement wakes workers for the jobs of these queries. */
+export const wokenPart = (queries: readonly string[]): string =>
+  `woken as (select concat_ws(',', '"woken"', ${wakeFor(queries.join(" union all "))}) as said)`;
+
+const makesDone = (way: Way): boolean => way === "complete" || way === "remove";
+const deletes = (way: Way): boolean => way === "remove" || way === "discard";
+const mayFail = (way: Way): boolean => way === "leave" || way === "end";
+const isOfFeature = (way: Way): way is FeatureWay =>
+  way === "wait" || way === "restart" || way === "leave";
+
+/** Mostly all items have the same way. */
+function waysOf(items: readonly SettleItem[]): readonly Way[] {
+  const first = items[0]?.settlement.way;
+  const others = items.filter(({ settlement }) => settlement.way !== first);
+  return WAYS.filter(
+    (way) => way === first || others.some(({ settlement }) => settlement.way === way),
+  );
+}
+
+/**
+ * The fields of all settlements, by the ids of their jobs, read once: as a parameter the text would be parsed again for each
+ * row. An object's keys are searched by halves: 1,000 releases take 13 ms, with a list for each field they took 59.
+ */
+const FIELDS = `said as materialized (select $ends::text::jsonb as by_id)`;
+
+type Field = keyof End | keyof Restart | "result";
+
+/** SQL for a field of the settlement of the row `job`. Null if the settlement lacks the field. */
+const ITEM = {
+  json: (field: Field): string => `((select by_id from said) -> job.id::text -> '${field}')`,
+  text: (field: Field): string => `((select by_id from said) -> job.id::text ->> '${field}')`,
+};
+
+const KEY_COLUMNS = "name, idempotency_key, input_hash, result, status";
+const NEW_RESULT = `coalesce(${ITEM.json("result")}, result)`;
+const NEW_PROGRESS =
+  "progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)";
+const DELAY_MS = `${ITEM.text("delayMs")}::bigint`;
+/** An attempt that puts its job off without an error has snoozed it. */
+const DELAY_REASON = `case when ${ITEM.json("error")} is null then 'snooze' else 'retry' end`;
+
+function settleParts(shape: SettleShape, features: FeatureSql): string {
+  const { ways, followUps } = shape;
+  const parts = ways.flatMap((way) => wayParts(way, shape, features));
+  if (shape.keepsResults || ways.some((way) => way === "restart" || mayFail(way)))
+    parts.unshift(FIELDS);
+  parts.push(...ways.filter(isOfFeature).flatMap((way) => features[way](ITEM).parts ?? []));
+  if (shape.recordsKeys) {
+    const done = ways.filter(makesDone).map((way) => `select id, ${KEY_COLUMNS} from ${way}_job`);
+    parts.push(`recorded as (${recordProcessedKeys(`(${done.join(" union all ")}) as job`)})`);
+  }
+  if (followUps) parts.push(followUps.parts(ways.filter(mayFail).map((way) => `${way}_job`)));
+  const wakes = wakesOf(shape, features);
+  if (wakes.length > 0) parts.push(wokenPart(wakes));
+  return [...parts, answerPart(ways)].join(",");
+}
+
+const wakesOf = ({ ways, followUps }: SettleShape, features: FeatureSql): readonly string[] =>
+  [...ways.filter(isOfFeature).map((way) => features[way](ITEM)), followUps].flatMap(
+    (sql) => sql?.wakes ?? [],
+  );
+
+/**
+ * Locks the items of one way under their guard, and writes them.
+ *
+ * The rows are found by their ctids, which saves another look into the index. A row that was renewed since this statement began
+ * has another ctid, and is answered "busy". "Only", since a table that inherits from this one has rows with the same ctids.
+ */
+function wayParts(way: Way, shape: SettleShape, features: FeatureSql): readonly string[] {
+  // A delete needs the stronger lock. An update takes the weaker one, which an app's foreign key does not block.
+  const locked = `
+  ${way}_item as materialized (
+    select ctid from only {jobs}
+    where id = any($${way}_ids::text::bigint[]) and ${fenceOfList(way)}
+      and ${hasStatus(way === "discard" ? "done" : "running")}
+    for ${deletes(way) ? "update" : "no key update"} skip locked
+  )`;
+  const progress = shape.keepsProgress && way !== "leave" ? `, ${NEW_PROGRESS}` : "";
+  const write = deletes(way)
+    ? "delete from only {jobs} as job"
+    : ` update only {jobs} as job set ${setOf(way, shape, features)}${progress}`;
+  const written = `${way}_job as (${write}
+    where ctid = any(array(select ctid from ${way}_item)) returning ${returned(way, shape, features)})`;
+  // The worker is not read from the row, where a commit has cleared it.
+  return shape.keepsJournal && deletes(way)
+    ? [locked, written, features.journal.parts(`${way}_job`, "$journal_worker::text")]
+    : [locked, written];
+}
+
+function setOf(
+  way: Way,
+  { keepsJournal, keepsResults }: SettleShape,
+  features: FeatureSql,
+): string {
+  if (isOfFeature(way)) return features[way](ITEM).set;
+  if (way === "complete")
+    return `${toDone(keepsJournal)}${keepsResults ? `, result = ${NEW_RESULT}` : ""}`;
+  return `${endAttempt(ITEM.text("status"), keepsJournal)},
+      ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS}`, DELAY_REASON, `${DELAY_MS} is not null`)},
+      attempts = attempts - (${ITEM.json("isUncounted")} is not null)::int,
+      ${countExpiredLease(`${ITEM.json("hasLostLease")} is not null`)},
+      last_error = coalesce(${ITEM.text("errorLine")}, last_error),
+      error_history = case when ${ITEM.json("error")} is null then error_history
+        else ${boundedHistory} || (${ITEM.json("error")} || ${attemptFacts}) end`;
+}
+
+/** Columns that nobody reads are left out: they would cost a tenth of a completion's time on the server. */
+function returned(way: Way, shape: SettleShape, features: FeatureSql): string {
+  if (isOfFeature(way)) return `id, status${features[way](ITEM).returns ?? ""}`;
+  // The row of a job that is removed never had its result.
+  const columns =
+    way === "remove" && shape.keepsResults
+      ? `name, idempotency_key, input_hash, ${NEW_RESULT} as result, status`
+      : KEY_COLUMNS;
+  if (shape.keepsJournal && deletes(way)) return `id, ${columns}, ${features.journal.columns}`;
+  return shape.recordsKeys || way === "end" ? `id, ${columns}` : "id";
+}
+
+/** The part that gives a {@link SettleAnswer} for each item that was not settled as it was told. */
+function answerPart(ways: readonly Way[]): string {
+  const answers = ways.map(unsettled);
+  if (ways.includes("end"))
+    answers.push(`
+      select id, 'cancelled' from end_job as job
+      where ${hasStatus("cancelled")} and ${ITEM.text("status")} <> 'cancelled'`);
+  for (const way of ways.filter(isOfFeature))
+    answers.push(`select id, status from ${way}_job where not ${hasStatus("queued")}`);
+  return `
+  unsettled as (
+    select concat_ws(',', '"unsettled"', id, to_json(answer)) as said from (${answers.join(" union all ")}) as item
+  )`;
+}
+
+/** The answer for a row that has ended at the item's version. */
+const ALREADY_ENDED: Readonly<Record<Way, string>> = {
   complete: "'settled'",
   remove: "'settled'",
   discard: "'busy'",
@@ -294,12 +365,12 @@ const alreadyEnded: Readonly<Record<SettleWay, string>> = {
 };
 
 /** Tells which items of one way were not settled, and why. */
-const unsettled = (way: SettleWay): string => `
+const unsettled = (way: Way): string => `
   select item.id, coalesce((
     select case
       -- Null after a requeue, which has cleared started_at of an attempt that had ended.
       when not is_own then 'lost'
-      when not ${hasStatus("running", "job.")} then ${alreadyEnded[way]}
+      when not ${hasStatus("running", "job.")} then ${ALREADY_ENDED[way]}
       when is_own then 'busy'
       else 'lost'
     end from (select status, ${fenceOfList(way)} as is_own from {jobs} where id = item.id) as job
@@ -309,18 +380,46 @@ const unsettled = (way: SettleWay): string => `
   where (select count(*) from ${way}_job) < $${way}_count::int
     and item.id not in (select id from ${way}_job)`;
 
-/** Reads which items were not settled, and why, from what a statement says that settles. */
-export function readUnsettled(rows: readonly Said[]): Map<number, SettleAnswer> {
-  return new Map(
-    rows
-      .filter(([, about]) => about === "unsettled")
-      .map(([, , id, answer]) => [Number(id), answer as SettleAnswer]),
+/** The values that the parts of the engine name. */
+function itemValues(items: readonly SettleItem[], ways: readonly Way[]): Record<string, Value> {
+  const values: Record<string, Value> = { journal_worker: items[0]?.journalWorker ?? null };
+  for (const way of ways) {
+    const ofWay = items.filter((item) => item.settlement.way === way);
+    values[`${way}_count`] = ofWay.length;
+    Object.assign(values, listValues(way, ofWay));
+  }
+  const ends: string[] = [];
+  for (const { id, settlement } of items) {
+    const fields = fieldsOf(settlement);
+    if (fields !== undefined) ends.push(`"${id}":${fields}`);
+  }
+  values["ends"] = `{${ends.join(",")}}`;
+  const reported = items.filter(({ progress }) => progress !== undefined);
+  values["progress"] = JSON.stringify(
+    Object.fromEntries(reported.map(({ id, progress }) => [id, progress])),
   );
+  return values;
 }
 
-/** The part by which a settling statement wakes workers: for jobs that it enqueues, or leaves to others. Most do neither. */
-export function wakeForSettled(leaves: boolean, enqueues: boolean): string | undefined {
-  const lines = [...(leaves ? [newlyLeft("leave_job")] : []), ...(enqueues ? [FOLLOWED] : [])];
-  if (lines.length === 0) return undefined;
-  return `woken as (select concat_ws(',', '"woken"', ${wakeFor(lines.join(" union all "))}) as said)`;
+/** The fields of a settlement beside its way, as JSON. */
+function fieldsOf(settlement: Settlement): string | undefined {
+  if (settlement.way === "end") return endText(settlement);
+  if ("result" in settlement) return `{"result":${settlement.result}}`;
+  if (settlement.way === "restart")
+    return `{"payload":${settlement.payload},"received":${JSON.stringify(settlement.received)}}`;
+  if (settlement.way !== "leave") return undefined;
+  const { error, errorLine } = settlement;
+  return `{"error":${error},"errorLine":${JSON.stringify(errorLine)}}`;
+}
+
+/** A field that is null or false is left out. */
+function endText(end: End): string {
+  const { status, delayMs, isUncounted, hasLostLease, error, errorLine } = end;
+  let text = `{"status":"${status}"`;
+  if (delayMs !== null) text += `,"delayMs":${Math.round(delayMs)}`;
+  if (isUncounted) text += `,"isUncounted":true`;
+  if (hasLostLease === true) text += `,"hasLostLease":true`;
+  if (error !== null) text += `,"error":${error}`;
+  if (errorLine !== null) text += `,"errorLine":${JSON.stringify(errorLine)}`;
+  return `${text}}`;
 }

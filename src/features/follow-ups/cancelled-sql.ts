@@ -3,13 +3,14 @@ import type { Executor } from "../../db/executor.js";
 import { integerList, template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
-import { wakeForSettled } from "../../engine/settle/sql.js";
+import { wokenPart } from "../../engine/settle/sql.js";
 import { IS_ALIVE } from "../../enqueue/new-job.js";
 import type { NewJob } from "../../row/insert.js";
 import { mayRead } from "../../row/installed.js";
 import { hasOutcome } from "../../row/states.js";
 import { readCancelledSteps } from "../steps/cancelled-sql.js";
 import {
+  FOLLOWED,
   type FollowUp,
   followUpParts,
   followUpValue,
@@ -202,7 +203,7 @@ export function cancelFollowUps(tables: TableNames, names: readonly string[]): C
       const said = await runPieces(executor, tables, [
         {
           name: ["follow_up_cancelled", ...shape].join("_"),
-          text: () => [enqueueText, inserts, wakeForSettled(false, true)].join(","),
+          text: () => [enqueueText, inserts, wokenPart([FOLLOWED])].join(","),
           results: () => ["marked", "follow_ups", "woken"],
           values: {
             ids: integerList(jobs.map(({ id }) => id)),

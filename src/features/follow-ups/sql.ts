@@ -4,6 +4,7 @@ import { rowAbout } from "../../engine/claim/answer.js";
 import { type ClaimExtension, type ClaimRequest, extended } from "../../engine/claim/request.js";
 import { IS_CHOSEN_AS_LOST, leaseError } from "../../engine/claim/scan-sql.js";
 import { leaseEnd, wordIndexes } from "../../engine/claim/sql-parts.js";
+import type { FollowUpsSql, SettleItem } from "../../engine/settle/sql.js";
 import { insertRowsParts } from "../../enqueue/insert-rows.js";
 import { milliseconds } from "../../enqueue/new-job.js";
 import { fieldsOf, type NewJob, type Shape, shapeOfJobs } from "../../row/insert.js";
@@ -98,6 +99,20 @@ export const followUpValue = (
   items: readonly { readonly id: number; readonly followUp?: NewJob | undefined }[],
 ): string =>
   `{${items.flatMap(({ id, followUp }) => (followUp ? [`"${id}":${textOf(followUp)}`] : [])).join(",")}}`;
+
+/** The follow-ups that a settle statement enqueues for those of its items that fail. */
+export function followUpsOfItems(items: readonly SettleItem[]): FollowUpsSql | undefined {
+  const jobs = items.map(({ followUp }) => followUp).filter((job) => job !== undefined);
+  if (jobs.length === 0) return undefined;
+  const shape = shapeOfFollowUps(jobs);
+  return {
+    name: ["followed", ...shape].join("_"),
+    parts: (settled) => followUpParts(settled, shape),
+    result: "follow_ups",
+    wakes: FOLLOWED,
+    values: { follow_ups: followUpValue(items) },
+  };
+}
 
 /** As JSON, in which some parts are JSON already. */
 function textOf({ payload, input, traceContext, ...rest }: NewJob): string {

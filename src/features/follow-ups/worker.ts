@@ -7,15 +7,15 @@ import type { JobMap } from "../../define/job-definition.js";
 import { storedError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
+import type { DueDuty } from "../../engine/next-due.js";
 import { type Admission, hasPerKey, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
-import type { DueDuty } from "../../worker/find-next-due.js";
 import type { OrderingWorker } from "../ordering/worker.js";
 import type { StepOfCancelled } from "../steps/cancelled-sql.js";
 import type { ChildEnd } from "../steps/children-sql.js";
 import { type AwaitingJob, CANCELLED, cancelFollowUps } from "./cancelled-sql.js";
 import type { CancelledJob, DoneStep, FailedJob } from "./define.js";
-import { type FollowUp, failLostJobs } from "./sql.js";
+import { type FollowUp, failLostJobs, readFollowUps } from "./sql.js";
 
 /** The payload of the job that has ended was already checked when it was enqueued. */
 const ANY_SIZE = Number.MAX_SAFE_INTEGER;
@@ -140,7 +140,7 @@ export function followUpsWorker(context: WorkerContext, ordering: OrderingWorker
     settleRules: {
       followUpOf: (held, error) => context.inContext(() => followUpOf(context, held, error)),
     },
-    afterSettle: ({ followUps }) => followUps.forEach(enqueued),
+    afterSettle: ({ said }) => readFollowUps(said).forEach(enqueued),
   };
   const cancelNames = namesWithWhenCancelled(jobs, names);
   if (cancelNames.length === 0) return ofFailed;

@@ -1,3 +1,5 @@
+import type { JournalSql } from "../../engine/settle/sql.js";
+
 /** What an entry has beside the job's id. */
 const FACTS = [
   "queue",
@@ -13,7 +15,7 @@ const FACTS = [
 ];
 
 /** The columns of a job that an entry is made of, beside its id, name and idempotency key. */
-export const journaledColumns =
+const journaledColumns =
   "queue, ordering_key, attempts, created_at, started_at, finished_at, outcome, locked_by";
 
 /**
@@ -26,7 +28,7 @@ export const journaledColumns =
  * @param deleted The name of a CTE with id, name, idempotency_key and {@link journaledColumns}.
  * @param worker SQL: the worker that has run the jobs.
  */
-export function writeJournal(deleted: string, worker: string): string {
+function writeJournal(deleted: string, worker: string): string {
   const insert = `
     insert into {journal} (id, ${FACTS.join(", ")})
     select id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
@@ -44,3 +46,6 @@ export function writeJournal(deleted: string, worker: string): string {
     where id in (select reused_id from ${deleted}_entry where reused_id is not null)
   )`;
 }
+
+/** The journal's part of the statements that delete jobs. */
+export const JOURNAL_SQL: JournalSql = { columns: journaledColumns, parts: writeJournal };

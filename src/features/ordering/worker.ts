@@ -3,7 +3,7 @@ import { jittered, monotonicMs } from "../../base/time.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import { UncheckedClaimError } from "../../engine/claim/request.js";
 import type { RefusedJobs, WorkerContext, WorkerFeature } from "../../engine/context.js";
-import type { DueDuty } from "../../worker/find-next-due.js";
+import type { DueDuty } from "../../engine/next-due.js";
 import { hasOrderRules } from "./define.js";
 import { checkOrder } from "./sql.js";
 import { type Claims, type OrderingKey, unblockHeads } from "./unblock-sql.js";

@@ -1,4 +1,5 @@
 /** Lets an idle worker rest, so that a database that is billed by the hour can sleep: `letDatabaseSleep`. */
+
 import {
   type Alarm,
   createAlarm,
@@ -15,7 +16,7 @@ import type { Workload } from "../../engine/workload.js";
 import { findNextDue } from "../../worker/find-next-due.js";
 import { nextDueOptions } from "../../worker/served-jobs.js";
 import { nextOccurrence } from "../schedules/sql.js";
-import { openTransactions } from "./sql.js";
+import { announceRest, openTransactions } from "./sql.js";
 
 /** The rest of a worker. It is created first, since all loops sleep on its alarms. `start` hands it the other parts. */
 export interface RestWorker
@@ -101,7 +102,10 @@ function createPrepareRest(
 
   return async (stirredAtMs) => {
     await context.duties.flush();
-    const knownSinceMs = (await wakeUp?.announceRest(pollMs)) ?? stirredAtMs;
+    const knownSinceMs =
+      (await wakeUp?.announceRest(pollMs, (listen) =>
+        announceRest(listen, tables, context.workerId, pollMs),
+      )) ?? stirredAtMs;
     if (knownSinceMs === NEVER) return 0;
     // The transactions are read first, so that the look at the jobs sees every job that they have enqueued.
     const { first, next } = await openTransactions(connection(), tables);

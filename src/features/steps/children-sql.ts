@@ -2,6 +2,7 @@ import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
+import type { JobsToPrune } from "../../engine/prune/sql.js";
 import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
 import { isOpen } from "../../row/states.js";
 import {
@@ -159,3 +160,18 @@ export function listOpenChildren(
     return readIntegers(row?.["ids"]);
   };
 }
+
+/**
+ * The jobs that a step has enqueued are pruned once the step has stored how they ended.
+ *
+ * A job that was requeued after its step had failed stays as long as the step. Otherwise a requeue of the parent would
+ * find nothing of it, and enqueue it again.
+ */
+export const CHILDREN_TO_PRUNE: JobsToPrune = {
+  name: "children",
+  mayGo: (isNotNeeded) => `parent_id is not null and ${isNotNeeded}
+    and (
+      select id from {steps} as step
+      where step.id = parent_id and (step.position is null or (step.has_failed and step.ended_at < finished_at)) limit 1
+    ) is null`,
+};

@@ -1,4 +1,6 @@
+import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { hasStatus } from "../../row/states.js";
+import { dueAt, TO_QUEUED } from "../../row/transitions.js";
 
 /**
  * Invariant: a job hears each message once, however often it restarts (ADR 0045).
@@ -122,7 +124,7 @@ const mark = `
  *
  * A job that ends as cancelled keeps its steps, since its follow-up may have to undo them.
  */
-export const restartParts = `
+const restartParts = `
   ${earlier}, ${listed}, ${raised},
   restart_deleted as (
     delete from {steps} where id = any(array(
@@ -150,3 +152,16 @@ export const UNHEARD_MESSAGES = `
       select message_id from {steps} where job_id = $id::bigint and message_id is not null
       union all select ${takenIds(takenEntry("$id::bigint", "wait"))}
     )`;
+
+/** A job that is cancelled in place of its restart stays as its last round has left it. */
+const forNextRound = (column: string, value: string): string =>
+  `${column} = case when cancel_requested_at is null then ${value} else ${column} end`;
+
+/** Settles a run that restarts. The job goes behind the due jobs. Its keys and the hash of its input stay those of the enqueue. */
+export const SETTLE_RESTART: WayOfFeature = (item) => ({
+  set: `${TO_QUEUED}, ${dueAt("statement_timestamp()")},
+    ${forNextRound("payload", item.json("payload"))}, ${forNextRound("payload_version", "1")},
+    ${forNextRound("attempts", "0")}, ${forNextRound("expired_leases", "0")}`,
+  returns: `, created_at, started_at, ${item.json("received")} as received`,
+  parts: restartParts,
+});

@@ -1,9 +1,11 @@
 import type { Executor } from "../../db/executor.js";
 import { template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { type Attempt, fenceValues } from "../../row/fence.js";
+import { toWaiting } from "../../row/transitions.js";
 import { gatherChildEnds, openChildOf, valueText } from "./children-sql.js";
-import { childCount } from "./kinds.js";
+import { childCount, firstWaitEnds, firstWaitIsFor } from "./kinds.js";
 import { UNHEARD_MESSAGES } from "./messages-sql.js";
 import { type EndedStep, heldForStep, readEndedSteps } from "./sql.js";
 
@@ -112,3 +114,8 @@ export function endWaits(
     }
   };
 }
+
+/** Settles a run that only waits. The job is queued, and due when its first open wait is over: then any claim takes it again. */
+export const SETTLE_WAIT: WayOfFeature = () => ({
+  set: toWaiting(firstWaitEnds("job"), firstWaitIsFor("job")),
+});

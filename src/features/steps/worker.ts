@@ -5,10 +5,10 @@ import type { TableNames } from "../../db/table-names.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
+import type { DueDuty } from "../../engine/next-due.js";
 import type { Pass, Pruner } from "../../engine/prune/pruning.js";
-import { oldChildren } from "../../engine/prune/sql.js";
-import type { DueDuty } from "../../worker/find-next-due.js";
 import { createEnqueueChildren, findDeadlockedSteps } from "./children.js";
+import { CHILDREN_TO_PRUNE } from "./children-sql.js";
 import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
 import type { StepStatements } from "./known-steps.js";
 import { MESSAGE_SENT } from "./messages.js";
@@ -85,7 +85,7 @@ export function stepsWorker(context: WorkerContext): StepsWorker {
 
 /** Creates the pass that deletes old children, the steps of deleted jobs, and old messages. */
 function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass {
-  const children = pruner.jobs(settings.retention.childrenMs, oldChildren);
+  const children = pruner.jobs(settings.retention.childrenMs, CHILDREN_TO_PRUNE);
   const orphanedSteps = pruneSteps(tables);
   const oldMessages = pruneMessages(tables);
   let lastStep = 0;

@@ -1,6 +1,13 @@
 import type { DuePiece } from "../../engine/next-due.js";
+import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { hasStatus, isFromSql } from "../../row/states.js";
-import { attemptFacts, dueAt, endAttempt, unlessCancelled } from "../../row/transitions.js";
+import {
+  attemptFacts,
+  boundedHistory,
+  dueAt,
+  endAttempt,
+  unlessCancelled,
+} from "../../row/transitions.js";
 
 /**
  * A worker that cannot read a stored payload leaves the job to the other workers, which may run
@@ -57,24 +64,20 @@ const triedBy = `
  * What is set in the row of a job whose payload its worker cannot read.
  *
  * It is due again at once: the others are to find it, and this one stays away. Where that fails the job, the attempt counts.
- *
- * @param history The row's errors with room for one more.
- * @param error What the worker says, as jsonb; `errorLine`: the same in a line of text.
  */
-export const leftToOthers = (history: string, error: string, errorLine: string): string => `
+export const SETTLE_LEAVE: WayOfFeature = (item) => ({
+  set: `
   ${endAttempt(status)}, ${dueAt("statement_timestamp()")},
-  attempts = attempts - (${unlessCancelled(status)} <> 'failed')::int, last_error = ${errorLine},
-  error_history = case when ${isUnreadable} then error_history - -1 else ${history} end
-    || (case when ${isUnreadable} then ${entry} else ${error} || ${attemptFacts} end
-    || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${triedBy}))`;
-
-/**
- * The lines of `part`, which holds such jobs, for which workers are to be woken: all that wait, once for each job. Of two at
- * random, as for a new job, neither may be of another version.
- */
-export const newlyLeft = (part: string): string => `
-  select queue, name, 10000 as jobs from ${part}
-  where ${hasStatus("queued")} and ${unreadableBy} = 1 group by queue, name`;
+  attempts = attempts - (${unlessCancelled(status)} <> 'failed')::int, last_error = ${item.text("errorLine")},
+  error_history = case when ${isUnreadable} then error_history - -1 else ${boundedHistory} end
+    || (case when ${isUnreadable} then ${entry} else ${item.json("error")} || ${attemptFacts} end
+    || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${triedBy}))`,
+  returns: ", queue, name, error_history",
+  // All workers that wait are woken, once for each job. Of two at random, as for a new job, neither may be of another version.
+  wakes: `
+  select queue, name, 10000 as jobs from leave_job
+  where ${hasStatus("queued")} and ${unreadableBy} = 1 group by queue, name`,
+});
 
 /** A worker leaves a job that was unreadable to other workers for so many milliseconds. */
 export const unreadableDue = (staysAwayMs: number): DuePiece => ({

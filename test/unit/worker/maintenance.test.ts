@@ -1,6 +1,7 @@
 import type { QueueEvent } from "drizzle-queue";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { createMaintenance } from "../../../src/engine/prune/maintenance.js";
+import { FEATURE_SQL } from "../../../src/worker/start.js";
 import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
 beforeEach(() => void vi.useFakeTimers());
@@ -26,7 +27,7 @@ async function triesWhereRefusedWith(code: string): Promise<number> {
     emit: (event) => events.push(event),
   });
   const { duties } = context;
-  duties.add(createMaintenance(context, []));
+  duties.add(createMaintenance(context, [], FEATURE_SQL));
   duties.start();
   await vi.advanceTimersByTimeAsync(5 * 60_000);
   await duties.finish();

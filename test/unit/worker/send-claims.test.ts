@@ -4,6 +4,7 @@ import { tableNames } from "../../../src/db/table-names.js";
 import { sendClaims } from "../../../src/engine/job-loops.js";
 import type { SettleItem } from "../../../src/engine/settle/sql.js";
 import { withinLimit } from "../../../src/features/limits/sql.js";
+import { FEATURE_SQL } from "../../../src/worker/start.js";
 import { request } from "../../support/loops.js";
 
 const item: SettleItem = {
@@ -30,12 +31,13 @@ function sender(answer: (name: string) => void) {
     },
   } as unknown as Connection;
   const send = sendClaims({
+    featureSql: FEATURE_SQL,
     tables: tableNames(),
     processedKeysMs: null,
     over: () => connection,
     async settle() {
       sent.push("settle alone");
-      return { unsettled: new Map(), followUps: [] };
+      return { unsettled: new Map(), said: [] };
     },
     sendAlong: (settle) =>
       void settle([item]).then(

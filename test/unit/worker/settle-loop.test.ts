@@ -6,7 +6,7 @@ import { heldJob, quietOutcomes } from "../../support/outcomes.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const done = { kind: "done", result: null, by: "handler" } as const;
-const nothing = { unsettled: new Map(), followUps: [] };
+const nothing = { unsettled: new Map(), said: [] };
 
 /** A loop that writes outcomes by `send`. */
 function createLoop(send: (items: readonly SettleItem[]) => Promise<typeof nothing>) {

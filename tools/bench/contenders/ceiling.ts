@@ -3,7 +3,8 @@ import pg from "pg";
 import type { Executor, Row, Statement } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { claimJobs } from "../../../src/engine/claim/sql.js";
-import { settleJobs } from "../../../src/engine/settle/statement.js";
+import { settleJobs } from "../../../src/engine/settle/sql.js";
+import { FEATURE_SQL } from "../../../src/worker/start.js";
 import type { Contender, ContenderOptions } from "../contender.js";
 import { open as openLibrary } from "./drizzle-queue.js";
 
@@ -27,7 +28,7 @@ export function open(options: ContenderOptions): Contender {
   const run = async (handler: (number: number) => Promise<void> | void): Promise<void> => {
     const isRemoving = options.settings["done"] === 0;
     const claim = claimJobs(tableNames());
-    const settle = settleJobs(tableNames());
+    const settle = settleJobs(tableNames(), FEATURE_SQL);
     const executor: Executor = {
       async run(statement: Statement): Promise<readonly Row[]> {
         return (await client.query({ ...statement, values: [...statement.values] })).rows;

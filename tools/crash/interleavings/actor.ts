@@ -10,9 +10,10 @@ import { findUnansweredJobs } from "../../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../../src/engine/hold/leases.js";
 import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
-import { settleJobs } from "../../../src/engine/settle/statement.js";
+import { settleJobs } from "../../../src/engine/settle/sql.js";
 import { unblockHeads } from "../../../src/features/ordering/unblock-sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
+import { FEATURE_SQL } from "../../../src/worker/start.js";
 
 /** Somebody who takes one step after the other, each of them one statement. */
 export interface Actor {
@@ -49,7 +50,7 @@ export const attemptOf = ({ jobId, version, claimedUs }: Hold): Attempt => ({
 
 const tables = tableNames();
 const claim = claimJobs(tables);
-const settle = settleJobs(tables);
+const settle = settleJobs(tables, FEATURE_SQL);
 const renew = renewLeases(tables);
 const guard = guardJob(tables);
 const unanswered = findUnansweredJobs(tables);

@@ -1,10 +1,11 @@
 import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
-import { settleJobs } from "../../../src/engine/settle/statement.js";
+import { settleJobs } from "../../../src/engine/settle/sql.js";
 import { sendMessageTemplate } from "../../../src/features/steps/messages.js";
 import { loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
 import { endWaits } from "../../../src/features/steps/waits-sql.js";
 import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
+import { FEATURE_SQL } from "../../../src/worker/start.js";
 import {
   attemptOf,
   claims,
@@ -20,7 +21,7 @@ const tables = tableNames();
 const write = writeStep(tables);
 const load = loadSteps(tables);
 const endOf = endWaits(tables);
-const settle = settleJobs(tables);
+const settle = settleJobs(tables, FEATURE_SQL);
 const wake = wakeParents(tables);
 const deliver = deliverMessages(tables);
 const message = sendMessageTemplate(tables);

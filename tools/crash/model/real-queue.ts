@@ -12,8 +12,9 @@ import { createScanPositions } from "../../../src/engine/claim/scan-positions.js
 import { claimJobs } from "../../../src/engine/claim/sql.js";
 import { type RenewAnswer, renewLeases } from "../../../src/engine/hold/leases.js";
 import type { SettleAnswer, SettleItem, Settlement } from "../../../src/engine/settle/sql.js";
-import { settleJobs } from "../../../src/engine/settle/statement.js";
+import { settleJobs } from "../../../src/engine/settle/sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
+import { FEATURE_SQL } from "../../../src/worker/start.js";
 import type { Claim, Item } from "./commands.js";
 import { LEASE_MS, type ModelEnd, type ModelHold } from "./model.js";
 
@@ -23,7 +24,7 @@ const queue = createQueue({
 const admin = createAdmin({ queue });
 const tables = tableNames();
 const claimAll = claimJobs(tables);
-const settle = settleJobs(tables);
+const settle = settleJobs(tables, FEATURE_SQL);
 const renewAll = renewLeases(tables);
 const guard = guardJob(tables);
 
