@@ -1,9 +1,10 @@
-import type * as AsyncHooks from "node:async_hooks";
-
 /**
+ * Captures an async context, and runs calls in it.
+ *
  * Apps keep tenants, loggers, spans and sometimes the database itself in `AsyncLocalStorage`. A call inherits
  * these stores from its caller. So whatever serves many callers runs in a context of its own (ADR 0041).
  */
+import type * as AsyncHooks from "node:async_hooks";
 
 /**
  * Calls a function in a fresh copy of a captured async context. What the function changes by `enterWith` reaches

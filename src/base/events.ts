@@ -1,3 +1,4 @@
+/** Every event that the library tells its listeners. */
 import type { EventError } from "./read-error.js";
 
 /** The job that an event is about. Never its payload. */

@@ -1,3 +1,4 @@
+/** Listeners, and how events and work reach them without their errors reaching the queue. */
 import type { AttemptEndEvent, EventAttempt, EventJob, QueueEvent } from "./events.js";
 
 /**

@@ -1,3 +1,4 @@
+/** Listeners that write events to the app's logger or to the console. */
 import type { QueueEvent } from "./events.js";
 import type { Instrumentation } from "./instrumentation.js";
 import { checkFunction } from "./options.js";

@@ -1,3 +1,4 @@
+/** Serves a function of web requests with `node:http`. */
 import { isObject } from "./options.js";
 import { eventError } from "./read-error.js";
 

@@ -1,12 +1,9 @@
-/** Runs one function after the other, in the order of the calls. */
-export type OneAtATime = <T>(run: () => Promise<T>) => Promise<T>;
-
 /**
- * Creates a line of waiting functions. If the line is empty, `run` begins at once.
+ * Creates a function that begins each `run` when the one before has ended, or at once if none is under way.
  *
- * `run` must not wait for another function in the same line: both would wait for ever.
+ * `run` must not wait for a later one: both would wait for ever.
  */
-export function createOneAtATime(): OneAtATime {
+export function createOneAtATime(): <T>(run: () => Promise<T>) => Promise<T> {
   let last: Promise<unknown> | undefined;
   return (run) => {
     const ran = last === undefined ? run() : last.then(run);

@@ -1,7 +1,8 @@
+/** Checks of the options that an app gives, with errors that name the option. */
 import { MAX_DELAY_MS, QueueError } from "../errors.js";
 
 /** The longest job or queue name, in bytes of UTF-8. */
-export const MAX_NAME_BYTES = 128;
+const MAX_NAME_BYTES = 128;
 /** The largest number that a 32-bit column, or a timer of Node, can hold. */
 export const MAX_INT32 = 2_147_483_647;
 
@@ -201,7 +202,7 @@ function sumOf(
   return parts.reduce((ms, [name, part]) => {
     if (!isPart(name))
       throw invalidOption(
-        `${of}.${name.slice(0, 128)}`,
+        `${of}.${name.slice(0, MAX_NAME_BYTES)}`,
         `one of ${[...Object.keys(PARTS), ...others].join(", ")}`,
         part,
       );

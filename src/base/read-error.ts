@@ -1,3 +1,4 @@
+/** Reads whatever was thrown into texts that are safe to store and to log. */
 import { errorCode, isOfAnotherJob, withoutValue } from "../errors.js";
 
 /**

@@ -1,3 +1,4 @@
+/** Timers, deadlines and clocks. */
 /** The longest delay that Node's timers take. A timer with a longer delay fires at once. */
 const MAX_TIMER_MS = 2_147_483_647;
 
@@ -33,7 +34,7 @@ export function inBackground(timer: NodeJS.Timeout): NodeJS.Timeout {
 }
 
 /** Calls `action` once the event loop has read its sockets. Without Node's globals a timer does that. */
-function nextTurn(action: () => void): void {
+function afterReading(action: () => void): void {
   if (typeof setImmediate === "function") setImmediate(action);
   else setTimeout(action, 0);
 }
@@ -72,7 +73,7 @@ export function createAlarm(): Alarm {
           hasRung = false;
           // Let the event loop run once, so that work that becomes ready now joins the next
           // statement.
-          nextTurn(resolve);
+          afterReading(resolve);
         };
         let callOff = (): void => {};
         if (hasRung || delayMs <= 0) return end();
@@ -103,7 +104,7 @@ export async function withDeadline<T>(
     callOff = after(deadlineMs, () =>
       // If the event loop was blocked, timers run before sockets are read. Read first: the answer
       // may be there.
-      nextTurn(() => reject(new DeadlineError(`No answer after ${deadlineMs} ms: ${what}.`))),
+      afterReading(() => reject(new DeadlineError(`No answer after ${deadlineMs} ms: ${what}.`))),
     );
   });
   try {
@@ -167,7 +168,7 @@ export function untilNextMark(everyMs: number): number {
 }
 
 /** How often the clocks are compared, in milliseconds. */
-const EVERY_MS = 10_000;
+const COMPARE_EVERY_MS = 10_000;
 /** The date may be corrected by less than this, in milliseconds. */
 const HARMLESS_MS = 1_000;
 
@@ -193,7 +194,7 @@ export function createSuspensionCheck(harmlessMs: number): () => boolean {
  */
 export function watchSuspensions(onResumed: () => void): () => void {
   const wasSuspended = createSuspensionCheck(HARMLESS_MS);
-  const timer = setInterval(() => wasSuspended() && onResumed(), EVERY_MS);
+  const timer = setInterval(() => wasSuspended() && onResumed(), COMPARE_EVERY_MS);
   return () => clearInterval(timer);
 }
 

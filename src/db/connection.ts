@@ -1,3 +1,4 @@
+/** One of the worker's own connections: it connects again by itself, and gives up answers that cannot come. */
 import type { QueueEvent } from "../base/events.js";
 import { createOneAtATime } from "../base/one-at-a-time.js";
 import { type EventError, eventError } from "../base/read-error.js";
@@ -51,7 +52,7 @@ export interface Connection extends Executor {
   close(timeoutMs: number): Promise<void>;
 }
 
-export interface ConnectionOptions extends SessionOptions {
+interface ConnectionOptions extends SessionOptions {
   /**
    * Another connection of the worker. It is asked what became of a statement that got no answer.
    */

@@ -1,4 +1,6 @@
 /**
+ * Tells which database a Drizzle object leads to, and when this process uses it.
+ *
  * One Drizzle database may lead to many databases: apps with a database for each tenant give it a pool that picks one by
  * the async context. What one caller has found out then holds for no other, and no caller can send another's statement.
  */
@@ -19,7 +21,7 @@ interface Client {
 const reached = new WeakMap<object, Map<string, object>>();
 
 /**
- * An object that stands for the database which the next statement reaches, as a key for what is known of it.
+ * An object that stands for the database which the next statement reaches, to look up what is known of it.
  *
  * @returns Undefined if code of the app picks the database.
  */

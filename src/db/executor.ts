@@ -1,3 +1,4 @@
+/** What runs our statements, and the types by which a Drizzle database or transaction is known. */
 import { SQL, type SQLWrapper } from "drizzle-orm";
 import { tellOfUse } from "./destination.js";
 import { explained, repeatRefusal } from "./statement-error.js";

@@ -1,3 +1,4 @@
+/** Reads over the app's pool, whose connections may have died while the process was frozen. */
 import { after } from "../base/time.js";
 import { isQueueError } from "../errors.js";
 import { tellOfUse } from "./destination.js";
@@ -51,7 +52,7 @@ async function firstAnswer(
     ));
   let callOff = (): void => {};
   const overtaken = new Promise<undefined>((resolve) => {
-    // If the new connection errors, the pool may still answer: the server may be waking up, or have no place left.
+    // If the new connection errors, the pool may still answer: the server may be waking up, or have no connection left.
     callOff = after(
       DOUBT_MS,
       () =>
@@ -76,7 +77,7 @@ async function firstAnswer(
 }
 
 /** A statement that was given to the app's pool. */
-export interface SentOverPool {
+interface SentOverPool {
   readonly answer: Promise<readonly Row[]>;
   /** Drops the statement's connection and the idle ones, as far as the driver can. The pool then makes new ones. */
   discardConnections(): void;
@@ -102,13 +103,13 @@ function sendOverPool(db: PgExecutor, statement: Statement): SentOverPool {
   return {
     answer: drizzleExecutor(db, false).run(statement),
     discardConnections() {
-      // `stats` came with postgres.js 4. In 3.4, `close` loses the pool's unused places for good.
+      // `stats` came with postgres.js 4. In 3.4, `close` loses the pool's unused slots for good.
       if (sql.stats !== undefined) sql.close?.().catch(() => undefined);
     },
   };
 }
 
-/** Takes the client itself: Drizzle does not tell which one it uses, and a silent one would keep its place in the pool. */
+/** Takes the client itself: Drizzle does not tell which one it uses, and a silent one would keep its slot in the pool. */
 function sendOverPgPool(pool: Pool, { text, values }: Statement): SentOverPool {
   // The loss of a client is also an event, which would end the process.
   watchAppPool(pool, () => {})();

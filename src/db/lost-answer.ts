@@ -1,5 +1,7 @@
+/** Finds out over another connection that an answer will never come, and ends the session that owes it. */
 import { after, DeadlineError, monotonicMs } from "../base/time.js";
-import type { Executor, Statement } from "./executor.js";
+import type { Executor } from "./executor.js";
+import { serverStatement } from "./statement.js";
 
 /**
  * How long an answer may take before another connection asks for the statement, in milliseconds.
@@ -17,7 +19,7 @@ const IDLE_MS = 1_000;
 const SLOW_BYTES_PER_MS = 100;
 
 /** A statement that was sent. */
-export interface SentStatement<T> {
+interface SentStatement<T> {
   readonly what: string;
   /** Roughly how many bytes were sent. */
   readonly bytes: number;
@@ -41,13 +43,20 @@ export interface SentStatement<T> {
  * @throws {DeadlineError} when no answer will come. To find that out takes three seconds or more.
  */
 export async function answerOf<T>(statement: SentStatement<T>): Promise<T> {
-  const { what, bytes, answer, pid, peer } = statement;
+  const { what, bytes, answer, pid, peer, transferredBytes } = statement;
   const sentMs = monotonicMs();
+  let lastBytes: number | undefined;
   let unwatch = (): void => {};
   const lost = new Promise<never>((_, reject) => {
     unwatch = watchSilence({
       everyMs: DOUBT_MS + bytes / SLOW_BYTES_PER_MS,
-      isOver: silenceOf(statement),
+      async isOver() {
+        const beforeBytes = lastBytes;
+        lastBytes = transferredBytes();
+        if (beforeBytes !== undefined && beforeBytes !== lastBytes) return false;
+        const { doing, forMs } = await backendState(peer, pid);
+        return doing === "gone" || (doing !== "working" && forMs > IDLE_MS);
+      },
       giveUp() {
         const ms = Math.round(monotonicMs() - sentMs);
         const error = `No answer after ${ms} ms, and the server has none: ${what}.`;
@@ -63,22 +72,6 @@ export async function answerOf<T>(statement: SentStatement<T>): Promise<T> {
   } finally {
     unwatch();
   }
-}
-
-/** Tells whether the server is idle and no byte was sent or received since the last check. */
-function silenceOf({ pid, peer, transferredBytes }: SentStatement<unknown>) {
-  let lastBytes: number | undefined;
-  return async (): Promise<boolean> => {
-    const bytes = transferredBytes();
-    const isStill = lastBytes === undefined || bytes === lastBytes;
-    lastBytes = bytes;
-    return isStill && hasNoAnswer(peer, pid);
-  };
-}
-
-async function hasNoAnswer(peer: Executor, pid: number): Promise<boolean> {
-  const { doing, forMs } = await backendState(peer, pid);
-  return doing === "gone" || (doing !== "working" && forMs > IDLE_MS);
 }
 
 /** How long the message that the work has ended may still travel, in milliseconds. */
@@ -123,7 +116,7 @@ export function watchSilence(options: {
 }
 
 /** What a session of the server does, even if its client hears nothing of it. */
-export interface BackendState {
+interface BackendState {
   /**
    * `receiving` means that the session has got a part of a statement and waits for the rest. The
    * server calls that active, so none of its timeouts ends it.
@@ -136,40 +129,6 @@ export interface BackendState {
   readonly forMs: number;
 }
 
-/** Asks over another connection what the session with the process number `pid` does. */
-export async function backendState(executor: Executor, pid: number): Promise<BackendState> {
-  const statement: Statement = {
-    name: "drizzle_queue_backend_state",
-    text: `select case
-        when state = 'active' and wait_event = 'ClientRead' and query not ilike 'copy%' then 'receiving'
-        when state = 'idle' then 'idle'
-        else 'working'
-      end as doing,
-      date_part('epoch', clock_timestamp() - state_change) * 1000 as for_ms
-      from pg_catalog.pg_stat_get_activity(${asLogin("$1::int")})`,
-    values: [pid],
-  };
-  const [row] = await executor.run(statement);
-  if (row === undefined) return { doing: "gone", forMs: 0 };
-  return { doing: row["doing"] as BackendState["doing"], forMs: Number(row["for_ms"]) };
-}
-
-/**
- * Ends the session of a connection that a worker has given up.
- *
- * Otherwise a statement that is stuck in the network could still be carried out later, without
- * anybody hearing of it.
- */
-export async function terminateBackend(executor: Executor, pid: number): Promise<void> {
-  await executor.run({
-    name: "drizzle_queue_terminate_backend",
-    // The name is checked too, since another session may have the number by now.
-    text: `select pg_catalog.pg_terminate_backend(${asLogin("pid")}) from pg_catalog.pg_stat_activity
-      where pid = $1::int and usename = session_user and application_name like 'drizzle-queue %'`,
-    values: [pid],
-  });
-}
-
 /**
  * Passes an argument to a function that must run as the role that has logged in, even if the
  * session has set another role.
@@ -179,3 +138,40 @@ export async function terminateBackend(executor: Executor, pid: number): Promise
  */
 const asLogin = (argument: string): string =>
   `case pg_catalog.set_config('role', 'none', true) when 'none' then ${argument} end`;
+
+const BACKEND_STATE = serverStatement(
+  "backend_state",
+  `
+  select case
+      when state = 'active' and wait_event = 'ClientRead' and query not ilike 'copy%' then 'receiving'
+      when state = 'idle' then 'idle'
+      else 'working'
+    end as doing,
+    date_part('epoch', clock_timestamp() - state_change) * 1000 as for_ms
+  from pg_catalog.pg_stat_get_activity(${asLogin("$pid::int")})`,
+);
+
+/** Asks over another connection what the session with the process number `pid` does. */
+export async function backendState(executor: Executor, pid: number): Promise<BackendState> {
+  const [row] = await executor.run(BACKEND_STATE({ pid }));
+  if (row === undefined) return { doing: "gone", forMs: 0 };
+  return { doing: row["doing"] as BackendState["doing"], forMs: Number(row["for_ms"]) };
+}
+
+const TERMINATE_BACKEND = serverStatement(
+  "terminate_backend",
+  `
+  select pg_catalog.pg_terminate_backend(${asLogin("pid")}) from pg_catalog.pg_stat_activity
+  -- The name is checked too, since another session may have the number by now.
+  where pid = $pid::int and usename = session_user and application_name like 'drizzle-queue %'`,
+);
+
+/**
+ * Ends the session of a connection that a worker has given up.
+ *
+ * Otherwise a statement that is stuck in the network could still be carried out later, without
+ * anybody hearing of it.
+ */
+export async function terminateBackend(executor: Executor, pid: number): Promise<void> {
+  await executor.run(TERMINATE_BACKEND({ pid }));
+}

@@ -1,3 +1,4 @@
+/** The three connections that a worker keeps beside the app's pool. */
 import { captureContext, type InContext } from "../base/async-context.js";
 import type { ConnectionRole, QueueEvent } from "../base/events.js";
 import { timing } from "../base/time.js";

@@ -1,3 +1,4 @@
+/** Tells a server that takes no writes from a session that merely began while it took none. */
 import {
   drizzleExecutor,
   type Executor,
@@ -5,14 +6,14 @@ import {
   type PgDatabase,
   type PgExecutor,
   type Row,
-  type Statement,
 } from "./executor.js";
 import { isCausedBy, sqlState } from "./sql-errors.js";
+import { serverStatement } from "./statement.js";
 
 /** Why a server takes no writes: it is a standby, or `default_transaction_read_only` is on. */
 export type ReadOnlyReason = "standby" | "setting";
 
-const NAME = "default_transaction_read_only";
+const SETTING = "default_transaction_read_only";
 
 /**
  * The setting that new sessions of this role and database get, if somebody has made one. The most
@@ -21,7 +22,7 @@ const NAME = "default_transaction_read_only";
 const setForSessions = `
   select split_part(setting_text, '=', 2)::boolean
   from pg_db_role_setting cross join unnest(setconfig) as setting_text
-  where split_part(setting_text, '=', 1) = '${NAME}'
+  where split_part(setting_text, '=', 1) = '${SETTING}'
     and setdatabase in (0, (select oid from pg_database where datname = current_database()))
     and setrole in (0, (select oid from pg_roles where rolname = session_user))
   order by setrole = 0, setdatabase = 0
@@ -32,13 +33,16 @@ const setForSessions = `
  * database does not know the configuration, which is then taken to be off.
  */
 const setForServer = `
-  select case when $1::boolean then setting else reset_val end = 'on'
+  select case when $counts_own::boolean then setting else reset_val end = 'on'
     and source not in ('database', 'user', 'database user', 'global')
-  from pg_settings where name = '${NAME}'`;
+  from pg_settings where name = '${SETTING}'`;
 
-const text = `
+const READ_ONLY_REASON = serverStatement(
+  "read_only_reason",
+  `
   select case when pg_is_in_recovery() then 'standby'
-    when coalesce((${setForSessions}), (${setForServer})) then 'setting' end as reason`;
+    when coalesce((${setForSessions}), (${setForServer})) then 'setting' end as reason`,
+);
 
 /**
  * Asks whether the server takes writes from sessions that begin now.
@@ -53,12 +57,7 @@ export async function readOnlyReason(
   executor: Executor,
   countsOwn: boolean,
 ): Promise<ReadOnlyReason | undefined> {
-  const statement: Statement = {
-    name: "drizzle_queue_read_only_reason",
-    text: text.replaceAll(/\s+/g, " ").trim(),
-    values: [countsOwn],
-  };
-  const [row] = await executor.run(statement);
+  const [row] = await executor.run(READ_ONLY_REASON({ counts_own: countsOwn }));
   const reason = row?.["reason"];
   return reason === "standby" || reason === "setting" ? reason : undefined;
 }
@@ -67,11 +66,7 @@ export async function readOnlyReason(
  * Lets a transaction write although its session is read-only by default. Must be its first
  * statement. A standby refuses it.
  */
-export const setReadWrite: Statement = {
-  name: "drizzle_queue_set_read_write",
-  text: "set transaction read write",
-  values: [],
-};
+export const SET_READ_WRITE = serverStatement("set_read_write", "set transaction read write");
 
 const READ_ONLY = "25006";
 
@@ -105,7 +100,7 @@ export function writingExecutor(target: PgExecutor): Executor {
         let rows: readonly Row[] = [];
         await (target as PgDatabase).transaction(async (tx) => {
           const writing = drizzleExecutor(tx);
-          await writing.run(setReadWrite);
+          await writing.run(SET_READ_WRITE());
           rows = await writing.run(statement);
         });
         return rows;

@@ -1,6 +1,7 @@
+/** Finds out whether row-level security hides rows of the queue's tables from a role. */
 import { QueueError } from "../errors.js";
 import type { Executor } from "./executor.js";
-import { template, textList } from "./statement.js";
+import { statement, textList } from "./statement.js";
 import type { TableNames } from "./table-names.js";
 
 /** All tables of a queue, as SQL names them. */
@@ -63,7 +64,9 @@ const scope = {
 };
 
 /** Only what the role has the privilege for counts: everything else errors. */
-const text = `
+const FIND_HIDDEN_ROWS = statement(
+  "find_hidden_rows",
+  `
   select name, quote_ident(current_user) as role, bool_or(letter <> 'd' and not ${letsAnyRowThrough(scope)}) as closed,
     bool_or(letter = 'r' and not ${letsAnyRowThrough(scope)}) as unreadable
   from unnest($tables::text::text[]) with ordinality as wanted (name, place),
@@ -71,7 +74,8 @@ const text = `
   where row_security_active(to_regclass(name)) and not ${letsAllRowsThrough(scope)} and case letter
     when 'd' then has_table_privilege(to_regclass(name), privilege) else has_any_column_privilege(to_regclass(name), privilege)
   end
-  group by name, place order by place`;
+  group by name, place order by place`,
+);
 
 /** Asks the catalog whether row-level security hides rows from this session's role. Undefined if it hides none. */
 export async function findHiddenRows(
@@ -79,20 +83,18 @@ export async function findHiddenRows(
   tables: TableNames,
 ): Promise<HiddenRows | undefined> {
   const values = { tables: textList(allTables(tables)) };
-  const rows = await executor.run(template("find_hidden_rows", text, tables).bind(values));
+  const rows = await executor.run(FIND_HIDDEN_ROWS(tables, values));
   const [first] = rows;
   if (first === undefined) return undefined;
   const role = String(first["role"]);
   const names = rows.map(({ name }) => String(name));
   const policy = `"queue_${role.replaceAll('"', "")}"`;
-  const policies = names.map(
-    (name) => `create policy ${policy} on ${name} to ${role} using (true);`,
-  );
+  const cures = names.map((name) => `create policy ${policy} on ${name} to ${role} using (true);`);
   return {
-    closed: names.filter((_, place) => rows[place]?.["closed"] === true),
-    unreadable: names.filter((_, place) => rows[place]?.["unreadable"] === true),
+    closed: names.filter((_, index) => rows[index]?.["closed"] === true),
+    unreadable: names.filter((_, index) => rows[index]?.["unreadable"] === true),
     fact: `Row-level security hides rows from the role ${role} in ${names.join(", ")}.`,
-    remedy: `Connect as the owner of the tables, unless row-level security is forced. Or have the owner run: ${policies.join(" ")}`,
+    remedy: `Connect as the owner of the tables, unless row-level security is forced. Or have the owner run: ${cures.join(" ")}`,
   };
 }
 

@@ -1,7 +1,9 @@
+/** Finds out whether a pooler shares the sessions of our connections. */
 import { randomBytes } from "node:crypto";
 import { after, timing, withDeadline } from "../base/time.js";
 import { type Driver, type DriverConnection, unpreparedOn } from "./drivers/driver.js";
-import type { Executor, Statement } from "./executor.js";
+import type { Executor } from "./executor.js";
+import { serverStatement } from "./statement.js";
 
 /**
  * Tells whether the session behind a connection belongs to that connection alone.
@@ -22,7 +24,11 @@ export interface SessionCheck {
   forget(): void;
 }
 
-export interface SessionCheckOptions {
+/** How long a notification may travel, in milliseconds. */
+const NOTIFICATION_MS = 3_000;
+
+/** Creates the check for the connections of one worker. */
+export function createSessionCheck(options: {
   readonly driver: Driver;
   /**
    * Whether the app has said that sessions are ours alone. That is believed until the check proves
@@ -31,13 +37,7 @@ export interface SessionCheckOptions {
   readonly isVouchedFor: boolean;
   /** Called once, when sessions turn out to be shared. */
   readonly onShared: () => void;
-}
-
-/** How long a notification may travel, in milliseconds. */
-const NOTIFICATION_MS = 3_000;
-
-/** Creates the check for the connections of one worker. */
-export function createSessionCheck(options: SessionCheckOptions): SessionCheck {
+}): SessionCheck {
   const { driver, isVouchedFor, onShared } = options;
   let verdict: Promise<boolean> | undefined;
   let hasTold = false;
@@ -120,7 +120,7 @@ async function hearsWhileIdle(link: DriverConnection, other: DriverConnection): 
 }
 
 /** What a session of the server says about itself. */
-export interface ServerSession {
+interface ServerSession {
   /** The number of the server's process. */
   readonly pid: number;
   /** Its `application_name`. Behind a pooler that may be the pooler's. */
@@ -128,15 +128,14 @@ export interface ServerSession {
 }
 
 /** Sent before the session has our settings, so every name is qualified. */
-const statement: Statement = {
-  name: "drizzle_queue_server_session",
-  text: `select pg_catalog.pg_backend_pid() as pid, pg_catalog.current_setting('application_name') as application_name`,
-  values: [],
-};
+const SERVER_SESSION = serverStatement(
+  "server_session",
+  "select pg_catalog.pg_backend_pid() as pid, pg_catalog.current_setting('application_name') as application_name",
+);
 
 /** Asks which session of the server answers. */
 export async function serverSession(executor: Executor): Promise<ServerSession> {
-  const [row] = await executor.run(statement);
+  const [row] = await executor.run(SERVER_SESSION());
   return { pid: Number(row?.["pid"]), applicationName: String(row?.["application_name"]) };
 }
 

@@ -1,10 +1,11 @@
+/** Opens a session of our own on the server, with the settings that our statements need. */
 import type { ConnectionRole } from "../base/events.js";
 import { timing, withDeadline } from "../base/time.js";
 import { type Driver, type DriverConnection, unpreparedOn } from "./drivers/driver.js";
 import type { Executor } from "./executor.js";
 import { type SessionCheck, serverSession } from "./session-check.js";
 
-/** The same if the database may be asleep. Aurora holds a connection for about 15 s while it wakes up. */
+/** How long connecting may take if the database may be asleep. Aurora holds a connection for about 15 s while it wakes up. */
 export const WAKE_UP_MS = 30_000;
 
 /** A connection that was made, and what is known of its session on the server. */
@@ -107,8 +108,8 @@ const NO_TRANSACTION_TIMEOUT =
  * The settings that our statements need, whatever the defaults of the role and the database are.
  */
 const STATEMENT_SETTINGS = [
-  // Our statements find rows by an index, or by places that an index gave. Their plans are made
-  // once, maybe while a table is empty: then a scan of the whole table looks cheap, and the plan
+  // Our statements find rows by an index, or by ctids that an index gave. Their query plans are made
+  // once, maybe while a table is empty: then a scan of the whole table looks cheap, and the query plan
   // would stay.
   "enable_seqscan = off",
   "enable_indexscan = on",
@@ -141,7 +142,7 @@ const statementTimeout = (deadlineMs: number): string =>
   `statement_timeout = ${Math.ceil(deadlineMs * 0.9)}`;
 
 /** The SQL that sets up a session of our own. */
-const sessionScript = (applicationName: string, deadlineMs: number): string =>
+export const sessionScript = (applicationName: string, deadlineMs: number): string =>
   [...SESSION_SETTINGS, `application_name = '${applicationName}'`, statementTimeout(deadlineMs)]
     .map((setting) => `set ${setting};`)
     .join(" ") + NO_TRANSACTION_TIMEOUT;

@@ -1,3 +1,4 @@
+/** Tells the server's errors apart by their SQLSTATE. */
 import { errorCode } from "../errors.js";
 
 /** How many causes are followed. A chain of causes may be a ring. */
@@ -83,7 +84,7 @@ export const isTooLong = (error: unknown): boolean => sqlState(error) === "57014
 export const isLockTimeout = (error: unknown): boolean => sqlState(error) === "55P03";
 
 /** Whether a prepared statement is gone, as after `discard all`. */
-export const isMissingPlan = (error: unknown): boolean => sqlState(error) === "26000";
+export const isMissingPrepared = (error: unknown): boolean => sqlState(error) === "26000";
 
 /** The role lacks a permission. */
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";

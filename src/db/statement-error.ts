@@ -1,3 +1,4 @@
+/** Turns the error of one of our statements into one that says what to do, and shows no values. */
 import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
 import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
 import { GRANTS, type Grant, grantRemedy, type Use } from "./grants.js";

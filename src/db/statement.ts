@@ -1,3 +1,4 @@
+/** Defines statements, and writes their values as the drivers and the server take them. */
 import type { Statement, Value } from "./executor.js";
 import type { TableNames } from "./table-names.js";
 
@@ -15,6 +16,14 @@ export function statement(
   );
   return (tables, values = {}) => bind(tables, undefined, values);
 }
+
+/** Defines a statement about the server, a session or a transaction, which names none of the queue's tables. */
+export function serverStatement(name: string, text: string): (values?: Values) => Statement {
+  const bind = statement(name, text);
+  return (values) => bind(NO_TABLES, values);
+}
+
+const NO_TABLES = {} as TableNames;
 
 /**
  * Defines a statement whose text is a function of a shape. Shapes of one name must have the same text,
@@ -59,7 +68,7 @@ export function template(name: string, text: string, tables: TableNames): Templa
       return `$${parameters.indexOf(parameter) + 1}`;
     })
     // Other braces belong to the SQL, such as those of an array.
-    .replaceAll(/\{(\w+)\}/g, (whole, place: keyof TableNames) => tables[place] ?? whole);
+    .replaceAll(/\{(\w+)\}/g, (whole, mark: keyof TableNames) => tables[mark] ?? whole);
   return {
     bind(values) {
       const bound = parameters.map((parameter) => {
@@ -99,8 +108,8 @@ export const readIntegers = (text: unknown): readonly number[] =>
  */
 export const withoutParameters = ({ name, text, values }: Statement): string =>
   // A quoted name stays as it is, since it may hold a dollar sign.
-  text.replaceAll(/"[^"]*"|\$(\d+)/g, (whole, place?: string) =>
-    place === undefined ? whole : literal(name, values, Number(place)),
+  text.replaceAll(/"[^"]*"|\$(\d+)/g, (whole, number?: string) =>
+    number === undefined ? whole : literal(name, values, Number(number)),
   );
 
 /** Gives the values of a statement as `execute` takes them, under the same rule. */
@@ -109,12 +118,12 @@ export const asArguments = ({ name, values }: Statement): string =>
     ? ""
     : `(${values.map((_, index) => literal(name, values, index + 1)).join(", ")})`;
 
-function literal(name: string, values: Statement["values"], place: number): string {
-  const value = values[place - 1];
+function literal(name: string, values: Statement["values"], number: number): string {
+  const value = values[number - 1];
   if (value === null) return "null";
   // In brackets, since a cast binds closer than a minus.
   if (typeof value === "number" && Number.isFinite(value)) return `(${value})`;
-  throw new TypeError(`${name}: parameter ${place} cannot be part of the text.`);
+  throw new TypeError(`${name}: parameter ${number} cannot be part of the text.`);
 }
 
 /** SQL that can be sent together with other SQL: a text, or a statement whose values are numbers or null. */

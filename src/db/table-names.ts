@@ -1,3 +1,4 @@
+/** The names of the queue's tables, and of its channel and lock. */
 import { checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 
@@ -27,7 +28,7 @@ export interface TableNames {
   readonly journal: string;
   /** The NOTIFY channel of these tables: 30 bytes, however long their names are. */
   readonly channel: string;
-  /** The advisory lock by which workers take turns to scan these tables: a 64-bit integer in decimal. */
+  /** The advisory lock that lets one worker at a time scan these tables: a 64-bit integer in decimal. */
   readonly sweepLock: string;
 }
 

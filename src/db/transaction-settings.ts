@@ -1,5 +1,6 @@
+/** What we set in a transaction on the app's connections: its role, its time limits, and that nothing is compiled. */
 import type { Executor, Row, Statement } from "./executor.js";
-import type { Sql } from "./statement.js";
+import { type Sql, serverStatement } from "./statement.js";
 
 /**
  * The app's callback may set another role in a transaction of ours, for row-level security. That role
@@ -11,24 +12,24 @@ const OTHER_ROLE = "'drizzle_queue.other_role'";
 /** An expression that keeps the present role. It belongs at the beginning of the transaction. */
 export const KEEP_ROLE = `set_config(${OTHER_ROLE}, current_setting('role'), true)`;
 
-/** `offset 0` has both roles read before either is set. The setting is empty after a `reset all`. */
-const swapRolesText = `select set_config('role', other, $1::int = 1) as role, set_config(${OTHER_ROLE}, present, true) as other from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles where other not in (present, '')`;
-
 /** Swaps the roles, and answers a row. If they are the same, it sets nothing and answers none. */
-const swapRoles = (lastsFor: "transaction" | "session"): Statement => ({
-  name: "drizzle_queue_swap_roles",
-  text: swapRolesText,
-  values: [lastsFor === "transaction" ? 1 : 0],
-});
+const SWAP = serverStatement(
+  "swap_roles",
+  `
+  select set_config('role', other, $is_local::int = 1) as role, set_config(${OTHER_ROLE}, present, true) as other
+  -- "offset 0" has both roles read before either is set. The setting is empty after a "reset all".
+  from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles
+  where other not in (present, '')`,
+);
 
 /**
  * The first swap. It is set for the session, so that the pool gets its connection back as it was,
  * also after the app's `set role` or `reset role`, which outlive a transaction.
  */
-export const TO_FIRST_ROLE: Statement = swapRoles("session");
+export const TO_FIRST_ROLE: Statement = SWAP({ is_local: 0 });
 
 /** A swap until the transaction ends. The app's deferred triggers run at COMMIT, and need its role back. */
-export const SWAP_ROLES: Statement = swapRoles("transaction");
+export const SWAP_ROLES: Statement = SWAP({ is_local: 1 });
 
 /**
  * Time limits of a transaction, in milliseconds: for each statement, and for each pause between two.
@@ -40,7 +41,7 @@ export interface TimeLimits {
 }
 
 /** What is known of a transaction that has begun. */
-export interface BegunTransaction {
+interface BegunTransaction {
   /** The number of the server's process that runs it. */
   readonly backend: number;
   /** By this number the server tells what became of it. Empty if it may only read. */
@@ -58,11 +59,14 @@ export interface BegunTransaction {
  * Asks what is to be known of a transaction, keeps its role, and counts it as writing. A function for
  * each fact and nothing else: to let the server find the shorter limit took it five times as long.
  */
-const FACTS: Statement = {
-  name: "drizzle_queue_begin",
-  text: `select current_setting('statement_timeout') as statement, current_setting('idle_in_transaction_session_timeout') as pause, pg_backend_pid() as backend, case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction, ${KEEP_ROLE} as role`,
-  values: [],
-};
+const FACTS = serverStatement(
+  "begin",
+  `
+  select current_setting('statement_timeout') as statement, current_setting('idle_in_transaction_session_timeout') as pause,
+    pg_backend_pid() as backend,
+    case current_setting('transaction_read_only') when 'off' then pg_current_xact_id()::text end as transaction,
+    ${KEEP_ROLE} as role`,
+);
 
 /** Statements that limit the open transaction. Nothing of them outlives it. */
 export const limiting = ({ statementMs, pauseMs }: TimeLimits): readonly string[] => [
@@ -71,7 +75,7 @@ export const limiting = ({ statementMs, pauseMs }: TimeLimits): readonly string[
 ];
 
 /** The statements that begin a transaction's work. They have no parameters, so they can travel together. */
-export const beginning = (limits: TimeLimits): readonly Sql[] => [FACTS, ...limiting(limits)];
+export const beginning = (limits: TimeLimits): readonly Sql[] => [FACTS(), ...limiting(limits)];
 
 /** The app's limits stay where they are shorter than `limitMs`. */
 export const lower = (limitMs: number, own: TimeLimits): TimeLimits => ({
@@ -123,20 +127,11 @@ export const lowered = (setting: string, limit: string): string => `
     nullif(extract(epoch from current_setting('${setting}')::interval) * 1000, 0), ${limit}::float8
   ))::bigint::text, true)`;
 
-const limitTransactionText = `
-  select ${lowered("statement_timeout", "$1")}, ${lowered("idle_in_transaction_session_timeout", "$1")}, pg_backend_pid() as backend,
-    current_setting('transaction_read_only') as readonly`;
-
-/** What is known of a transaction after it was limited. */
-export interface LimitedTransaction {
-  /** The number of the server's process that runs it. */
-  readonly backend: number;
-  /**
-   * Whether it may only read, for example because its session began while the server was set to
-   * read-only.
-   */
-  readonly isReadOnly: boolean;
-}
+const LIMIT_TRANSACTION = serverStatement(
+  "limit_transaction",
+  `
+  select ${lowered("statement_timeout", "$ms")}, ${lowered("idle_in_transaction_session_timeout", "$ms")}`,
+);
 
 /**
  * Limits the open transaction: the server ends it if a statement, or a pause between two, takes
@@ -145,17 +140,8 @@ export interface LimitedTransaction {
  * A shorter limit of the app stays. Nothing outlives the transaction, so a pooled connection goes
  * back as it was.
  */
-export async function limitTransaction(
-  executor: Executor,
-  limitMs: number,
-): Promise<LimitedTransaction> {
-  const statement: Statement = {
-    name: "drizzle_queue_limit_transaction",
-    text: limitTransactionText,
-    values: [Math.max(1, limitMs)],
-  };
-  const [row] = await executor.run(statement);
-  return { backend: Number(row?.["backend"]), isReadOnly: row?.["readonly"] === "on" };
+export async function limitTransaction(executor: Executor, limitMs: number): Promise<void> {
+  await executor.run(LIMIT_TRANSACTION({ ms: Math.max(1, limitMs) }));
 }
 
 /**

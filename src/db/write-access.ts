@@ -1,3 +1,4 @@
+/** Watches whether the server takes writes. */
 import type { QueueEvent } from "../base/events.js";
 import { after, jittered, monotonicMs, timing } from "../base/time.js";
 import type { Driver } from "./drivers/driver.js";
@@ -36,7 +37,11 @@ export interface WriteAccess {
   stop(): void;
 }
 
-export interface WriteAccessOptions {
+/** How often a read-only server is asked again, in milliseconds. */
+const AGAIN_MS = 2_000;
+
+/** Creates the watch. It assumes a server that takes writes. */
+export function createWriteAccess(options: {
   /** Asks over a connection that exists. */
   readonly ask: () => Promise<ReadOnlyReason | undefined>;
   /**
@@ -47,13 +52,7 @@ export interface WriteAccessOptions {
   /** Called when the server takes writes again. */
   readonly onWritable: () => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
-}
-
-/** How often a read-only server is asked again, in milliseconds. */
-const AGAIN_MS = 2_000;
-
-/** Creates the watch. It assumes a server that takes writes. */
-export function createWriteAccess(options: WriteAccessOptions): WriteAccess {
+}): WriteAccess {
   const { emit } = options;
   let isStopped = false;
   let sinceMs: number | undefined;

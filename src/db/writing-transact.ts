@@ -1,15 +1,18 @@
+/**
+ * Transactions on the app's pool that can write whenever the server can.
+ *
+ * A pool may hold sessions that can only read, although the server takes writes.
+ *
+ * A session that began while the server was read-only stays so for life. After a failover a session
+ * may still lead to the old server, which is a standby now. Without this file, such sessions would
+ * refuse every commit until the app is restarted.
+ */
 import { jittered, pause } from "../base/time.js";
 import type { Driver } from "./drivers/driver.js";
 import { type TransactionLink, transactOf } from "./drivers/transact.js";
-import {
-  drizzleExecutor,
-  type Executor,
-  type PgDatabase,
-  type PgTransaction,
-  type Statement,
-} from "./executor.js";
-import { ReadOnlyError, setReadWrite } from "./read-only.js";
-import type { Sql } from "./statement.js";
+import { drizzleExecutor, type PgDatabase, type PgTransaction } from "./executor.js";
+import { ReadOnlyError, SET_READ_WRITE } from "./read-only.js";
+import { type Sql, serverStatement } from "./statement.js";
 import {
   beginning,
   limiting,
@@ -17,14 +20,6 @@ import {
   readBeginning,
   type TimeLimits,
 } from "./transaction-settings.js";
-
-/**
- * A pool may hold sessions that can only read, although the server takes writes.
- *
- * A session that began while the server was read-only stays so for life. After a failover a session
- * may still lead to the old server, which is a standby now. Without this file, such sessions would
- * refuse every commit until the app is restarted.
- */
 
 /** The connection of a transaction that has to write. */
 export interface WritingLink extends Omit<TransactionLink, "opened"> {
@@ -55,11 +50,10 @@ const TRIES = 7;
 const FIRST_PAUSE_MS = 50;
 
 /** Ends this session if it is on a standby, so that the pool replaces it. */
-const endOnStandby: Statement = {
-  name: "drizzle_queue_end_on_standby",
-  text: "select pg_terminate_backend(pg_backend_pid()) where pg_is_in_recovery()",
-  values: [],
-};
+const END_ON_STANDBY = serverStatement(
+  "end_on_standby",
+  "select pg_terminate_backend(pg_backend_pid()) where pg_is_in_recovery()",
+);
 
 /** What was wrong with the last session: it is set to read-only, or its server is a standby. */
 type Outdated = "setting" | "standby";
@@ -98,7 +92,7 @@ export function writingTransact(
         // respected.
         if (last !== "setting") return limited;
         found = "standby";
-        return [setReadWrite.text, ...limited];
+        return [SET_READ_WRITE().text, ...limited];
       };
       const run = async (tx: PgTransaction, { opened, ...link }: TransactionLink) => {
         const executor = drizzleExecutor(tx, false);
@@ -107,12 +101,14 @@ export function writingTransact(
         if (isReadOnly) {
           if (!(await isOutdated())) throw new ReadOnlyError("The server takes no writes.");
           found = "standby";
-          await executor.run(endOnStandby);
+          await executor.run(END_ON_STANDBY());
           found = "setting";
           throw new ReadOnlyError("The session is read-only, though the server is not.");
         }
         own = present;
-        if (!isSame(present, assumed)) await limit(executor, lower(limitMs(), present));
+        if (present.statementMs !== assumed.statementMs || present.pauseMs !== assumed.pauseMs)
+          for (const text of limiting(lower(limitMs(), present)))
+            await executor.run({ name: "drizzle_queue_limit", text, values: [] });
         await work(tx, { ...link, ...begun });
       };
       try {
@@ -123,13 +119,4 @@ export function writingTransact(
       }
     }
   };
-}
-
-const isSame = (a: TimeLimits, b: TimeLimits): boolean =>
-  a.statementMs === b.statementMs && a.pauseMs === b.pauseMs;
-
-/** Limits the open transaction anew. */
-async function limit(executor: Executor, limits: TimeLimits): Promise<void> {
-  for (const text of limiting(limits))
-    await executor.run({ name: "drizzle_queue_limit", text, values: [] });
 }

@@ -1,3 +1,4 @@
+/** The metrics: what is counted and timed, with a bounded number of series. */
 import {
   type Attributes,
   type BatchObservableCallback,
@@ -8,6 +9,9 @@ import {
   metrics,
 } from "@opentelemetry/api";
 import { checkFunction } from "../base/options.js";
+
+/** The attribute that names the queue. */
+export const QUEUE = "messaging.destination.name";
 
 type Count = Pick<Counter, "add">;
 type Timing = Pick<Histogram, "record">;
@@ -142,8 +146,6 @@ const together = (a: Figures, b: Figures): Figures => ({
   oldestAgeMs: Math.max(a.oldestAgeMs, b.oldestAgeMs),
 });
 
-/** The attribute that names the queue. */
-export const QUEUE = "messaging.destination.name";
 /** Stands for all queues without a series of their own, as in the semantic conventions. */
 const OTHERS = "_OTHER";
 /** How many queues get a series of their own although no worker has announced them. */
@@ -153,7 +155,7 @@ const MOST_NAMED = 100;
  * Limits the number of series. An app may have a queue for each customer, and each would be another
  * series.
  */
-export interface BoundedQueues {
+interface BoundedQueues {
   /** Gives these queues series of their own, however many they are, since a worker serves them. */
   add(queues: readonly string[]): void;
   /** The attributes of a metric. They name the queue only if it has a series of its own. */

@@ -1,3 +1,4 @@
+/** The listener that turns work and events into spans and metrics. */
 import { context, trace } from "@opentelemetry/api";
 import type { Instrumentation } from "../base/instrumentation.js";
 import { checkBoolean, refuseUnknownOptions } from "../base/options.js";
@@ -29,9 +30,9 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): Instrumentati
   refuseUnknownOptions("openTelemetry()", options, ["startsNewTrace"]);
   const { startsNewTrace = false } = options;
   checkBoolean("openTelemetry(): startsNewTrace", startsNewTrace);
-  const tracer = trace.getTracer("drizzle-queue");
   const queues = createBoundedQueues();
-  const meters = createMeters(queues);
+  const tracer = trace.getTracer("drizzle-queue");
+  const tracing = { tracer, meters: createMeters(queues), startsNewTrace };
   return {
     event(event) {
       if (event.type === "worker.started") queues.add(event.queues);
@@ -44,11 +45,11 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): Instrumentati
     around(work) {
       switch (work.type) {
         case "enqueue":
-          return traceEnqueue(work, tracer, meters);
+          return traceEnqueue(work, tracing);
         case "attempt":
-          return traceAttempt(work, { tracer, meters, startsNewTrace });
+          return traceAttempt(work, tracing);
         case "step":
-          return traceStep(work, tracer, meters);
+          return traceStep(work, tracing);
         case "worker":
         case "drain":
         case "scheduler":

@@ -1,3 +1,4 @@
+/** The spans of an attempt, a handler batch, an enqueue and a step, by the semantic conventions for messaging. */
 import {
   type Attributes,
   type Context,
@@ -19,12 +20,14 @@ import { attemptEventError, type EventError } from "../base/read-error.js";
 import { causesOf, errorTitle } from "../errors.js";
 import { type Meters, QUEUE } from "./meters.js";
 
-/** What {@link traceAttempt} needs. */
-export interface AttemptTracing {
+/** Where work is reported. */
+interface Tracing {
   readonly tracer: Tracer;
   readonly meters: () => Meters;
   readonly startsNewTrace: boolean;
 }
+
+type Work<Type> = Extract<QueueWork, { type: Type }>;
 
 const OUTCOMES: Readonly<Record<AttemptEndEvent["type"], string>> = {
   "job.done": "done",
@@ -40,11 +43,11 @@ const OUTCOMES: Readonly<Record<AttemptEndEvent["type"], string>> = {
 
 /**
  * Traces an attempt. Its handler runs within the span, which is a child of the enqueue's span or
- * linked to it. A handler that runs several jobs at once runs within the span of their batch.
+ * linked to it. A handler that runs several jobs at once runs within the span of their handler batch.
  */
 export async function traceAttempt(
-  work: Extract<QueueWork, { type: "attempt" }>,
-  { tracer, meters, startsNewTrace }: AttemptTracing,
+  work: Work<"attempt">,
+  { tracer, meters, startsNewTrace }: Tracing,
 ): Promise<void> {
   const shared = attributesOf("process", [work]);
   // Not the worker's own context, which has nothing to do with the job.
@@ -96,7 +99,7 @@ function recordEnd(span: Span, end: AttemptEndEvent | undefined, atMs: number) {
 }
 
 /** One call of a handler for several jobs. */
-export interface TracedBatch {
+interface TracedBatch {
   readonly span: Span;
   /** Says when the attempt of one job has ended. The span ends with the last one, and has errored if any has. */
   leave(atMs: number, hasErrored: boolean): void;
@@ -105,15 +108,12 @@ export interface TracedBatch {
 const batches = new WeakMap<object, TracedBatch>();
 
 /**
- * Gives the span of an attempt's batch, and starts it for the first attempt. It begins a trace of its
+ * Gives the span of an attempt's handler batch, and starts it for the first attempt. It begins a trace of its
  * own with a link to each enqueue, since the handler's work belongs to no single job.
  *
  * @returns Undefined if the job runs by itself.
  */
-function traceBatch(
-  work: Extract<QueueWork, { type: "attempt" }>,
-  tracer: Tracer,
-): TracedBatch | undefined {
+function traceBatch(work: Work<"attempt">, tracer: Tracer): TracedBatch | undefined {
   const { batch, jobName } = work;
   if (batch === undefined) return undefined;
   if (batches.has(batch)) return batches.get(batch);
@@ -144,12 +144,11 @@ function linkTo(stored: TraceContext | undefined): readonly Link[] {
 
 /** Traces an enqueue. The trace context is stored with each job. */
 export async function traceEnqueue(
-  work: Extract<QueueWork, { type: "enqueue" }>,
-  tracer: Tracer,
-  meters: () => Meters,
+  work: Work<"enqueue">,
+  { tracer, meters }: Tracing,
 ): Promise<void> {
   const { jobs } = work;
-  // An empty batch sends no statement.
+  // An empty enqueue batch sends no statement.
   if (jobs.length === 0) return;
   const shared = attributesOf("enqueue", jobs);
   const batch = jobs.length > 1 && { "messaging.batch.message_count": jobs.length };
@@ -169,7 +168,12 @@ export async function traceEnqueue(
   let failure = {};
   try {
     answers = [await enqueued].flat();
-    if (!batch) span.setAttributes(toldOf(answers[0]));
+    const [answer] = answers;
+    if (!batch && answer !== undefined)
+      span.setAttributes({
+        "messaging.message.id": String(answer.id),
+        "messaging.drizzle_queue.created": answer.created,
+      });
   } catch (error) {
     failure = { "error.type": recordFailure(span, attemptEventError(error)) };
   }
@@ -187,16 +191,8 @@ function carried(within: Context): TraceContext | undefined {
   return Object.keys(carrier).length > 0 ? carrier : undefined;
 }
 
-const toldOf = (answer: EnqueuedJob | undefined) =>
-  answer === undefined
-    ? {}
-    : {
-        "messaging.message.id": String(answer.id),
-        "messaging.drizzle_queue.created": answer.created,
-      };
-
 /**
- * Counts the new jobs by queue and name. To call the counter once for each job of a batch would
+ * Counts the new jobs by queue and name. To call the counter once for each job of an enqueue batch would
  * take long.
  */
 function tally(jobs: readonly TracedJob[], answers: readonly EnqueuedJob[]) {
@@ -212,11 +208,7 @@ function tally(jobs: readonly TracedJob[], answers: readonly EnqueuedJob[]) {
 }
 
 /** Times a step, and puts a span around it, within which its function runs: a child of the attempt's span. */
-export async function traceStep(
-  work: Extract<QueueWork, { type: "step" }>,
-  tracer: Tracer,
-  meters: () => Meters,
-): Promise<void> {
+export async function traceStep(work: Work<"step">, { tracer, meters }: Tracing): Promise<void> {
   const { step, jobName, jobId } = work;
   const span = tracer.startSpan(`step ${step}`, {
     attributes: {
@@ -238,13 +230,13 @@ export async function traceStep(
 }
 
 /** A job that has no id yet. */
-export type TracedJob = Pick<EventJob, "jobName" | "queue">;
+type TracedJob = Pick<EventJob, "jobName" | "queue">;
 
 /** The operations of the queue, and their names in the semantic conventions. */
 const OPERATIONS = { enqueue: "send", process: "process" } as const;
 type Operation = keyof typeof OPERATIONS;
 
-/** The value that all jobs of a batch share, if they do. */
+/** The value that all these jobs share, if they do. */
 function common(jobs: readonly TracedJob[], field: keyof TracedJob): string | undefined {
   const value = jobs[0]?.[field];
   return jobs.every((job) => job[field] === value) ? value : undefined;
@@ -268,7 +260,7 @@ function attributesOf(operation: Operation, jobs: readonly TracedJob[]): Attribu
 
 /**
  * The name of a span, such as "process report". It names the job and not the queue, which may have
- * many jobs. A batch of several jobs has the operation alone.
+ * many jobs. An enqueue of several job names has the operation alone.
  */
 const spanName = (operation: Operation, jobs: readonly TracedJob[]): string =>
   [operation, common(jobs, "jobName")].join(" ").trimEnd();

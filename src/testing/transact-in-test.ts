@@ -1,4 +1,4 @@
-import { inTurn } from "../db/drivers/transact.js";
+import { oneByOne } from "../db/drivers/transact.js";
 import {
   drizzleExecutor,
   isTransaction,
@@ -30,7 +30,7 @@ const LINK = {
   isLost: () => false,
   giveUp: undefined,
   closeWith: undefined,
-  runBoth: inTurn(NOWHERE),
+  runBoth: oneByOne(NOWHERE),
   backend: 0,
   transactionId: "0",
 };

@@ -1,3 +1,4 @@
+/** Picks the driver of a Drizzle database. */
 import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";
 import type { Driver } from "./driver.js";
@@ -39,7 +40,7 @@ function describe(client: unknown): string {
 }
 
 /** The parts of an instance of Bun's `SQL` that are used. */
-export interface BunSql {
+interface BunSql {
   unsafe(text: string, values?: readonly unknown[]): Promise<readonly Row[]>;
 }
 

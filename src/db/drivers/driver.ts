@@ -1,3 +1,4 @@
+/** What the library needs of a driver to open connections of its own. */
 import type { Executor, Row, Statement } from "../executor.js";
 
 /** Opens connections of the worker's own, beside the app's pool. */
@@ -20,7 +21,7 @@ export interface ConnectOptions {
 
 /** One connection. */
 export interface DriverConnection {
-  /** Runs a statement. With `isNamed` it is prepared, and its plan kept for this connection. */
+  /** Runs a statement. With `isNamed` it is prepared, and its query plan kept for this connection. */
   query(statement: Statement, isNamed: boolean): Promise<readonly Row[]>;
   /** Runs SQL without parameters, which may be several statements. */
   script(sql: string): Promise<void>;

@@ -1,7 +1,8 @@
+/** Lets SQL of ours travel with the statements that Drizzle sends over a client of node-postgres. */
 import { monotonicMs } from "../../base/time.js";
 import { refusedBy } from "../../engine/attempt/commit-sql.js";
 import type { Row, Statement } from "../executor.js";
-import { isAnswered, isMissingPlan } from "../sql-errors.js";
+import { isAnswered, isMissingPrepared } from "../sql-errors.js";
 import { asArguments, plainText, type Sql } from "../statement.js";
 
 /** The messages of the protocol, as node-postgres offers them to queries of others, such as a cursor. */
@@ -54,7 +55,7 @@ export interface LentClient {
  * first row tells the number of the server's process as `backend`.
  */
 export function lendClient(client: Client, opening: () => readonly Sql[]): LentClient {
-  const plans = KeptPlans.begin(client);
+  const plans = KeptQueryPlans.begin(client);
   let isFirst = true;
   let opened: Promise<Row | undefined> | undefined;
   let closing: readonly Sql[] = [];
@@ -159,30 +160,30 @@ async function queryAfter(
 }
 
 /**
- * How long a plan is used, in milliseconds. A plan that was made for a nearly empty table reads all of it, and the
- * server would keep that plan while the table grows. The planner's settings are the app's, so we cannot forbid it.
+ * How long a query plan is used, in milliseconds. One that was made for a nearly empty table reads all of it, and the
+ * server would keep it while the table grows. The planner's settings are the app's, so we cannot forbid it.
  */
 const PERIOD_MS = 3_000;
 
-const plansOfClients = new WeakMap<object, KeptPlans>();
+const plansOfClients = new WeakMap<object, KeptQueryPlans>();
 
 /**
  * The statements that we have prepared in one session of the app's pool. Planning is more than half of what the guard
  * of a commit costs (ADR 0016).
  *
  * Nothing is prepared behind a pooler. The first transaction of each period prepares nothing either, so only busy
- * sessions keep plans.
+ * sessions keep query plans.
  */
-class KeptPlans {
+class KeptQueryPlans {
   /** By their texts. */
   readonly #prepared = new Map<string, { readonly name: string; readonly periodEndsMs: number }>();
   #periodEndsMs = 0;
   #isAllowed: boolean | undefined;
   #isInUse = false;
 
-  /** Gives the plans of a client, on which a transaction is about to begin. */
-  static begin(client: object): KeptPlans {
-    const plans = plansOfClients.get(client) ?? new KeptPlans();
+  /** Gives the query plans of a client, on which a transaction is about to begin. */
+  static begin(client: object): KeptQueryPlans {
+    const plans = plansOfClients.get(client) ?? new KeptQueryPlans();
     plansOfClients.set(client, plans);
     const nowMs = monotonicMs();
     plans.#isInUse = plans.#isAllowed === true && nowMs < plans.#periodEndsMs;
@@ -206,12 +207,12 @@ class KeptPlans {
     return query(texts.join("; ")).catch((error: unknown) => {
       // A rollback undoes neither `prepare` nor `deallocate`, and only a refusal by the guard tells that they ran.
       const isInDoubt = texts.length > all.length && refusedBy(error) === undefined;
-      if (isInDoubt || isMissingPlan(error)) this.#isAllowed = false;
+      if (isInDoubt || isMissingPrepared(error)) this.#isAllowed = false;
       throw error;
     });
   }
 
-  /** The SQL that runs a statement by its plan, and prepares it first if that is due. */
+  /** The SQL that runs a statement by its query plan, and prepares it first if that is due. */
   #executing(statement: Statement): readonly string[] {
     const known = this.#prepared.get(statement.text);
     // Another copy of this library may use the same pool.

@@ -1,3 +1,4 @@
+/** The driver for node-postgres, and for the pools that are built on it. */
 import { createOneAtATime } from "../../base/one-at-a-time.js";
 import type { Statement } from "../executor.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";

@@ -1,3 +1,4 @@
+/** The driver for PGlite. */
 import type { Row } from "../executor.js";
 import type { Driver } from "./driver.js";
 

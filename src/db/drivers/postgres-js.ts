@@ -1,3 +1,4 @@
+/** The driver for postgres.js. */
 import { withDeadline } from "../../base/time.js";
 import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";

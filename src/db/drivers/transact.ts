@@ -1,3 +1,4 @@
+/** Runs a transaction on the app's pool in few round trips, and gives it up if its connection dies. */
 import { after, DeadlineError, pause, timing } from "../../base/time.js";
 import {
   drizzleExecutor,
@@ -6,7 +7,7 @@ import {
   type Row,
   type Statement,
 } from "../executor.js";
-import { isMissingPlan } from "../sql-errors.js";
+import { isMissingPrepared } from "../sql-errors.js";
 import { plainText, type Sql } from "../statement.js";
 import type { Driver } from "./driver.js";
 import { type Client, firstRow, type LentClient, lendClient, type Wire } from "./lent-client.js";
@@ -58,7 +59,7 @@ const SET_READ_COMMITTED = "set transaction isolation level read committed";
 /** Picks the way to run transactions on a driver. */
 export function transactOf(driver: Driver): Transact {
   if (driver.kind === "postgres.js") return transactOnPostgresJs(pipelined);
-  if (driver.kind === "bun-sql") return transactOnPostgresJs(inTurn);
+  if (driver.kind === "bun-sql") return transactOnPostgresJs(oneByOne);
   return driver.kind === "pglite" ? transactOnPGlite : transactOnNodePostgres;
 }
 
@@ -73,7 +74,7 @@ async function open(tx: PgTransaction, statements: readonly Sql[]): Promise<Row>
 }
 
 /** Sends the second statement when the first is answered. */
-export const inTurn =
+export const oneByOne =
   (tx: PgTransaction): RunBoth =>
   async (first, second) => [
     await drizzleExecutor(tx).run(first),
@@ -103,7 +104,7 @@ const noAnswer = (): DeadlineError =>
 const transactOnPGlite: Transact = async (db, opening, work) => {
   const link = { isLost: () => false, giveUp: undefined, closeWith: undefined };
   await db.transaction(
-    async (tx) => work(tx, { ...link, runBoth: inTurn(tx), opened: await open(tx, opening()) }),
+    async (tx) => work(tx, { ...link, runBoth: oneByOne(tx), opened: await open(tx, opening()) }),
     READ_COMMITTED,
   );
 };
@@ -145,7 +146,7 @@ const closing = new WeakSet<object>();
  * Runs a transaction on node-postgres.
  *
  * When it is given up, its connection is destroyed. That makes the waiting statement reject, and
- * gives the place in the app's pool free.
+ * gives its slot in the app's pool free.
  */
 const transactOnNodePostgres: Transact = async (db, opening, work) => {
   const { surrendered, reason, giveUp: surrender } = createSurrender();
@@ -164,7 +165,7 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
     isOpening = false;
     callOff();
     const closeWith = closing.has(pool) ? lent?.closeWith : undefined;
-    const runBoth = lent?.opened() === undefined ? inTurn(tx) : throughLent(tx, lent);
+    const runBoth = lent?.opened() === undefined ? oneByOne(tx) : throughLent(tx, lent);
     await work(tx, { opened, isLost: () => reason() !== undefined, giveUp, closeWith, runBoth });
     const given = reason();
     if (given !== undefined) throw given;
@@ -184,13 +185,13 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
     if (lent?.hasClosed() === true) closing.add(pool);
     return;
   } catch (error) {
-    if (!isOpening || !isMissingPlan(error)) throw error;
+    if (!isOpening || !isMissingPrepared(error)) throw error;
   } finally {
     callOff();
     // The pool may by now have lent the client to another transaction.
     client = undefined;
   }
-  // The app has reset this session, which keeps no plans from now on. No work was done yet.
+  // The app has reset this session, which keeps no query plans from now on. No work was done yet.
   await transactOnNodePostgres(db, opening, work);
 };
 
