@@ -47,6 +47,7 @@ export type {
   RetryContext,
   RetryDecision,
 } from "./define/job-definition.js";
+export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./define/messages.js";
 export type { BacklogLimit, QueueLimit, QueueLimits, StartLimit } from "./define/queue-limits.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
@@ -89,13 +90,7 @@ export type {
   WatchedJob,
   WatchOptions,
 } from "./features/results/define.js";
-export type {
-  MessageInput,
-  MessageMap,
-  MessageOutput,
-  NoMessages,
-  SendMessage,
-} from "./features/steps/messages.js";
+export type { SendMessage } from "./features/steps/enqueue.js";
 export type {
   Scheduled,
   UserScheduleOptions,

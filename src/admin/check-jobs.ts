@@ -5,10 +5,10 @@ import type { TableNames } from "../db/table-names.js";
 import { fieldNamesOf } from "../define/changed-shape.js";
 import { presentNameOf } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
+import type { MessageMap } from "../define/messages.js";
 import { readStored } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { Issue } from "../errors.js";
-import type { MessageMap } from "../features/steps/messages.js";
 import { listMessageWaits, type MessageWaits } from "../features/steps/operate.js";
 import {
   createScheduleProblems,

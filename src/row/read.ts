@@ -7,8 +7,8 @@ import {
   presentProgress,
   readProgress,
 } from "../features/progress/sql.js";
-import { isOwnStep } from "../features/steps/kinds.js";
 import { isBlocked, MAX_DATE_MS, shownDueAt, shownLimitKey, shownWaitsFor } from "./states.js";
+import { isOwnStep } from "./steps.js";
 import type { JobState, Progress, StoredCause, StoredError, WaitsFor } from "./types.js";
 
 /** A job as it is stored, without its payload, result and errors, which may be large. */

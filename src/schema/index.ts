@@ -1,7 +1,7 @@
 import { createQueueTables, type QueueTables } from "./create-queue-tables.js";
 
 export type { TablePlace } from "../db/table-names.js";
-export type { StepChildren } from "../features/steps/kinds.js";
+export type { StepChildren } from "../row/steps.js";
 export type {
   JobOutcome,
   JobState,

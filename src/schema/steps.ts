@@ -8,7 +8,7 @@ import {
   text,
   uniqueIndex,
 } from "drizzle-orm/pg-core";
-import type { StepChildren, StepKind } from "../features/steps/kinds.js";
+import type { StepChildren, StepKind } from "../row/steps.js";
 import {
   type BigInt53,
   type HasDefault,

@@ -1,8 +1,7 @@
 import { checkInteger, invalidOption, isObject } from "../base/options.js";
 import type { ClaimedJob } from "../engine/claim/answer.js";
+import type { AttemptErrorCode } from "../errors.js";
 import type { NewJob } from "../row/insert.js";
-import { checkAbortCode } from "./run-attempt.js";
-import { inJsonbOrder } from "./stored-step.js";
 
 /** The parts of a new job that its handler sees. */
 export type PreparedJob = Omit<NewJob, "runAt" | "delayMs" | "input" | "traceContext">;
@@ -84,4 +83,42 @@ const isPromise = (given: unknown): given is PromiseLike<unknown> =>
  */
 export function trapAbort(abort: unknown): void {
   if (isPromise(abort)) abort.then(undefined, () => undefined);
+}
+
+/**
+ * Sorts the keys in a JSON text as `jsonb` does: short keys first, and keys of the same length by
+ * their bytes.
+ */
+export function inJsonbOrder(text: string): string {
+  return JSON.stringify(JSON.parse(text, (_, value: unknown) => ordered(value)));
+}
+
+function ordered(value: unknown): unknown {
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
+  const entries = Object.entries(value).map(([key, of]) => ({ key: Buffer.from(key), of }));
+  entries.sort((a, b) => a.key.length - b.key.length || Buffer.compare(a.key, b.key));
+  return Object.fromEntries(entries.map(({ key, of }) => [key.toString(), of]));
+}
+
+/** Why a worker aborts a handler: the code of `signal.reason`. */
+export type AbortCode = Extract<
+  AttemptErrorCode,
+  "ATTEMPT_TIMED_OUT" | "JOB_CANCELLED" | "LEASE_LOST" | "WORKER_STOPPING"
+>;
+
+const ABORT_CODES: readonly unknown[] = [
+  "ATTEMPT_TIMED_OUT",
+  "JOB_CANCELLED",
+  "LEASE_LOST",
+  "WORKER_STOPPING",
+] satisfies readonly AbortCode[];
+
+/** @throws {QueueError} `INVALID_OPTION` when it is no such code. */
+export function checkAbortCode(given: unknown): void {
+  if (!ABORT_CODES.includes(given))
+    throw invalidOption(
+      "runHandler(): abort",
+      `one of ${ABORT_CODES.join(", ")}, or a promise of one`,
+      given,
+    );
 }

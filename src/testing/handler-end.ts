@@ -5,9 +5,9 @@ import type { Outcome } from "../engine/attempt/outcome.js";
 import { QueueError } from "../errors.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
+import { inJsonbOrder } from "./claimed-in-test.js";
 import { type StepWarning, withWarnings } from "./drain-log.js";
 import type { AttemptEnd } from "./run-attempt.js";
-import { inJsonbOrder } from "./stored-step.js";
 
 /** What is told of every attempt. */
 interface Told {

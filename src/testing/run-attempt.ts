@@ -1,10 +1,10 @@
 import { captureContext } from "../base/async-context.js";
 import type { QueueEvent } from "../base/events.js";
-import { invalidOption } from "../base/options.js";
 import type { EventError } from "../base/read-error.js";
 import { after, monotonicMs } from "../base/time.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
+import type { ErrorClasses, MessageMap } from "../define/messages.js";
 import { resultText } from "../engine/attempt/attempt-end.js";
 import { type CommitJob, createCommit } from "../engine/attempt/commit.js";
 import type { GuardedTransaction } from "../engine/attempt/guarded-transaction.js";
@@ -17,43 +17,20 @@ import { createCapacity } from "../engine/hold/capacity.js";
 import { createHeldJobs, type HeldJob } from "../engine/hold/held-job.js";
 import { createHoldings, type Holdings, type HoldingsContext } from "../engine/hold/holdings.js";
 import type { Settling } from "../engine/settle/refused-outcomes.js";
-import type { AttemptErrorCode, QueueError } from "../errors.js";
+import type { QueueError } from "../errors.js";
 import { type CommitBatch, createCommitBatch } from "../features/batches/worker.js";
 import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps, type StepsParts } from "../features/steps/create-steps.js";
-import type { ErrorClasses, MessageMap } from "../features/steps/messages.js";
 import { mostValueBytes } from "../features/steps/step-rules.js";
+import { NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
 import { ABORT_MS } from "../worker/stop.js";
+import { type AbortCode, checkAbortCode } from "./claimed-in-test.js";
 import { isWarning, type StepWarning } from "./drain-log.js";
-import { NOWHERE, type StepStore } from "./step-store.js";
 import { fakeTimers, timedOut, withMovableDate } from "./test-clock.js";
 import { transactInTest } from "./transact-in-test.js";
-
-/** Why a worker aborts a handler: the code of `signal.reason`. */
-export type AbortCode = Extract<
-  AttemptErrorCode,
-  "ATTEMPT_TIMED_OUT" | "JOB_CANCELLED" | "LEASE_LOST" | "WORKER_STOPPING"
->;
-
-const ABORT_CODES: readonly unknown[] = [
-  "ATTEMPT_TIMED_OUT",
-  "JOB_CANCELLED",
-  "LEASE_LOST",
-  "WORKER_STOPPING",
-] satisfies readonly AbortCode[];
-
-/** @throws {QueueError} `INVALID_OPTION` when it is no such code. */
-export function checkAbortCode(given: unknown): void {
-  if (!ABORT_CODES.includes(given))
-    throw invalidOption(
-      "runHandler(): abort",
-      `one of ${ABORT_CODES.join(", ")}, or a promise of one`,
-      given,
-    );
-}
 
 /** An attempt at a job without a row, or at several that run together. */
 export interface Attempt {

@@ -2,16 +2,16 @@ import { invalidOption, refuseUnknownOptions } from "../base/options.js";
 import type { PgDatabase } from "../db/executor.js";
 import { definitionOf } from "../define/define-jobs.js";
 import type { JobMap } from "../define/job-definition.js";
+import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type CheckedBatch, checkHandlers } from "../engine/attempt/handlers.js";
 import { prepareJob } from "../enqueue/prepare-job.js";
 import type { PayloadOf } from "../enqueue/types.js";
 import { QueueError } from "../errors.js";
-import type { MessageMap, NoMessages } from "../features/steps/messages.js";
+import { createStepStore } from "../features/steps/testing/step-store.js";
 import { checkJobId, checkParts, claimedInTest, trapAbort } from "./claimed-in-test.js";
 import { type HandlerEnd, handlerEnd } from "./handler-end.js";
 import { runAttempt } from "./run-attempt.js";
 import type { RunHandlerOptions } from "./run-handler.js";
-import { createStepStore } from "./step-store.js";
 
 /** The options of {@link runBatch}. They are those of `runHandler`, with several payloads. */
 export interface RunBatchOptions<

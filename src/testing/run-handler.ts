@@ -2,6 +2,7 @@ import { checkInteger, invalidOption, refuseUnknownOptions } from "../base/optio
 import type { PgDatabase, TxOf } from "../db/executor.js";
 import { definitionOf } from "../define/define-jobs.js";
 import type { JobMap } from "../define/job-definition.js";
+import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type AnyHandlers, checkHandlers } from "../engine/attempt/handlers.js";
 import type { Outcome } from "../engine/attempt/outcome.js";
 import type { ClaimedJob } from "../engine/claim/answer.js";
@@ -9,16 +10,25 @@ import type { EnqueueOptions } from "../enqueue/options.js";
 import { prepareJob } from "../enqueue/prepare-job.js";
 import type { PayloadOf } from "../enqueue/types.js";
 import { QueueError } from "../errors.js";
-import type { MessageMap, NoMessages } from "../features/steps/messages.js";
+import {
+  createStepStore,
+  dueAtMsOf,
+  type StepStore,
+} from "../features/steps/testing/step-store.js";
+import { isOpen, leftMsOf } from "../features/steps/testing/stored-step.js";
+import { storeOf, type TestSteps } from "../features/steps/testing/test-steps.js";
 import type { NewJob } from "../row/insert.js";
 import type { WorkerQueue } from "../worker/options.js";
-import { checkJobId, checkParts, claimedInTest, trapAbort } from "./claimed-in-test.js";
+import {
+  type AbortCode,
+  checkJobId,
+  checkParts,
+  claimedInTest,
+  trapAbort,
+} from "./claimed-in-test.js";
 import type { StepWarning } from "./drain-log.js";
 import { type HandlerEnd, type HandlerWait, handlerEnd } from "./handler-end.js";
-import { type AbortCode, type AttemptEnd, runAttempt } from "./run-attempt.js";
-import { createStepStore, dueAtMsOf, type StepStore } from "./step-store.js";
-import { isOpen, leftMsOf } from "./stored-step.js";
-import { storeOf, type TestSteps } from "./test-steps.js";
+import { type AttemptEnd, runAttempt } from "./run-attempt.js";
 
 /** The options of {@link runHandler}. */
 export interface RunHandlerOptions<

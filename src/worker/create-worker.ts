@@ -8,10 +8,10 @@ import { driverOf } from "../db/drivers/driver-of.js";
 import type { PgDatabase } from "../db/executor.js";
 import { allNamesOf, byAllNames, jobsByAllNames } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
+import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type CheckedHandlers, checkHandlers } from "../engine/attempt/handlers.js";
 import type { Workload } from "../engine/workload.js";
 import { QueueError } from "../errors.js";
-import type { MessageMap, NoMessages } from "../features/steps/messages.js";
 import {
   checkGrace,
   checkRequired,

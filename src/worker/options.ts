@@ -15,12 +15,12 @@ import type { TableNames } from "../db/table-names.js";
 import { unknownJob } from "../define/define-jobs.js";
 import { allNamesOf } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
+import type { ErrorClasses, MessageMap, NoMessages } from "../define/messages.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { AnyHandlers } from "../engine/attempt/handlers.js";
 import type { CheckedSettings } from "../engine/context.js";
 import { checkRetention, type Retention } from "../engine/prune/retention.js";
 import { checkDatabaseSleep } from "../features/rest/define.js";
-import type { ErrorClasses, MessageMap, NoMessages } from "../features/steps/messages.js";
 
 /** The settings of a worker, beside queue, database and handlers. */
 export interface WorkerSettings {

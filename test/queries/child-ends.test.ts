@@ -4,8 +4,8 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { loadSteps } from "../../src/features/steps/sql.js";
+import { jsonbBytes } from "../../src/features/steps/testing/stored-step.js";
 import { endWaits } from "../../src/features/steps/waits-sql.js";
-import { jsonbBytes } from "../../src/testing/stored-step.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

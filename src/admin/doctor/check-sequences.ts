@@ -1,7 +1,7 @@
 import type { Executor } from "../../db/executor.js";
 import { template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { childIds } from "../../features/steps/kinds.js";
+import { childIds } from "../../row/steps.js";
 import { type Examined, type Finding, listText } from "./finding.js";
 
 /** Reports the sequences that are behind, with one statement that mends them all. */

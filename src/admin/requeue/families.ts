@@ -3,18 +3,19 @@ import { integerList, type Template, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { lacksFollowUp } from "../../features/follow-ups/cancelled-sql.js";
-import { childEnds } from "../../features/steps/children-sql.js";
+import { mayRead } from "../../row/installed.js";
+import { hasLiveLease, hasOutcome, hasStatus, isHolder } from "../../row/states.js";
 import {
+  childEnds,
   childIds,
   childKeys,
+  HAS_LOST,
   isListedChild,
   isOwnStep,
   listedChildren,
+  STEP_NAME,
   type StepKind,
-} from "../../features/steps/kinds.js";
-import { HAS_LOST, STEP_NAME } from "../../features/steps/operate.js";
-import { mayRead } from "../../row/installed.js";
-import { hasLiveLease, hasOutcome, hasStatus, isHolder } from "../../row/states.js";
+} from "../../row/steps.js";
 import type { JobState, StoredError } from "../../row/types.js";
 import { ownTransaction } from "../sql/change-jobs.js";
 

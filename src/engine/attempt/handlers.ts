@@ -7,10 +7,10 @@ import type {
   PayloadOutput,
   ResultInput,
 } from "../../define/job-definition.js";
+import type { MessageMap, MessagesOf, NoMessages } from "../../define/messages.js";
 import { QueueError } from "../../errors.js";
 import type { BatchHandler, KeepLiterals } from "../../features/batches/define.js";
 import type { Step } from "../../features/steps/define.js";
-import type { MessageMap, MessagesOf, NoMessages } from "../../features/steps/messages.js";
 import type { Progress } from "../../row/types.js";
 import type { HandlerJob } from "./attempt-end.js";
 

@@ -17,8 +17,8 @@ import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { hasEnded, hasLiveLease, hasStatus, isOpen, NEVER } from "../../row/states.js";
+import { firstWaitEnds, firstWaitIsFor } from "../../row/steps.js";
 import { unshiftedAt } from "../../row/transitions.js";
-import { firstWaitEnds, firstWaitIsFor } from "../steps/kinds.js";
 import { hasDurableProgress, isOldRow, trueDueAt, trueLimitKey } from "./true-times.js";
 
 /** So many rows are converted in one statement. */

@@ -5,9 +5,8 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import { hasStatus, isOpen, keepsProgress } from "../../row/states.js";
+import { childCount, openChildrenOf, openJobsOf } from "../../row/steps.js";
 import type { Progress, StoredProgress } from "../../row/types.js";
-import { openChildrenOf, openJobsOf } from "../steps/children-sql.js";
-import { childCount } from "../steps/kinds.js";
 
 /**
  * SQL for the progress of the job at hand, as jsonb. Null: nothing was reported.

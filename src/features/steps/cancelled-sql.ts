@@ -2,8 +2,8 @@ import type { Executor } from "../../db/executor.js";
 import { integerList, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
+import { childIds, isOwnStep } from "../../row/steps.js";
 import { gatherChildEnds, valueText } from "./children-sql.js";
-import { childIds, isOwnStep } from "./kinds.js";
 
 /** A step of a cancelled job: a function, or a wait for children. */
 export interface StepOfCancelled {

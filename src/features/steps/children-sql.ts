@@ -4,15 +4,15 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import type { JobsToPrune } from "../../engine/prune/sql.js";
 import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
-import { isOpen } from "../../row/states.js";
 import {
   childCount,
+  childEnds,
   childIds,
   childKeys,
   isListedChild,
   isOwnStep,
-  listedChildren,
-} from "./kinds.js";
+  openChildrenOf,
+} from "../../row/steps.js";
 
 /**
  * A step that has waited for jobs keeps how they ended: an array of {@link ChildEnd}, stored as one JSON string.
@@ -38,9 +38,6 @@ export interface ChildEnd {
 
 /** How large the results of one step's jobs may be in all, as JSON. One statement copies them, and has ten seconds. */
 export const MAX_RESULTS_BYTES = 32 * 1_024 * 1_024;
-
-/** The array as jsonb; null if nothing is stored. */
-export const childEnds = (value: string): string => `(${value} #>> '{}')::jsonb`;
 
 /** The value of a step as JSON text, whatever its kind is. */
 export const valueText = `case when kind = 'jobs' then value #>> '{}' else value::text end`;
@@ -119,21 +116,6 @@ const checked = (readsJournal: boolean): string => `
  */
 export const gatherChildEnds = (readsJournal: boolean): string =>
   `${gathered(inRange)} union all ${gathered(checked(readsJournal))} limit 1`;
-
-/** SQL for the jobs that a step has enqueued and that have not ended, by their index. */
-export const openChildrenOf = (step: string): string => `
-  select id from {jobs} as child where child.parent_id = ${step}.id and ${isOpen()}`;
-
-/** SQL for one of them: children mostly end in their order, so the first look from behind finds one. */
-export const openChildOf = (step: string): string =>
-  `${openChildrenOf(step)} order by child.id desc limit 1`;
-
-/** SQL for the open jobs that a step waits for, also those whose parent is another step: by their ids. */
-export const openJobsOf = (step: string): string => `
-  select open.id, open.status from ${listedChildren(step)}
-  cross join lateral (
-    select id, status from {jobs} where ${isListedChild(step)} and ${isOpen()} limit 1
-  ) as open`;
 
 const text = `
   with recursive family (id) as (

@@ -4,6 +4,7 @@ import type { Executor } from "../../db/executor.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { firstNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.js";
+import { hasNoValue, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parsePayload, readResult, readStored } from "../../define/parse-payload.js";
 import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
 import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
@@ -26,7 +27,6 @@ import {
   type WaitTime,
 } from "./define.js";
 import { idOf } from "./known-steps.js";
-import { hasNoValue, type MessageMap, messageSchema } from "./messages.js";
 import type { NewStep, WrittenStep } from "./sql.js";
 import type { Interest } from "./step-promises.js";
 import { inside, misused, stepValueText } from "./step-rules.js";

@@ -7,10 +7,10 @@ import type {
   ResultOutput,
   RetryDecision,
 } from "../../define/job-definition.js";
+import type { HeardInTime, MessageMap, MessageOutput } from "../../define/messages.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import type { PayloadOf } from "../../enqueue/types.js";
 import type { JobError } from "../../errors.js";
-import type { HeardInTime, MessageMap, MessageOutput } from "./messages.js";
 
 /** Not `Promise<unknown>`: the compiler would take that for the result of each `then` in the list. */
 type AnyPromise = Pick<Promise<unknown>, typeof Symbol.toStringTag>;

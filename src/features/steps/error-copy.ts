@@ -1,5 +1,6 @@
 import { clean, type ReadError, readError, tried } from "../../base/read-error.js";
 import { DRIZZLE_ERROR_CLASSES } from "../../db/statement-error.js";
+import type { ErrorClasses } from "../../define/messages.js";
 import {
   AttemptError,
   FailJob,
@@ -8,9 +9,6 @@ import {
   SnoozeJob,
   StepFailedError,
 } from "../../errors.js";
-import type { ErrorClasses } from "./messages.js";
-
-export type { ErrorClasses };
 
 /**
  * What is stored of a step's error: JSON of limited size, without values of a row.

@@ -3,7 +3,7 @@ import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import { attemptError, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Attempt } from "../../row/fence.js";
-import type { StepKind } from "./kinds.js";
+import type { StepKind } from "../../row/steps.js";
 import type {
   EndedStep,
   JobSteps,

@@ -1,19 +1,23 @@
+import { timeText } from "../../admin/report/texts.js";
 import type { Executor } from "../../db/executor.js";
 import { template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { instant, instantOrNull } from "../../row/read.js";
 import { isOpen, NEVER, shownDueAt } from "../../row/states.js";
-import type { JobState, StoredCause } from "../../row/types.js";
-import { childEnds, openJobsOf } from "./children-sql.js";
 import {
   childCount,
+  childEnds,
   childIds,
+  HAS_LOST,
   isListedChild,
   isOwnStep,
   listedChildren,
+  openJobsOf,
+  STEP_NAME,
   type StepKind,
-} from "./kinds.js";
+} from "../../row/steps.js";
+import type { JobState, StoredCause } from "../../row/types.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {
@@ -106,14 +110,6 @@ const childList = (children: string): string => `(
   select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
   from (${children}) as child
 )`;
-
-/** SQL for the name of the step to which a row belongs. The name of an error begins with its number. */
-export const STEP_NAME =
-  "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";
-
-/** SQL for whether a row is a wait or a pause that has lost a race, or is no longer reached. */
-export const HAS_LOST =
-  "(kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)";
 
 /** So much is listed of an error's message: a job may have thousands. */
 const MESSAGE_LENGTH = 500;
@@ -248,4 +244,51 @@ export async function listMessageWaits(
   );
   const rows = await executor.run(statement.bind({ queues: queues ? textList(queues) : null }));
   return rows.map(({ waits }): MessageWaits => JSON.parse(String(waits)));
+}
+
+/** So many of the children that a step waits for are named. */
+const NAMED = 5;
+
+/** Says what a step waits for. */
+export function waitText(step: StoredStep, now: Date): string {
+  const { kind, name, dueAt, message, key, children, error, attempts = 0 } = step;
+  const until = dueAt === null ? "" : timeText(dueAt, now);
+  if (error !== undefined)
+    return `It waits for try ${attempts + 1} of step "${name}" at ${until}. The last one threw ${stepErrorText(error)}`;
+  if (kind === "sleep") return `It sleeps in step "${name}" until ${until}.`;
+  const atMost = until && `, until ${until} at the latest`;
+  if (children !== null) return `It waits for ${childrenText(children)}${atMost}.`;
+  return `It waits for message "${message}" with key "${key}"${atMost}.`;
+}
+
+/** Says in a few words how a step has ended, or that it waits. */
+export function stepStateText(step: StoredStep): string {
+  if (step.endedAt !== null) return endText(step);
+  if (step.attempts !== undefined) return `waits for try ${step.attempts + 1}`;
+  return step.kind === "sleep" ? "sleeps" : "waits";
+}
+
+function endText({ kind, hasFailed, hasLost, isUnreached, error, attempts }: StoredStep): string {
+  if (hasLost === true) return "lost a race";
+  if (isUnreached === true) return "no longer reached";
+  if (attempts !== undefined) return attempts === 1 ? "failed" : `failed ${attempts} times`;
+  if (error !== undefined) return "threw, caught";
+  if (!hasFailed) return "done";
+  return kind === "message" ? "timed out" : "not all done";
+}
+
+/** The error of a step, in one line. */
+export const stepErrorText = ({ name, code, message }: NonNullable<StoredStep["error"]>): string =>
+  `${code ?? name}: ${message.split("\n", 1)[0]}`;
+
+/** "job 17 ("charge")", or "2 of 200 jobs "page": 17 and 18". */
+function childrenText({ name, count, open, first }: StoredChildren): string {
+  const ids = first.flatMap(({ id, status }) =>
+    status === "queued" || status === "running" ? [id] : [],
+  );
+  if (count === 1 && ids.length === 1) return `job ${ids[0]} ("${name}")`;
+  if (ids.length === 0) return `jobs "${name}", which have ended: a worker is about to wake it`;
+  const named = ids.slice(0, NAMED).join(", ");
+  const more = Math.max(open, ids.length) > NAMED ? " and others" : "";
+  return `${Math.max(open, ids.length).toLocaleString("en")} of ${count.toLocaleString("en")} jobs "${name}": ${named}${more}`;
 }

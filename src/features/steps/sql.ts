@@ -3,8 +3,8 @@ import { template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
-import { openChildOf, valueText } from "./children-sql.js";
-import { isLeftOver, isOwnStep, type StepKind } from "./kinds.js";
+import { isLeftOver, isOwnStep, openChildOf, type StepKind } from "../../row/steps.js";
+import { valueText } from "./children-sql.js";
 import { UNHEARD_MESSAGES } from "./messages-sql.js";
 
 /** What is written of a step: that it has ended, or that the job waits for it. */

@@ -1,5 +1,6 @@
 import type { QueueEvent } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
+import { type ErrorClasses } from "../../define/messages.js";
 import {
   eventAttempt,
   type HeldJob,
@@ -7,14 +8,7 @@ import {
   type StepsOfError,
 } from "../../engine/hold/held-job.js";
 import { errorKind, StepFailedError } from "../../errors.js";
-import {
-  chainOf,
-  copyError,
-  type ErrorClasses,
-  type ErrorCopy,
-  errorOf,
-  unlistedClassOf,
-} from "./error-copy.js";
+import { chainOf, copyError, type ErrorCopy, errorOf, unlistedClassOf } from "./error-copy.js";
 import { idOf, type KnownSteps } from "./known-steps.js";
 import type { NewError, StepName } from "./sql.js";
 import type { Interest, ValueOrder } from "./step-promises.js";

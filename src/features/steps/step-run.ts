@@ -5,7 +5,7 @@ import { type Outcome, outcomeOf } from "../../engine/attempt/outcome.js";
 import { attemptError, eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
 import { errorKind } from "../../errors.js";
-import type { StepKind } from "./kinds.js";
+import type { StepKind } from "../../row/steps.js";
 import { idOf, KnownSteps, type KnownStepsParts } from "./known-steps.js";
 import { createRunWaits, createRunWork, RunAttempts, type RunWaits } from "./run-waits.js";
 import type { EndedStep, NewStep, WrittenStep } from "./sql.js";

@@ -3,9 +3,9 @@ import { template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { type Attempt, fenceValues } from "../../row/fence.js";
+import { childCount, firstWaitEnds, firstWaitIsFor, openChildOf } from "../../row/steps.js";
 import { toWaiting } from "../../row/transitions.js";
-import { gatherChildEnds, openChildOf, valueText } from "./children-sql.js";
-import { childCount, firstWaitEnds, firstWaitIsFor } from "./kinds.js";
+import { gatherChildEnds, valueText } from "./children-sql.js";
 import { UNHEARD_MESSAGES } from "./messages-sql.js";
 import { type EndedStep, heldForStep, readEndedSteps } from "./sql.js";
 

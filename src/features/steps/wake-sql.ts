@@ -4,9 +4,14 @@ import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { isOpen } from "../../row/states.js";
+import {
+  isLeftOver,
+  isOwnStep,
+  isQueuedForWaits,
+  openChildOf,
+  openJobsOf,
+} from "../../row/steps.js";
 import { WAKE } from "../../row/transitions.js";
-import { openChildOf, openJobsOf } from "./children-sql.js";
-import { isLeftOver, isOwnStep, isQueuedForWaits } from "./kinds.js";
 
 /** The payload of a notification that is for every worker: a job was cancelled that a step may wait for. */
 export const CHILD_CANCELLED = "children";

@@ -1,7 +1,7 @@
 import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
-import { sendMessageTemplate } from "../../../src/features/steps/messages.js";
+import { SEND_MESSAGE } from "../../../src/features/steps/enqueue.js";
 import { loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
 import { endWaits } from "../../../src/features/steps/waits-sql.js";
 import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
@@ -24,7 +24,6 @@ const endOf = endWaits(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
 const wake = wakeParents(tables);
 const deliver = deliverMessages(tables);
-const message = sendMessageTemplate(tables);
 
 /** One job that takes steps, in the hands of an actor. */
 export interface StepHold extends Hold {
@@ -127,7 +126,9 @@ async function readsSteps(session: Session, hold: StepHold): Promise<void> {
 export const sendSteps = (session: Session, isolationLevel: string): Step[] => [
   async () => {
     await session.client.query(`begin isolation level ${isolationLevel}`);
-    await executorOf(session).run(message.bind({ name: "answer", key: "1", value: '"yes"' }));
+    await executorOf(session).run(
+      SEND_MESSAGE(tables, { name: "answer", key: "1", value: '"yes"' }),
+    );
   },
   commits(session),
   delivers(session),

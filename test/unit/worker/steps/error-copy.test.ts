@@ -13,6 +13,7 @@ import {
 import pg from "pg";
 import { describe, expect, test, vi } from "vitest";
 import { readError } from "../../../../src/base/read-error.js";
+import type { ErrorClasses } from "../../../../src/define/messages.js";
 import { errorKind } from "../../../../src/errors.js";
 import {
   chainOf,
@@ -20,7 +21,6 @@ import {
   errorOf,
   unlistedClassOf,
 } from "../../../../src/features/steps/error-copy.js";
-import type { ErrorClasses } from "../../../../src/features/steps/messages.js";
 
 class PaymentError extends Error {
   readonly status = 402;

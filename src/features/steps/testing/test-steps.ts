@@ -1,17 +1,22 @@
-import { type Duration, durationMs, invalidOption, refuseUnknownOptions } from "../base/options.js";
-import type { EventError, ReadError } from "../base/read-error.js";
-import { definitionOf } from "../define/define-jobs.js";
-import type { JobKey, JobMap, PayloadInput, ResultInput } from "../define/job-definition.js";
-import { parseMessage, parseResult } from "../define/parse-payload.js";
-import { errorLine, storedError } from "../engine/attempt/outcome.js";
-import { messageKeyOf } from "../enqueue/options.js";
-import { QueueError } from "../errors.js";
-import { type MessageInput, type MessageMap, messageSchema } from "../features/steps/messages.js";
-import { checkStepName, stepValueText } from "../features/steps/step-rules.js";
-import type { ErrorChain } from "../row/how-it-ended.js";
-import { checkJobId } from "./claimed-in-test.js";
+import {
+  type Duration,
+  durationMs,
+  invalidOption,
+  refuseUnknownOptions,
+} from "../../../base/options.js";
+import type { EventError, ReadError } from "../../../base/read-error.js";
+import { definitionOf } from "../../../define/define-jobs.js";
+import type { JobKey, JobMap, PayloadInput, ResultInput } from "../../../define/job-definition.js";
+import { type MessageInput, type MessageMap, messageSchema } from "../../../define/messages.js";
+import { parseMessage, parseResult } from "../../../define/parse-payload.js";
+import { errorLine, storedError } from "../../../engine/attempt/outcome.js";
+import { messageKeyOf } from "../../../enqueue/options.js";
+import { QueueError } from "../../../errors.js";
+import type { ErrorChain } from "../../../row/how-it-ended.js";
+import { checkJobId, inJsonbOrder } from "../../../testing/claimed-in-test.js";
+import { checkStepName, stepValueText } from "../step-rules.js";
 import { createStepStore, type StepStore } from "./step-store.js";
-import { ended, inJsonbOrder, isOpen, leftMsOf, type StoredStep } from "./stored-step.js";
+import { ended, isOpen, leftMsOf, type StoredStep } from "./stored-step.js";
 
 /** A step that has ended. */
 export interface TakenStep {

@@ -1,7 +1,7 @@
-import type { Executor } from "../db/executor.js";
-import { MAX_VALUES_BYTES, type StepOfCancelled } from "../features/steps/cancelled-sql.js";
-import { type ChildEnd, MAX_RESULTS_BYTES } from "../features/steps/children-sql.js";
-import type { NewStep } from "../features/steps/sql.js";
+import type { Executor } from "../../../db/executor.js";
+import { MAX_VALUES_BYTES, type StepOfCancelled } from "../cancelled-sql.js";
+import { type ChildEnd, MAX_RESULTS_BYTES } from "../children-sql.js";
+import type { NewStep } from "../sql.js";
 
 /** A row of the steps table. */
 export interface StoredStep {
@@ -97,21 +97,6 @@ export function stepsOfCancelled(
 const areDone = (ends: string | null): boolean =>
   ends !== null &&
   (JSON.parse(ends) as readonly ChildEnd[]).every(({ status }) => status === "done");
-
-/**
- * Sorts the keys in a JSON text as `jsonb` does: short keys first, and keys of the same length by
- * their bytes.
- */
-export function inJsonbOrder(text: string): string {
-  return JSON.stringify(JSON.parse(text, (_, value: unknown) => ordered(value)));
-}
-
-function ordered(value: unknown): unknown {
-  if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
-  const entries = Object.entries(value).map(([key, of]) => ({ key: Buffer.from(key), of }));
-  entries.sort((a, b) => a.key.length - b.key.length || Buffer.compare(a.key, b.key));
-  return Object.fromEntries(entries.map(({ key, of }) => [key.toString(), of]));
-}
 
 /** The size of a value as `jsonb` prints it, with a space after each comma and colon. */
 export const jsonbBytes = (value: unknown): number =>

@@ -1,0 +1,83 @@
+/** What an app declares for its durable functions beside its jobs: messages, and the classes of errors. */
+import type { $ZodType, $ZodUndefined, $ZodVoid, input, output } from "zod/v4/core";
+import { checkText, invalidOption, isObject } from "../base/options.js";
+import { QueueError } from "../errors.js";
+import { checkSchema } from "./changed-shape.js";
+
+/** The messages that an app sends to jobs that wait, by their names: a schema for each. */
+export type MessageMap = Readonly<Record<string, $ZodType>>;
+
+/** The messages of an app that declares none. */
+export type NoMessages = Readonly<Record<never, never>>;
+
+/** What `send` takes: the schema's input. */
+export type MessageInput<S> = S extends $ZodType ? input<S> : never;
+
+/** What a job hears: the schema's output. */
+export type MessageOutput<S> = S extends $ZodType ? output<S> : never;
+
+/**
+ * What a wait with a time hears. A message without a value is `true`, since undefined means that the time is over.
+ *
+ * `Wanted` is what the caller takes it for. If that is `void`, the value is ignored, as in programs for 0.2.0.
+ */
+export type HeardInTime<S, Wanted> = S extends $ZodVoid | $ZodUndefined
+  ? unknown extends Wanted
+    ? true
+    : void extends Wanted
+      ? Wanted
+      : true
+  : MessageOutput<S>;
+
+/** Whether a message has no value, as {@link HeardInTime} tells it. */
+export const hasNoValue = ({ _zod: { def } }: $ZodType): boolean =>
+  def.type === "void" || def.type === "undefined";
+
+/** The message map of a queue. */
+export type MessagesOf<Q> = Q extends { readonly messages: infer S extends MessageMap }
+  ? S
+  : NoMessages;
+
+/** @throws {QueueError} `INVALID_OPTION` when a name or a schema is not valid. */
+export function checkMessages(messages: MessageMap = {}): MessageMap {
+  if (!isObject(messages)) throw invalidOption("createQueue(): messages", "an object", messages);
+  const checked: Record<string, $ZodType> = Object.create(null);
+  for (const [name, schema] of Object.entries(messages)) {
+    const of = `createQueue(): messages.${name}`;
+    checkText(of, name);
+    checkSchema(of, schema);
+    checked[name] = schema;
+  }
+  return Object.freeze(checked);
+}
+
+/**
+ * Finds the schema of a message.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when no message has this name.
+ */
+export function messageSchema(messages: MessageMap, name: string): $ZodType {
+  const schema = messages[name];
+  if (schema !== undefined) return schema;
+  const known = Object.keys(messages).join(", ") || "none";
+  throw new QueueError(
+    "INVALID_OPTION",
+    `No message ${JSON.stringify(String(name).slice(0, 128))} is declared. Known are: ${known}. Add it to createQueue({ messages }).`,
+  );
+}
+
+/** Classes of errors, each by the name under which its errors are stored. */
+export type ErrorClasses = Readonly<Record<string, abstract new (...given: never[]) => unknown>>;
+
+/** @throws {QueueError} `INVALID_OPTION` when a name or a class is not valid. */
+export function checkErrorClasses(classes: ErrorClasses = {}): ErrorClasses {
+  const of = "createQueue(): errorClasses";
+  if (!isObject(classes) || Array.isArray(classes))
+    throw invalidOption(of, "an object of classes, such as { CardDeclined }", classes);
+  for (const [name, given] of Object.entries(classes)) {
+    checkText(`${of}.${name}`, name);
+    if (typeof given !== "function" || !given.prototype)
+      throw invalidOption(`${of}.${name}`, "a class", given);
+  }
+  return Object.freeze({ ...classes });
+}
