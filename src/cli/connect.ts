@@ -1,21 +1,53 @@
-import type { Admin } from "../admin/admin.js";
-import { createAdmin } from "../admin/create-admin.js";
-import {
-  drizzleExecutor,
-  type Executor,
-  type PgDatabase,
-  type PgExecutor,
-  type Statement,
-} from "../db/executor.js";
+/** Connects the command line to a queue, with whichever driver the app has installed. */
+
+import { createAdmin } from "../admin/index.js";
+import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
 import { refuseHidden } from "../db/row-security.js";
+import { statement } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { limitTransaction } from "../db/transaction-settings.js";
 import { instant } from "../row/read.js";
-import { UsageError } from "./arguments.js";
+import { type InTransaction, type OpenQueue, UsageError } from "./command.js";
 import { refusesTls, type TlsMode, tlsModeFor, withStandardTlsMode } from "./database-url.js";
 
+/** A scheduler may hold a schedule's row for ten seconds, so this is longer. */
+const LIMIT_MS = 15_000;
+
+/** Connects to a queue. */
+export async function openQueue(url: string, tables: TableNames): Promise<OpenQueue> {
+  const { db, close } = await connect(url);
+  const within =
+    (config: object): InTransaction =>
+    async (act) => {
+      let answer: Awaited<ReturnType<typeof act>> | undefined;
+      await db.transaction(async (tx) => {
+        const executor = drizzleExecutor(tx);
+        await limitTransaction(executor, LIMIT_MS);
+        const [row] = await executor.run(READ_SESSION(tables));
+        answer = await act(tx, {
+          database: String(row?.["database"]),
+          now: instant(Number(row?.["now"])),
+        });
+      }, config);
+      return answer as Awaited<ReturnType<typeof act>>;
+    };
+  return {
+    admin: createAdmin({ queue: { jobs: {}, tables } }),
+    db,
+    look: within({ accessMode: "read only" }),
+    change: within({ accessMode: "read write" }),
+    refuseHidden: () => refuseHidden(drizzleExecutor(db), tables, "jobs", "unreadable"),
+    close,
+  };
+}
+
+const READ_SESSION = statement(
+  "read_session",
+  "select current_database()::text as database, date_part('epoch', statement_timestamp()) * 1000 as now",
+);
+
 /** A database with a single connection. */
-export interface Connection {
+interface Connection {
   readonly db: PgDatabase;
   close(): Promise<void>;
 }
@@ -103,73 +135,3 @@ const unlessMissing =
     const isMissing = code === "ERR_MODULE_NOT_FOUND" && String(message).includes(`'${name}'`);
     if (!isMissing) throw error;
   };
-
-/** Runs a function in a transaction. The function also gets the database's name and clock. */
-export type InTransaction = <T>(
-  act: (tx: PgExecutor, session: Session) => Promise<T>,
-) => Promise<T>;
-
-/** A queue, as a command works on it: only its tables, without the app's code. */
-export interface OpenQueue {
-  readonly admin: Admin;
-  /** For changes of jobs. They wait for no lock, and each is committed by itself. */
-  readonly db: PgDatabase;
-  /**
-   * Runs a function in a read-only transaction. The server ends a statement that takes too long.
-   */
-  readonly look: InTransaction;
-  /** Runs a function in a transaction that may write. The time limit holds for locks too. */
-  readonly change: InTransaction;
-  /** @throws {QueueError} `TABLES_HIDDEN` if row-level security lets this role read no job. */
-  refuseHidden(): Promise<void>;
-  close(): Promise<void>;
-}
-
-/** A scheduler may hold a schedule's row for ten seconds, so this is longer. */
-const LIMIT_MS = 15_000;
-
-/** Connects to a queue. */
-export async function openQueue(url: string, tables: TableNames): Promise<OpenQueue> {
-  const { db, close } = await connect(url);
-  const within =
-    (config: object): InTransaction =>
-    async (act) => {
-      let answer: Awaited<ReturnType<typeof act>> | undefined;
-      await db.transaction(async (tx) => {
-        const executor = drizzleExecutor(tx);
-        await limitTransaction(executor, LIMIT_MS);
-        answer = await act(tx, await readSession(executor));
-      }, config);
-      return answer as Awaited<ReturnType<typeof act>>;
-    };
-  return {
-    admin: createAdmin({ queue: { jobs: {}, tables } }),
-    db,
-    look: within({ accessMode: "read only" }),
-    change: within({ accessMode: "read write" }),
-    refuseHidden: () => refuseHidden(drizzleExecutor(db), tables, "jobs", "unreadable"),
-    close,
-  };
-}
-
-/** The database and the time of a session. */
-export interface Session {
-  readonly database: string;
-  /** By the database's clock. */
-  readonly now: Date;
-}
-
-const statement: Statement = {
-  name: "drizzle_queue_read_session",
-  text: `select current_database()::text as database, date_part('epoch', statement_timestamp()) * 1000 as now`,
-  values: [],
-};
-
-/** Asks the server for its clock and for what this session is connected to. */
-async function readSession(executor: Executor): Promise<Session> {
-  const [row] = await executor.run(statement);
-  return {
-    database: String(row?.["database"]),
-    now: instant(Number(row?.["now"])),
-  };
-}

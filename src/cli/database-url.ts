@@ -1,7 +1,8 @@
+/** Finds the address of the database and its TLS mode: in options, variables, or a `.env` file. */
 import { readFileSync } from "node:fs";
 import process from "node:process";
 import { serverMessage } from "../db/sql-errors.js";
-import { UsageError } from "./arguments.js";
+import { UsageError } from "./command.js";
 
 const ADDRESS = /^postgres(ql)?:\/\//;
 const WAYS =
@@ -49,7 +50,7 @@ function missingIn(file: string, variables: Variables): string {
 }
 
 /** The variables of a file, by their names. */
-export type Variables = Readonly<Record<string, string>>;
+type Variables = Readonly<Record<string, string>>;
 
 /**
  * Reads the file of `--env` as dotenv does. Node's own parser loses the variable after a byte order
@@ -103,7 +104,7 @@ export type TlsMode = string | undefined;
 const TLS_VARIABLE = /^PG(SSL|CHANNELBINDING$|REQUIREAUTH$)/;
 
 /** Takes over what the app's `.env` file says about TLS, as the app does when it loads that file. */
-function adoptTlsVariables(variables: Readonly<Record<string, string | undefined>>): void {
+function adoptTlsVariables(variables: Variables): void {
   for (const [name, value] of Object.entries(variables))
     if (TLS_VARIABLE.test(name) && value) process.env[name] = value;
 }

@@ -1,8 +1,9 @@
+/** Turns an error into a sentence for the terminal. */
 import { refusalText } from "../admin/report/texts.js";
 import { isAnswered } from "../db/sql-errors.js";
 import { ROLE_REMEDY } from "../db/statement-error.js";
 import { isQueueError } from "../errors.js";
-import { UsageError } from "./arguments.js";
+import { UsageError } from "./command.js";
 import { printable } from "./output.js";
 
 /** What to do about an error, by its SQLSTATE or Node's code. */

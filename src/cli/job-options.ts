@@ -1,11 +1,12 @@
-import { type ByIdempotencyKey, type ByOrderingKey, byOrderingKey } from "../admin/arguments.js";
+/** The options by which commands select jobs. */
+
+import { byOrderingKey } from "../admin/arguments.js";
+import type { ByIdempotencyKey, ByOrderingKey } from "../admin/index.js";
 import { findByKey, type KeyState } from "../admin/sql/find-by-key.js";
 import { drizzleExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobState } from "../row/types.js";
-import { UsageError } from "./arguments.js";
-import type { CommandOptions, OptionValues } from "./command.js";
-import type { OpenQueue } from "./connect.js";
+import { type CommandOptions, type OpenQueue, type OptionValues, UsageError } from "./command.js";
 
 /** The options that select jobs, the same for all commands. */
 export const filterOptions = (states: readonly JobState[]) =>

@@ -1,4 +1,5 @@
 #!/usr/bin/env node
+/** The program `drizzle-queue`. */
 import process from "node:process";
 import { runCommandLine } from "./run-command-line.js";
 

@@ -1,3 +1,4 @@
+/** Text for a terminal: colours, paragraphs and tables. */
 import { inspect } from "node:util";
 
 /** Where the text goes: its width, and whether it has colours. */
@@ -50,6 +51,10 @@ const LEFTWARD_WORDS = new RegExp(
  * supports them would swap the columns between two such words. Other terminals show nothing.
  */
 export const isolated = (text: string): string => text.replaceAll(LEFTWARD_WORDS, "\u2068$&\u2069");
+
+/** Joins the parts of an answer, with an empty line between them. A part that is `false` is left out. */
+export const paragraphs = (parts: readonly (string | false)[]): string =>
+  parts.filter((part) => part !== false).join("\n\n");
 
 /** Wraps a text between words, and puts `indent` before each line but the first. */
 export function wrapped(output: Output, text: string, indent = ""): string {

@@ -1,16 +1,22 @@
+/** Finds and runs a command, or prints the help. Commands and drivers are loaded only when they are needed. */
 import { readFileSync } from "node:fs";
 import process from "node:process";
 import { parseArgs } from "node:util";
 import { harmlessJson } from "../admin/report/texts.js";
 import { tableNames } from "../db/table-names.js";
-import { UsageError } from "./arguments.js";
-import type { Answer, Command, CommandOptions, Request } from "./command.js";
-import type { OpenQueue } from "./connect.js";
+import {
+  type Answer,
+  type Command,
+  type CommandOptions,
+  type OpenQueue,
+  type Request,
+  UsageError,
+} from "./command.js";
 import { databaseUrl } from "./database-url.js";
 import { isolated, outputOf } from "./output.js";
 
 /** 0: everything is in order. 1: something is not. 2: nothing was done. */
-export type ExitCode = 0 | 1 | 2;
+type ExitCode = 0 | 1 | 2;
 
 /**
  * Runs a command line and prints the answer.
@@ -140,7 +146,7 @@ function lines(pairs: readonly (readonly [string, string])[]): string {
 }
 
 /** A command in the overview. Its code is loaded when it is called. */
-export interface CommandEntry {
+interface CommandEntry {
   readonly name: string;
   readonly summary: string;
   readonly load: () => Promise<Command>;
@@ -236,7 +242,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "sql",
     summary: "print the storage settings, or a function that enqueues",
-    load: async () => (await import("./commands/doctor.js")).sql,
+    load: async () => (await import("./commands/sql.js")).sql,
   },
 ];
 

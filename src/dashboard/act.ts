@@ -1,8 +1,9 @@
+/** Carries out the action of a form. */
 import type { Admin, JobAnswer } from "../admin/index.js";
 import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
 import { encodeResults } from "./layout.js";
-import { type PageRequest, type Place, selectionOf } from "./request.js";
+import { type PageRequest, type Route, selectionOf } from "./request.js";
 
 type NameChange = (admin: Admin, db: PgExecutor, name: string) => Promise<readonly string[]>;
 
@@ -66,14 +67,14 @@ const BY_NAME: ReadonlyMap<string, NameChange> = new Map([
 export async function act(
   request: PageRequest,
   form: URLSearchParams,
-  place: Place,
+  route: Route,
 ): Promise<string> {
   const { admin, db } = request;
   const [action = "", scope] = (form.get("action") ?? "").split(":");
   const ofJobs = OF_JOBS.get(action);
   if (ofJobs !== undefined) {
     const ids = await chosen(request, form, scope);
-    return encodeResults(await ofJobs(admin, db, ids, place.page === "job"));
+    return encodeResults(await ofJobs(admin, db, ids, route.page === "job"));
   }
   const byName = BY_NAME.get(action);
   if (byName !== undefined) return encodeResults(await byName(admin, db, form.get("name") ?? ""));

@@ -1,3 +1,10 @@
+/**
+ * The page of what ran, with its charts.
+ *
+ * Charts are drawn on the server, as SVG. Positions say what colours say: done jobs stand above a baseline, and attempts
+ * that errored below it. The security policy allows no `style` attribute, so lengths are coordinates. Names of attributes
+ * are in lower case; the browser corrects them.
+ */
 import type {
   Activity,
   ActivityPeriod,
@@ -5,12 +12,11 @@ import type {
   JobActivity,
   TypicalTimes,
 } from "../admin/index.js";
+import { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../admin/report/features.js";
 import { preciseText } from "../admin/report/texts.js";
-import { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../features/activity/operate.js";
 import { html, type Markup, type Part } from "./html.js";
-import { capital } from "./layout.js";
-import { quantity } from "./queue-table.js";
 import { filterOf, notOneOf, type Page, type PageRequest } from "./request.js";
+import { capital, quantity, ZERO } from "./widgets.js";
 
 const MOST_SHOWN = 200;
 
@@ -47,7 +53,7 @@ function figuresOf({ slices, ...sum }: JobActivity, period: ActivityPeriod): Mar
 <section>${timesText("waited", waited(sum))}${timesChart(slices, waited)}${axis}</section>
 <section>${timesText("took", took(sum))}${timesChart(slices, took)}${axis}</section>
 </div>
-${KEY}
+${LEGEND}
 <h2 id="numbers">In numbers</h2>
 <table class="numbers" aria-labelledby="numbers">
 <thead><tr><th scope="col">From, UTC</th><th scope="col">Done</th><th scope="col">Failed</th><th scope="col">Retried</th><th scope="col">Waited</th><th scope="col" class="wide">99th</th><th scope="col">Took</th><th scope="col" class="wide">99th</th></tr></thead>
@@ -80,7 +86,7 @@ function numbers(slice: ActivitySlice, period: ActivityPeriod): Markup {
   };
   return html`<tr>
 <th scope="row">${labelOf(slice, period)}</th>
-${[done, failed, retried].map((count) => html`<td>${count === 0 ? html`<span class="zero">0</span>` : quantity(count)}</td>`)}
+${[done, failed, retried].map((count) => html`<td>${count === 0 ? ZERO : quantity(count)}</td>`)}
 <td>${time(waited, "median")}</td><td class="wide">${time(waited, "p99")}</td>
 <td>${time(took, "median")}</td><td class="wide">${time(took, "p99")}</td>
 </tr>`;
@@ -125,11 +131,11 @@ export function activityList(
   const left = ran.length - shown.length;
   return html`<ul class="activity" aria-labelledby="activity">${shown.map((job) => row(request, job, period))}</ul>
 ${left > 0 && html`<p class="none"><a href="${request.paths.toActivity({ period })}">And ${quantity(left)} more</a>, which ran less.</p>`}
-${KEY}`;
+${LEGEND}`;
 }
 
 /** How to read the charts. */
-const KEY: Markup = html`<p class="key">Bars above the line are jobs that were done. Below it are those that failed, and narrower the attempts that were tried again. Of the times, the wide bars are what 99 of 100 jobs did not exceed, and the narrow ones the median.</p>`;
+const LEGEND: Markup = html`<p class="key">Bars above the line are jobs that were done. Below it are those that failed, and narrower the attempts that were tried again. Of the times, the wide bars are what 99 of 100 jobs did not exceed, and the narrow ones the median.</p>`;
 
 function row(
   { paths }: PageRequest,
@@ -154,20 +160,12 @@ const timesText = (what: string, times: TypicalTimes | null): Markup =>
     ? html`<p>${what} <span class="zero">unknown</span></p>`
     : html`<p>${what} <b>${preciseText(times.median)}</b> <small>99th ${preciseText(times.p99)}</small></p>`;
 
-/**
- * Charts are drawn on the server, as SVG. Places say what colours say: jobs that were done stand
- * above a line, and attempts that errored below it.
- *
- * The security policy allows no `style` attribute, so lengths are coordinates. Names of attributes
- * are in lower case; the browser corrects them.
- */
-
 /** The width of a slice and of its bar. The browser stretches a picture to the room that it has. */
 const SLICE = 10;
 const BAR = 8;
 const HEIGHT = 48;
-/** Where the line is between what was done and what errored. */
-const LINE = 32;
+/** Where the baseline is between what was done and what errored. */
+const BASELINE = 32;
 /** A bar that stands for anything at all is at least so high. */
 const LEAST = 2;
 
@@ -194,37 +192,40 @@ function bars(kind: string, all: readonly Bar[], width = BAR): Markup | false {
   );
 }
 
-const line = (slices: number, top: number): Markup =>
+const baseline = (slices: number, top: number): Markup =>
   html`<path class="line" d="M0 ${round(top)}h${slices * SLICE}"></path>`;
 
 /**
- * Draws how many jobs were done in each slice. Below the line are those that failed, and narrower
+ * Draws how many jobs were done in each slice. Below the baseline are those that failed, and narrower
  * the attempts that errored and were tried again. All have one scale.
  */
 function ranChart(slices: readonly ActivitySlice[]): Markup {
   const mostDone = Math.max(1, ...slices.map(({ done }) => done));
   const mostErrored = Math.max(1, ...slices.map(({ failed, retried }) => failed + retried));
-  const scale = Math.min((LINE - 1) / mostDone, (HEIGHT - LINE - 2 * LEAST) / mostErrored);
+  const scale = Math.min((BASELINE - 1) / mostDone, (HEIGHT - BASELINE - 2 * LEAST) / mostErrored);
   const heightOf = (count: number): number => (count === 0 ? 0 : Math.max(LEAST, count * scale));
   const up = ({ done }: ActivitySlice): Bar => ({
-    top: LINE - heightOf(done),
+    top: BASELINE - heightOf(done),
     height: heightOf(done),
   });
-  const below = ({ failed }: ActivitySlice): Bar => ({ top: LINE + 1, height: heightOf(failed) });
+  const below = ({ failed }: ActivitySlice): Bar => ({
+    top: BASELINE + 1,
+    height: heightOf(failed),
+  });
   const further = ({ failed, retried }: ActivitySlice): Bar => ({
-    top: LINE + 1 + heightOf(failed),
+    top: BASELINE + 1 + heightOf(failed),
     height: heightOf(retried),
   });
   return picture(slices.length, [
     bars("done", slices.map(up)),
-    line(slices.length, LINE),
+    baseline(slices.length, BASELINE),
     bars("failed", slices.map(below)),
     bars("retried", slices.map(further), BAR / 2),
   ]);
 }
 
 /** What `timesChart` shows: how long jobs waited, or how long they took. */
-export type Times = (activity: Pick<ActivitySlice, "waitedMs" | "tookMs">) => TypicalTimes | null;
+type Times = (activity: Pick<ActivitySlice, "waitedMs" | "tookMs">) => TypicalTimes | null;
 
 /**
  * Draws how long 99 of 100 jobs waited or took at most in each slice, and inside of that, darker and

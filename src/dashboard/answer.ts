@@ -1,23 +1,28 @@
-import { QueueError } from "../errors.js";
+/** Answers a request with a page or an action, and guards both against other sites. */
+import { refusalText } from "../admin/report/texts.js";
+import { eventError } from "../base/read-error.js";
+import { isQueueError, QueueError } from "../errors.js";
 import { act } from "./act.js";
 import { activityPage } from "./activity-page.js";
+import { type Markup, textOf } from "./html.js";
 import { jobPage } from "./job-page.js";
 import { jobsPage } from "./jobs-page.js";
-import { layout } from "./layout.js";
+import { layout, REFRESH_SCRIPT } from "./layout.js";
 import { overviewPage } from "./overview-page.js";
 import {
   type DashboardParts,
   type Page,
   type PageRequest,
   type Paths,
-  type Place,
+  type Route,
   statusOf,
 } from "./request.js";
-import { errorPage, messagePage, respond } from "./respond.js";
 import { schedulesPage } from "./schedules-page.js";
+import { STYLE } from "./style.js";
+import { messagePage } from "./widgets.js";
 
 /** What the sender of a request may do, and where errors are reported. */
-export interface Asking {
+interface Asking {
   readonly mayAct: boolean;
   readonly onError: (error: unknown) => void;
 }
@@ -36,18 +41,18 @@ export async function answer(
   const url = new URL(request.url);
   const query = url.searchParams;
   const paths = parts.pathsAt(url);
-  const { place } = paths;
-  const here = place && hereOf(paths, place, query);
+  const { route } = paths;
+  const here = route && hereOf(paths, route, query);
   const send = (page: Page): Promise<Response> =>
     respond(page.status, layout(page, { paths, here, told: query.get("told") }));
-  if (place === undefined) return send(noSuchPage(url.pathname, paths.begin));
+  if (route === undefined) return send(noSuchPage(url.pathname, paths.begin));
 
   const page = { ...parts, paths, query, mayAct, now: new Date() };
   try {
-    if (request.method !== "POST") return await send(await show(page, place));
+    if (request.method !== "POST") return await send(await show(page, route));
     if (!mayAct) return await send(READ_ONLY);
     if (!isFromSameOrigin(request)) return await send(CROSS_SITE);
-    query.set("told", await act(page, await readForm(request), place));
+    query.set("told", await act(page, await readForm(request), route));
     const headers = { location: `?${query.toString()}`, "cache-control": "no-store" };
     return new Response(null, { status: 303, headers });
   } catch (error) {
@@ -71,14 +76,14 @@ const noSuchPage = (path: string, begin: string): Page =>
     `There is nothing at ${path}. The dashboard begins at ${begin}, its basePath.`,
   );
 
-function show(request: PageRequest, place: Place): Promise<Page> {
-  switch (place.page) {
+function show(request: PageRequest, route: Route): Promise<Page> {
+  switch (route.page) {
     case "overview":
       return overviewPage(request);
     case "jobs":
       return jobsPage(request);
     case "job":
-      return jobPage(request, place.id);
+      return jobPage(request, route.id);
     case "activity":
       return activityPage(request);
     case "schedules":
@@ -87,9 +92,9 @@ function show(request: PageRequest, place: Place): Promise<Page> {
 }
 
 /** The link of the navigation that is marked as the present page. */
-function hereOf(paths: Paths, place: Place, query: URLSearchParams): string {
-  const status = place.page === "jobs" ? statusOf(query) : undefined;
-  return status === undefined ? paths.to(place) : paths.toJobs({ status });
+function hereOf(paths: Paths, route: Route, query: URLSearchParams): string {
+  const status = route.page === "jobs" ? statusOf(query) : undefined;
+  return status === undefined ? paths.to(route) : paths.toJobs({ status });
 }
 
 /** The largest form, in bytes. Our own forms contain the ids of a thousand jobs at most. */
@@ -142,4 +147,67 @@ function isFromSameOrigin({ headers, url }: Request): boolean {
   // Behind a proxy, the address may have another host than in the browser.
   const hosts = [headers.get("host"), headers.get("x-forwarded-host"), new URL(url).host];
   return hosts.includes(new URL(origin).host);
+}
+
+let cachedHeaders: Promise<Readonly<Record<string, string>>> | undefined;
+
+/**
+ * Sends a page. No other site can frame it, nothing stores it, and only our own script runs in it.
+ */
+export async function respond(status: number, page: Markup): Promise<Response> {
+  cachedHeaders ??= pageHeaders();
+  return new Response(textOf(page), { status, headers: await cachedHeaders });
+}
+
+async function pageHeaders(): Promise<Readonly<Record<string, string>>> {
+  // Without "form-action", which browsers also apply to redirects. If a button is clicked after the
+  // session has ended, the browser is redirected to the sign-in page, which may be on another
+  // origin.
+  const policy = [
+    "default-src 'none'",
+    `style-src ${await hashOf(STYLE)}`,
+    `script-src ${await hashOf(REFRESH_SCRIPT)}`,
+    "connect-src 'self'",
+    "img-src data:",
+    "base-uri 'none'",
+    "frame-ancestors 'none'",
+  ];
+  return {
+    "content-type": "text/html; charset=utf-8",
+    "content-security-policy": policy.join("; "),
+    "cache-control": "no-store",
+    // With "no-referrer", browsers send "null" as the origin of a form.
+    "referrer-policy": "same-origin",
+    "x-content-type-options": "nosniff",
+  };
+}
+
+async function hashOf(text: string): Promise<string> {
+  const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
+  return `'sha256-${btoa(String.fromCharCode(...new Uint8Array(digest)))}'`;
+}
+
+/** What error codes of the database and the network mean to an operator. */
+const MEANINGS: readonly (readonly [RegExp, string])[] = [
+  [/^(42501|28\w{3})$/, "The database refuses the role that this app connects with."],
+  [/^57014$/, "The database was told to give up a statement that took too long."],
+  [/^53\w{3}$/, "The database has no connection or memory left."],
+  [/^(08\w{3}|57P\w{2}|E[A-Z]+|CONNECT\w+)$/, "The database could not be reached."],
+];
+
+/**
+ * The page for an error. For errors of the database it shows only the code: their messages may name
+ * hosts, roles and values. Errors of this library contain none.
+ */
+function errorPage(error: unknown): Page {
+  if (isQueueError(error, "INVALID_OPTION"))
+    return messagePage(400, "This was not understood", refusalText(error));
+  if (isQueueError(error)) return messagePage(503, "The queue is not there", error.message);
+  const { code } = eventError(error);
+  const meaning = MEANINGS.find(([codes]) => code !== undefined && codes.test(code))?.[1];
+  return messagePage(
+    503,
+    "No answer from the database",
+    `${meaning ?? "The database could not answer."} Nothing is known to have changed. ${code === undefined ? "" : `Its code is ${code}.`}`,
+  );
 }

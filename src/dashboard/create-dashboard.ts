@@ -1,3 +1,4 @@
+/** `createDashboard`: its options, and who may see what. */
 import { createAdmin } from "../admin/index.js";
 import { emitter, type Listeners } from "../base/instrumentation.js";
 import { checkBoolean, checkFunction, isObject, refuseUnknownOptions } from "../base/options.js";
@@ -5,10 +6,10 @@ import { eventError } from "../base/read-error.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { isQueueError } from "../errors.js";
-import { answer } from "./answer.js";
+import { answer, respond } from "./answer.js";
 import { layout } from "./layout.js";
 import { createPaths } from "./request.js";
-import { messagePage, respond } from "./respond.js";
+import { messagePage } from "./widgets.js";
 
 /**
  * What the sender of a request may do:

@@ -1,9 +1,9 @@
+/** The table of failed jobs by their error, for the overview and the list of failed jobs. */
 import type { FailureGroup, FailureGroups, FailuresFilter } from "../admin/index.js";
 import { shellWord } from "../admin/report/texts.js";
 import { html, type Markup, type Part } from "./html.js";
-import { quantity } from "./queue-table.js";
 import type { PageRequest } from "./request.js";
-import { button, moment } from "./widgets.js";
+import { button, moment, quantity } from "./widgets.js";
 
 /** So many names are written of a group. */
 const MOST_NAMES = 3;
@@ -11,7 +11,7 @@ const MOST_NAMES = 3;
 type Filter = Pick<FailuresFilter, "queue" | "name" | "error">;
 
 /** How a table of groups stands on its page. */
-export interface FailureTableParts {
+interface FailureTableParts {
   /** The id of its heading. */
   readonly label: string;
   /** The filter by which the groups were found. Their buttons keep to it. */

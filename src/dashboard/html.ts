@@ -1,3 +1,4 @@
+/** Templates for HTML that escape every text. */
 import { harmlessText } from "../admin/report/texts.js";
 
 const MARKUP = Symbol("markup");

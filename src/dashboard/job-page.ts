@@ -1,3 +1,4 @@
+/** The page of one job: its facts, history, errors and payload. */
 import type {
   JobReason,
   StoredCause,
@@ -13,18 +14,28 @@ import { distanceText, harmlessJson, isNever, lengthText, utcText } from "../adm
 import { causesOf, errorTitle } from "../errors.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup, type Part } from "./html.js";
-import { capital } from "./layout.js";
-import { quantity } from "./queue-table.js";
 import type { Page, PageRequest } from "./request.js";
-import { messagePage } from "./respond.js";
-import { button, fullMoment, STATE_ACTIONS, wordMarkup } from "./widgets.js";
+import {
+  button,
+  capital,
+  fullMoment,
+  jobAnchor,
+  messagePage,
+  quantity,
+  STATE_ACTIONS,
+  wordMarkup,
+} from "./widgets.js";
 
 /** Larger values of steps are not read for a page. */
 const MAX_VALUE_BYTES = 10_000;
 /**
  * How much of a payload is shown. A browser would be slow with megabytes, and nobody reads them.
  */
-const SHOWN_CHARACTERS = 100_000;
+const PAYLOAD_CHARACTERS = 100_000;
+/** So much is shown of a value: the command line has all of it. */
+const VALUE_CHARACTERS = 1_000;
+/** So many moments are shown, the latest: a job may have a thousand steps. */
+const MOMENTS_SHOWN = 100;
 
 /** The page of one job. */
 export async function jobPage(request: PageRequest, id: number): Promise<Page> {
@@ -120,8 +131,8 @@ function contents(
     return html`<h2>Payload</h2><p class="none">Hidden, and so are results. The option <code>showPayloads</code> shows them.</p>`;
   const json = (value: unknown): Markup => {
     const text = harmlessJson(value);
-    const left = text.length - SHOWN_CHARACTERS;
-    return html`<pre tabindex="0">${text.slice(0, SHOWN_CHARACTERS)}</pre>
+    const left = text.length - PAYLOAD_CHARACTERS;
+    return html`<pre tabindex="0">${text.slice(0, PAYLOAD_CHARACTERS)}</pre>
 ${left > 0 && html`<p class="none">And ${left} characters more.</p>`}`;
   };
   return html`<h2>Payload</h2>${json(payload)}
@@ -132,13 +143,10 @@ ${status === "done" && html`<h2>Result</h2>${json(result)}`}`;
 interface Moment {
   /** Null: nobody knows. */
   readonly at: Date | null;
-  /** Its mark on the line: a good end, an error, or a wait that is not over. */
+  /** Its mark in the history: a good end, an error, or a wait that is not over. */
   readonly mark?: "good" | "bad" | "open" | undefined;
   readonly what: Part;
 }
-
-/** So many moments are shown, the latest: a job may have a thousand steps. */
-const MOST_SHOWN = 100;
 
 /** A job's life, moment by moment: what its row, its errors and its steps tell. */
 function history(
@@ -146,18 +154,15 @@ function history(
   job: StoredJobDetails,
   { steps, parent }: StoredSteps,
 ): Markup {
-  const { paths } = request;
-  const by =
-    parent &&
-    html` by a step of <a href="${paths.to({ page: "job", id: parent.id })}">${parent.name} <small>#${parent.id}</small></a>`;
+  const by = parent && html` by a step of ${jobAnchor(request.paths, parent)}`;
   const moments = [
     { at: job.createdAt, what: html`<b>Enqueued</b>${by}` },
     ...attemptsOf(job, steps),
     ...steps.map((step) => stepMoment(request, step)),
     ...endOf(job),
   ].toSorted(byTime);
-  const earlier = moments.length - MOST_SHOWN;
-  const shown = moments.slice(-MOST_SHOWN);
+  const earlier = moments.length - MOMENTS_SHOWN;
+  const shown = moments.slice(-MOMENTS_SHOWN);
   return html`<h2 id="history">History</h2>
 ${earlier > 0 && html`<p class="none">And ${quantity(earlier)} earlier moments.</p>`}
 <ol class="history" aria-labelledby="history">${shown.map((moment, nth) => item(request, moment, shown[nth - 1]))}</ol>
@@ -244,8 +249,7 @@ function endOf(job: StoredJobDetails): readonly Moment[] {
       : [{ at: cancelRequestedAt, what: html`<b>Cancel asked for</b>` }];
   if (finishedAt !== null) {
     const mark = status === "done" ? "good" : "bad";
-    const name = `${status.charAt(0).toUpperCase()}${status.slice(1)}`;
-    return [...asked, { at: finishedAt, mark, what: html`<b>${name}</b>` }];
+    return [...asked, { at: finishedAt, mark, what: html`<b>${capital(status)}</b>` }];
   }
   if (status !== "queued" || isNever(availableAt)) return asked;
   const next = attempts === 0 ? "Due" : `Attempt ${attempts + 1} due`;
@@ -255,9 +259,6 @@ function endOf(job: StoredJobDetails): readonly Moment[] {
 /** Whether attempts may have been made of which nothing is kept. */
 const hasGaps = ({ attempts, errors }: StoredJobDetails): boolean =>
   errors.length >= 10 || attempts > errors.length + 1;
-
-/** So much is shown of a value: the command line has all of it. */
-const STEP_DETAILS_SHOWN_CHARACTERS = 1_000;
 
 /** How a step has ended, or until when it waits. */
 function stepState(step: StoredStep, now: Date): Markup {
@@ -284,8 +285,8 @@ function stepDetails(request: PageRequest, step: StoredStep): Markup | undefined
 
 function valueOf(value: unknown): Markup {
   const text = harmlessJson(value);
-  const isCut = text.length > STEP_DETAILS_SHOWN_CHARACTERS;
-  return html`<code>${text.slice(0, STEP_DETAILS_SHOWN_CHARACTERS)}${isCut && "…"}</code>`;
+  const isCut = text.length > VALUE_CHARACTERS;
+  return html`<code>${text.slice(0, VALUE_CHARACTERS)}${isCut && "…"}</code>`;
 }
 
 /** Each job with its state; of many the first ones. */

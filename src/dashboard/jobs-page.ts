@@ -1,3 +1,4 @@
+/** The page that lists jobs. */
 import type { StoredJob } from "../admin/index.js";
 import { fillPage } from "../admin/report/fill-page.js";
 import { isNever } from "../admin/report/texts.js";
@@ -5,10 +6,8 @@ import type { JobState } from "../row/types.js";
 import { MAX_LISTED } from "./act.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { capital } from "./layout.js";
-import { quantity } from "./queue-table.js";
 import { type JobsLink, type Page, type PageRequest, selectionOf } from "./request.js";
-import { button, jobLink, moment, STATE_ACTIONS } from "./widgets.js";
+import { button, capital, jobLink, moment, quantity, STATE_ACTIONS } from "./widgets.js";
 
 const PAGE_SIZE = 50;
 /** How many failed jobs are looked at to group them. */
@@ -112,7 +111,7 @@ function filterForm({ defined }: PageRequest, { status, queue, name, error }: Jo
 function jobsForm(request: PageRequest, selection: JobsLink, jobs: readonly StoredJob[]): Markup {
   const { status } = selection;
   const actions = request.mayAct ? STATE_ACTIONS[status] : [];
-  const table = jobsTable(request, status, { jobs, canChoose: actions.length > 0 });
+  const table = jobsTable(request, status, jobs, actions.length > 0);
   if (actions.length === 0) return table;
   const shown = jobs.map(({ id }) => id).join(",");
   return html`<form method="post">
@@ -144,15 +143,11 @@ function timeOf({ waitsFor }: StoredJob, at: Date, now: Date): Markup {
   return html`<span class="badge">${waitsFor}</span>${!isNever(at) && html` ${moment(at, now)}`}`;
 }
 
-interface TableParts {
-  readonly jobs: readonly StoredJob[];
-  readonly canChoose: boolean;
-}
-
 function jobsTable(
   { paths, now }: PageRequest,
   status: JobState,
-  { jobs, canChoose }: TableParts,
+  jobs: readonly StoredJob[],
+  canChoose: boolean,
 ): Markup {
   const [heading, time] = TIMES[status];
   return html`<table class="jobs" aria-labelledby="title">

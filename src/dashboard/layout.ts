@@ -1,11 +1,14 @@
+/** The frame around each page: navigation, the result of the last action, and the script that refreshes. */
+
 import { ALL_MEANINGS } from "../admin/report/change-meanings.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup, verbatim } from "./html.js";
 import type { Page, Paths } from "./request.js";
 import { STYLE } from "./style.js";
+import { capital } from "./widgets.js";
 
 /** What the frame of a page needs to know. */
-export interface Navigation {
+interface Navigation {
   readonly paths: Paths;
   /** The link of the navigation that is marked as the present page. */
   readonly here: string | undefined;
@@ -68,9 +71,6 @@ const notice = ({ told }: Navigation): Markup | undefined => {
   const words = resultText(told);
   return words === undefined ? undefined : html`<p class="notice" role="status">${words}</p>`;
 };
-
-/** Writes the first letter as a capital. */
-export const capital = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
 
 /**
  * The script of a page. If "Live" is ticked, it reloads the content every ten seconds, unless
@@ -160,7 +160,6 @@ function resultText(told: string | null): string | undefined {
   });
   const [first] = parts;
   if (first === undefined) return undefined;
-  if (parts.length === 1 && first.count === "1")
-    return `${first.words.charAt(0).toUpperCase()}${first.words.slice(1)}.`;
+  if (parts.length === 1 && first.count === "1") return `${capital(first.words)}.`;
   return `${parts.map(({ count, words }) => `${count} ${words}`).join("; ")}.`;
 }

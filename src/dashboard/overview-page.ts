@@ -1,13 +1,14 @@
+/** The first page. */
 import type { FullKey, StoredWorker } from "../admin/index.js";
+import { fullKeyText } from "../admin/report/features.js";
 import { type Stuck, type StuckCase, stuckWork } from "../admin/report/stuck-work.js";
 import { lengthText } from "../admin/report/texts.js";
-import { fullKeyText } from "../features/limits/operate.js";
 import { activityList, periodLinks, periodOf } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { quantity, queueTable, summarise, type Tally } from "./queue-table.js";
+import { queueTable, summarise, type Tally } from "./queue-table.js";
 import type { Page, PageRequest } from "./request.js";
-import { button, moment, wordMarkup } from "./widgets.js";
+import { button, moment, quantity, wordMarkup } from "./widgets.js";
 
 /** How many jobs of each queue and priority are counted, and how many failed ones. */
 const COUNTED = 10_000;
@@ -16,7 +17,8 @@ const MOST_FAILED = 1_000_000;
 /** How many failed jobs are grouped by their error, which takes ten times as long as to count them. */
 const GROUPED = 2_000;
 const FAILURES_SHOWN = 8;
-const KEYS_SHOWN = 5;
+const ORDERING_KEYS_SHOWN = 5;
+const STUCK_SHOWN = 12;
 const JOBS_SHOWN = 8;
 const WORKERS_SHOWN = 50;
 
@@ -27,12 +29,14 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   // One statement after the other, so that a page takes only one connection.
   const counts = await admin.countJobs(db, { limit: COUNTED, failedLimit });
   const paused = await admin.listPausedQueues(db);
-  const hasKeys = counts.some(({ limited }) => limited > 0);
-  const fullKeys = hasKeys ? await admin.listFullKeys(db) : [];
+  const hasLimitKeys = counts.some(({ limited }) => limited > 0);
+  const fullKeys = hasLimitKeys ? await admin.listFullKeys(db) : [];
   const workers = (await admin.listWorkers(db)).filter(({ isAlive }) => isAlive);
   const schedules = await admin.listSchedules(db);
   const mayBeHeldUp = counts.some(({ blocked, failed }) => blocked + failed > 0);
-  const heldUpKeys = mayBeHeldUp ? await admin.listHeldUpKeys(db, { limit: KEYS_SHOWN }) : [];
+  const heldUpKeys = mayBeHeldUp
+    ? await admin.listHeldUpKeys(db, { limit: ORDERING_KEYS_SHOWN })
+    : [];
   const facts = { counts, paused, workers, defined: defined.queues, limit: COUNTED, failedLimit };
   const { total, queues } = summarise(facts);
   const failures = await admin.listFailures(db, { limit: FAILURES_SHOWN, reach: GROUPED });
@@ -47,7 +51,7 @@ ${figures(request, total)}
 ${stuckList(request, stuckWork({ now, counts, workers, schedules, pausedQueues: paused, heldUpKeys }))}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
-${fullKeys.length > 0 && keysThatWait(fullKeys)}
+${fullKeys.length > 0 && fullKeyList(fullKeys)}
 ${total.isMore.failed && moreFailed(request, failedLimit)}
 <h2 id="failed">Failed</h2>
 ${failures.groups.length === 0 ? html`<p class="none">None: nothing has failed that is still there.</p>` : failureTable(request, failures, { label: "failed" })}
@@ -63,8 +67,8 @@ ${workerTable(request, workers)}`,
 const moreFailed = ({ paths }: PageRequest, counted: number): Markup =>
   html`<p class="none">Of all failed jobs only the latest ${quantity(counted)} were counted.${counted < MOST_FAILED && html` <a href="${paths.to({ page: "overview" })}?failed=all">Count more</a>`}</p>`;
 
-/** Who waits for whose place. */
-const keysThatWait = (keys: readonly FullKey[]): Markup =>
+/** The limit keys that are full while more of their jobs wait. */
+const fullKeyList = (keys: readonly FullKey[]): Markup =>
   html`<p>Limit keys whose jobs wait for places:</p>
 <ul>${keys.map((key) => html`<li><bdi>${fullKeyText(key)}</bdi></li>`)}</ul>`;
 
@@ -109,26 +113,24 @@ function workerTable({ now }: PageRequest, workers: readonly StoredWorker[]): Ma
 ${left > 0 && html`<p class="none">And ${left} more.</p>`}`;
 }
 
-const MOST_SHOWN = 12;
-
 /** Lists what is stuck, and what a click would do about it. */
 function stuckList(request: PageRequest, stuck: readonly Stuck[]): Markup {
   const all = stuck.flatMap(({ cases }) => cases);
-  const left = all.length - MOST_SHOWN;
+  const left = all.length - STUCK_SHOWN;
   return html`<h2 id="stuck">Stuck</h2>
-${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, MOST_SHOWN).map((each) => item(request, each))}</ul>`}
+${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, STUCK_SHOWN).map((each) => stuckItem(request, each))}</ul>`}
 ${left > 0 && html`<p class="none">And ${left} more: <code>npx drizzle-queue doctor</code> lists them.</p>`}`;
 }
 
-function item(request: PageRequest, { isBad, why, remedy, offer }: StuckCase): Markup {
+function stuckItem(request: PageRequest, { isBad, why, remedy, offer }: StuckCase): Markup {
   const { mayAct } = request;
   const [whyText, remedyText] = [why, remedy].map((all) =>
     all.map((word) => wordMarkup(request, word)),
   );
-  return html`<li${isBad && html` class="bad"`}><div><p>${whyText}</p>${(offer === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>${mayAct && offer && form(offer)}</li>`;
+  return html`<li${isBad && html` class="bad"`}><div><p>${whyText}</p>${(offer === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>${mayAct && offer && offerForm(offer)}</li>`;
 }
 
-function form({ field, value, actions }: NonNullable<StuckCase["offer"]>): Markup {
+function offerForm({ field, value, actions }: NonNullable<StuckCase["offer"]>): Markup {
   const buttons = actions.map(
     ([action, text, label], nth) => html`${nth > 0 && " "}${button(action, text, label)}`,
   );

@@ -1,16 +1,11 @@
+/** The table of queues on the overview, and the sums in it. */
 import type { JobCounts, PausedQueue, StoredWorker } from "../admin/index.js";
 import { unservedJobs } from "../admin/report/stuck-work.js";
 import { lengthText } from "../admin/report/texts.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup } from "./html.js";
 import type { PageRequest } from "./request.js";
-import { button, moment } from "./widgets.js";
-
-const numbers = new Intl.NumberFormat("en");
-
-/** Writes a number, with a plus if it may be higher. */
-export const quantity = (count: number, isMore = false): string =>
-  `${numbers.format(count)}${isMore ? "+" : ""}`;
+import { button, moment, quantity, ZERO } from "./widgets.js";
 
 /** The table of queues, with the job names in each. */
 export function queueTable(request: PageRequest, queues: readonly QueueSummary[]): Markup {
@@ -40,14 +35,18 @@ ${request.mayAct && html`<td></td>`}
 </tbody>`;
 }
 
-/** The queue and job name of a line. */
-interface Line {
+/** The queue and job name of a row. */
+interface RowSubject {
   readonly queue: string;
   readonly name?: string;
   readonly isPaused: boolean;
 }
 
-function cells({ paths, now }: PageRequest, tally: Tally, { isPaused, ...whose }: Line): Markup {
+function cells(
+  { paths, now }: PageRequest,
+  tally: Tally,
+  { isPaused, ...whose }: RowSubject,
+): Markup {
   const { due, oldestDueAt, running, lost, scheduled, blocked, failed, workers, isMore } = tally;
   const linked = (count: number, status: JobState, more: boolean): Markup =>
     count === 0 && !more
@@ -61,8 +60,6 @@ function cells({ paths, now }: PageRequest, tally: Tally, { isPaused, ...whose }
 <td>${linked(failed, "failed", isMore.failed)}</td>
 <td class="wide">${tally.isUnserved ? html`<strong class="bad">none</strong>` : !isPaused && workers}</td>`;
 }
-
-const ZERO = html`<span class="zero">0</span>`;
 
 /** The numbers of a queue, of one job name in it, or of all queues. */
 export interface Tally {
@@ -82,14 +79,14 @@ export interface Tally {
 }
 
 /** The numbers of one queue. */
-export interface QueueSummary extends Tally {
+interface QueueSummary extends Tally {
   readonly queue: string;
   readonly pausedAt: Date | null;
   readonly names: readonly (Tally & { readonly name: string })[];
 }
 
 /** The data from which the summary is made. */
-export interface QueueFacts {
+interface QueueFacts {
   readonly counts: readonly JobCounts[];
   readonly paused: readonly PausedQueue[];
   readonly workers: readonly StoredWorker[];

@@ -1,3 +1,4 @@
+/** What a page gets and gives, and the addresses of pages: their paths and filters. */
 import type { ActivityPeriod, Admin, JobSelection } from "../admin/index.js";
 import { checkText, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
@@ -33,7 +34,7 @@ export interface Page {
 }
 
 /** A page of the dashboard. */
-export type Place =
+export type Route =
   | { readonly page: "overview" | "jobs" | "schedules" | "activity" }
   | { readonly page: "job"; readonly id: number };
 
@@ -59,11 +60,11 @@ export interface ActivityLink {
 /** The page that was requested, and links from there to the other pages. */
 export interface Paths {
   /** The page that was requested. Undefined if there is no such page. */
-  readonly place: Place | undefined;
+  readonly route: Route | undefined;
   /** The path of the dashboard's first page. */
   readonly begin: string;
   /** The link to a page. */
-  readonly to: (place: Place) => string;
+  readonly to: (route: Route) => string;
   readonly toJobs: (jobs: JobsLink) => string;
   readonly toActivity: (activity: ActivityLink) => string;
 }
@@ -96,9 +97,9 @@ export function createPaths(basePath: string): (url: URL) => Paths {
     const end = ends.find((each) => `${pathname}/`.startsWith(`${each}/`)) ?? "";
     const rest = pathname.slice(end.length);
     const folder = end === base ? folderFrom(rest, base) : `${base}/`;
-    const to = (place: Place): string => {
-      if (place.page === "overview") return folder;
-      return place.page === "job" ? `${folder}jobs/${place.id}` : `${folder}${place.page}`;
+    const to = (route: Route): string => {
+      if (route.page === "overview") return folder;
+      return route.page === "job" ? `${folder}jobs/${route.id}` : `${folder}${route.page}`;
     };
     const withQuery = (page: "jobs" | "activity", link: JobsLink | ActivityLink): string => {
       const given = Object.entries(link).filter((entry) => entry[1] !== undefined);
@@ -106,7 +107,7 @@ export function createPaths(basePath: string): (url: URL) => Paths {
       return `${to({ page })}?${new URLSearchParams(given).toString()}`;
     };
     return {
-      place: placeOf(rest, searchParams),
+      route: routeOf(rest, searchParams),
       begin: base || "/",
       to,
       toJobs: (jobs) => withQuery("jobs", jobs),
@@ -127,18 +128,18 @@ function folderFrom(rest: string, base: string): string {
   return depth === 1 ? "./" : "../".repeat(depth - 1);
 }
 
-function placeOf(path: string, query: URLSearchParams): Place | undefined {
+function routeOf(path: string, query: URLSearchParams): Route | undefined {
   const rest = path.replace(/\/$/, "");
   if (rest === "") return { page: "overview" };
   if (rest === "/schedules") return { page: "schedules" };
   if (rest === "/activity") return { page: "activity" };
-  if (rest !== "/jobs") return jobPlace(/^\/jobs\/(.+)$/.exec(rest)?.[1]);
+  if (rest !== "/jobs") return jobRoute(/^\/jobs\/(.+)$/.exec(rest)?.[1]);
   // The list has a search field for a job's id, which pages write as #7.
   const sought = filterOf(query, "id");
-  return sought === undefined ? { page: "jobs" } : jobPlace(sought.replace(/^#/, ""));
+  return sought === undefined ? { page: "jobs" } : jobRoute(sought.replace(/^#/, ""));
 }
 
-function jobPlace(id = ""): Place | undefined {
+function jobRoute(id = ""): Route | undefined {
   // An id that is too large is refused later, with the reason.
   return /^[1-9]\d*$/.test(id) ? { page: "job", id: Number(id) } : undefined;
 }

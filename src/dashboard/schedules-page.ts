@@ -1,6 +1,6 @@
+/** The page of schedules and user schedules. */
 import type { StoredSchedule, StoredUserSchedule } from "../admin/index.js";
-import { isOverdue } from "../features/schedules/operate.js";
-import { noneWithoutGrant } from "../features/user-schedules/operate.js";
+import { isOverdue, noneWithoutGrant } from "../admin/report/features.js";
 import { html, type Markup } from "./html.js";
 import { filterOf, type Page, type PageRequest } from "./request.js";
 import { button, moment } from "./widgets.js";
@@ -13,20 +13,20 @@ export async function schedulesPage(request: PageRequest): Promise<Page> {
     status: 200,
     title: "Schedules",
     content: html`<h1 id="title">Schedules</h1>
-${schedules.length === 0 ? !ofUsers && html`<p class="none">None. A schedule is shown once a scheduler has seen it.</p>` : table(request, schedules)}
+${schedules.length === 0 ? !ofUsers && html`<p class="none">None. A schedule is shown once a scheduler has seen it.</p>` : scheduleTable(request, schedules)}
 ${ofUsers}`,
   };
 }
 
-const table = (
+const scheduleTable = (
   request: PageRequest,
   schedules: readonly StoredSchedule[],
 ): Markup => html`<table aria-labelledby="title">
 <thead><tr><th scope="col">Schedule</th><th scope="col">Next</th><th scope="col" class="wide">Up to</th><th scope="col" class="wide">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
-<tbody>${schedules.map((schedule) => row(request, schedule))}</tbody>
+<tbody>${schedules.map((schedule) => scheduleRow(request, schedule))}</tbody>
 </table>`;
 
-function row({ now, paths, mayAct }: PageRequest, schedule: StoredSchedule): Markup {
+function scheduleRow({ now, paths, mayAct }: PageRequest, schedule: StoredSchedule): Markup {
   const { name, lastDueAt, nextDueAt, lastJobId, pausedAt } = schedule;
   const [action, label] =
     pausedAt === null ? ["pause-schedule", "Pause"] : ["resume-schedule", "Resume"];
@@ -57,19 +57,19 @@ async function userScheduleList(request: PageRequest): Promise<Markup | undefine
   const shown = [...stuck, ...first.filter(({ id }) => !stuck.some((other) => other.id === id))];
   return html`<h2 id="users">User schedules</h2>
 <form class="filter"><label>Key <input name="key" value="${key}"></label><button>Find</button></form>
-${shown.length === 0 ? html`<p class="none">None has this key.</p>` : userScheduleListTable(request, shown)}
+${shown.length === 0 ? html`<p class="none">None has this key.</p>` : userScheduleTable(request, shown)}
 ${first.length === SHOWN && html`<p class="none">These are the first. Find others by their key.</p>`}`;
 }
 
-const userScheduleListTable = (
+const userScheduleTable = (
   request: PageRequest,
   schedules: readonly StoredUserSchedule[],
 ): Markup => html`<table aria-labelledby="users">
 <thead><tr><th scope="col">Job and key</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Latest job</th></tr></thead>
-<tbody>${schedules.map((schedule) => userScheduleListRow(request, schedule))}</tbody>
+<tbody>${schedules.map((schedule) => userScheduleRow(request, schedule))}</tbody>
 </table>`;
 
-function userScheduleListRow({ now, paths }: PageRequest, schedule: StoredUserSchedule): Markup {
+function userScheduleRow({ now, paths }: PageRequest, schedule: StoredUserSchedule): Markup {
   const { name, key, cron, timeZone, nextDueAt, lastJobId, lastError } = schedule;
   const trouble = isOverdue({ pausedAt: null, nextDueAt }, now)
     ? "Nothing was enqueued: no scheduler with userSchedules: true knows this job."

@@ -1,9 +1,10 @@
+/** Small parts that several pages show. */
 import type { StoredJob } from "../admin/index.js";
+import { progressText } from "../admin/report/features.js";
 import { distanceText, utcText, type Word } from "../admin/report/texts.js";
-import { progressText } from "../features/progress/sql.js";
 import type { JobState, Progress } from "../row/types.js";
 import { html, type Markup, type Part } from "./html.js";
-import type { PageRequest, Paths } from "./request.js";
+import type { Page, PageRequest, Paths } from "./request.js";
 
 /** Lays out a word of a report. */
 export function wordMarkup({ paths, now }: PageRequest, word: Word): Part {
@@ -17,10 +18,8 @@ export function wordMarkup({ paths, now }: PageRequest, word: Word): Part {
       return fullMoment(word.at, now);
     case "progress":
       return progressBar(word.progress);
-    case "job": {
-      const { id, name, status } = word;
-      return html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>${status && html` <span class="badge ${status}">${status}</span>`}`;
-    }
+    case "job":
+      return html`${jobAnchor(paths, word)}${word.status && html` <span class="badge ${word.status}">${word.status}</span>`}`;
     case "jobs":
       return html`<a href="${paths.toJobs(word.filter)}">${word.text}</a>`;
     case "schedules":
@@ -47,12 +46,16 @@ const progressBar = (progress: Progress | null): Markup | null =>
   progress &&
   html`${progress.of && html`<progress max="${progress.of}" value="${progress.done ?? 0}"></progress> `}${progressText(progress)}`;
 
-/** A link to a job with its name and id, and below it how far it is, and the latest error. */
+/** A link to a job, with its name and id. */
+export const jobAnchor = (paths: Paths, { id, name }: Pick<StoredJob, "id" | "name">): Markup =>
+  html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>`;
+
+/** A link to a job, and below it how far it is, and the latest error. */
 export const jobLink = (
   paths: Paths,
   { id, name, status, lastError, progress }: StoredJob,
 ): Markup =>
-  html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>
+  html`${jobAnchor(paths, { id, name })}
 ${(status === "running" || (status === "queued" && progress !== null)) && html`<small>${progressBar(progress)}</small>`}
 ${lastError !== null && html`<span class="error">${lastError}</span>`}`;
 
@@ -69,3 +72,22 @@ export const STATE_ACTIONS: Readonly<
   failed: [["requeue", "Requeue"]],
   cancelled: [["requeue", "Requeue"]],
 };
+
+/** A page with only a message. */
+export const messagePage = (status: number, title: string, text: string): Page => ({
+  status,
+  title,
+  content: html`<h1>${title}</h1><p>${text}</p>`,
+});
+
+const numbers = new Intl.NumberFormat("en");
+
+/** Writes a number, with a plus if it may be higher. */
+export const quantity = (count: number, isMore = false): string =>
+  `${numbers.format(count)}${isMore ? "+" : ""}`;
+
+/** Writes the first letter as a capital. */
+export const capital = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** A zero in a table, which is dimmed. */
+export const ZERO = html`<span class="zero">0</span>`;

@@ -1,5 +1,6 @@
+/** The commands that change jobs: `cancel`, `requeue`, `run-now` and `skip`. */
 import { USUAL_STATES } from "../../admin/arguments.js";
-import type { Admin, JobAnswer } from "../../admin/index.js";
+import type { Admin, JobAnswer, JobSelection } from "../../admin/index.js";
 import {
   CANCEL_MEANINGS,
   type Meanings,
@@ -10,8 +11,14 @@ import {
 import type { KeyState } from "../../admin/sql/find-by-key.js";
 import type { PgExecutor } from "../../db/executor.js";
 import type { JobState } from "../../row/types.js";
-import { integerOf, UsageError } from "../arguments.js";
-import { type Answer, type Command, type CommandOptions, defineCommand } from "../command.js";
+import {
+  type Answer,
+  type Command,
+  type CommandOptions,
+  defineCommand,
+  integerOf,
+  UsageError,
+} from "../command.js";
 import {
   errorOption,
   filterOptions,
@@ -20,10 +27,10 @@ import {
   keyOptions,
   stateOf,
 } from "../job-options.js";
-import { type Output, printable, table } from "../output.js";
+import { type Output, paragraphs, printable, table } from "../output.js";
 
 /** The jobs that a command is to change. */
-export interface ChangeRequest {
+interface ChangeRequest {
   readonly admin: Admin;
   readonly db: PgExecutor;
   readonly ids: readonly number[];
@@ -101,54 +108,45 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const flags = new Map(given.map((flag) => [flag.name, textOf(options, flag)]));
       const isOne = options.key !== undefined;
       const areNamed = isOne || !isFiltered;
-      checkJobs(command, { hasIds: ids.length > 0, isFiltered });
+      const hasIds = ids.length > 0;
+      if (hasIds === isFiltered)
+        throw new UsageError(
+          `${command.name} takes either ids or a filter: drizzle-queue ${command.examples.join(", or drizzle-queue ")}`,
+        );
       checkFlags(given, areNamed);
       const { admin, db } = await open();
-      const change = async (of: readonly number[]) => {
-        const request = { admin, db, ids: of, areNamed, flags };
-        const answers = await command.change(request);
-        return { request, answers, remarks: (await command.remarksOnJobs?.(request)) ?? [] };
-      };
-      const changeThese = async (meant: readonly number[]): Promise<Answer> => {
-        if (isOne && meant.length === 0) return NO_SUCH_JOB;
-        const { request, answers, remarks } = await change(meant);
-        return answerOf(answers, command, remarks, request);
-      };
-      if (!isFiltered) return changeThese(ids);
-      if (key !== undefined) {
-        const usual = command.statesOfKey ?? [command.states[0]];
-        return changeThese(await idsOfKey({ admin, db, tables }, key, usual));
-      }
       const filter = { status: state ?? command.states[0], name, queue, error };
-      const {
-        request,
-        answers,
-        remarks: onJobs,
-      } = await change(await admin.listJobIds(db, filter));
-      const reached = new Set(answers.map(({ id }) => id));
-      const findLeft = async (status: JobState): Promise<number> =>
-        (await admin.listJobIds(db, { ...filter, status })).filter((id) => !reached.has(id)).length;
-      const remarks = (await command.remarksOn?.(filter.status, findLeft)) ?? [];
-      return answerOf(answers, command, [...onJobs, ...remarks], request);
+      const find = (): Promise<readonly number[]> =>
+        key === undefined
+          ? admin.listJobIds(db, filter)
+          : idsOfKey({ admin, db, tables }, key, command.statesOfKey ?? [command.states[0]]);
+      const request = { admin, db, ids: hasIds ? ids : await find(), areNamed, flags };
+      if (isOne && request.ids.length === 0) return NO_SUCH_JOB;
+      return carryOut(command, request, hasIds || key !== undefined ? undefined : filter);
     },
   });
+
+/** @param filter The filter by which the jobs were found, if they were. */
+async function carryOut<A extends string>(
+  command: ChangeCommand<A>,
+  request: ChangeRequest,
+  filter: JobSelection | undefined,
+): Promise<Answer> {
+  const { admin, db } = request;
+  const answers = await command.change(request);
+  const onJobs = (await command.remarksOnJobs?.(request)) ?? [];
+  const reached = new Set(answers.map(({ id }) => id));
+  const findLeft = async (status: JobState): Promise<number> =>
+    (await admin.listJobIds(db, { ...filter, status })).filter((id) => !reached.has(id)).length;
+  const onFilter = filter && (await command.remarksOn?.(filter.status, findLeft));
+  return answerOf(answers, command, [...onJobs, ...(onFilter ?? [])], request);
+}
 
 const NO_SUCH_JOB: Answer = {
   data: { jobs: [] },
   text: () => "There is no job of this name and key: nothing was changed.",
   isWrong: true,
 };
-
-/** @throws {UsageError} unless there are either ids or a filter. */
-function checkJobs(
-  { name, examples }: Pick<ChangeCommand<never>, "name" | "examples">,
-  given: { readonly hasIds: boolean; readonly isFiltered: boolean },
-): void {
-  if (given.hasIds === given.isFiltered)
-    throw new UsageError(
-      `${name} takes either ids or a filter: drizzle-queue ${examples.join(", or drizzle-queue ")}`,
-    );
-}
 
 /** @throws {UsageError} unless the given options go with each other, and with a filter if there is one. */
 function checkFlags(given: readonly Flag[], areNamed: boolean): void {
@@ -210,16 +208,17 @@ function answerOf<A extends string>(
       listed,
     );
   const summary = [...countsOf(answers)].map(([answer, count]) => `${count} ${answer}`).join(", ");
-  const parts = (output: Output): readonly string[] => [
-    ...(answers.length === 0 ? ["No job fits: nothing was changed."] : []),
-    ...(answers.length > MOST_LISTED ? [summary] : []),
-    ...(listed.length > 0 ? [list(output)] : []),
-    ...(notes.length > 0 ? [notes.join("\n")] : []),
-    ...remarks,
-  ];
+  const text = (output: Output): string =>
+    paragraphs([
+      answers.length === 0 && "No job fits: nothing was changed.",
+      answers.length > MOST_LISTED && summary,
+      listed.length > 0 && list(output),
+      notes.length > 0 && notes.join("\n"),
+      ...remarks,
+    ]);
   return {
     data: { jobs: answers, ...(remarks.length > 0 && { remarks }) },
-    text: (output) => parts(output).join("\n\n"),
+    text,
     isWrong: answers.some(isWrong),
   };
 }

@@ -1,21 +1,20 @@
+/** The command `check`, which imports the app's files for `checkJobs`. */
 import { existsSync } from "node:fs";
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
+import { isQueue, unservedOf } from "../../admin/check-jobs.js";
 import {
   type CheckedName,
   type CheckedWaits,
   type CheckJobsOptions,
   checkJobs,
-  isQueue,
   type JobsCheck,
-  unservedOf,
-} from "../../admin/check-jobs.js";
-import { UsageError } from "../arguments.js";
-import { defineCommand } from "../command.js";
+} from "../../admin/index.js";
+import { defineCommand, UsageError } from "../command.js";
 import { readEnvFile } from "../database-url.js";
-import { type Output, printable, table, wrapped } from "../output.js";
+import { type Output, paragraphs, printable, table, wrapped } from "../output.js";
 
 export const check = defineCommand({
   takes: "<file> …",
@@ -46,7 +45,9 @@ It imports the files, with the variables of --env. One exports your queue. If no
         "Leave --schema and --prefix out: your queue says where its tables are.",
       );
     const { db } = await open();
-    if (env !== undefined) loadVariables(env);
+    // As with `node --env-file`, a variable that is set already stays as it is.
+    if (env !== undefined)
+      for (const [name, value] of Object.entries(readEnvFile(env))) process.env[name] ??= value;
     const queues = options.queue === undefined ? undefined : [options.queue];
     const served = options.served?.split(",").map((queue) => queue.trim());
     const found = await checkJobs({ ...(await loadApp(args)), db, queues, served });
@@ -59,34 +60,27 @@ It imports the files, with the variables of --env. One exports your queue. If no
   },
 });
 
-/** As with `node --env-file`, a variable that is set already stays as it is. */
-function loadVariables(file: string): void {
-  for (const [name, value] of Object.entries(readEnvFile(file))) process.env[name] ??= value;
-}
-
 function checkText(output: Output, found: JobsCheck, unserved: readonly string[]): string {
-  const { waits = [] } = found;
+  const { names, userSchedules, waits = [] } = found;
   const remarks = [...remarksOn(found, unserved), ...remarksOnWaits(waits)].map((remark) =>
     wrapped(output, printable(remark)),
   );
-  return [
-    ...namesText(output, "job", found.names),
-    ...namesText(output, "schedule", found.userSchedules ?? []),
-    ...waitsText(output, waits),
+  return paragraphs([
+    namesText(output, "job", names),
+    problemsText(output, "job", names),
+    namesText(output, "schedule", userSchedules ?? []),
+    problemsText(output, "schedule", userSchedules ?? []),
+    waitsText(output, waits),
     remarks.join("\n"),
-  ].join("\n\n");
+  ]);
 }
 
 /** What a table counts. */
 type Counted = "job" | "schedule";
 
-function namesText(
-  output: Output,
-  what: Counted,
-  names: readonly CheckedName[],
-): readonly string[] {
-  if (names.length === 0) return [];
-  const counts = table<CheckedName>(
+function namesText(output: Output, what: Counted, names: readonly CheckedName[]): string | false {
+  if (names.length === 0) return false;
+  return table<CheckedName>(
     output,
     [
       { head: "name", value: nameText, mayShrink: true },
@@ -97,7 +91,6 @@ function namesText(
     ],
     names,
   );
-  return [counts, ...problemsText(output, what, names)];
 }
 
 const nameText = ({ name, runsAs }: CheckedName): string =>
@@ -107,39 +100,35 @@ function problemsText(
   output: Output,
   what: Counted,
   names: readonly CheckedName[],
-): readonly string[] {
+): string | false {
   const rows = names.flatMap(({ name, problems }) => problems.map((each) => ({ name, ...each })));
-  if (rows.length === 0) return [];
-  return [
-    table(
-      output,
-      [
-        { head: "name", value: ({ name }) => name, mayShrink: true },
-        { head: "path", value: ({ path }) => path || "(payload)" },
-        { head: "problem", value: ({ problem }) => problem },
-        { head: `${what}s`, value: ({ jobs }) => jobs },
-        { head: "such as", value: ({ exampleId }) => `${what} ${exampleId}` },
-      ],
-      rows,
-    ),
-  ];
+  if (rows.length === 0) return false;
+  return table(
+    output,
+    [
+      { head: "name", value: ({ name }) => name, mayShrink: true },
+      { head: "path", value: ({ path }) => path || "(payload)" },
+      { head: "problem", value: ({ problem }) => problem },
+      { head: `${what}s`, value: ({ jobs }) => jobs },
+      { head: "such as", value: ({ exampleId }) => `${what} ${exampleId}` },
+    ],
+    rows,
+  );
 }
 
-function waitsText(output: Output, waits: readonly CheckedWaits[]): readonly string[] {
-  if (waits.length === 0) return [];
-  return [
-    table(
-      output,
-      [
-        { head: "name", value: ({ name }) => name, mayShrink: true },
-        { head: "waits for", value: ({ message }) => message, mayShrink: true },
-        { head: "declared", value: ({ isDeclared }) => (isDeclared ? "yes" : "no") },
-        { head: "jobs", value: ({ ids }) => ids.length },
-        { head: "such as", value: ({ ids }) => `job ${ids[0]}` },
-      ],
-      waits,
-    ),
-  ];
+function waitsText(output: Output, waits: readonly CheckedWaits[]): string | false {
+  if (waits.length === 0) return false;
+  return table(
+    output,
+    [
+      { head: "name", value: ({ name }) => name, mayShrink: true },
+      { head: "waits for", value: ({ message }) => message, mayShrink: true },
+      { head: "declared", value: ({ isDeclared }) => (isDeclared ? "yes" : "no") },
+      { head: "jobs", value: ({ ids }) => ids.length },
+      { head: "such as", value: ({ ids }) => `job ${ids[0]}` },
+    ],
+    waits,
+  );
 }
 
 const remarksOnWaits = (waits: readonly CheckedWaits[]): readonly string[] =>

@@ -1,12 +1,17 @@
+/** The command `job`. */
+
+import type {
+  StoredChildren,
+  StoredJobDetails,
+  StoredStep,
+  StoredSteps,
+} from "../../admin/index.js";
 import { type JobReason, stepErrorText, stepStateText } from "../../admin/report/explain-job.js";
 import { type Fact, jobFacts, journalText, stepsOfJob } from "../../admin/report/job-facts.js";
 import { preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
-import type { StoredChildren, StoredStep, StoredSteps } from "../../features/steps/operate.js";
-import type { StoredJobDetails } from "../../row/read.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
-import { integerOf, UsageError } from "../arguments.js";
-import { defineCommand } from "../command.js";
+import { defineCommand, integerOf, UsageError } from "../command.js";
 import { idempotencyKeyOf, keyOptions } from "../job-options.js";
 import { type Output, printable, table, wrapped } from "../output.js";
 

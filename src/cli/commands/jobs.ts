@@ -1,4 +1,14 @@
-import type { ByIdempotencyKey, ByOrderingKey } from "../../admin/arguments.js";
+/** The commands that list jobs: `jobs`, `failures` and `journal`. */
+
+import type {
+  ByIdempotencyKey,
+  ByOrderingKey,
+  FailureGroup,
+  JournalEntry,
+  JournalPage,
+  StoredJob,
+  StoredJobDetails,
+} from "../../admin/index.js";
 import { type FilledPage, fillPage } from "../../admin/report/fill-page.js";
 import {
   distanceText,
@@ -7,15 +17,18 @@ import {
   preciseText,
   utcText,
 } from "../../admin/report/texts.js";
-import type { FailureGroup } from "../../admin/sql/list-failures.js";
-import type { JournalEntry, JournalPage } from "../../features/journal/operate.js";
-import type { StoredJob, StoredJobDetails } from "../../row/read.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
-import { integerOf, timeOf, UsageError } from "../arguments.js";
-import { type Answer, defineCommand } from "../command.js";
-import type { OpenQueue } from "../connect.js";
+import {
+  type Answer,
+  defineCommand,
+  integerOf,
+  limitOf,
+  type OpenQueue,
+  timeOf,
+  UsageError,
+} from "../command.js";
 import { errorOption, filterOptions, keyOf, keyOptions, stateOf } from "../job-options.js";
-import { type Column, type Output, table } from "../output.js";
+import { type Column, type Output, paragraphs, table } from "../output.js";
 
 /** How many jobs of each state are shown if no state is asked for. */
 const FIRST = 5;
@@ -47,8 +60,8 @@ one of their ordering key stand behind the others, as "blocked".
     if (key !== undefined) return jobsOfKey(await open(), key, options);
     if (status === undefined && options.after !== undefined)
       throw new UsageError("--after needs the --status, --name and --queue of the earlier page.");
-    const limit = options.limit === undefined ? undefined : integerOf("--limit", options.limit);
-    const after = options.after === undefined ? undefined : readPlace(options.after);
+    const limit = limitOf(options);
+    const after = options.after === undefined ? undefined : decodeCursor(options.after);
     const { admin, look } = await open();
     const { pages, now } = await look(async (tx, session) => {
       const filter = { name, queue, error, after, fillMs: FILL_MS };
@@ -59,14 +72,14 @@ one of their ordering key stand behind the others, as "blocked".
         found.push({
           ...page,
           status: each,
-          next: page.next === null ? null : writePlace(page.next),
+          next: page.next === null ? null : encodeCursor(page.next),
         });
       }
       return { pages: found, now: session.now };
     });
     const found = pages.flatMap((page) => page.jobs);
     const next = status === undefined ? null : (pages[0]?.next ?? null);
-    // With several states, a place to go on is given only for states that were not searched to the
+    // With several states, a cursor is given only for states that were not searched to the
     // end.
     const further = pages.filter(({ searched }) => status === undefined && searched > 0);
     return {
@@ -91,7 +104,7 @@ async function jobsOfKey(
   key: ByIdempotencyKey | ByOrderingKey,
   page: { readonly limit?: string; readonly after?: string },
 ): Promise<Answer> {
-  const limit = integerOf("--limit", page.limit ?? "20");
+  const limit = limitOf(page) ?? 20;
   const afterId = page.after === undefined ? undefined : integerOf("--after", page.after);
   return look(async (tx, { now }) => {
     const isOne = "idempotencyKey" in key;
@@ -112,7 +125,7 @@ function withoutDetails(job: StoredJobDetails | undefined): readonly StoredJob[]
   return [listed];
 }
 
-/** A page, with its next place in a form that a shell accepts. */
+/** A page, with its `next` in a form that a shell accepts. */
 interface StatePage extends FilledPage {
   readonly status: JobState;
 }
@@ -132,9 +145,9 @@ function remarkOn({ status, next, searched }: StatePage): readonly string[] {
   ];
 }
 
-/** Encodes the place, since a shell would interpret its quotes and braces. */
-const writePlace = (next: string): string => Buffer.from(next).toString("base64url");
-const readPlace = (place: string): string => Buffer.from(place, "base64url").toString();
+/** Encodes the `next` of a page, since a shell would interpret its quotes and braces. */
+const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");
+const decodeCursor = (cursor: string): string => Buffer.from(cursor, "base64url").toString();
 
 const WAITS_FOR: Column<StoredJob> = { head: "waits for", value: ({ waitsFor }) => waitsFor ?? "" };
 
@@ -172,6 +185,9 @@ function whenText({ status, availableAt, startedAt, finishedAt }: StoredJob, now
   return status === "running" ? `for ${lengthText(ms)}` : `${lengthText(ms)} ago`;
 }
 
+/** How many failed jobs are looked at. */
+const REACH = 1_000_000;
+
 export const failures = defineCommand({
   takes: "",
   about: `Groups failed jobs by their error, the latest first. Errors are alike if they differ only in words
@@ -185,7 +201,7 @@ of a group, and "requeue" queues them again.`,
   examples: ["failures", "requeue --error 3b1f09c2d4e5a687"],
   async run({ options, open }) {
     const { name, queue } = options;
-    const limit = options.limit === undefined ? undefined : integerOf("--limit", options.limit);
+    const limit = limitOf(options);
     const { admin, look } = await open();
     const { found, now } = await look(async (tx, session) => ({
       found: await admin.listFailures(tx, { name, queue, limit, reach: REACH }),
@@ -198,7 +214,7 @@ of a group, and "requeue" queues them again.`,
       text: (output) =>
         groups.length === 0
           ? "No failed job here."
-          : [
+          : paragraphs([
               table<FailureGroup>(
                 output,
                 [
@@ -210,14 +226,11 @@ of a group, and "requeue" queues them again.`,
                 ],
                 groups,
               ),
-              ...(left > 0 ? [`And ${left}${isAtLeast ? " or more" : ""}: see --limit.`] : []),
-            ].join("\n\n"),
+              left > 0 && `And ${left}${isAtLeast ? " or more" : ""}: see --limit.`,
+            ]),
     };
   },
 });
-
-/** How many failed jobs are looked at. */
-const REACH = 1_000_000;
 
 const namesText = ({ of }: FailureGroup): string =>
   [...new Set(of.map(({ name }) => name))].join(", ");
@@ -255,11 +268,11 @@ retention: { done: "journal" } have moved to the journal, and those still in the
     };
     const { admin, look } = await open();
     const page = await look((tx) => admin.listJournal(tx, filter));
-    return { data: page, text: (output) => pageText(output, page) };
+    return { data: page, text: (output) => journalPageText(output, page) };
   },
 });
 
-function pageText(output: Output, { entries, next }: JournalPage): string {
+function journalPageText(output: Output, { entries, next }: JournalPage): string {
   if (entries.length === 0) return "No such job in the journal.";
   const rows = table<JournalEntry>(
     output,

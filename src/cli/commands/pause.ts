@@ -1,12 +1,12 @@
-import type { Admin } from "../../admin/admin.js";
+/** The commands that pause and resume queues and schedules. */
+import type { Admin } from "../../admin/index.js";
 import { shellWord } from "../../admin/report/texts.js";
 import type { PgExecutor } from "../../db/executor.js";
-import { UsageError } from "../arguments.js";
-import { type Command, defineCommand } from "../command.js";
+import { type Command, defineCommand, UsageError } from "../command.js";
 import { printable } from "../output.js";
 
 /** The answer for one queue or schedule. */
-export interface NameAnswer {
+interface NameAnswer {
   readonly answer: string;
   readonly text: string;
   readonly isWrong?: boolean;
@@ -70,6 +70,8 @@ export const resumeQueue = defineNameChange({
   },
 });
 
+const NO_SUCH_SCHEDULE = "no scheduler has seen such a schedule. See drizzle-queue schedules";
+
 export const pauseSchedule = defineNameChange({
   kind: "schedule",
   about: `Enqueues nothing more for a schedule until it is resumed, over any restart.
@@ -80,7 +82,7 @@ Jobs that are there run.`,
     const texts = {
       paused: "paused",
       unchanged: "it was paused before",
-      missing: "no scheduler has seen such a schedule. See drizzle-queue schedules",
+      missing: NO_SUCH_SCHEDULE,
     };
     return { answer, text: texts[answer], isWrong: answer === "missing" };
   },
@@ -95,7 +97,7 @@ export const resumeSchedule = defineNameChange({
     const texts = {
       resumed: "resumed",
       unchanged: "it was not paused",
-      missing: "no scheduler has seen such a schedule. See drizzle-queue schedules",
+      missing: NO_SUCH_SCHEDULE,
     };
     return { answer, text: texts[answer], isWrong: answer === "missing" };
   },

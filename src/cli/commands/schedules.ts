@@ -1,8 +1,8 @@
+/** The commands that list schedules and user schedules. */
+
+import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
 import { distanceText, timeText } from "../../admin/report/texts.js";
-import type { StoredSchedule } from "../../features/schedules/operate.js";
-import type { StoredUserSchedule } from "../../features/user-schedules/operate.js";
-import { integerOf } from "../arguments.js";
-import { defineCommand } from "../command.js";
+import { defineCommand, limitOf } from "../command.js";
 import { table } from "../output.js";
 
 export const schedules = defineCommand({
@@ -13,8 +13,10 @@ One that was due long ago, and is not paused, has no scheduler, or is no longer 
   examples: ["schedules"],
   async run({ open }) {
     const { admin, look } = await open();
-    const found = await look(async (tx, { now }) => ({ now, all: await admin.listSchedules(tx) }));
-    const { all, now } = found;
+    const { all, now } = await look(async (tx, session) => ({
+      ...session,
+      all: await admin.listSchedules(tx),
+    }));
     const next = ({ pausedAt, nextDueAt }: StoredSchedule): string => {
       if (pausedAt !== null) return `paused since ${timeText(pausedAt, now)}`;
       return nextDueAt === null ? "" : timeText(nextDueAt, now);
@@ -54,7 +56,7 @@ export const userSchedules = defineCommand({
   examples: ["user-schedules --key ada", "user-schedules --stuck"],
   async run({ options, open }) {
     const { name, key, stuck } = options;
-    const limit = integerOf("--limit", options.limit ?? "50");
+    const limit = limitOf(options) ?? 50;
     const { admin, look } = await open();
     const { found, now } = await look(async (tx, session) => ({
       found: await admin.listUserSchedules(tx, { name, key, stuck, limit }),

@@ -1,3 +1,22 @@
+/** The command `status`. */
+
+import type {
+  Activity,
+  ActivityPeriod,
+  Backlog,
+  FullKey,
+  JobActivity,
+  JobCounts,
+  PausedQueue,
+  StoredWorker,
+  TypicalTimes,
+} from "../../admin/index.js";
+import {
+  backlogText,
+  fullKeyText,
+  periodNamed,
+  REPORT_DELAY,
+} from "../../admin/report/features.js";
 import { unservedJobs } from "../../admin/report/stuck-work.js";
 import {
   distanceText,
@@ -6,27 +25,16 @@ import {
   timeText,
   utcText,
 } from "../../admin/report/texts.js";
-import type { JobCounts } from "../../admin/sql/count-jobs.js";
-import type { PausedQueue, StoredWorker } from "../../admin/sql/queue-controls.js";
-import {
-  type Activity,
-  type ActivityPeriod,
-  type JobActivity,
-  periodNamed,
-  REPORT_DELAY,
-  type TypicalTimes,
-} from "../../features/activity/operate.js";
-import { type Backlog, backlogText } from "../../features/backlog/operate.js";
-import { type FullKey, fullKeyText } from "../../features/limits/operate.js";
-import { integerOf, UsageError } from "../arguments.js";
-import { defineCommand } from "../command.js";
-import type { Session } from "../connect.js";
-import { type Column, type Output, printable, table } from "../output.js";
+import { defineCommand, limitOf, type Session, UsageError } from "../command.js";
+import { type Column, type Output, paragraphs, printable, table } from "../output.js";
 
 /** How many failed jobs are counted, the latest first. */
 const MOST_FAILED = 1_000_000;
 
-interface Status extends Pick<Session, "database" | "now"> {
+/** What ran of a queue and job name, in sum. */
+type JobFigures = Omit<JobActivity, "slices">;
+
+interface Status extends Session {
   readonly counts: readonly JobCounts[];
   readonly backlogs: readonly Backlog[];
   readonly unserved: readonly JobCounts[];
@@ -70,16 +78,18 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
     if (period === undefined)
       throw new UsageError(`--period must be hour, day or week, got "${options.period}".`);
     const { admin, look } = await open();
-    const limit = options.limit === undefined ? undefined : integerOf("--limit", options.limit);
+    const limit = limitOf(options);
     const found = await look(async (tx, { database, now }): Promise<Status> => {
       const counts = await admin.countJobs(tx, { limit, failedLimit: MOST_FAILED });
       const backlogs = await admin.listBacklogs(tx, { limit });
       const pausedQueues = await admin.listPausedQueues(tx);
-      const hasKeys = counts.some(({ limited }) => limited > 0);
-      const fullKeys = hasKeys ? await admin.listFullKeys(tx) : [];
+      const hasLimitKeys = counts.some(({ limited }) => limited > 0);
+      const fullKeys = hasLimitKeys ? await admin.listFullKeys(tx) : [];
       const workers = await admin.listWorkers(tx);
       const unserved = unservedJobs(counts, workers);
-      const activity = (await admin.activity(tx, { period })).map(inSum);
+      const activity = (await admin.activity(tx, { period })).map(
+        ({ slices: _, ...inSum }) => inSum,
+      );
       return {
         database,
         now,
@@ -99,26 +109,22 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
 });
 
 function statusText(output: Output, found: Status): string {
-  const { database, now, pausedQueues, fullKeys } = found;
-  const ran = activityText(output, found.period, found.activity);
+  const { database, now, pausedQueues, fullKeys, period, activity } = found;
   const backlogs = found.backlogs.map((backlog) => `Backlog of ${printable(backlogText(backlog))}`);
   const paused = pausedQueues.map(
     ({ queue, pausedAt }) => `${printable(queue)}, since ${timeText(pausedAt, now)}`,
   );
-  return [
+  return paragraphs([
     output.styled("dim", `Database ${printable(database)}, ${utcText(now)}`),
     countsText(output, found),
-    ...(backlogs.length === 0 ? [] : [backlogs.join("\n")]),
-    ...(paused.length === 0 ? [] : [`Paused queues: ${paused.join("; ")}`]),
-    ...(fullKeys.length === 0
-      ? []
-      : [
-          `Limit keys whose jobs wait for places: ${fullKeys.map((key) => printable(fullKeyText(key))).join("; ")}`,
-        ]),
-    ...(ran === "" ? [] : [ran]),
-    ...(found.workers.some(({ isAlive }) => isAlive) ? [output.styled("dim", REPORT_DELAY)] : []),
+    backlogs.length > 0 && backlogs.join("\n"),
+    paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
+    fullKeys.length > 0 &&
+      `Limit keys whose jobs wait for places: ${fullKeys.map((key) => printable(fullKeyText(key))).join("; ")}`,
+    activity.length > 0 && activityText(output, period, activity),
+    found.workers.some(({ isAlive }) => isAlive) && output.styled("dim", REPORT_DELAY),
     workersText(output, found),
-  ].join("\n\n");
+  ]);
 }
 
 function countsText(output: Output, { counts, unserved, now }: Status): string {
@@ -175,18 +181,8 @@ function workersText(output: Output, { workers, now }: Status): string {
   return rest > 0 ? `${rows}\nand ${rest} more: --json has them all` : rows;
 }
 
-/** What ran of a queue and job name, in sum. */
-export type JobFigures = Omit<JobActivity, "slices">;
-
-/** Leaves out the slices of the period. */
-function inSum(activity: JobActivity): JobFigures {
-  const { slices: _, ...figures } = activity;
-  return figures;
-}
-
-/** Writes what ran in a period as a table. Empty if nothing did. */
+/** Writes what ran in a period as a table. */
 function activityText(output: Output, period: ActivityPeriod, ran: readonly JobFigures[]): string {
-  if (ran.length === 0) return "";
   const time = (
     head: string,
     which: keyof TypicalTimes,

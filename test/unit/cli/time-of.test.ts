@@ -1,6 +1,6 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { timeOf } from "../../../src/cli/arguments.js";
+import { timeOf } from "../../../src/cli/command.js";
 
 test.each([
   ["2026-11-01", "2026-11-01T00:00Z"],

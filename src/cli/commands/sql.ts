@@ -1,0 +1,42 @@
+/** The command `sql`, which needs no database. */
+import { enqueueFunctionSql } from "../../enqueue/sql-function.js";
+import { queueExtrasSql } from "../../schema/create-queue-tables.js";
+import { defineCommand, integerOf, UsageError } from "../command.js";
+
+/** As for `maxPayloadBytes` of `createQueue`. */
+const USUAL_BYTES = 65_536;
+const MOST_BYTES = 33_554_432;
+
+export const sql = defineCommand({
+  takes: "",
+  about: `Prints the storage settings of the jobs table as SQL: jobs cost the server less with them.
+It changes nothing by itself, and needs no database. The SQL may run again and again.`,
+  options: {
+    enqueue: {
+      type: "boolean",
+      about: "print functions instead, by which triggers and other languages enqueue",
+    },
+    "max-payload-bytes": {
+      type: "string",
+      value: "n",
+      about: `the largest payload that these functions take (${USUAL_BYTES})`,
+    },
+  },
+  examples: [
+    "sql | psql $DATABASE_URL",
+    "sql > drizzle/0001_queue_extras.sql   # after: npx drizzle-kit generate --custom --name queue_extras",
+    "sql --enqueue | psql $DATABASE_URL",
+  ],
+  async run({ tables, options: { enqueue, "max-payload-bytes": given } }) {
+    if (given !== undefined && !enqueue)
+      throw new UsageError("--max-payload-bytes needs --enqueue.");
+    const maxBytes = given === undefined ? USUAL_BYTES : integerOf("--max-payload-bytes", given);
+    if (maxBytes < 1 || maxBytes > MOST_BYTES)
+      throw new UsageError(`--max-payload-bytes must be from 1 to ${MOST_BYTES}, got ${maxBytes}.`);
+    const { schema, prefix } = tables;
+    const text = enqueue
+      ? enqueueFunctionSql(tables, maxBytes)
+      : queueExtrasSql({ schema, prefix });
+    return { data: { sql: text }, text: () => text };
+  },
+});
