@@ -25,8 +25,12 @@ export function appWith(
       latest: defineJob({ payload, orderingKey: keyOf, debounce }),
       limited: defineJob({ payload, limitKey: keyOf }),
       elsewhere: defineJob({ payload, queue: "other" }),
+      limitedElsewhere: defineJob({ payload, queue: "other", limitKey: keyOf }),
     },
-    limits: { default: { waiting: atMost(limit), perKey: { running: 1 } } },
+    limits: {
+      default: { waiting: atMost(limit), perKey: { running: 1 } },
+      other: { perKey: { running: 1 } },
+    },
     instrumentation,
   });
 }
