@@ -5,10 +5,7 @@ import { defineJobs } from "./define/define-jobs.js";
 import type { JobMap } from "./define/job-definition.js";
 import type { QueueLimits } from "./define/queue-limits.js";
 import { createEnqueue } from "./enqueue/enqueue.js";
-import { createIdleWorkerCaches } from "./enqueue/idle-worker-cache.js";
-import { batchStatement, insertInBatch } from "./enqueue/insert-many.js";
-import { jobStatement, wakeForJobTemplate } from "./enqueue/insert-one.js";
-import { withdrawJobsTemplate } from "./enqueue/insert-or-find.js";
+import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
 import type { Enqueue } from "./enqueue/types.js";
 import type { createBacklogGuard } from "./features/backlog/enqueue.js";
 import type { WithFollowUps } from "./features/follow-ups/define.js";
@@ -127,18 +124,10 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const errorClasses = checkErrorClasses(options.errorClasses);
   const tables = tableNames(options.tables);
   const follow = follower(instrumentation);
-  const statements = {
-    insertOne: jobStatement(tables),
-    insertMany: batchStatement(tables),
-    insertInBatch: insertInBatch(tables),
-    wake: wakeForJobTemplate(tables),
-    withdraw: withdrawJobsTemplate(tables),
-  };
   const emit = emitter(instrumentation);
   const createGuard = Object.values(limits).find(({ waiting }) => waiting)?.waiting?.createGuard;
   const backlogs = (createGuard as typeof createBacklogGuard | undefined)?.({
     limits,
-    statements,
     tables,
     emit,
   });
@@ -146,7 +135,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     jobs,
     limits,
     maxPayloadBytes,
-    statements,
+    tables,
     backlogs,
     idleWorkersIn: createIdleWorkerCaches(limits),
     emit,

@@ -1,3 +1,4 @@
+/** The enqueue functions of a queue: they check jobs, insert them, and tell of them. */
 import type { QueueEvent } from "../base/events.js";
 import {
   type EnqueuedJob,
@@ -8,24 +9,21 @@ import {
 import { invalidOption } from "../base/options.js";
 import { tellOfUse } from "../db/destination.js";
 import { drizzleExecutor, isTransaction, type PgExecutor, unsentQuery } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
 import { QueueError } from "../errors.js";
 import type { BacklogGuard } from "../features/backlog/enqueue.js";
-import type { NewJob } from "../row/insert.js";
-import type { IdleWorkerCache } from "./idle-worker-cache.js";
-import type { insertInBatch } from "./insert-many.js";
-import { type EnqueueStatements, insertOrFind, insertOrFindMany } from "./insert-or-find.js";
-import type { InsertedJob } from "./new-job.js";
+import type { InsertedJob, NewJob } from "../row/insert.js";
+import { insertInBatch } from "./in-driver-batch.js";
+import { insertOrFindMany } from "./insert-many.js";
+import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
 import type { EnqueueOptions } from "./options.js";
 import { type Admission, findDuplicates, prepareBatch, prepareJob } from "./prepare-job.js";
 import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
 
 /** What the enqueue functions need. */
 export interface EnqueueParts extends Admission, BatchParts {
-  readonly statements: EnqueueStatements & {
-    readonly insertInBatch: ReturnType<typeof insertInBatch>;
-  };
   readonly idleWorkersIn: (db: PgExecutor) => IdleWorkerCache;
 }
 
@@ -61,7 +59,7 @@ export function createEnqueue<M extends JobMap>(parts: EnqueueParts): Enqueue<M>
       const job = prepareJob(parts, name, payload, options);
       parts.backlogs?.checkInBatch(job);
       tellOfUse(db);
-      return unsentQuery(db, parts.statements.insertInBatch(job));
+      return unsentQuery(db, insertInBatch(parts.tables, job));
     },
   };
   return functions as unknown as Enqueue<M>;
@@ -75,7 +73,7 @@ async function insertOne(
   // Outside of a transaction the cache is not used. It may need a second statement, which might
   // wait for a free connection.
   const idleWorkers = isTransaction(db) ? parts.idleWorkersIn(db) : undefined;
-  const insert = () => insertOrFind(drizzleExecutor(db), parts.statements, job, idleWorkers);
+  const insert = () => insertOrFind(drizzleExecutor(db), parts.tables, job, idleWorkers);
   const inserted = await (parts.backlogs?.one(db, job, insert) ?? insert());
   if (inserted.conflict)
     throw new QueueError(
@@ -96,7 +94,7 @@ function requireTransaction(who: string, tx: unknown): void {
 /** What it takes to insert jobs that have been checked. */
 export interface BatchParts {
   readonly maxPayloadBytes: number;
-  readonly statements: Pick<EnqueueStatements, "insertMany" | "withdraw">;
+  readonly tables: TableNames;
   /** Undefined if no backlog has a limit, and for the jobs of a step, which are never refused. */
   readonly backlogs?: BacklogGuard | undefined;
   readonly emit: ((event: QueueEvent) => void) | undefined;
@@ -143,19 +141,19 @@ async function insertMany(
   tx: PgExecutor,
   jobs: readonly NewJob[],
 ): Promise<readonly Enqueued[]> {
-  const { unique, placeOf, conflicts } = findDuplicates(jobs);
+  const { unique, uniqueIndexes, conflicts } = findDuplicates(jobs);
   refuseConflicts(jobs, conflicts);
-  const insert = () => insertOrFindMany(drizzleExecutor(tx), parts.statements, unique);
+  const insert = () => insertOrFindMany(drizzleExecutor(tx), parts.tables, unique);
   const answers = await (parts.backlogs?.many(tx, unique, insert) ?? insert());
   refuseConflicts(
     jobs,
-    placeOf.flatMap((place, index) => (answers[place]?.conflict ? [index] : [])),
+    uniqueIndexes.flatMap((first, index) => (answers[first]?.conflict ? [index] : [])),
   );
   return jobs.map((job, index) => {
-    const place = placeOf[index] ?? -1;
-    // Without a conflict there is an answer for every place.
-    const answer = answers[place] as InsertedJob;
-    return report(parts, job, answer, answer.created && unique[place] === job);
+    const first = uniqueIndexes[index] ?? -1;
+    // Without a conflict there is an answer for every job.
+    const answer = answers[first] as InsertedJob;
+    return report(parts, job, answer, answer.created && unique[first] === job);
   });
 }
 

@@ -1,33 +1,114 @@
-import type { Executor, Row, Statement, Value } from "../db/executor.js";
-import { type Template, template } from "../db/statement.js";
+/** Inserts the jobs of an enqueue batch in one statement, all or none, and wakes workers for them. */
+import type { Executor, Row, Statement } from "../db/executor.js";
+import { integerList, statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import { QueueError } from "../errors.js";
 import {
+  FIELDS,
   type Field,
   fieldsOf,
+  firstDueAt,
+  type InsertedJob,
+  milliseconds,
   type NewJob,
   parameterOf,
   type Shape,
   shapeOfJobs,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
-import {
-  fitsSingleInsert,
-  insertKeyless,
-  jobStatement,
-  keyedParts,
-  type When,
-} from "./insert-one.js";
 import { type Gate, insertRowsParts, keylessPart } from "./insert-rows.js";
-import { dueAt, type InsertedJob, IS_ALIVE, milliseconds, tooLate, wakeFor } from "./new-job.js";
+import { IS_ALIVE, tooLate, wakeFor } from "./wake.js";
 
-/** Makes the statement for a batch of at least one job. */
-export type BatchStatement = (
+/**
+ * How often a key may be taken and freed again while we try, before we give up. If another client
+ * deletes jobs in a tight loop, every second round may be lost.
+ */
+export const MAX_ROUNDS = 100;
+
+/** The error after so many rounds. */
+export const keyContended = (): QueueError =>
+  new QueueError(
+    "KEY_CONTENDED",
+    `A key was taken and freed ${MAX_ROUNDS} times, or the jobs table's sequence is behind. Try again. If it persists, run npx drizzle-queue doctor.`,
+  );
+
+/**
+ * Inserts several jobs, or finds the jobs that have their idempotency keys. Answers in the order of
+ * `jobs`, of which no two may share a name and idempotency key. A debounced job that has replaced a waiting
+ * one is answered like a job whose idempotency key is known.
+ *
+ * If a key belongs to another input, no job is inserted. The answer then holds that conflict, and
+ * may lack other jobs.
+ *
+ * @param firstRound What the first statement has answered, if the caller has sent it.
+ * @throws {QueueError} `KEY_CONTENDED` when a key is taken and freed again over and over. Then no job is inserted.
+ */
+export async function insertOrFindMany(
+  executor: Executor,
+  tables: TableNames,
   jobs: readonly NewJob[],
-  moreValues?: Readonly<Record<string, Value>>,
-) => Statement;
+  firstRound?: readonly (InsertedJob | undefined)[],
+): Promise<readonly (InsertedJob | undefined)[]> {
+  let answers: readonly (InsertedJob | undefined)[] = [];
+  let missing = jobs;
+  for (let round = 0; round < MAX_ROUNDS; round += 1) {
+    const found = (round === 0 && firstRound) || (await insertJobs(executor, tables, missing));
+    let next = 0;
+    answers = jobs.map((_, index) => answers[index] ?? found[next++]);
+    if (found.some((answer) => answer?.conflict)) break;
+    missing = jobs.filter((_, index) => answers[index] === undefined);
+    if (missing.length > 0) continue;
+    if (areInOrder(jobs, answers)) return answers;
+    await withdrawJobs(executor, tables, answers);
+    answers = [];
+    missing = jobs;
+  }
+  // Deletes the jobs that an earlier round has inserted.
+  await withdrawJobs(executor, tables, answers);
+  if (answers.some((answer) => answer?.conflict)) return answers;
+  throw keyContended();
+}
+
+/**
+ * Whether the jobs of each ordering key have the order in which they were given. If some were
+ * inserted in a later round, a job may come after one that it should precede, or may have been
+ * replaced in the wrong order.
+ */
+function areInOrder(
+  jobs: readonly NewJob[],
+  answers: readonly (InsertedJob | undefined)[],
+): boolean {
+  const last = new Map<string, number>();
+  return jobs.every(({ queue, orderingKey, maxDelayMs }, index) => {
+    const answer = answers[index];
+    const isWritten = answer?.created === true || maxDelayMs !== null;
+    if (orderingKey === null || answer === undefined || !isWritten) return true;
+    const key = `${queue}\0${orderingKey}`;
+    const isBehind = answer.id > (last.get(key) ?? 0);
+    last.set(key, answer.id);
+    return isBehind;
+  });
+}
+
+const WITHDRAW_JOBS = statement(
+  "withdraw_jobs",
+  "delete from {jobs} where id = any($ids::text::bigint[])",
+);
+
+/** Deletes the jobs that this transaction has inserted. It is still open, so no other transaction has seen them. */
+async function withdrawJobs(
+  executor: Executor,
+  tables: TableNames,
+  answers: readonly (InsertedJob | undefined)[],
+): Promise<void> {
+  const ids = answers.flatMap((answer) => (answer?.created ? [answer.id] : []));
+  if (ids.length > 0) await executor.run(WITHDRAW_JOBS(tables, { ids: integerList(ids) }));
+}
+
+// The statement
 
 /** Wakes workers for the jobs of `written`, but only for those that are due before their next poll. */
-const WAKE_FOR_WRITTEN = wakeFor(
+export const WAKE_FOR_WRITTEN = wakeFor(
   `select queue, name, count(*) as jobs, min(due_at) as due from written
     where due_at <= (
       select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
@@ -38,7 +119,7 @@ const WAKE_FOR_WRITTEN = wakeFor(
 );
 
 /** The parts that write the jobs of a batch: see `insertRowsParts`. */
-const batchParts = (shape: Shape, gate?: Gate): string =>
+export const batchParts = (shape: Shape, gate?: Gate): string =>
   insertRowsParts(shape, { given: batchRows, kind: "batch", gate });
 
 /**
@@ -59,47 +140,42 @@ select (select string_agg(case when id in (select id from written) then id::text
 }
 
 /**
- * Creates the statements for a set of tables. The text of each shape is prepared when it is first needed.
+ * Defines a statement that inserts a batch of at least one job, with a text for each shape.
  *
- * @param lastWords The end of their names.
+ * @param lastWords The end of its names.
  */
 export function batchStatement(
-  tables: TableNames,
-  textOf: (shape: Shape) => string = insertJobsSql,
+  textOf: (shape: Shape) => string,
   lastWords = "jobs",
-): BatchStatement {
-  const templates = new Map<string, Template>();
-  return (jobs, moreValues) => {
-    const shape = shapeOfJobs(jobs);
-    const name = ["insert", ...shape, lastWords].join("_");
-    const prepared = templates.get(name) ?? template(name, textOf(shape), tables);
-    templates.set(name, prepared);
-    const values = batchValues(jobs[0] as NewJob, jobs);
-    return prepared.bind({ ...values, jobsTable: tables.jobs, ...moreValues });
-  };
+): (tables: TableNames, jobs: readonly NewJob[], moreValues?: Values) => Statement {
+  const bind = statementByShape(
+    (shape: Shape) => ["insert", ...shape, lastWords].join("_"),
+    textOf,
+  );
+  return (tables, jobs, moreValues) =>
+    bind(tables, shapeOfJobs(jobs), {
+      ...batchValues(jobs),
+      jobsTable: tables.jobs,
+      ...moreValues,
+    });
 }
 
-/**
- * Inserts jobs in one statement and answers in their order. Wakes idle workers. A debounced job that
- * has replaced a waiting one is answered like a job whose idempotency key is known.
- *
- * No two jobs may share a name and idempotency key. If a key belongs to another input, nothing is
- * inserted, and only the jobs with a known key are answered. Locks and waits as `insertJob` does,
- * key by key in a fixed order.
- */
+const INSERT_JOBS = batchStatement(insertJobsSql);
+
+/** One round. It waits for transactions that are inserting the same keys, key by key in a fixed order. */
 export async function insertJobs(
   executor: Executor,
-  statementFor: BatchStatement,
+  tables: TableNames,
   jobs: readonly NewJob[],
 ): Promise<readonly (InsertedJob | undefined)[]> {
   if (jobs.length === 0) return [];
-  const [row] = await executor.run(statementFor(jobs));
+  const [row] = await executor.run(INSERT_JOBS(tables, jobs));
   return answersOf(row, jobs.length);
 }
 
 /** The status is null for a job that was replaced. */
 type Known = readonly [
-  place: number,
+  index: number,
   id: number,
   status: JobState | null,
   conflict: boolean | null,
@@ -112,8 +188,8 @@ export function answersOf(
 ): readonly (InsertedJob | undefined)[] {
   const answers: (InsertedJob | undefined)[] = Array.from({ length: count });
   const { drawn, known } = row as { drawn: string | null; known?: string | null };
-  for (const [place, id, status, conflict] of JSON.parse(known ?? "[]") as Known[]) {
-    answers[place] = {
+  for (const [index, id, status, conflict] of JSON.parse(known ?? "[]") as Known[]) {
+    answers[index] = {
       id,
       created: false,
       status: status ?? "queued",
@@ -125,39 +201,30 @@ export function answersOf(
   return answers.map((answer) => answer ?? newJob(ids[next++]));
 }
 
-/**
- * There is no id if there was a conflict, and an empty one if the job's key was taken meanwhile.
- */
+/** There is no id if there was a conflict, and an empty one if the job's key was taken meanwhile. */
 const newJob = (id: string | undefined): InsertedJob | undefined =>
   id ? { id: Number(id), created: true, status: "queued", conflict: false } : undefined;
 
-/**
- * A batch of jobs is sent as the options of its first job, a list of payloads, and a list that says
- * how each job differs from the first one. To read every option from every job would cost 2 to 3 µs
- * of the 13 µs that a job takes.
- */
+// A batch of jobs is sent as the options of its first job, a list of payloads, and a list that says
+// how each job differs from the first one. To read every option from every job would cost 2 to 3 µs
+// of the 13 µs that a job takes.
 
-/**
- * An option of one job: its own value if it differs from the first job, otherwise the value of the
- * first job.
- */
+/** An option of one job: its own value if it differs from the first job, otherwise the value of the first job. */
 const option = (name: string, type: string): string =>
   `coalesce((other->>'${name}')::${type}, $${name}::${type})`;
 
 function fieldOfJob(field: Field): string {
-  const { name, type, feature } = field;
-  if (name === "payload") return "payload";
-  if (feature === undefined || feature === "perKey") return option(name, type);
-  // All jobs of a batch have the same trace and the same parent.
-  if (feature === "traced" || feature === "child") return parameterOf(field);
-  return `(other->>'${name}')::${type}`;
+  const { name, type, inBatch } = field;
+  if (inBatch === "listed") return name;
+  if (inBatch === "usual") return option(name, type);
+  return inBatch === "shared" ? parameterOf(field) : `(other->>'${name}')::${type}`;
 }
 
 /** SQL that turns the values of {@link batchValues} into rows, one for each job, as `Rows` describes them. */
 function batchRows(shape: Shape): string {
   const columns = [
     ...fieldsOf(shape).map((field) => `${fieldOfJob(field)} as ${field.column}`),
-    `${dueAt("(other->>'runAt')", option("delayMs", "float8"))} as due_at`,
+    `${firstDueAt("(other->>'runAt')", option("delayMs", "float8"))} as due_at`,
     ...(shape.includes("keyed") ? ["(other->>'input')::jsonb as input"] : []),
     ...(shape.includes("debounced")
       ? [`${milliseconds("(other->>'maxDelayMs')::float8")} as max_delay`]
@@ -169,19 +236,19 @@ function batchRows(shape: Shape): string {
     with ordinality as given (payload, other, place)`;
 }
 
-/** The values of a batch, for {@link batchRows}. `first` is the first of its jobs. */
-function batchValues(first: NewJob, jobs: readonly NewJob[]): Readonly<Record<string, Value>> {
-  const usual = {
-    ...first,
-    runAt: null,
-    idempotencyKey: null,
-    orderingKey: null,
-    holdsKey: null,
-    sequenceNumber: null,
-    limitKey: null,
-    maxDelayMs: null,
-    input: null,
-  };
+const namesOf = (inBatch: Field["inBatch"]): readonly (keyof NewJob)[] =>
+  FIELDS.filter((field) => field.inBatch === inBatch).map(({ name }) => name);
+
+/** The options that each job says for itself, unless they are null. */
+const OWN_OPTIONS = [...namesOf(undefined), "runAt", "maxDelayMs", "input"] as const;
+const NO_OWN_OPTIONS = Object.fromEntries(OWN_OPTIONS.map((name) => [name, null]));
+
+/** The options in which a job may differ from the first one. */
+const OPTIONS = [...namesOf("usual"), "delayMs", ...OWN_OPTIONS] as const;
+
+/** The values of a batch, for {@link batchRows}. */
+function batchValues(jobs: readonly NewJob[]): Values {
+  const usual = { ...(jobs[0] as NewJob), ...NO_OWN_OPTIONS };
   const others = jobs.map((job) => differences(job, usual));
   return {
     ...usual,
@@ -190,28 +257,7 @@ function batchValues(first: NewJob, jobs: readonly NewJob[]): Readonly<Record<st
   };
 }
 
-/** All options of a job. The payload is sent by itself, so that PostgreSQL parses it only once. */
-const OPTIONS = [
-  "queue",
-  "name",
-  "priority",
-  "maxAttempts",
-  "runAt",
-  "delayMs",
-  "idempotencyKey",
-  "orderingKey",
-  "holdsKey",
-  "sequenceNumber",
-  "isPerKey",
-  "limitKey",
-  "maxDelayMs",
-  "input",
-] as const satisfies readonly (keyof NewJob)[];
-
-/**
- * How a job differs from the first one, as JSON. It is written by hand since it is empty for most
- * jobs.
- */
+/** How a job differs from the first one, as JSON. It is written by hand since it is empty for most jobs. */
 function differences(job: NewJob, usual: NewJob): string {
   let members = "";
   for (const field of OPTIONS) {
@@ -219,58 +265,4 @@ function differences(job: NewJob, usual: NewJob): string {
     members += `${members && ","}"${field}":${JSON.stringify(job[field])}`;
   }
   return `{${members}}`;
-}
-
-/**
- * Fails with a text, so that the whole batch is rolled back. Plain SQL can only do that by reading
- * the text as a number. The column keeps the planner from trying it beforehand.
- */
-const fail = (text: string, column: string): string =>
-  `('drizzle-queue: ${text}' || left(${column}::text, 0))::integer::text`;
-
-const contended = (column: string): string =>
-  fail("KEY_CONTENDED, another transaction has just taken the key: send the batch again", column);
-
-const conflict = (column: string): string =>
-  fail("IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input", column);
-
-/** Inserts the job, or says which job has its idempotency key. */
-const keyed = (shape: Shape, when: When): string => `
-with ${keyedParts(shape, when)}
-select case
-    when first is null then coalesce((select id from inserted), ${contended("hash")})
-    when split_part(first, ',', 3) in ('', hash::text) then split_part(first, ',', 1)
-    else ${conflict("hash")}
-  end as id, first is null as created from known`;
-
-/** Another job may have become the head of the ordering key since the statement began. */
-const keyless = (shape: Shape, when: When): string => `
-with inserted as (${insertKeyless(shape, when)})
-select coalesce((select id from inserted), ${contended("clock")}) as id, true as created
-from (select statement_timestamp() as clock) as now`;
-
-/** For a job that does not fit the single insert. The condition only makes the server wake the workers. */
-const asBatchOfOne = (shape: Shape): string => `
-with ${batchParts(shape)}
-select case
-    when known_hash <> hash then ${conflict("place")}
-    else coalesce(known_id::text, (select id::text from written), ${contended("place")})
-  end as id, known_id is null as created
-from item where ${WAKE_FOR_WRITTEN} >= 0`;
-
-/**
- * Creates the statement that inserts one job as part of a batch. It wakes an idle worker.
- *
- * Nobody can react between two statements of a batch. So if the job cannot be inserted, the
- * statement fails, and with it the batch.
- *
- * It answers one row: `id`, and `created`, which is false if another job has the idempotency key
- * or was replaced.
- */
-export function insertInBatch(tables: TableNames): (job: NewJob) => Statement {
-  const alone = jobStatement(tables, (shape, when) =>
-    (shape.includes("keyed") ? keyed : keyless)(shape, when),
-  );
-  const ofOne = batchStatement(tables, asBatchOfOne);
-  return (job) => (fitsSingleInsert(job) ? alone(job, "now") : ofOne([job]));
 }

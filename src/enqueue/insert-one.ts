@@ -1,17 +1,78 @@
-import type { Executor, Statement } from "../db/executor.js";
-import { type Template, template } from "../db/statement.js";
+/** Inserts a single job, and wakes a worker for it unless an enqueue has just found none. */
+import { destinationOf } from "../db/destination.js";
+import type { Executor, PgExecutor, Row, Statement } from "../db/executor.js";
+import { statement, statementByShape } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import { limitsClaims, type QueueLimits } from "../define/queue-limits.js";
 import { blockersOf, HAS_OLD_SNAPSHOT } from "../row/heads.js";
 import {
+  firstDueAt,
+  hashOf,
+  type InsertedJob,
   insertSql,
   type NewJob,
   parameterOf,
+  rowsOfKey,
   type Shape,
   type Source,
   shapeOfJobs,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
-import { dueAt, hashOf, type InsertedJob, IS_ALIVE, placesOf, tooLate } from "./new-job.js";
+import { insertOrFindMany, keyContended, MAX_ROUNDS } from "./insert-many.js";
+import { LOOK_HOLDS_MS, tooLate, wakeForOne } from "./wake.js";
+
+/**
+ * Inserts a job, or finds the job that has its idempotency key.
+ *
+ * That is one statement, which locks no existing row. There is a second one in three rare cases:
+ *
+ * - Another transaction commits the same key while we wait for it. The second statement sees that
+ *   job, or inserts if it is gone.
+ * - Another job has become the head of the ordering key since the statement began.
+ * - The cache said that no worker is idle, and is too old by now, so a worker has to be woken after
+ *   all.
+ *
+ * @param idleWorkers Says whether to look for an idle worker. Undefined: always look.
+ * @throws {QueueError} `KEY_CONTENDED` when the key is taken and freed again over and over.
+ */
+export async function insertOrFind(
+  executor: Executor,
+  tables: TableNames,
+  job: NewJob,
+  idleWorkers: IdleWorkerCache | undefined,
+): Promise<InsertedJob> {
+  // One job is always answered, be it by a conflict.
+  if (!fitsSingleInsert(job))
+    return (await insertOrFindMany(executor, tables, [job]))[0] as InsertedJob;
+  for (let round = 0; round < MAX_ROUNDS; round += 1) {
+    const answer = await insertAndWake(executor, tables, job, idleWorkers);
+    if (answer !== undefined) return answer;
+  }
+  throw keyContended();
+}
+
+/** One round. Undefined if another transaction has just taken one of the job's keys. */
+async function insertAndWake(
+  executor: Executor,
+  tables: TableNames,
+  job: NewJob,
+  idleWorkers: IdleWorkerCache | undefined,
+): Promise<InsertedJob | undefined> {
+  const calledAt = instant();
+  const wake = idleWorkers?.wakeFor(job) ?? "now";
+  const [row] = await executor.run(insertJob(tables, job, wake));
+  const answer = readAnswer(row);
+  if (answer?.foundNoWorker) idleWorkers?.rememberNone(job, calledAt);
+  // The insert may have waited for a lock, and a worker may be idle by now.
+  if (wake === "quiet" && answer?.created && !isRecent(calledAt))
+    await executor.run(WAKE_FOR_JOB(tables, { id: answer.id, queue: job.queue, name: job.name }));
+  return answer;
+}
+
+/** Whether the statements of this file can insert the job. A debounced job goes as a batch of one. */
+export const fitsSingleInsert = ({ maxDelayMs }: NewJob): boolean => maxDelayMs === null;
+
+// The statement
 
 /**
  * How to look for an idle worker for a job that is due at once, as nearly every job is.
@@ -20,18 +81,12 @@ import { dueAt, hashOf, type InsertedJob, IS_ALIVE, placesOf, tooLate } from "./
  * - `telling`: the same, and it also answers whether there was one.
  * - `quiet`: it does not look.
  */
-export type Wake = "now" | "telling" | "quiet";
+type Wake = "now" | "telling" | "quiet";
 
 /** The forms of the statement. It is planned at each call, so each form has only the parts that its job needs. */
 export type When = Wake | "later";
 
-/** Makes the statement for one job. */
-export type JobStatement = (job: NewJob, wake: Wake) => Statement;
-
-/** Whether the statements of this file can insert the job. A debounced job goes as a batch of one. */
-export const fitsSingleInsert = ({ maxDelayMs }: NewJob): boolean => maxDelayMs === null;
-
-const DUE_LATER = dueAt("$runAt::text", "$delayMs::float8");
+const DUE_LATER = firstDueAt("$runAt::text", "$delayMs::float8");
 
 const fromParameters = (when: When): Source => ({
   read: parameterOf,
@@ -39,20 +94,6 @@ const fromParameters = (when: When): Source => ({
   hash: "hash",
   blockers: blockersOf("$queue::text", "$orderingKey::text"),
 });
-
-/**
- * SQL that notifies idle workers that serve the new job, with its id and queue.
- *
- * It notifies two workers at random, so that a worker that is about to stop does not hold the job
- * up. It stands in `returning`, so it runs only if the job was inserted.
- */
-export const wakeForOne = (condition = ""): string =>
-  `array(
-    select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text from {workers}
-    where waiting and ${IS_ALIVE}
-      and $queue::text = any(queues) and $name::text = any(names) ${condition}
-    order by random() limit 2
-  )`;
 
 /**
  * What the statement answers: the new job's id. "telling" adds "nobody" if no idle worker serves
@@ -69,14 +110,14 @@ const returning = {
 export const insertKeyless = (shape: Shape, when: When): string =>
   insertSql(shape, fromParameters(when), returning[when]);
 
-const known = placesOf("$name::text", "$idempotencyKey::text");
+const known = rowsOfKey("$name::text", "$idempotencyKey::text");
 
 /**
  * The parts `known` and `inserted`: they insert a job with an idempotency key, or find the job that has the key.
  *
  * If the key is known, the insert is not tried: it would use up an id, and wait for a transaction
  * that deletes the job. The jobs are searched before the processed keys, since their rows say more.
- * The answer is one text, which {@link readKnown} compares: the statement is planned at each call,
+ * The answer is one text, which {@link readAnswer} compares: the statement is planned at each call,
  * and every expression in it costs time.
  */
 export const keyedParts = (shape: Shape, when: When): string => `
@@ -88,85 +129,112 @@ known as (
 ), inserted as (${insertSql(shape, { ...fromParameters(when), from: "known where first is null" }, returning[when])}
 )`;
 
-const insertJobSql = (shape: Shape, when: When): string =>
+/** Defines a statement that inserts one job, with a text for each shape and form. */
+export function jobStatement(
+  textOf: (shape: Shape, when: When) => string,
+): (tables: TableNames, job: NewJob, wake: Wake) => Statement {
+  const bind = statementByShape<readonly [When, Shape]>(
+    ([when, shape]) => `insert_${[when, ...shape].join("_")}_job`,
+    ([when, shape]) => textOf(shape, when),
+  );
+  return (tables, job, wake) => {
+    const when = job.runAt === null && job.delayMs === 0 ? wake : "later";
+    return bind(tables, [when, shapeOfJobs([job])], { ...job });
+  };
+}
+
+const insertJob = jobStatement((shape, when) =>
   shape.includes("keyed")
     ? `with ${keyedParts(shape, when)}
       select (select id from inserted) as id, first as known, hash::text as hash from known`
-    : insertKeyless(shape, when);
-
-/** Creates the statements for a set of tables. The text of each form is prepared when it is first needed. */
-export function jobStatement(
-  tables: TableNames,
-  textOf: (shape: Shape, when: When) => string = insertJobSql,
-): JobStatement {
-  const templates = new Map<string, Template>();
-  return (job, wake) => {
-    const when = job.runAt === null && job.delayMs === 0 ? wake : "later";
-    const shape = shapeOfJobs([job]);
-    const form = shape.length === 0 ? when : `${when}_${shape.join("_")}`;
-    let prepared = templates.get(form);
-    if (prepared === undefined) {
-      prepared = template(`insert_${form}_job`, textOf(shape, when), tables);
-      templates.set(form, prepared);
-    }
-    return prepared.bind({ ...job });
-  };
-}
-
-/**
- * Inserts a job, or finds the job that has its idempotency key. Wakes an idle worker unless `wake`
- * is "quiet".
- *
- * Locks no existing row. If another transaction is inserting the same idempotency key, this waits
- * for it. If that transaction commits, the answer is undefined, since this statement cannot see its
- * row yet: call again. The answer is also undefined if another job has become the head of the
- * ordering key since the statement began, which is rare.
- */
-export async function insertJob(
-  executor: Executor,
-  statementFor: JobStatement,
-  job: NewJob,
-  wake: Wake,
-): Promise<InsertedJob | undefined> {
-  const [row] = await executor.run(statementFor(job, wake));
-  if (typeof row?.["known"] === "string") return readKnown(row["known"], String(row["hash"]));
-  if (typeof row?.["id"] !== "string") return undefined;
-  const [id, found] = row["id"].split(" ");
-  return {
-    id: Number(id),
-    created: true,
-    status: "queued",
-    conflict: false,
-    foundNoWorker: found === "nobody",
-  };
-}
-
-/** The statement that wakes a worker for a job that was inserted quietly. */
-export const wakeForJobTemplate = (tables: TableNames): Template =>
-  template(
-    "wake_for_job",
-    `select ${wakeForOne()} as woken from (select $id::bigint as id, $queue::text as queue) job`,
-    tables,
-  );
+    : insertKeyless(shape, when),
+);
 
 /** Wakes a worker for a job that was inserted quietly. */
-export async function wakeForJob(
-  executor: Executor,
-  wake: Template,
-  { queue, name }: NewJob,
-  id: number,
-): Promise<void> {
-  await executor.run(wake.bind({ id, queue, name }));
+const WAKE_FOR_JOB = statement(
+  "wake_for_job",
+  `select ${wakeForOne()} as woken from (select $id::bigint as id, $queue::text as queue) job`,
+);
+
+function readAnswer(row: Row | undefined): InsertedJob | undefined {
+  const known = row?.["known"];
+  if (typeof known === "string") {
+    const [id = "", status = ""] = known.split(",", 2);
+    const hash = known.slice(id.length + status.length + 2);
+    // A row that was inserted by hand may lack the hash.
+    const conflict = hash !== "" && hash !== row?.["hash"];
+    return { id: Number(id), created: false, status: status as JobState, conflict };
+  }
+  if (typeof row?.["id"] !== "string") return undefined;
+  const [id, found] = row["id"].split(" ");
+  const foundNoWorker = found === "nobody";
+  return { id: Number(id), created: true, status: "queued", conflict: false, foundNoWorker };
 }
 
-/** Reads `id,status,hash`. A row that was inserted by hand may lack the hash. */
-function readKnown(known: string, hash: string): InsertedJob {
-  const [id = "", status = ""] = known.split(",", 2);
-  const first = known.slice(id.length + status.length + 2);
+// The cache of idle workers
+
+/**
+ * Remembers for a tenth of a second that no worker was idle, so that enqueues need not look for one
+ * to wake.
+ *
+ * To look costs a quarter of an enqueue without a key. While jobs come often, all workers are busy
+ * (ADR 0007).
+ */
+export interface IdleWorkerCache {
+  /** `quiet` if another enqueue of a job like this one has just found no idle worker. */
+  wakeFor(job: NewJob): Wake;
+  /** Notes that an enqueue that was called at that time found no idle worker. */
+  rememberNone(job: NewJob, calledAt: Instant): void;
+}
+
+/** A moment on two clocks: the first one stands still while the machine sleeps, the second one can be set. */
+interface Instant {
+  readonly monotonicMs: number;
+  readonly dateMs: number;
+}
+
+const instant = (): Instant => ({ monotonicMs: performance.now(), dateMs: Date.now() });
+
+/** Whether that moment was less than a tenth of a second ago. */
+function isRecent({ monotonicMs, dateMs }: Instant): boolean {
+  const now = instant();
+  return isShort(now.monotonicMs - monotonicMs) && isShort(now.dateMs - dateMs);
+}
+
+const isShort = (ms: number): boolean => ms >= 0 && ms < LOOK_HOLDS_MS;
+
+/** The cache is emptied when it reaches this size: an app may have a queue for each customer. */
+const MOST_ENTRIES = 1_000;
+
+/** Creates a cache for each database of an app. If it is not known which database an enqueue reaches, its cache is empty. */
+export function createIdleWorkerCaches(limits: QueueLimits): (db: PgExecutor) => IdleWorkerCache {
+  const caches = new WeakMap<object, IdleWorkerCache>();
+  return (db) => {
+    const database = destinationOf(db);
+    if (database === undefined) return createCache(limits);
+    const cache = caches.get(database) ?? createCache(limits);
+    caches.set(database, cache);
+    return cache;
+  };
+}
+
+function createCache(limits: QueueLimits): IdleWorkerCache {
+  const foundNoneAt = new Map<string, Instant>();
+  const keyOf = ({ queue, name }: NewJob): string => `${queue}\0${name}`;
+  /**
+   * Jobs for which the cache does not count. A job that may have to wait for another job is not
+   * found by a frequent poll. A job that is due later has other workers to wake.
+   */
+  const isSpecial = ({ orderingKey, runAt, delayMs, queue }: NewJob): boolean =>
+    orderingKey !== null || runAt !== null || delayMs > 0 || limitsClaims(limits[queue]);
   return {
-    id: Number(id),
-    created: false,
-    status: status as JobState,
-    conflict: first !== "" && first !== hash,
+    wakeFor(job) {
+      const at = foundNoneAt.get(keyOf(job));
+      return at !== undefined && isRecent(at) && !isSpecial(job) ? "quiet" : "telling";
+    },
+    rememberNone(job, calledAt) {
+      if (foundNoneAt.size >= MOST_ENTRIES) foundNoneAt.clear();
+      foundNoneAt.set(keyOf(job), calledAt);
+    },
   };
 }

@@ -1,8 +1,8 @@
+/** SQL that inserts jobs which come as the rows of a query: those of an enqueue batch, and follow-ups. */
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
 import { blockersOf } from "../row/heads.js";
-import { insertSql, type Shape, type Source } from "../row/insert.js";
+import { hashOf, insertSql, rowsOfKey, type Shape, type Source } from "../row/insert.js";
 import { BLOCKED, DEBOUNCED } from "../row/states.js";
-import { hashOf, placesOf } from "./new-job.js";
 
 /** Jobs that come as the rows of a query: a batch, or the follow-ups of a settling statement. */
 export interface Rows {
@@ -29,7 +29,7 @@ export interface Gate {
   readonly isOpen: string;
 }
 
-const known = placesOf("given.name", "given.idempotency_key");
+const known = rowsOfKey("given.name", "given.idempotency_key");
 
 /**
  * Looks up each idempotency key by itself. A join would be planned for 100 rows, which is

@@ -140,7 +140,7 @@ export interface BatchDuplicates {
   /** The jobs without repetitions, in order. */
   readonly unique: readonly NewJob[];
   /** For each job of the batch, the index in `unique` of the job that stands for it. */
-  readonly placeOf: readonly number[];
+  readonly uniqueIndexes: readonly number[];
   /** The indexes of jobs that repeat an idempotency key with another input. */
   readonly conflicts: readonly number[];
 }
@@ -152,13 +152,13 @@ export interface BatchDuplicates {
 export function findDuplicates(jobs: readonly NewJob[]): BatchDuplicates {
   const unique: NewJob[] = [];
   const conflicts: number[] = [];
-  const places = new Map<string, number>();
+  const firstOfKey = new Map<string, number>();
   const lastOfKey = new Map<string, number>();
   const add = (job: NewJob): number => {
     if (job.orderingKey !== null) lastOfKey.set(orderOf(job), unique.length);
     return unique.push(job) - 1;
   };
-  const placeOf = jobs.map((job, index) => {
+  const uniqueIndexes = jobs.map((job, index) => {
     if (job.maxDelayMs !== null) {
       // It replaces only the last job of its ordering key, so that it does not overtake a job in
       // between.
@@ -170,14 +170,13 @@ export function findDuplicates(jobs: readonly NewJob[]): BatchDuplicates {
     if (job.idempotencyKey === null) return add(job);
     // A name contains no NUL, so the NUL separates name and key.
     const identity = `${job.name}\0${job.idempotencyKey}`;
-    const place = places.get(identity) ?? unique.length;
-    const first = unique[place];
-    if (first === undefined) {
-      places.set(identity, add(job));
-    } else if (!sameInput(first, job)) conflicts.push(index);
-    return place;
+    const first = firstOfKey.get(identity) ?? unique.length;
+    const earlier = unique[first];
+    if (earlier === undefined) firstOfKey.set(identity, add(job));
+    else if (!sameInput(earlier, job)) conflicts.push(index);
+    return first;
   });
-  return { unique, placeOf, conflicts };
+  return { unique, uniqueIndexes, conflicts };
 }
 
 const orderOf = ({ queue, orderingKey }: NewJob): string => `${queue}\0${orderingKey}`;

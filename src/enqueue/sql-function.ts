@@ -1,15 +1,12 @@
+/** The PL/pgSQL functions by which other writers enqueue a job (ADR 0036). */
 import type { TableNames } from "../db/table-names.js";
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
 import { blockersOf } from "../row/heads.js";
-import { insertSql, type Shape } from "../row/insert.js";
+import { hashOf, insertSql, rowsOfKey, type Shape } from "../row/insert.js";
 import { DEBOUNCED, NEVER_CHECKED } from "../row/states.js";
-import { wakeForOne } from "./insert-one.js";
-import { hashOf, placesOf, tooLate } from "./new-job.js";
+import { tooLate, wakeForOne } from "./wake.js";
 
-/**
- * PostgreSQL keeps the digits of a number in JSON, and JavaScript reads the nearest double. This is
- * SQL about the numbers of `$payload`, an argument of the functions for other writers.
- */
+// PostgreSQL keeps the digits of a number in JSON, and JavaScript reads the nearest double.
 
 /**
  * Whether a handler would get another number than was sent, and one beyond the safe integers, as for
@@ -152,7 +149,7 @@ interface SqlFunction {
   readonly round: string;
 }
 
-const known = placesOf("$name", "$idempotency_key");
+const known = rowsOfKey("$name", "$idempotency_key");
 
 /** Its parameters never change: other ones would make a second function of this name, and each call would be ambiguous. */
 const ENQUEUE: SqlFunction = {

@@ -1,6 +1,6 @@
 import type { PgExecutor, QueryOf, RequireTx } from "../db/executor.js";
 import type { JobMap, PayloadInput } from "../define/job-definition.js";
-import type { InsertedJob } from "./new-job.js";
+import type { InsertedJob } from "../row/insert.js";
 import type { EnqueueOptions } from "./options.js";
 
 /** The answer of an enqueue: the new job, or the job that it has found instead. */

@@ -1,10 +1,10 @@
-import { BLOCKED } from "./states.js";
-import { lineCheckedAt, SHIFTED_YEARS, unshiftedAt } from "./transitions.js";
-
 /**
  * Every job gets its row by {@link insertSql}: a single one, those of a batch, a follow-up, and one
  * from the SQL function. So an option that has a line in {@link FIELDS} is stored on each of these ways.
  */
+import { BLOCKED } from "./states.js";
+import { lineCheckedAt, SHIFTED_YEARS, unshiftedAt } from "./transitions.js";
+import type { JobState } from "./types.js";
 
 /** A job to insert. It was checked, and its JSON is text. */
 export interface NewJob {
@@ -42,6 +42,17 @@ export interface NewJob {
   traceContext: string | null;
   /** The id of the step that waits for the job, if it is a child. */
   readonly parentId?: number;
+}
+
+/** What an insert answers for a job: the new job, or the earlier job with the same idempotency key. */
+export interface InsertedJob {
+  readonly id: number;
+  readonly created: boolean;
+  readonly status: JobState;
+  /** Whether the idempotency key belongs to a job with another input. */
+  readonly conflict: boolean;
+  /** Whether the insert has looked for an idle worker that serves such jobs, and found none. */
+  readonly foundNoWorker?: boolean | undefined;
 }
 
 /** What only some jobs have. */
@@ -87,23 +98,38 @@ export interface Field {
   readonly type: string;
   /** Left out if every job has the property. */
   readonly feature?: Feature;
+  /**
+   * How an enqueue batch sends it. Left out: for each job where it is not null.
+   *
+   * - `usual`: once, and again for each job that differs from the first one.
+   * - `shared`: once, since all jobs of a batch have the same value.
+   * - `listed`: in a list of its own, so that PostgreSQL parses it only once.
+   */
+  readonly inBatch?: "usual" | "shared" | "listed";
 }
 
-const FIELDS: readonly Field[] = [
-  { name: "queue", column: "queue", type: "text" },
-  { name: "name", column: "name", type: "text" },
-  { name: "payload", column: "payload", type: "jsonb" },
-  { name: "priority", column: "priority", type: "smallint" },
-  { name: "maxAttempts", column: "max_attempts", type: "integer" },
+/** Every property of a new job that is stored. */
+export const FIELDS: readonly Field[] = [
+  { name: "queue", column: "queue", type: "text", inBatch: "usual" },
+  { name: "name", column: "name", type: "text", inBatch: "usual" },
+  { name: "payload", column: "payload", type: "jsonb", inBatch: "listed" },
+  { name: "priority", column: "priority", type: "smallint", inBatch: "usual" },
+  { name: "maxAttempts", column: "max_attempts", type: "integer", inBatch: "usual" },
   { name: "orderingKey", column: "ordering_key", type: "text", feature: "ordered" },
   { name: "idempotencyKey", column: "idempotency_key", type: "text", feature: "keyed" },
   { name: "holdsKey", column: "holds_key", type: "boolean", feature: "ruled" },
   { name: "sequenceNumber", column: "sequence_number", type: "bigint", feature: "ruled" },
   // No column of the table: `line_checked_at` follows from it.
-  { name: "isPerKey", column: "is_per_key", type: "boolean", feature: "perKey" },
+  { name: "isPerKey", column: "is_per_key", type: "boolean", feature: "perKey", inBatch: "usual" },
   { name: "limitKey", column: "fair_key", type: "text", feature: "limited" },
-  { name: "traceContext", column: "trace_context", type: "jsonb", feature: "traced" },
-  { name: "parentId", column: "parent_id", type: "bigint", feature: "child" },
+  {
+    name: "traceContext",
+    column: "trace_context",
+    type: "jsonb",
+    feature: "traced",
+    inBatch: "shared",
+  },
+  { name: "parentId", column: "parent_id", type: "bigint", feature: "child", inBatch: "shared" },
 ];
 
 /** The fields that jobs of this shape store. */
@@ -113,6 +139,33 @@ export const fieldsOf = (shape: Shape): readonly Field[] =>
 /** SQL for the parameter that holds a field. JSON is sent as text, which every driver leaves alone. */
 export const parameterOf = ({ name, type }: Field): string =>
   `$${name}::${type === "jsonb" ? "text::jsonb" : type}`;
+
+/** SQL for an interval of so many milliseconds. */
+export const milliseconds = (count: string): string => `${count} * interval '1 millisecond'`;
+
+/** SQL for a new job's due time. Not `now()`, which is the start of the caller's transaction and may be long ago. */
+export const firstDueAt = (runAt: string, delayMs: string): string =>
+  `coalesce(${runAt}::timestamptz, statement_timestamp() + ${milliseconds(delayMs)})`;
+
+/**
+ * Hashes the canonical form of the input, in which the order of keys and white space do not count.
+ */
+export const hashOf = (json: string): string =>
+  // Qualified, since PostgreSQL would prefer a convert_to(text, text) of the app, in whatever
+  // schema.
+  `pg_catalog.sha256(pg_catalog.convert_to((${json})::text, 'UTF8'))`;
+
+/**
+ * The two tables that know an idempotency key, each with its condition: the job's row, and the row of the processed key
+ * until it expires. Each has at most one such row.
+ */
+export function rowsOfKey(name: string, key: string): { jobs: string; processedKeys: string } {
+  const match = `where name = ${name} and idempotency_key = ${key}`;
+  return {
+    jobs: `{jobs} ${match}`,
+    processedKeys: `{processedKeys} ${match} and coalesce(expires_at > statement_timestamp(), true)`,
+  };
+}
 
 /** Where an insert finds its jobs. Each value is SQL. */
 export interface Source {

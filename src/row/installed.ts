@@ -2,7 +2,7 @@
 import { getTableConfig } from "drizzle-orm/pg-core";
 import type { Executor } from "../db/executor.js";
 import { GRANTS, type Grant, grantRemedy, type Use } from "../db/grants.js";
-import { template, textList } from "../db/statement.js";
+import { statement, textList } from "../db/statement.js";
 import { tablesMissing } from "../db/statement-error.js";
 import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
@@ -49,7 +49,9 @@ export function expectedTables(tables: TableNames): readonly TableParts[] {
 }
 
 /** Reads only the catalog, and by oid, so that no missing table or grant aborts a transaction. */
-const text = `
+const FIND_MISSING = statement(
+  "find_missing",
+  `
   with role as (select coalesce($role::text::name, current_user) as name),
   namespace as (select oid from pg_namespace where nspname = $schema::text::name),
   found as materialized (
@@ -74,7 +76,8 @@ const text = `
       ) end
     )
   )::text as installed
-  from role`;
+  from role`,
+);
 
 /** The answer of that statement. */
 interface InstalledJson {
@@ -108,7 +111,7 @@ export async function findMissing(
     singlePrivileges(privileges).map((each) => ({ nth, relname: tables.prefix + table, ...each })),
   );
   const [row] = await executor.run(
-    template("find_missing", text, tables).bind({
+    FIND_MISSING(tables, {
       role,
       schema: tables.schema,
       names: textList(expected.map(({ name }) => name)),
@@ -184,6 +187,8 @@ export async function requireInstalled(
   throw new QueueError("TABLES_MISSING", message, { cause });
 }
 
+const MAY_READ = statement("may_read", "select has_table_privilege($table::text, 'select') as may");
+
 /**
  * Tells whether the session's role may read a table that only some apps grant to it. The server refuses a statement
  * that names such a table even if it reads no row, and that would abort the caller's transaction.
@@ -193,11 +198,6 @@ export async function mayRead(
   tables: TableNames,
   table: "journal" | "userSchedules" | "processedKeys",
 ): Promise<boolean> {
-  const ask = template(
-    "may_read",
-    "select has_table_privilege($table::text, 'select') as may",
-    tables,
-  );
-  const [row] = await executor.run(ask.bind({ table: tables[table] }));
+  const [row] = await executor.run(MAY_READ(tables, { table: tables[table] }));
   return row?.["may"] === true;
 }

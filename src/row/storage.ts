@@ -1,5 +1,5 @@
 import type { Executor } from "../db/executor.js";
-import { template } from "../db/statement.js";
+import { statement } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 
 /**
@@ -27,9 +27,17 @@ export const STORAGE_SETTINGS: readonly string[] = [
  * If anything is set on the table, an operator has chosen it, and it stays. A role that does not
  * own the table may not set anything.
  */
-const mayBeSet = `
+const MAY_SET_STORAGE = statement(
+  "may_set_storage",
+  `
   select pg_has_role(relowner, 'usage') and not pg_is_in_recovery() as may_be_set
-  from pg_class where oid = $jobs::text::regclass and reloptions is null and relkind = 'r'`;
+  from pg_class where oid = $jobs::text::regclass and reloptions is null and relkind = 'r'`,
+);
+
+const SET_STORAGE = statement(
+  "set_storage",
+  `alter table {jobs} set (${STORAGE_SETTINGS.join(", ")})`,
+);
 
 /**
  * Sets the storage settings of the jobs table if it has none and the role may do so.
@@ -39,17 +47,9 @@ const mayBeSet = `
  *
  * @returns Whether the settings were made.
  */
-export function setStorage(tables: TableNames): (executor: Executor) => Promise<boolean> {
-  const question = template("may_set_storage", mayBeSet, tables);
-  const change = template(
-    "set_storage",
-    `alter table {jobs} set (${STORAGE_SETTINGS.join(", ")})`,
-    tables,
-  );
-  return async (executor) => {
-    const [row] = await executor.run(question.bind({ jobs: tables.jobs }));
-    if (row?.["may_be_set"] !== true) return false;
-    await executor.run(change.bind({}));
-    return true;
-  };
+export async function setStorage(executor: Executor, tables: TableNames): Promise<boolean> {
+  const [row] = await executor.run(MAY_SET_STORAGE(tables, { jobs: tables.jobs }));
+  if (row?.["may_be_set"] !== true) return false;
+  await executor.run(SET_STORAGE(tables));
+  return true;
 }

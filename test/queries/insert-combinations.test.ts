@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
-import { batchStatement, insertJobs } from "../../src/enqueue/insert-many.js";
+import { insertJobs } from "../../src/enqueue/insert-many.js";
 import { insertIfRoom } from "../../src/features/backlog/sql.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { queue } from "../worker/order-rules-fixture.js";
@@ -61,14 +61,12 @@ const takeRows = async (): Promise<readonly unknown[]> => {
 };
 
 describe.for([false, true])("an insert (traced: %s)", (isTraced) => {
-  const usual = batchStatement(queue.tables);
-  const checked = insertIfRoom(queue.tables);
   const traced = (jobs: readonly NewJob[]): readonly NewJob[] =>
     jobs.map((job) => ({ ...job, traceContext: isTraced ? '"trace"' : null }));
   const insert = (jobs: readonly NewJob[]) =>
-    insertJobs(drizzleExecutor(room.db), usual, traced(jobs));
+    insertJobs(drizzleExecutor(room.db), queue.tables, traced(jobs));
   const insertUpTo = (maxJobs: number, maxBytes?: number) => (jobs: readonly NewJob[]) =>
-    checked(drizzleExecutor(room.db), traced(jobs), [
+    insertIfRoom(drizzleExecutor(room.db), queue.tables, traced(jobs), [
       { queue: "default", maxJobs, maxBytes, refuses: true, known: undefined },
     ]);
 

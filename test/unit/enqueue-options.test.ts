@@ -157,8 +157,8 @@ describe("findDuplicates", () => {
       job("a", 1, null),
       job("a", 1, null),
     ];
-    const { unique, placeOf, conflicts } = findDuplicates(jobs);
-    expect(placeOf).toEqual([0, 1, 0, 2, 3]);
+    const { unique, uniqueIndexes, conflicts } = findDuplicates(jobs);
+    expect(uniqueIndexes).toEqual([0, 1, 0, 2, 3]);
     expect(unique).toEqual([jobs[0], jobs[1], jobs[3], jobs[4]]);
     expect(conflicts).toEqual([]);
   });

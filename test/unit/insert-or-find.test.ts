@@ -1,18 +1,10 @@
 import { describe, expect, test } from "vitest";
 import type { Row, Statement } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { batchStatement } from "../../src/enqueue/insert-many.js";
-import { jobStatement, wakeForJobTemplate } from "../../src/enqueue/insert-one.js";
-import { insertOrFindMany, withdrawJobsTemplate } from "../../src/enqueue/insert-or-find.js";
+import { insertOrFindMany } from "../../src/enqueue/insert-many.js";
 import type { NewJob } from "../../src/row/insert.js";
 
 const tables = tableNames();
-const statements = {
-  insertOne: jobStatement(tables),
-  insertMany: batchStatement(tables),
-  wake: wakeForJobTemplate(tables),
-  withdraw: withdrawJobsTemplate(tables),
-};
 const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob => ({
   name: "report",
   queue: "default",
@@ -50,7 +42,7 @@ test("a batch whose second key is always freed again leaves none of its jobs", a
     { drawn: "7,", known: null },
     { drawn: "", known: null },
   ]);
-  await expect(insertOrFindMany(executor, statements, [job("a"), job("b")])).rejects.toMatchObject({
+  await expect(insertOrFindMany(executor, tables, [job("a"), job("b")])).rejects.toMatchObject({
     code: "KEY_CONTENDED",
   });
   expect(executor.sent.at(-1)).toMatchObject({
@@ -64,7 +56,7 @@ test("a batch whose second key turns out to be in conflict leaves none of its jo
     { drawn: "7,", known: null },
     { drawn: "", known: JSON.stringify([[0, 5, "queued", true]]) },
   ]);
-  const [first, second] = await insertOrFindMany(executor, statements, [job("a"), job("b")]);
+  const [first, second] = await insertOrFindMany(executor, tables, [job("a"), job("b")]);
   expect([first?.created, second?.conflict]).toEqual([true, true]);
   expect(executor.sent.map(({ name }) => name)).toEqual([
     "drizzle_queue_insert_keyed_jobs",
@@ -83,7 +75,7 @@ describe("of a batch with ordering keys, one of which is inserted in a second ro
       { drawn: "7,,9", known: null },
       { drawn: "10", known: null },
     ]);
-    const answers = await insertOrFindMany(executor, statements, batch);
+    const answers = await insertOrFindMany(executor, tables, batch);
     expect(answers.map((answer) => answer?.id)).toEqual([7, 10, 9]);
     expect(executor.sent).toHaveLength(2);
   });
@@ -93,7 +85,7 @@ describe("of a batch with ordering keys, one of which is inserted in a second ro
       { drawn: ",8,9", known: null },
       { drawn: "", known: JSON.stringify([[0, 5, "queued", false]]) },
     ]);
-    const answers = await insertOrFindMany(executor, statements, batch);
+    const answers = await insertOrFindMany(executor, tables, batch);
     expect(answers.map((answer) => answer?.created)).toEqual([false, true, true]);
     expect(executor.sent).toHaveLength(2);
   });
@@ -105,7 +97,7 @@ describe("of a batch with ordering keys, one of which is inserted in a second ro
       {},
       { drawn: "11,12,13", known: null },
     ]);
-    const answers = await insertOrFindMany(executor, statements, batch);
+    const answers = await insertOrFindMany(executor, tables, batch);
     expect(answers.map((answer) => answer?.id)).toEqual([11, 12, 13]);
     expect(namesOf(executor.sent)).toEqual([
       "insert_ordered_keyed_jobs",
@@ -124,11 +116,7 @@ describe("of a batch with ordering keys, one of which is inserted in a second ro
       {},
       { drawn: "11,12,13", known: null },
     ]);
-    const answers = await insertOrFindMany(executor, statements, [
-      debounced,
-      job("2", "a"),
-      debounced,
-    ]);
+    const answers = await insertOrFindMany(executor, tables, [debounced, job("2", "a"), debounced]);
     expect(answers.map((answer) => answer?.id)).toEqual([11, 12, 13]);
     expect(executor.sent[2]?.values).toEqual(["{8,9}"]);
   });

@@ -3,13 +3,14 @@ import { queueExtrasSql } from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
+import type { Executor } from "../../src/db/executor.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { setStorage } from "../../src/row/storage.js";
 import { openRoom, type Room } from "./room.js";
 
 const queue = createQueue({ jobs: defineJobs({ note: defineJob({ payload: z.object({}) }) }) });
-const set = setStorage(tableNames());
+const set = (executor: Executor) => setStorage(executor, tableNames());
 
 let room: Room;
 beforeAll(async () => {

@@ -83,7 +83,7 @@ export function createMaintenance(
   const seeToStorage = async (): Promise<void> => {
     if (isStorageSeenTo) return;
     try {
-      const hasSet = await setStorage(tables)(connection);
+      const hasSet = await setStorage(connection, tables);
       isStorageSeenTo = true;
       if (hasSet) emit?.({ type: "storage.set", table: tables.jobs });
     } catch (error) {

@@ -3,10 +3,9 @@ import { databaseOf, destinationOf } from "../../db/destination.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { BacklogLimit, QueueLimits } from "../../define/queue-limits.js";
-import { type EnqueueStatements, insertOrFindMany } from "../../enqueue/insert-or-find.js";
-import type { InsertedJob } from "../../enqueue/new-job.js";
+import { insertOrFindMany } from "../../enqueue/insert-many.js";
 import { QueueError } from "../../errors.js";
-import type { NewJob } from "../../row/insert.js";
+import type { InsertedJob, NewJob } from "../../row/insert.js";
 import { type BacklogSize, type CheckedBacklog, insertIfRoom } from "./sql.js";
 
 type Answers = readonly (InsertedJob | undefined)[];
@@ -28,7 +27,6 @@ export interface BacklogGuard {
 /** What the guard needs. */
 export interface BacklogGuardParts {
   readonly limits: QueueLimits;
-  readonly statements: EnqueueStatements;
   readonly tables: TableNames;
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
@@ -48,9 +46,8 @@ interface Share extends Reservation {
 
 /** @throws {QueueError} `INVALID_OPTION` when a limit only reports, and nobody listens. */
 export function createBacklogGuard(parts: BacklogGuardParts): BacklogGuard {
-  const { limits, statements, emit } = parts;
+  const { limits, tables, emit } = parts;
   if (emit === undefined) refuseUnheardReports(limits);
-  const insertChecked = insertIfRoom(parts.tables);
   const databases = new WeakMap<object, readonly Watched[]>();
 
   function reserve(db: PgExecutor, jobs: readonly NewJob[]): readonly Share[] {
@@ -80,11 +77,11 @@ export function createBacklogGuard(parts: BacklogGuardParts): BacklogGuard {
       refuses: limit.whenFull === "refuse",
       known: typeof check === "object" ? check : undefined,
     }));
-    const { answers, backlogs } = await insertChecked(executor, jobs, checks);
+    const { answers, backlogs } = await insertIfRoom(executor, tables, jobs, checks);
     const refusals = shares.map((share, place) => learn(share, backlogs[place] as CheckedBacklog));
     const refusal = refusals.find((error) => error !== undefined);
     if (refusal !== undefined) throw refusal;
-    return insertOrFindMany(executor, statements, jobs, answers);
+    return insertOrFindMany(executor, tables, jobs, answers);
   }
 
   /** Notes and reports what a statement has found. Returns the error if it has refused. */

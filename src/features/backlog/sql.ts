@@ -1,13 +1,7 @@
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import {
-  answersOf,
-  type BatchStatement,
-  batchStatement,
-  insertJobsSql,
-} from "../../enqueue/insert-many.js";
-import type { InsertedJob } from "../../enqueue/new-job.js";
-import type { NewJob } from "../../row/insert.js";
+import { answersOf, batchStatement, insertJobsSql } from "../../enqueue/insert-many.js";
+import type { InsertedJob, NewJob, Shape } from "../../row/insert.js";
 import { hasStatus, isBlocked, isReady } from "../../row/states.js";
 
 /** A number of jobs, and what their payloads take in the table. */
@@ -34,16 +28,6 @@ export interface CheckedBacklog extends BacklogSize {
   /** The last id that any job had drawn when the measurement began. */
   readonly lastId: number;
 }
-
-/** Inserts jobs as `insertJobs` does, unless a backlog refuses. Answers for the backlogs in the order of `checks`. */
-export type InsertIfRoom = (
-  executor: Executor,
-  jobs: readonly NewJob[],
-  checks: readonly BacklogCheck[],
-) => Promise<{
-  readonly answers: readonly (InsertedJob | undefined)[];
-  readonly backlogs: readonly CheckedBacklog[];
-}>;
 
 /** @param newJobs The jobs that need room: not those whose idempotency key is known, nor those that replace a debounced job. */
 const backlogParts = (newJobs: string, bytes: string): string => `
@@ -73,23 +57,35 @@ const ANSWER = `(
   select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by place) from backlog
 )::text as backlogs`;
 
-/** Prepares the statements that check backlogs and insert at once. The check locks nothing. */
-export function insertIfRoom(tables: TableNames): InsertIfRoom {
-  const prepare = (bytes: string, lastWords?: string): BatchStatement => {
-    const gate = { parts: (newJobs: string) => backlogParts(newJobs, bytes), isOpen: HAS_ROOM };
-    return batchStatement(tables, (shape) => `${insertJobsSql(shape, gate)}, ${ANSWER}`, lastWords);
-  };
-  // A role that only enqueues may not read payloads, and need not unless bytes are limited.
-  const [ofJobs, ofBytes] = [prepare("0"), prepare(PAYLOAD_BYTES, "jobs_within_bytes")];
-  return async (executor, jobs, checks) => {
-    const statementFor = checks.some(({ maxBytes }) => maxBytes !== undefined) ? ofBytes : ofJobs;
-    const values = { checks: JSON.stringify(checks), checkCount: checks.length };
-    const [row] = await executor.run(statementFor(jobs, values));
-    return {
-      answers: answersOf(row, jobs.length),
-      backlogs: JSON.parse(String(row?.["backlogs"])),
-    };
-  };
+function checkedInsertSql(shape: Shape, bytes: string): string {
+  const gate = { parts: (newJobs: string) => backlogParts(newJobs, bytes), isOpen: HAS_ROOM };
+  return `${insertJobsSql(shape, gate)}, ${ANSWER}`;
+}
+
+// A role that only enqueues may not read payloads, and need not unless bytes are limited.
+const WITHIN_JOBS = batchStatement((shape) => checkedInsertSql(shape, "0"));
+const WITHIN_BYTES = batchStatement(
+  (shape) => checkedInsertSql(shape, PAYLOAD_BYTES),
+  "jobs_within_bytes",
+);
+
+/**
+ * Inserts jobs as `insertJobs` does, unless a backlog refuses. Answers for the backlogs in the order of `checks`.
+ * The check locks nothing.
+ */
+export async function insertIfRoom(
+  executor: Executor,
+  tables: TableNames,
+  jobs: readonly NewJob[],
+  checks: readonly BacklogCheck[],
+): Promise<{
+  readonly answers: readonly (InsertedJob | undefined)[];
+  readonly backlogs: readonly CheckedBacklog[];
+}> {
+  const insert = checks.some(({ maxBytes }) => maxBytes !== undefined) ? WITHIN_BYTES : WITHIN_JOBS;
+  const values = { checks: JSON.stringify(checks), checkCount: checks.length };
+  const [row] = await executor.run(insert(tables, jobs, values));
+  return { answers: answersOf(row, jobs.length), backlogs: JSON.parse(String(row?.["backlogs"])) };
 }
 
 /**

@@ -7,11 +7,9 @@ import type { QueueLimits } from "../../define/queue-limits.js";
 import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import { type BatchParts, insertBatch } from "../../enqueue/enqueue.js";
-import { batchStatement } from "../../enqueue/insert-many.js";
-import { withdrawJobsTemplate } from "../../enqueue/insert-or-find.js";
-import { wakeFor } from "../../enqueue/new-job.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import type { Enqueued } from "../../enqueue/types.js";
+import { wakeFor } from "../../enqueue/wake.js";
 import { firstOf } from "../../row/heads.js";
 import type { NewJob } from "../../row/insert.js";
 import { isOpen, isUnblocked } from "../../row/states.js";
@@ -100,8 +98,7 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
     return () =>
       resend(parent, () => deadlock(parts.connection, parent.job.id, ids)).then(refuseIf);
   };
-  const statements = { insertMany: batchStatement(tables), withdraw: withdrawJobsTemplate(tables) };
-  const batchParts: BatchParts = { maxPayloadBytes, emit, follow, statements };
+  const batchParts: BatchParts = { maxPayloadBytes, emit, follow, tables };
 
   return async (parent, children, write) => {
     const jobs = prepareChildren(parts, parent, children);

@@ -256,7 +256,7 @@ export function createStepStore(admission: Admission): StepStore {
     async enqueue(parent, added, write) {
       const jobs = prepareChildren(admission, parent, added);
       const step = await write(NOWHERE);
-      const { unique, placeOf, conflicts } = findDuplicates([
+      const { unique, uniqueIndexes, conflicts } = findDuplicates([
         ...children.map(({ job }) => job),
         ...jobs,
       ]);
@@ -276,7 +276,7 @@ export function createStepStore(admission: Admission): StepStore {
             turn: 0,
           },
       );
-      const places = placeOf.slice(before);
+      const places = uniqueIndexes.slice(before);
       change(step.id, { jobs: places.map((place) => firstChild() + place) });
       return { step, hadSome: places.some((place) => place < before) };
     },
