@@ -65,6 +65,17 @@ export const isDue = (job = ""): string => `${job}available_at <= ${NOW}`;
 /** The job's time has not come. */
 export const isDueLater = (job = ""): string => `${job}available_at > ${NOW}`;
 
+// Where a ready job of a queue with `perKey` stands. A job without `line_checked_at` meets neither condition.
+
+/** With `blockers = 0` the index of ready jobs would fit too. Without statistics the query plan might read that index whole for each limit key. */
+const isReadyForLine = (): string => `${isOpen()} and blockers < 1`;
+
+/** The job is in the line of its limit key, where a claim in turns finds it. The index of the lines holds these. */
+export const isInLine = (): string => `available_at <= line_checked_at and ${isReadyForLine()}`;
+
+/** The job was not due when its line was last checked. It has an index of its own. */
+export const isBeforeLine = (): string => `available_at > line_checked_at and ${isReadyForLine()}`;
+
 // Whether a worker has a job.
 
 /** A worker has claimed the job. Its lease may have run out. */

@@ -7,7 +7,7 @@ import { type DuePiece, nextDueText } from "../engine/next-due.js";
 import { followUpsDue } from "../features/follow-ups/cancelled-sql.js";
 import { type ClaimLimit, limitsDue } from "../features/limits/sql.js";
 import { OLD_ROWS_DUE } from "../features/old-rows/sql.js";
-import { orderingDue } from "../features/ordering/unblock-sql.js";
+import { orderingDue } from "../features/ordering/sql.js";
 import { schedulesDue } from "../features/schedules/sql.js";
 import { stepsDue } from "../features/steps/wake-sql.js";
 import { unreadableDue } from "../features/unreadable/sql.js";

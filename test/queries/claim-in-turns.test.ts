@@ -2,8 +2,8 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest"
 import { tableNames } from "../../src/db/table-names.js";
 import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
 import { claimJobs } from "../../src/engine/claim/sql.js";
-import { FIRST_PAGE, type PageStart } from "../../src/features/limits/lines.js";
 import type { LimitedAnswer, LimitedRequest } from "../../src/features/limits/sql.js";
+import { FIRST_PAGE, type PageStart } from "../../src/features/limits/turns-sql.js";
 import { claimRequest } from "../support/claims.js";
 import type { TestDatabase } from "../support/database.js";
 import { type ClaimsFixture, openClaimsFixture } from "./claims-fixture.js";

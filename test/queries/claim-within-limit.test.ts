@@ -32,8 +32,9 @@ beforeEach(async () => {
 
 /** Confirms the starts of a claim, as its worker does when it has called their handlers. */
 const confirm = ({ nowUs }: Answer, unused = 0): Promise<boolean> =>
-  confirmStarts(tableNames())(
+  confirmStarts(
     { run: async ({ text, values }) => (await database.pool.query<Row>(text, [...values])).rows },
+    tableNames(),
     "default",
     [{ claimUs: nowUs, unused }],
   );

@@ -55,8 +55,8 @@ test.for([1, 2, 3])(
     expect(Math.min(passing.length, lost.size)).toBeGreaterThan(30);
 
     const executor = drizzleExecutor(drizzle(database.pool));
-    expect(sorted(await holdBatch(tables)(executor, attempts))).toEqual(passing);
-    expect(sorted((await checkOrder(tables)(executor, attempts)).mayStart)).toEqual(passing);
+    expect(sorted(await holdBatch(executor, tables, attempts))).toEqual(passing);
+    expect(sorted((await checkOrder(executor, tables, attempts)).mayStart)).toEqual(passing);
     const leases = attempts.map((attempt) => ({ ...attempt, leaseMs: 60_000 }));
     expect(await renewLeases(tables)(executor, leases)).toEqual(lost);
     const { unsettled } = await settleJobs(tables, FEATURE_SQL)(

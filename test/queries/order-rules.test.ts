@@ -1,8 +1,7 @@
 import fc from "fast-check";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
-import { checkOrder } from "../../src/features/ordering/sql.js";
-import { unblockHeads } from "../../src/features/ordering/unblock-sql.js";
+import { checkOrder, unblockHeads } from "../../src/features/ordering/sql.js";
 import type { Attempt } from "../../src/row/fence.js";
 import { waitUntil } from "../support/wait-until.js";
 import { admin, enqueue, queue } from "../worker/order-rules-fixture.js";
@@ -16,7 +15,7 @@ afterEach(() => room.clear());
 afterAll(() => room.close());
 
 const check = (claimed: readonly Attempt[]) =>
-  checkOrder(queue.tables)(drizzleExecutor(room.db), claimed).then(({ mayStart }) => mayStart);
+  checkOrder(drizzleExecutor(room.db), queue.tables, claimed).then(({ mayStart }) => mayStart);
 
 const unblock = (hasRules: boolean, executor = drizzleExecutor(room.db)) =>
   unblockHeads(queue.tables, hasRules).ofKeys(executor, [{ queue: "default", key: "a" }], {
@@ -185,7 +184,7 @@ test("neither unblocking nor the check reads the other jobs of a key, whatever t
       "begin; set local enable_seqscan = off; set local plan_cache_mode = force_generic_plan; set local jit = off",
     );
     const before = await readSoFar();
-    await checkOrder(queue.tables)(session, claimed);
+    await checkOrder(session, queue.tables, claimed);
     const { freed } = await unblock(true, session);
     const read = (await readSoFar()) - before;
     await client.query("rollback");

@@ -11,9 +11,11 @@ let other: pg.PoolClient;
 
 /** What a worker sends when it starts. Its app names queue "b" first. */
 const start = (running: number) =>
-  storeKeyLimits(tableNames(), { b: { perKey: { running } }, a: { perKey: { running } } })({
-    run: async ({ text, values }) => (await database.pool.query(text, [...values])).rows,
-  });
+  storeKeyLimits(
+    { run: async ({ text, values }) => (await database.pool.query(text, [...values])).rows },
+    tableNames(),
+    { b: { perKey: { running } }, a: { perKey: { running } } },
+  );
 
 beforeAll(async () => {
   database = await createDatabase();

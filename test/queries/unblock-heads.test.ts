@@ -2,11 +2,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import {
-  type Claims,
-  type OrderingKey,
-  unblockHeads,
-} from "../../src/features/ordering/unblock-sql.js";
+import { type Claims, type OrderingKey, unblockHeads } from "../../src/features/ordering/sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const unblock = unblockHeads(tableNames());

@@ -3,7 +3,7 @@ import { integerList, readIntegers, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { IS_ALIVE, wakeFor } from "../../enqueue/new-job.js";
 import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
-import { wakeForKeysOf } from "../../features/ordering/unblock-sql.js";
+import { wakeForKeysOf } from "../../features/ordering/sql.js";
 import { IS_SLEEP, isQueuedForWaits, sleepsEnded } from "../../features/steps/kinds.js";
 import { CHILD_CANCELLED, wakeParents } from "../../features/steps/wake-sql.js";
 import { isUnreadable } from "../../features/unreadable/sql.js";

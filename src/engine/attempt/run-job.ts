@@ -157,8 +157,8 @@ export function createJobRunner(
     }),
     commitBatch: createCommitBatch({
       transact,
-      hold: holdBatch(tables),
-      complete: completeBatch(tables, processedKeysMs),
+      hold: (executor, items) => holdBatch(executor, tables, items),
+      complete: (executor, items) => completeBatch(executor, tables, items, processedKeysMs),
       maxResultBytes,
     }),
   });

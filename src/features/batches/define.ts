@@ -1,3 +1,4 @@
+/** The types of a handler that takes many jobs at once: a *handler batch*. */
 import type { TxOf } from "../../db/executor.js";
 import type {
   JobDefinition,

@@ -1,5 +1,6 @@
+/** The statements of a handler batch: the two of its `commit`, and the rule by which a claim fills it. */
 import type { Executor } from "../../db/executor.js";
-import { readIntegers, template } from "../../db/statement.js";
+import { readIntegers, statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { recordProcessedKeys } from "../../engine/attempt/commit-sql.js";
 import type { PrefetchRule } from "../../engine/claim/request.js";
@@ -8,7 +9,36 @@ import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
 
-/** A job of a batch that is done. */
+/** SQL for the running jobs of a handler batch that pass the fence. The subquery hides the ids from the planner, which would weigh each. */
+const IS_HELD = `id = any((select $batch_ids::text::bigint[])::bigint[]) and ${fenceOfList("batch")}
+  and ${hasStatus("running")} and ${hasLiveLease()}`;
+
+const HOLD_BATCH = statement(
+  "hold_batch",
+  `
+  with batch as materialized (
+    select id from {jobs} where ${IS_HELD}
+    -- A renewal may have a row for a moment: that is waited for, or its job would be left out.
+    order by id for no key update
+  )
+  select string_agg(id::text, ',') as held from batch`,
+);
+
+/**
+ * Locks the rows of those jobs that their worker still holds, in the app's transaction.
+ *
+ * @returns Their ids. Until the transaction ends, nobody else can take these jobs, whatever becomes of their leases.
+ */
+export async function holdBatch(
+  executor: Executor,
+  tables: TableNames,
+  items: readonly Attempt[],
+): Promise<ReadonlySet<number>> {
+  const [row] = await executor.run(HOLD_BATCH(tables, listValues("batch", items)));
+  return new Set(readIntegers(row?.["held"]));
+}
+
+/** A job of a handler batch that is done. */
 export interface CompletedItem extends Attempt {
   /** Whether the job may have an idempotency key to record. */
   readonly hasKey: boolean;
@@ -18,7 +48,7 @@ export interface CompletedItem extends Attempt {
   readonly progress?: StoredProgress | undefined;
 }
 
-/** What the answer says beside how many jobs were completed: whose keys were recorded before. */
+/** The jobs whose idempotency keys were recorded before. */
 const processed = `
   (select string_agg(id::text, ',') from completed
     where idempotency_key is not null and id not in (select job_id from recorded)) as processed`;
@@ -27,84 +57,46 @@ const stored = `,
   result = coalesce((select $results::text::jsonb) -> id::text, result),
   progress = coalesce((select $progress::text::jsonb) -> id::text, progress)`;
 
-/** @param isFull Whether there are keys to record, or results or reports of progress to store. */
-const textOf = (isFull: boolean): string => `
+/** The statement is *full* if there are idempotency keys to record, or results or reports of progress to store. */
+const COMPLETE_BATCH = statementByShape(
+  (isFull: boolean) => (isFull ? "complete_batch_fully" : "complete_batch"),
+  (isFull) => `
   with completed as (
     update {jobs} as job
-    set ${toDone()}
-      ${isFull ? stored : ""}
-    where ${IN_BATCH} and ${hasStatus("running")}
-      and ${hasLiveLease()}
+    set ${toDone()} ${isFull ? stored : ""}
+    where ${IS_HELD}
     returning id${isFull ? ", name, idempotency_key, input_hash, result" : ""}
   )
   ${isFull ? `, recorded as (${recordProcessedKeys("completed")})` : ""}
-  select (select count(*)::int from completed) as number ${isFull ? `, ${processed}` : ""}`;
+  select (select count(*)::int from completed) as number ${isFull ? `, ${processed}` : ""}`,
+);
 
-/** What became of a batch: all of it is completed, or none of it may be committed. */
+/** What became of a handler batch: all of it is completed, or none of it may be committed. */
 export interface BatchAnswer {
   readonly isComplete: boolean;
   /** The jobs whose idempotency keys were recorded before. */
   readonly processed: readonly number[];
 }
 
-/**
- * Completes jobs whose rows {@link holdBatch} has locked in the same transaction, and records their
- * keys.
- */
-export function completeBatch(
+/** Completes jobs whose rows {@link holdBatch} has locked in the same transaction, and records their idempotency keys. */
+export async function completeBatch(
+  executor: Executor,
   tables: TableNames,
+  items: readonly CompletedItem[],
   processedKeysMs: number | null,
-): (executor: Executor, items: readonly CompletedItem[]) => Promise<BatchAnswer> {
-  const plain = template("complete_batch", textOf(false), tables);
-  const full = template("complete_batch_fully", textOf(true), tables);
-  return async (executor, items) => {
-    const reports = items.flatMap(({ id, progress }) => (progress ? [[id, progress]] : []));
-    const isFull =
-      reports.length > 0 || items.some(({ hasKey, result }) => hasKey || result !== null);
-    const results = items
-      .filter(({ result }) => result !== null)
-      .map(({ id, result }) => `"${id}":${result}`);
-    const [row] = await executor.run(
-      (isFull ? full : plain).bind({
-        ...listValues("batch", items),
-        results: `{${results.join(",")}}`,
-        progress: JSON.stringify(Object.fromEntries(reports)),
-        processed_keys_ms: processedKeysMs,
-      }),
-    );
-    return {
-      isComplete: row?.["number"] === items.length,
-      processed: readIntegers(row?.["processed"]),
-    };
+): Promise<BatchAnswer> {
+  const reports = items.flatMap(({ id, progress }) => (progress ? [[id, progress]] : []));
+  const results = items.flatMap(({ id, result }) => (result === null ? [] : `"${id}":${result}`));
+  const isFull = reports.length + results.length > 0 || items.some(({ hasKey }) => hasKey);
+  const values = {
+    ...listValues("batch", items),
+    results: `{${results.join(",")}}`,
+    progress: JSON.stringify(Object.fromEntries(reports)),
+    processed_keys_ms: processedKeysMs,
   };
-}
-
-/** SQL for the rows of a batch that pass the fence. The subquery hides the ids from the planner, which would weigh each of them. */
-const IN_BATCH = `id = any((select $batch_ids::text::bigint[])::bigint[]) and ${fenceOfList("batch")}`;
-
-const text = `
-  with batch as materialized (
-    select id from {jobs}
-    where ${IN_BATCH} and ${hasStatus("running")}
-      and ${hasLiveLease()}
-    -- A renewal may have a row for a moment: that is waited for, or its job would be left out.
-    order by id for no key update
-  )
-  select string_agg(id::text, ',') as held from batch`;
-
-/**
- * Locks the rows of those jobs that their worker still holds, in the app's transaction.
- *
- * @returns Their ids. Until the transaction ends, nobody else can take these jobs, whatever becomes of their leases.
- */
-export function holdBatch(
-  tables: TableNames,
-): (executor: Executor, items: readonly Attempt[]) => Promise<ReadonlySet<number>> {
-  const prepared = template("hold_batch", text, tables);
-  return async (executor, items) => {
-    const [row] = await executor.run(prepared.bind(listValues("batch", items)));
-    return new Set(readIntegers(row?.["held"]));
-  };
+  const [row] = await executor.run(COMPLETE_BATCH(tables, isFull, values));
+  const isComplete = row?.["number"] === items.length;
+  return { isComplete, processed: readIntegers(row?.["processed"]) };
 }
 
 /** How many jobs the handler of the job at hand takes at once. Null if it takes single jobs. */

@@ -1,3 +1,4 @@
+/** Runs a handler batch: one call of the handler for many jobs, its `commit`, and the end of each job. */
 import { monotonicMs } from "../../base/time.js";
 import { drizzleExecutor, type Executor } from "../../db/executor.js";
 import {
@@ -43,7 +44,15 @@ export function createRunBatch(options: RunBatchOptions): RunBatch {
       tellStart(options, held);
     }
     const ends = new Map<HeldJob, Outcome>();
-    const members = await readable(options, jobs, ends);
+    const members: Member[] = [];
+    for (const held of jobs) {
+      try {
+        members.push(new Member(held, members.length, options.progress));
+      } catch (error) {
+        // A job whose payload this worker cannot read ends at once.
+        ends.set(held, await endOfThrown(options, held, error));
+      }
+    }
     const end = await callHandler(options, members);
     for (const member of members) {
       const outcome = endOf(options, member, end);
@@ -53,27 +62,10 @@ export function createRunBatch(options: RunBatchOptions): RunBatch {
   };
 }
 
-/** Takes in those jobs whose payload this worker can read. The others end at once. */
-async function readable(
-  options: RunBatchOptions,
-  jobs: readonly HeldJob[],
-  ends: Map<HeldJob, Outcome>,
-): Promise<readonly Member[]> {
-  const members: Member[] = [];
-  for (const held of jobs) {
-    try {
-      members.push(new Member(held, members.length, options.progress));
-    } catch (error) {
-      ends.set(held, await endOfThrown(options, held, error));
-    }
-  }
-  return members;
-}
-
 /** How the call of a batch handler ended. */
 interface CallEnd {
   readonly returned?: unknown;
-  /** What it threw, or what ended a commit that it did not await. */
+  /** The error of the handler, or of a commit that it did not await. */
   readonly thrown?: { readonly error: unknown };
   /** Whether a commit came through. Then a job that it has not completed is not done. */
   readonly hasCommitted?: boolean;
@@ -131,7 +123,7 @@ class BatchContext {
   }
 }
 
-/** Decides how one job ends. What the app has said of it alone counts more than what ended all. */
+/** Decides how one job ends. Its own rejection counts more than the end of the whole call. */
 function endOf(
   options: RunBatchOptions,
   member: Member,
@@ -168,7 +160,7 @@ const leftOut = (held: HeldJob): AttemptError =>
     "it was not held any more when its batch was committed; nothing of it was written.",
   );
 
-/** One job of a batch, as the handler gets it. `BatchJob` describes it for apps. */
+/** One job of a handler batch, as the handler gets it. `BatchJob` describes it for apps. */
 class Member {
   /** One getter for all of them, defined on each object, so that a copy has it too. */
   static readonly #lazy: PropertyDescriptor & ThisType<Member> = {
@@ -233,13 +225,7 @@ function jointSignal(members: readonly Member[]): AbortSignal {
   return controller.signal;
 }
 
-/**
- * Runs the effect of a batch and completes its jobs in one transaction.
- *
- * Invariant: the effect is told exactly those jobs that it completes. Their rows are locked before
- * it begins, so nobody can take one over meanwhile.
- */
-
+/** The test kit gives its own `hold` and `complete`, since its jobs have no rows. */
 export interface CommitBatchOptions {
   readonly transact: GuardedTransaction;
   /** Locks the rows of the jobs that are still held, and tells which they are. */
@@ -255,7 +241,10 @@ export type CommitBatch = (
   effect: (tx: never, held: readonly Member[]) => unknown,
 ) => Promise<unknown>;
 
-/** Creates `commit` for all batches of a worker. */
+/**
+ * Creates `commit` for all handler batches of a worker. The effect is told exactly those jobs that it completes: their rows
+ * are locked before it begins, so nobody can take one over meanwhile.
+ */
 export function createCommitBatch(options: CommitBatchOptions): CommitBatch {
   return async (members, effect) => {
     refuseSecond(members);
@@ -278,7 +267,7 @@ export function createCommitBatch(options: CommitBatchOptions): CommitBatch {
       async guard(executor, returned) {
         refuseRejected(held);
         const items = completedItems(held, returned, options.maxResultBytes);
-        refuse(held, items.length, await options.complete(executor, items));
+        refuseIncomplete(held, await options.complete(executor, items));
       },
       onUnanswered: () => mark(held, "unknown"),
     });
@@ -314,8 +303,8 @@ function completedItems(
   maxResultBytes: number,
 ): readonly CompletedItem[] {
   const results: readonly unknown[] = Array.isArray(returned) ? returned : [];
-  return held.map((member, place) => {
-    const result = resultText(Member.heldOf(member), results[place], maxResultBytes);
+  return held.map((member, index) => {
+    const result = resultText(Member.heldOf(member), results[index], maxResultBytes);
     const { job, progress } = Member.heldOf(member);
     const { id, leaseVersion, claimedUs, idempotencyKey } = job;
     return { id, leaseVersion, claimedUs, hasKey: idempotencyKey !== null, result, progress };
@@ -357,11 +346,7 @@ function refuseNone([first]: readonly Member[], held: readonly Member[]): void {
 }
 
 /** @throws {AttemptError} when not all of the jobs could be completed. */
-function refuse(
-  held: readonly Member[],
-  count: number,
-  { isComplete, processed }: BatchAnswer,
-): void {
+function refuseIncomplete(held: readonly Member[], { isComplete, processed }: BatchAnswer): void {
   const [first] = held;
   const repeated = held.find(({ job }) => processed.includes(job.id));
   if (repeated !== undefined)
@@ -374,6 +359,6 @@ function refuse(
     throw attemptError(
       Member.heldOf(first),
       "LEASE_LOST",
-      `not all of the ${count} jobs could be completed; nothing of this commit was written.`,
+      `not all of the ${held.length} jobs could be completed; nothing of this commit was written.`,
     );
 }

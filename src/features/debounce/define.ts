@@ -1,3 +1,4 @@
+/** The option `debounce` of a job. */
 import { checkNumber, refuseUnknownOptions } from "../../base/options.js";
 import type { Debounce } from "../../define/job-definition.js";
 import { MAX_DELAY_MS } from "../../errors.js";

@@ -1,3 +1,10 @@
+/**
+ * The parts that debouncing adds to an insert and to a requeue.
+ *
+ * A debounced job replaces the waiting job of its ordering key if it can. The replaced row stays locked until the caller's
+ * transaction ends, and until then workers skip it. The statement that would insert the job does that. A second statement would
+ * be sent after an `await`. If the app forgets to await the enqueue, it could end up in another transaction.
+ */
 import { firstOf, HAS_OLD_SNAPSHOT, headLock, lastWaitingOf } from "../../row/heads.js";
 import type { Shape } from "../../row/insert.js";
 import {
@@ -9,14 +16,6 @@ import {
   isUnblocked,
 } from "../../row/states.js";
 import { debounceTo, lineCheckedAt } from "../../row/transitions.js";
-
-/**
- * A debounced job replaces the waiting job of its ordering key if it can. The replaced row stays
- * locked until the caller's transaction ends, and until then workers skip it.
- *
- * The statement that would insert the job does that. A second statement would be sent after an
- * `await`. If the app forgets to await the enqueue, it could end up in another transaction.
- */
 
 const [queue, key] = ["given.queue", "given.ordering_key"];
 
@@ -37,8 +36,7 @@ export const waitingPart = (condition = ""): string => `
         and name = given.name and ${hasStatus("queued")} and lease_version = 0
       for no key update skip locked
     ) as job
-    -- Only the first job of a key in this batch may replace the waiting job. The others come after
-    -- it.
+    -- Only the first job of an ordering key may replace the waiting job. The others come after it.
     where max_delay is not null and nth = 1${condition}
       -- An update from an old snapshot would abort the transaction if the row has changed since.
       and not ${HAS_OLD_SNAPSHOT}
@@ -47,9 +45,9 @@ export const waitingPart = (condition = ""): string => `
 /**
  * The part `replaced`, which gives the jobs of `waiting` their new payloads.
  *
- * It writes `trace_context` also without a tracer. That marks the payload as checked (`isUnchecked`).
+ * It writes `trace_context` also without a tracer. That marks the payload as checked (`isFromSql`).
  *
- * @param more Values by their columns that take the place of these, or add to them.
+ * @param more Values by their columns that replace these, or add to them.
  */
 export function replacedPart(
   shape: Shape,
@@ -89,11 +87,6 @@ export function replacedPart(
   )`;
 }
 
-/**
- * Requeueing a debounced job can do harm: it holds data that was the latest when it was enqueued.
- * If it ran again after a later job of its ordering key, it would bring the old data back.
- */
-
 /** How many of the latest jobs are checked for gaps in their ids. */
 const LATEST = 1_000;
 
@@ -112,9 +105,12 @@ const knownJobs = (readsJournal: boolean): string => {
 };
 
 /**
- * CTEs that find the `debounced` jobs of `item`, and those of them that are `refused`, with the `answer`:
+ * A debounced job holds data that was the latest when it was enqueued. If it ran again after a later job of its ordering key, it
+ * would bring the old data back.
  *
- * - `outdated`: a table has a later job of the same key, in any state.
+ * These CTEs of a requeue find the `debounced` jobs of `item`, and those that are `refused`, with the `answer`:
+ *
+ * - `outdated`: a table has a later job of the same ordering key, in any state.
  * - `unknown`: no table has one, but later jobs may have been deleted without a record.
  *
  * No later job was deleted without a record in two cases:
@@ -123,7 +119,7 @@ const knownJobs = (readsJournal: boolean): string => {
  * - A job of the same name that was done earlier is still known. Pruning deletes the oldest jobs and
  *   entries first. This assumes that no worker has had `done: 0` since that job ended, which no table records.
  *
- * `is_held` says whether the key's lock was taken. From then on, new jobs of this key come after
+ * `is_held` says whether the ordering key was locked. From then on, its new jobs come after
  * the requeued job. `$debounced` names job definitions. It is needed for rows of older versions,
  * which are not marked.
  */
@@ -139,7 +135,7 @@ export const outdatedParts = (readsJournal: boolean): string => `
     -- No index finds ended jobs by their keys, so this reads the table, but only if there is a
     -- debounced job.
     where exists (select from debounced) and id > (select min(id) from debounced) and ordering_key is not null
-      -- With "is true" the plan is always a hash lookup, whatever the estimates are.
+      -- With "is true" the query plan is always a hash lookup, whatever the estimates are.
       and (ordering_key in (select ordering_key from debounced)) is true
     group by queue, ordering_key
   ),

@@ -1,7 +1,15 @@
+/**
+ * Limits on the jobs that run or start, for a whole queue or for each limit key. This file checks what an app declares
+ * (`define/queue-limits.ts`). From here a limit goes through these files:
+ *
+ * - `worker.ts` makes a `ClaimLimit` of it, and holds claims back while the last answer says that no job may start.
+ * - `sql.ts` holds the limits of a queue in each claim, and tells drains and resting workers when a job may start.
+ * - `turns-sql.ts` holds the limit of each limit key, and `turns-plan.ts` decides when such a claim leaves.
+ * - `operate.ts` shows how far a limit is used.
+ */
 import { checkInteger, invalidOption, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { JobMap } from "../../define/job-definition.js";
 import {
-  type BacklogLimit,
   HIGHEST_LIMIT,
   type KeyLimit,
   type QueueLimit,
@@ -11,10 +19,7 @@ import { QueueError } from "../../errors.js";
 
 const DAY_MS = 86_400_000;
 
-/**
- * @throws {QueueError} `INVALID_OPTION` when a limit is not valid, or no definition names its
- * queue.
- */
+/** @throws {QueueError} `INVALID_OPTION` when a limit is not valid, or no definition names its queue. */
 export function checkLimits(limits: QueueLimits = {}, jobs: JobMap): QueueLimits {
   if (!isObject(limits)) throw invalidOption("createQueue(): limits", "an object", limits);
   const queues = new Set(Object.values(jobs).map(({ queue }) => queue));
@@ -27,12 +32,12 @@ export function checkLimits(limits: QueueLimits = {}, jobs: JobMap): QueueLimits
     return [queue, checkLimit(`createQueue(): limits.${queue}`, limit)] as const;
   });
   const all = Object.freeze(Object.fromEntries(checked));
-  checkKeys(all, jobs);
+  checkLimitKeys(all, jobs);
   return all;
 }
 
-/** A key without a limit would do nothing, and so would a limit without a key. */
-function checkKeys(limits: QueueLimits, jobs: JobMap): void {
+/** A limit key without `perKey` would do nothing, and so would `perKey` without a limit key. */
+function checkLimitKeys(limits: QueueLimits, jobs: JobMap): void {
   const keyed = new Set<string>();
   for (const [name, { queue, limitKey }] of Object.entries(jobs)) {
     if (limitKey === undefined) continue;
@@ -54,7 +59,7 @@ function checkKeys(limits: QueueLimits, jobs: JobMap): void {
 function checkLimit(option: string, limit: QueueLimit): QueueLimit {
   refuseUnknownOptions(option, limit, ["running", "starts", "perKey", "waiting"]);
   const { starts, perKey, waiting } = limit;
-  // Each claim reads the jobs that run, to count those of each key.
+  // Each claim reads the jobs that run, to count those of each limit key.
   const { running = perKey && HIGHEST_LIMIT } = limit;
   if ([running, starts, waiting].every((part) => part === undefined))
     throw new QueueError(
@@ -77,12 +82,12 @@ function checkLimit(option: string, limit: QueueLimit): QueueLimit {
   });
 }
 
-function checkBacklogLimit(option: string, limit: BacklogLimit | undefined): void {
-  if (limit !== undefined && typeof limit?.createGuard !== "function")
-    throw invalidOption(option, "what atMost({ jobs, bytes }) gives", limit);
+function checkKeyLimit(option: string, limit: KeyLimit, highest = HIGHEST_LIMIT): void {
+  refuseUnknownOptions(option, limit, ["running"]);
+  checkInteger(`${option}.running`, limit.running, 1, highest);
 }
 
-function checkKeyLimit(option: string, limit: KeyLimit, most = HIGHEST_LIMIT): void {
-  refuseUnknownOptions(option, limit, ["running"]);
-  checkInteger(`${option}.running`, limit.running, 1, most);
+function checkBacklogLimit(option: string, limit: QueueLimit["waiting"]): void {
+  if (limit !== undefined && typeof limit?.createGuard !== "function")
+    throw invalidOption(option, "what atMost({ jobs, bytes }) gives", limit);
 }

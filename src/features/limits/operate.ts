@@ -2,7 +2,7 @@ import type { Executor } from "../../db/executor.js";
 import { template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { hasLiveLease, hasNoLease, shownDueAt, shownLimitKey } from "../../row/states.js";
-import { keyInLine } from "./lines.js";
+import { keyInLine } from "./turns-sql.js";
 
 /** The place of a job among those of its limit key, as of one moment. */
 export interface KeyState {

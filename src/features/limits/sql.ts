@@ -1,6 +1,14 @@
+/**
+ * The statements of a limited queue: its claim, the confirmation of its starts, and when it may start another job.
+ *
+ * Invariant: no more jobs of a limited queue run, and no more start in any window, than its limit says, whatever workers die
+ * of. Each claim holds the queue's row, which names the jobs that earlier claims have started, and when. The rows of these
+ * jobs tell whether they still run, so there is no count that could go wrong (ADR 0024).
+ */
 import type { Executor } from "../../db/executor.js";
-import { integerList, template, textList } from "../../db/statement.js";
+import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { QueueLimits } from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import type { ClaimRequest, ClaimShape, RoomInSql } from "../../engine/claim/request.js";
 import { SCAN } from "../../engine/claim/scan-sql.js";
@@ -8,14 +16,13 @@ import { PLAIN_CLAIM } from "../../engine/claim/sql.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { microsecondsOf } from "../../row/fence.js";
 import { hasLiveLease, hasStatus, NEVER } from "../../row/states.js";
-import { searchValues, type UncheckedAnswer, type UncheckedSearch } from "./lines.js";
-import { CLAIM_IN_TURNS, type KindWithinLimit } from "./turns-sql.js";
-
-/**
- * Invariant: no more jobs of a limited queue run, and no more start in any window, than its limit says, whatever workers die
- * of. Each claim holds the queue's row, which names the jobs that earlier claims have started, and when. The rows of these
- * jobs tell whether they still run, so there is no count that could go wrong (ADR 0024).
- */
+import {
+  CLAIM_IN_TURNS,
+  type KindWithinLimit,
+  searchValues,
+  type UncheckedAnswer,
+  type UncheckedSearch,
+} from "./turns-sql.js";
 
 /** What the workers of a queue may do together. Null stands for no limit. */
 export interface ClaimLimit {
@@ -59,14 +66,14 @@ export interface LimitedAnswer extends ClaimAnswer {
   readonly limit?: LimitAnswer | undefined;
 }
 
-const room = "(select room from allowed)";
+const ROOM = "(select room from allowed)";
 
 /** The room of a claim, as far as the limit allows it. */
 const allowedOf = ({ free, wanted, seen, suspectedCrashers }: RoomInSql): RoomInSql => ({
-  free: `least(${free}, ${room})`,
-  wanted: room,
-  seen: `(${room} + ${seen} - ${wanted})`,
-  suspectedCrashers: `least(${suspectedCrashers}, ${room})`,
+  free: `least(${free}, ${ROOM})`,
+  wanted: ROOM,
+  seen: `(${ROOM} + ${seen} - ${wanted})`,
+  suspectedCrashers: `least(${suspectedCrashers}, ${ROOM})`,
 });
 
 const allowedParts = ({ ofRow = "", ofRunning = "" }: KindWithinLimit, wanted: string): string => `
@@ -118,7 +125,7 @@ const notedParts = ({ results, noted = "", told = "" }: KindWithinLimit): string
   ),
   within as (
     select concat_ws(',', '"clock"', json_build_object('limit', json_build_object(
-      'room', ${room},
+      'room', ${ROOM},
       'isBusy', not exists (select from present),
       'isFull', coalesce((select count(*) from running_now) >= $max_running::int, false),
       'waitUs', (
@@ -195,7 +202,9 @@ const pendingAfterClaim = (recent: string): string => `(
   where key::bigint in (select at from ${recent})
 ) || jsonb_build_object(${NOW_US}::text, ${microsecondsOf("clock_timestamp()")} + ${CALL_WITHIN_MS * 1_000})`;
 
-const CONFIRM = `
+const CONFIRM_STARTS = statement(
+  "confirm_starts",
+  `
   update {limits} set pending_starts = pending_starts - array(select jsonb_object_keys($unused::text::jsonb)), starts = (
     select coalesce(jsonb_agg(case when unused is null then at::bigint else ${NOW_US} end), '[]')
     from (
@@ -207,7 +216,8 @@ const CONFIRM = `
   )
   -- The worker's claims and outcomes must not wait behind a row that somebody has locked.
   where queue = (select queue from {limits} where queue = $queue::text for no key update skip locked)
-  returning queue`;
+  returning queue`,
+);
 
 /** What has become of the starts of a claim. */
 export interface Confirmation {
@@ -217,32 +227,26 @@ export interface Confirmation {
   readonly unused: number;
 }
 
-/**
- * Confirms the starts of claims.
- *
- * @returns False if the queue's row is locked. Then the confirmation has to be sent again.
- */
-export type ConfirmStarts = (
+/** Confirms the starts of claims. False if the queue's row is locked: then the confirmation has to be sent again. */
+export async function confirmStarts(
   executor: Executor,
+  tables: TableNames,
   queue: string,
   claims: readonly Confirmation[],
-) => Promise<boolean>;
-
-/** Prepares the statement for a set of tables. */
-export function confirmStarts(tables: TableNames): ConfirmStarts {
-  const prepared = template("confirm_starts", CONFIRM, tables);
-  return async (executor, queue, claims) => {
-    const byClaim = Object.fromEntries(claims.map(({ claimUs, unused }) => [claimUs, unused]));
-    const rows = await executor.run(prepared.bind({ queue, unused: JSON.stringify(byClaim) }));
-    return rows.length > 0;
-  };
+): Promise<boolean> {
+  const byClaim = Object.fromEntries(claims.map(({ claimUs, unused }) => [claimUs, unused]));
+  const rows = await executor.run(
+    CONFIRM_STARTS(tables, { queue, unused: JSON.stringify(byClaim) }),
+  );
+  return rows.length > 0;
 }
 
-const runningOf = (row: string): string => `
+/** SQL from `from` on, for those jobs in a row of the limits table that still run. */
+export const runningOf = (row: string): string => `
   from {jobs}
   where id = any(array(select jsonb_array_elements_text(${row}.running)::bigint)) and ${hasLiveLease()}`;
 
-/** When each queue may start another job. A worker that knows no limit for the keys of a queue goes by the stored one. */
+/** When each queue may start another job. A worker that knows no limit for the limit keys of a queue goes by the stored one. */
 const queueLimit = `
   queue_limit as materialized (
     select queue, coalesce(given.per_key, limited.max_per_key) as per_key, limited.running, greatest(
@@ -260,7 +264,7 @@ const queueLimit = `
     left join {limits} as limited using (queue)
   )`;
 
-/** When each limit key that has no room may start another job, as one object: jobs look their key up in it. */
+/** When each limit key that has no room may start another job, as one object: jobs look their limit key up in it. */
 const fullKeys = `
   full_keys as materialized (
     select jsonb_object_agg(queue_limit.queue || ' ' || key.fair_key, key.opens_at) as opens_at
@@ -270,7 +274,7 @@ const fullKeys = `
     ) as key
   )`;
 
-/** When the limits of queues and of limit keys let jobs start. If no limit for its key is known, a job never starts. */
+/** When the limits of queues and of limit keys let jobs start. If no limit for its limit key is known, a job never starts. */
 export const limitsDue = (limits: readonly ClaimLimit[]): DuePiece => ({
   ctes: `${queueLimit}, ${fullKeys}`,
   queueOpensAt: "(select opens_at from queue_limit where queue = served.queue)",
@@ -288,41 +292,36 @@ export const limitsDue = (limits: readonly ClaimLimit[]): DuePiece => ({
   },
 });
 
-const readText = `
-  select json_object_agg(queue, max_per_key)::text as known from {limits} where max_per_key is not null`;
+const READ_KEY_LIMITS = statement(
+  "read_key_limits",
+  `select json_object_agg(queue, max_per_key)::text as known from {limits} where max_per_key is not null`,
+);
 
 /** The limits are stored for a version of the app that has given them up, and for whoever asks why a job waits. */
-const storeText = `
+const STORE_KEY_LIMITS = statement(
+  "store_key_limits",
+  `
   insert into {limits} (queue, max_per_key)
   select * from unnest($queues::text::text[], $per_key::text::int[]) as given (queue, per_key)
   -- Mostly nothing has changed, and the start waits for no claim.
   where not exists (select from {limits} where queue = given.queue and max_per_key = given.per_key)
   -- In one order, or two workers that start at once might wait for each other.
   order by queue
-  on conflict (queue) do update set max_per_key = excluded.max_per_key`;
+  on conflict (queue) do update set max_per_key = excluded.max_per_key`,
+);
 
-/**
- * Stores the `perKey` limits of the app's queues.
- *
- * @returns A function that answers how many jobs of each limit key may run, by queue, as far as other workers have stored it.
- */
-export function storeKeyLimits(
+/** Stores the `perKey` limits of the app's queues. Answers with those that other workers have stored before, by queue. */
+export async function storeKeyLimits(
+  executor: Executor,
   tables: TableNames,
-  limits: Readonly<Record<string, { readonly perKey?: { readonly running: number } | undefined }>>,
-): (executor: Executor) => Promise<Readonly<Record<string, number>>> {
-  const read = template("read_key_limits", readText, tables);
-  const store = template("store_key_limits", storeText, tables);
+  limits: QueueLimits,
+): Promise<Readonly<Record<string, number>>> {
+  const [row] = await executor.run(READ_KEY_LIMITS(tables));
   const keyed = Object.entries(limits).flatMap(([queue, { perKey }]) =>
     perKey === undefined ? [] : [{ queue, running: perKey.running }],
   );
-  const values = {
-    queues: textList(keyed.map(({ queue }) => queue)),
-    per_key: integerList(keyed.map(({ running }) => running)),
-  };
-  return async (executor) => {
-    const [row] = await executor.run(read.bind({}));
-    if (keyed.length > 0) await executor.run(store.bind(values));
-    const known = row?.["known"] as string | undefined;
-    return JSON.parse(known ?? "{}");
-  };
+  const queues = textList(keyed.map(({ queue }) => queue));
+  const perKey = integerList(keyed.map(({ running }) => running));
+  if (keyed.length > 0) await executor.run(STORE_KEY_LIMITS(tables, { queues, per_key: perKey }));
+  return JSON.parse(String(row?.["known"] ?? "{}"));
 }

@@ -1,3 +1,4 @@
+/** Decides when the claims in turns of a queue with `perKey` leave, and where they look for unchecked jobs. */
 import { jittered } from "../../base/time.js";
 import {
   type ClaimPlanOptions,
@@ -8,14 +9,14 @@ import {
 import type { ClaimPair, ClaimRoom, Scan } from "../../engine/claim/request.js";
 import { PAUSE_FACTOR } from "../../engine/claim/scan-plan.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
-import { FIRST_PAGE, JOBS_AT_END, type PageStart, type UncheckedSearch } from "./lines.js";
 import type { LimitedAnswer, LimitedRequest } from "./sql.js";
+import { FIRST_PAGE, JOBS_AT_END, type PageStart, type UncheckedSearch } from "./turns-sql.js";
 
 /**
  * Under a backlog the next claim waits for so many durations of the last one, up to `MOST_RESTED_MS`. Each claim reads all
  * running jobs of the queue, however few jobs it starts.
  */
-const TURNS_PLAN_PAUSE_FACTOR = 3;
+const REST_FACTOR = 3;
 const MOST_RESTED_MS = 25;
 
 const NEVER = Number.POSITIVE_INFINITY;
@@ -91,7 +92,7 @@ export function createTurnsPlan(
         limit?.hasMore === true ||
         (hasFreed && hasFullKeys) ||
         (isFull && jobs.length + ended.length > 0);
-      restedMs = nowMs + Math.min(answer.tookMs * TURNS_PLAN_PAUSE_FACTOR, MOST_RESTED_MS);
+      restedMs = nowMs + Math.min(answer.tookMs * REST_FACTOR, MOST_RESTED_MS);
       nextPollMs = nowMs + Math.min(jittered(options.pollIntervalMs), dueInMs(answer));
     },
     forget() {
@@ -128,14 +129,14 @@ const scanOf = ({ free, prefetch, holdsSuspectedCrasher }: ClaimRoom): Scan => (
 });
 
 /**
- * Decides where the claims in turns look for unchecked jobs (`lines.ts`): those of a producer that does not know `perKey`,
+ * Decides where the claims in turns look for unchecked jobs (`turns-sql.ts`): those of a producer that does not know `perKey`,
  * and those that are older than the limit.
  *
  * Every claim looks at the newest due jobs, which finds most of them at once. A *pass* reads all due jobs, one page with each
  * claim. The pause between two passes grows with their length: it is a fraction of a second in a short queue, and about a
  * minute behind a million jobs.
  */
-export interface UncheckedJobs {
+interface UncheckedJobs {
   /** The search for a claim that leaves now. */
   next(nowMs: number): UncheckedSearch;
   /** When a claim has to leave for the sake of a pass. */
@@ -182,7 +183,7 @@ export function createUncheckedJobs(): UncheckedJobs {
     dueMs() {
       if (page !== undefined) return 0;
       // A claim without a page may have missed the job that it was sent for.
-      return hasPage && !isHurried ? Number.POSITIVE_INFINITY : nextPassMs();
+      return hasPage && !isHurried ? NEVER : nextPassMs();
     },
     learn({ limit, tookMs }, nowMs) {
       const { found, nextPage } = limit?.unchecked ?? { found: 0, nextPage: null };

@@ -1,20 +1,153 @@
-import { type ClaimKind, type ClaimShape, unpausedPairs } from "../../engine/claim/request.js";
-import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
-import { clock, given } from "../../engine/claim/sql-parts.js";
-import { hasNoLease } from "../../row/states.js";
-import { MAY_RUN_AGAIN } from "../../row/transitions.js";
-import { inLine, joinLineParts, KEYLESS, keyInLine, LINE_KEY, UNCHECKED_ANSWER } from "./lines.js";
-
 /**
- * The one claim of a queue with `perKey`.
+ * The *claim in turns*: the one claim of a queue with `perKey` (ADR 0033).
+ *
+ * The due jobs of each limit key form a *line*. The jobs without a limit key form one more line. By `line_checked_at` a job is:
+ *
+ * - *In line* if the job was due at that time. It stays in line while it runs.
+ * - *Before the line* if the job is due later. So a statement that puts a job off takes it out of the line.
+ * - *Unchecked* if the column is null, since the job's producer did not know the limit.
+ *
+ * The claim brings due jobs into line, and takes jobs only from the lines. It goes through the priorities, and within a priority
+ * from line to line. It begins behind the limit key that had the last turn, and takes as many jobs from each line as
+ * {@link roomOf} allows. So a claim reads a few rows of each line, even if a line has a million jobs. It finds lost jobs too:
+ * they are still in their line, mostly at its beginning.
  *
  * Invariant: no more jobs of a limit key run than its queue allows, whatever workers die of. The claim holds the queue's row,
- * which names the jobs that were started (`sql.ts`). Their own rows tell which of them run, and with which key.
+ * which names the jobs that were started (`sql.ts`). Their own rows tell which of them run, and with which limit key.
  *
- * The claim goes through the priorities, and within a priority from line to line (`lines.ts`). It begins behind the key that
- * had the last turn, and takes as many jobs from each line as the key has room for. So a claim reads a few rows of each key,
- * even if a key has a million jobs. It finds lost jobs too: they are still in their line, mostly at its beginning.
+ * Any limit of a single limit key has three parts here: the part `per_key` counts its use, {@link roomOf} applies it, and
+ * {@link CLAIM_IN_TURNS} notes it in the queue's row and tells the worker. `fullKeys` in `sql.ts` says when it lets a job start.
  */
+import type { Value } from "../../db/executor.js";
+import { type ClaimKind, type ClaimShape, unpausedPairs } from "../../engine/claim/request.js";
+import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
+import { clock, given, readyIn } from "../../engine/claim/sql-parts.js";
+import { hasNoLease, isBeforeLine, isDue, isInLine } from "../../row/states.js";
+import { CHECK_LINE, MAY_RUN_AGAIN } from "../../row/transitions.js";
+
+/** The line of the job at hand, as the index has it: its limit key, or {@link KEYLESS}. */
+const LINE_KEY = "coalesce(fair_key, '')";
+
+/** The line of the jobs without a limit key. It sorts before all others. */
+const KEYLESS = "''";
+
+/**
+ * The jobs of a queue and priority that are in line. Order them by limit key or by name first: only the index of the lines has that order.
+ *
+ * Do not bound them by a comparison of rows, as in `(queue, priority) <= (…)`. Before PostgreSQL 18 only its first column
+ * ends the scan, which would read the jobs of all further lines.
+ */
+const inLine = (queue: string, priority: string): string =>
+  `${isInLine()} and queue = ${queue} and priority = ${priority}`;
+
+/** The jobs of a queue and priority that are in the line of one limit key. */
+export const keyInLine = (queue: string, priority: string, key: string): string =>
+  `${inLine(queue, priority)} and ${LINE_KEY} = ${key}`;
+
+/** A claim looks at so many jobs at one end of each priority, for jobs that are to join their line. */
+export const JOBS_AT_END = 100;
+
+/** So many due jobs are one page of the search for unchecked jobs. */
+const PAGE_SIZE = 1_000;
+
+/** The job behind which a page begins. */
+export interface PageStart {
+  readonly priority: number;
+  /** The job's due time in the ISO format. A number could not hold every time. */
+  readonly at: string;
+  readonly id: number;
+}
+
+/** The start of the first page. */
+export const FIRST_PAGE: PageStart = { priority: 0, at: "-infinity", id: 0 };
+
+/** Where a claim looks for unchecked jobs. No index has only those, so it reads the index of ready jobs. */
+export interface UncheckedSearch {
+  /** The claim looks at the newest jobs that have become due within so many milliseconds. */
+  readonly newestMs: number;
+  /** The claim also reads this page of all due jobs. */
+  readonly page: PageStart | undefined;
+}
+
+/** What a claim has found of unchecked jobs. */
+export interface UncheckedAnswer {
+  /** How many unchecked jobs the claim has brought into line. */
+  readonly found: number;
+  /** Null if the claim has read the last page, or none. */
+  readonly nextPage: PageStart | null;
+}
+
+/** The values that {@link joinLineParts} names. Without a search, a claim leaves unchecked jobs alone. */
+export function searchValues(search: UncheckedSearch | undefined): Record<string, Value> {
+  const page = search?.page ?? { priority: null, at: null, id: null };
+  return {
+    newest_ms: search === undefined ? null : Math.ceil(search.newestMs),
+    page_priority: page.priority,
+    page_at: page.at,
+    page_id: page.id,
+  };
+}
+
+const HOLDS_ROW = "exists (select from present)";
+
+/** The jobs before the line that have become due, from one end. */
+const becameDue = (order: "" | " desc", condition = ""): string => `
+    select job.id
+    from request cross join lateral (
+      select id from {jobs}
+      where ${isBeforeLine()} and queue = request.queue and priority = request.priority and ${isDue()}
+      order by available_at${order}, id${order} limit ${JOBS_AT_END}
+      for no key update skip locked
+    ) as job
+    where ${HOLDS_ROW}${condition}`;
+
+/** The parts of a claim in turns that bring due jobs into line. Only the next claim sees them there. */
+const joinLineParts = `
+  first_due as materialized (${becameDue("")}),
+  -- The first ones may be a million jobs of one key.
+  last_due as materialized (${becameDue(" desc", ` and (select count(*) from first_due) >= ${JOBS_AT_END}`)}),
+  newest as materialized (
+    select job.* from request cross join lateral (
+      select id, line_checked_at from {jobs}
+      where ${readyIn("request")} and ${isDue()} and available_at > statement_timestamp() - $newest_ms::bigint * interval '1 millisecond'
+      order by available_at desc, id desc limit ${JOBS_AT_END}
+    ) as job
+    where ${HOLDS_ROW}
+  ),
+  page as materialized (
+    select job.* from (
+      select queue, priority,
+        case when priority = $page_priority::int then $page_at::text::timestamptz else '-infinity' end as after_at,
+        case when priority = $page_priority::int then $page_id::bigint else 0 end as after_id
+      from request where priority >= $page_priority::int order by rank
+    ) as level cross join lateral (
+      select id, line_checked_at, priority, available_at from {jobs}
+      where ${readyIn("level")} and ${isDue()} and (available_at, id) > (level.after_at, level.after_id)
+      order by available_at, id limit ${PAGE_SIZE}
+    ) as job
+    where ${HOLDS_ROW}
+    limit ${PAGE_SIZE}
+  ),
+  unchecked as materialized (
+    select id from {jobs}
+    where id = any(array(
+      select id from newest where line_checked_at is null union select id from page where line_checked_at is null
+    ))
+      -- A job with this column gets its limit key from the conversion of old rows.
+      and limit_key is null
+    for no key update skip locked
+  ),
+  lined as (
+    update {jobs} set ${CHECK_LINE}
+    where id = any(array(select id from first_due union select id from last_due union select id from unchecked))
+    returning id
+  )`;
+
+/** SQL for an {@link UncheckedAnswer}. */
+const UNCHECKED_ANSWER = `json_build_object(
+  'found', (select count(*) from unchecked),
+  'nextPage', (select json_build_object('priority', priority, 'at', available_at, 'id', id) from page offset ${PAGE_SIZE - 1})
+)`;
 
 /**
  * The first line that meets a condition, with its first job. While an old transaction is open, knowing that job saves a
@@ -25,7 +158,7 @@ const firstLine = (condition: string): string => `
         where ${inLine("level.queue", "level.priority")} and ${condition}
         order by ${LINE_KEY}, name, available_at, id limit 1`;
 
-/** How many jobs of a line may start. Only the queue limits the jobs without a key. */
+/** How many jobs of a line may start. Only the queue limits the jobs without a limit key. */
 const roomOf = (key: string, { room }: ClaimShape): string => `
   case when ${key} = ${KEYLESS} then ${room.seen}
     else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> ${key})::int, 0)) end`;
@@ -33,7 +166,7 @@ const roomOf = (key: string, { room }: ClaimShape): string => `
 const OF_KEY = keyInLine("level.queue", "level.priority", "turn.key");
 
 /**
- * The oldest jobs of the key whose turn it is, as many as the key has room for. The query goes from name to name. So the jobs of
+ * The oldest jobs of the limit key whose turn it is, as many as that key has room for. The query goes from name to name. So the jobs of
  * a name that this worker does not serve cost one step, however many they are.
  */
 const jobsOfKey = (shape: ClaimShape): string => `

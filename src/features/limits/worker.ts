@@ -1,3 +1,4 @@
+/** The limits in a worker: the plan of each limited queue, and the duty that confirms the starts of its claims. */
 import { jittered, monotonicMs, pause } from "../../base/time.js";
 import { HIGHEST_LIMIT, limitsClaims, type QueueLimits } from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
@@ -24,6 +25,7 @@ import {
 } from "./sql.js";
 import { createTurnsPlan, createUncheckedJobs } from "./turns-plan.js";
 
+/** A claim within a rate limit whose starts are not confirmed yet. */
 interface PendingClaim {
   readonly queue: string;
   /** The time of the claim on the server. */
@@ -62,7 +64,6 @@ export function limitsWorker(
   plan: ClaimPlans,
   planOptions: ClaimPlanOptions,
 ): WorkerFeature {
-  const confirm = confirmStarts(tables);
   const pending = new Set<PendingClaim>();
 
   const send = async (): Promise<void> => {
@@ -70,7 +71,7 @@ export function limitsWorker(
     for (const queue of new Set(decided.map((claim) => claim.queue))) {
       const claims = decided.filter((claim) => claim.queue === queue);
       const confirmations = claims.map(confirmationOf);
-      const isConfirmed = await confirm(over("short"), queue, confirmations);
+      const isConfirmed = await confirmStarts(over("short"), tables, queue, confirmations);
       for (const claim of claims)
         if (isConfirmed || monotonicMs() > claim.dueMs + GIVE_UP_MS) pending.delete(claim);
       // Without the unused starts, jobs may start earlier than the last claim has told.
@@ -99,7 +100,7 @@ export function limitsWorker(
 
   return {
     async beforeStart() {
-      const stored = await storeKeyLimits(tables, limits)(connections.main);
+      const stored = await storeKeyLimits(connections.main, tables, limits);
       for (const inherited of inheritedPlans(planOptions, limits, stored)) plan.add(inherited);
     },
     beforeRun(jobs, { request, answer, sentAtMs }) {
@@ -144,7 +145,7 @@ export const limitedPlans = (
       limit.perKey === undefined
         ? createClaimPlan({ ...options, ...INNER, queues: [limit.queue] })
         : createTurnsPlan(options, limit.queue, createUncheckedJobs());
-    return createLimitedPlan(plan, { ...options, limit });
+    return createLimitedPlan(plan, limit, options);
   });
 
 /** How often a worker polls for the jobs that another version of the app has left, in milliseconds. */
@@ -166,16 +167,10 @@ export function inheritedPlans(
     .filter(([queue]) => options.queues.includes(queue) && limits[queue]?.perKey === undefined)
     .map(([queue, perKey]) => {
       const [own] = claimLimits(limits, [queue]);
-      // Without a number for `running` the queue's row would not name the started jobs, and no key would ever be full.
-      const limit = {
-        queue,
-        starts: null,
-        perMs: null,
-        ...own,
-        running: own?.running ?? HIGHEST_LIMIT,
-        perKey,
-      };
-      return createLimitedPlan(createTurnsPlan(rarely, queue), { ...rarely, limit });
+      // Without a number for `running` the queue's row would not name the started jobs, and no limit key would ever be full.
+      const running = own?.running ?? HIGHEST_LIMIT;
+      const limit = { queue, starts: null, perMs: null, ...own, running, perKey };
+      return createLimitedPlan(createTurnsPlan(rarely, queue), limit, rarely);
     });
 }
 
@@ -192,19 +187,12 @@ const MOST_HELD_MS = 60_000;
 /** Where polls replace notifications, they are this far apart. Each worker sends them for each limited queue. */
 const CLOSE_POLL_MS = 100;
 
-export interface LimitedPlanOptions {
-  readonly limit: ClaimLimit;
-  readonly pollIntervalMs: number;
-  /** Whether polls are to follow each other closely for now. */
-  readonly pollsClosely: () => boolean;
-}
-
 /** Creates the plan of a limited queue: it holds `plan` back while no job may start. `plan` is for this queue alone, and does not poll closely. */
 function createLimitedPlan(
   plan: ClaimPlan & { readonly freed?: () => void },
-  options: LimitedPlanOptions,
+  limit: ClaimLimit,
+  { pollIntervalMs, pollsClosely }: ClaimPlanOptions,
 ): QueuePlan {
-  const { limit, pollIntervalMs } = options;
   /** Until when no job may start, or another claim holds the queue's row. */
   let heldUntilMs = 0;
   /** Until when the queue counts as full, unless a job of this worker ends or a job is enqueued. Nobody tells of the ends in other workers. */
@@ -253,7 +241,7 @@ function createLimitedPlan(
         plan.expect(nowMs);
         if (request.scan?.reachMs === null) plan.scanFully();
       }
-      if (options.pollsClosely()) plan.expect(nowMs + jittered(CLOSE_POLL_MS));
+      if (pollsClosely()) plan.expect(nowMs + jittered(CLOSE_POLL_MS));
       if (told === undefined) return;
       heldUntilMs = nowMs + heldMs(told);
       fullUntilMs = told.isFull && !hasFreed ? nowMs + jittered(pollIntervalMs) : 0;
@@ -286,7 +274,7 @@ function createLimitedPlan(
 const confirmsAfterMs = ({ perMs }: ClaimLimit): number => Math.min((perMs ?? 0) / 100, 50);
 
 /** Sizes the claims of a queue that has a limit. A prefetched job counts as running, and so keeps other jobs from starting. */
-export interface LimitedRoom {
+interface LimitedRoom {
   /** What a claim of this queue may use of the worker's room. */
   of(room: ClaimRoom): ClaimRoom;
   /** Learns from a claim that has looked for jobs. */

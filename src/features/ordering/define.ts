@@ -1,3 +1,4 @@
+/** The order rules of a job: their options, and their values for one payload. The ordering key itself is in `row/heads.ts`. */
 import { checkBoolean, checkFunction, invalidOption, refusePromise } from "../../base/options.js";
 import type { JobDefinition, JobMap } from "../../define/job-definition.js";
 import { QueueError } from "../../errors.js";
@@ -20,11 +21,7 @@ export interface OrderRules<Payload> {
   readonly sequenceNumber?: ((payload: Payload) => number | null) | undefined;
 }
 
-/**
- * Checks the order rules of a job.
- *
- * @throws {QueueError} `INVALID_OPTION` when one has a wrong type, or does not go with the other options.
- */
+/** @throws {QueueError} `INVALID_OPTION` when an order rule has a wrong type, or does not go with the other options. */
 export function orderRulesOf(
   spec: OrderRules<never> & { readonly orderingKey?: unknown; readonly debounce?: unknown },
 ): Pick<JobDefinition, keyof OrderRules<never>> {
@@ -41,7 +38,7 @@ export function orderRulesOf(
 
 /**
  * Whether one of an app's jobs has `holdKeyWhenFailed` or a `sequenceNumber`. Jobs of all names may
- * share its keys, so it matters to every worker of the app.
+ * share its ordering keys, so it matters to every worker of the app.
  */
 export const hasOrderRules = (jobs: JobMap): boolean =>
   Object.values(jobs).some((job) => job.holdKeyWhenFailed || job.sequenceNumber !== undefined);

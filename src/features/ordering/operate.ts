@@ -21,7 +21,7 @@ import {
 } from "../../row/states.js";
 import { block } from "../../row/transitions.js";
 import type { JobState } from "../../row/types.js";
-import { wakeForKeysOf } from "./unblock-sql.js";
+import { wakeForKeysOf } from "./sql.js";
 
 /** An ordering key whose first job holds up the others. */
 export interface HeldUpKey {

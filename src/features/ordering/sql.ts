@@ -1,50 +1,291 @@
-import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
-import { firstOf, holderOf, openOf } from "../../row/heads.js";
-import { BLOCKED, hasStatus } from "../../row/states.js";
-import { block, TO_QUEUED } from "../../row/transitions.js";
-import { isOwnStep } from "../steps/kinds.js";
-
 /**
+ * Makes the next job of an ordering key its head (`row/heads.ts`), and checks claimed jobs against the order rules.
+ *
  * A job may bring two *order rules* to its ordering key (ADR 0040):
  *
- * - `holds_key`: if it fails, no other job of the key starts. It is then the key's *holder*.
+ * - `holds_key`: if it fails, no other job of the ordering key starts. It is then the *holder*.
  * - `sequence_number`: of the jobs that have a number, the smallest comes first.
  */
+import type { Executor } from "../../db/executor.js";
+import {
+  readIntegers,
+  statement,
+  statementByShape,
+  textList,
+  type Values,
+} from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { type ClaimPair, pairValues, requestedPairs } from "../../engine/claim/request.js";
+import type { DuePiece } from "../../engine/next-due.js";
+import { wakeFor } from "../../enqueue/new-job.js";
+import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
+import { firstOf, headLock, holderOf, openOf } from "../../row/heads.js";
+import { BLOCKED, hasNoLease, hasStatus, isBlocked, isDue, isReady } from "../../row/states.js";
+import { block, TO_QUEUED, unblock } from "../../row/transitions.js";
+import { isOwnStep } from "../steps/kinds.js";
 
-/** SQL for the blocked job of a key that has the smallest sequence number. */
+/** An ordering key of a queue. */
+export interface OrderingKey {
+  readonly queue: string;
+  readonly key: string;
+}
+
+/** The claims of the worker that unblocks jobs. The jobs are placed where these claims find them. */
+export interface Claims {
+  /** The scan position of the worker's next claim, for each queue and priority. */
+  readonly pairs: readonly ClaimPair[];
+  /** The names of the jobs that it serves. */
+  readonly names: readonly string[];
+  /** How many jobs its claims may take before a claim sees the unblocked job. */
+  readonly inFront: number;
+}
+
+/** The result of a search through the ordering keys. */
+export interface KeySearch {
+  /** How many ordering keys with blocked jobs were found. */
+  readonly seen: number;
+  readonly freed: number;
+  /** How many ordering keys were left alone since another transaction has locked them, such as an enqueue that may be rolled back. */
+  readonly held: number;
+  /** The ordering key after which to go on, or null at the end. */
+  readonly next: OrderingKey | null;
+}
+
+/** SQL for the blocked job of an ordering key that has the smallest sequence number. */
 const smallestOf = (queue: string, key: string, columns = "id"): string => `
   select ${columns} from ${openOf(queue, key, BLOCKED)} and sequence_number is not null
   order by queue, ordering_key, sequence_number, id limit 1`;
 
 /**
- * SQL for the blocked job of a key that is next by the rules: none if the key is held, otherwise the
+ * SQL for the blocked job of an ordering key that is next by the rules: none if it has a holder, otherwise the
  * oldest. If that has a sequence number, the job with the smallest number comes first.
  */
-export const nextByRules = (queue: string, key: string): string => `
+const nextByRules = (queue: string, key: string): string => `
   select case when oldest.sequence_number is null then oldest.id else (${smallestOf(queue, key)}) end as id
   from (${firstOf(queue, key, BLOCKED, "id, sequence_number")}) as oldest
   where (${holderOf(queue, key)}) is null`;
 
-const [queue, key] = ["job.queue", "job.ordering_key"];
+/**
+ * Decides where an unblocked job gets its place among the due jobs: `in_front` jobs after the scan
+ * position of this worker, counting only jobs that no worker holds.
+ *
+ * - Further in front, a claim that is under way may move the scan position past the job. Then only
+ *   a full scan would find it.
+ * - At the end, the job would wait for the whole backlog, and so would every later job of its ordering key.
+ *
+ * If this worker does not serve the job, it knows no scan position, and counts from the beginning.
+ */
+const places = `
+  places as materialized (
+    select place.queue, place.priority, place.is_served, (
+      select available_at from {jobs} as job
+      where job.queue = place.queue and job.priority = place.priority and ${isReady()}
+        and (available_at, id) > (place.position_at, place.position_id) and ${isDue()}
+        and ${hasNoLease()}
+      order by available_at, id offset $in_front::int limit 1
+    ) as due_at
+    from (
+      select distinct locked.queue, locked.priority, locked.is_served,
+        coalesce(position_at, '-infinity') as position_at, coalesce(position_id, 0) as position_id
+      from locked left join request
+        on is_served and request.queue = locked.queue and request.priority = locked.priority
+      where locked.id is not null
+    ) as place
+  )`;
+
+/** The time that gives `job` its place. With fewer than `in_front` due jobs, it goes behind them. */
+const PLACE_OF_JOB = `coalesce((
+  select due_at from places
+  where places.queue = job.queue and places.priority = job.priority and is_served = (job.name = any($names::text::text[]))
+), statement_timestamp())`;
+
+/**
+ * SQL for the job that is to become the head of each ordering key that has none, with the columns `queue`, `key` and `id`.
+ *
+ * @param keys A relation with the columns `queue` and `key`.
+ */
+const nextHeads = (keys: string, hasRules: boolean): string => `
+    select given.queue, given.key, waiting.id
+    from ${keys} as given cross join lateral (
+      ${hasRules ? nextByRules("given.queue", "given.key") : firstOf("given.queue", "given.key", BLOCKED)}
+    ) as waiting
+    where (${firstOf("given.queue", "given.key", 0)}) is null`;
+
+/**
+ * SQL that wakes idle workers after an operator has ended or skipped jobs, so that they unblock the next job of each ordering key. That
+ * job may have another name, and only its own workers may be there.
+ *
+ * @param jobs A query with the columns `queue`, `name` and `ordering_key`.
+ */
+export const wakeForKeysOf = (jobs: string): string =>
+  wakeFor(`
+    select job.queue, served.name, count(*) as jobs from (${jobs}) as job cross join lateral (
+      select job.name union (${firstOf("job.queue", "job.ordering_key", BLOCKED, "name")})
+    ) as served
+    where job.ordering_key is not null group by job.queue, served.name`);
+
+/**
+ * Unblocks the first blocked job of each ordering key that has no head. Skips locked keys and rows.
+ *
+ * The CTE `given` has the columns `queue` and `key`.
+ */
+const unblockParts = (hasRules: boolean): string => `
+  ${requestedPairs},
+  next as materialized (${nextHeads("given", hasRules)}),
+  -- Only the first blocked job may be unblocked. If its row is locked, no later job may overtake
+  -- it.
+  locked as materialized (
+    select next.queue, next.key, job.id, job.priority, job.name = any($names::text::text[]) as is_served
+    from next left join lateral (
+      -- The conditions on the key matter too: with stale statistics, the query plan would search the
+      -- whole index of blocked jobs for their ids.
+      select id, priority, name from {jobs}
+      where queue = next.queue and ordering_key = next.key and ${isBlocked()} and id = next.id
+        and ${headLock("next.queue", "next.key")}
+      for no key update skip locked
+    ) as job on true
+  ),
+  ${places},
+  freed as (
+    update {jobs} as job
+    set ${unblock(PLACE_OF_JOB)}
+    where id = any(array(select id from locked where id is not null))
+    returning queue, name
+  ),
+  woken as materialized (
+    select ${wakeFor("select queue, name, count(*) as jobs from freed group by queue, name")} as workers
+  )`;
+
+const named =
+  (name: string) =>
+  (hasRules: boolean): string =>
+    hasRules ? `${name}_by_rules` : name;
+
+/**
+ * Unblocks jobs of the given ordering keys. One must be tried again if its next job is locked, or if there
+ * is no job yet: it may be about to be committed.
+ */
+const UNBLOCK_HEADS = statementByShape(
+  named("unblock_heads"),
+  (hasRules: boolean) => `
+  with given as materialized (
+    select queue, key, place
+    from unnest($key_queues::text::text[], $keys::text::text[]) with ordinality as given (queue, key, place)
+  ), ${unblockParts(hasRules)}
+  select count(freed.*) as freed, (
+    select string_agg(place::text, ',') from given
+    where (queue, key) in (select queue, key from locked where id is null)
+      or ((queue, key) not in (select queue, key from next) and (${firstOf("given.queue", "given.key", 0)}) is null)
+  ) as again, (select workers from woken) as woken
+  from freed`,
+);
+
+const waitingAfter = (queue: string, key: string): string => `
+  select queue, ordering_key as key from {jobs}
+  where ${isBlocked()} and (queue, ordering_key) > (${queue}, ${key})
+  order by queue, ordering_key limit 1`;
+
+/**
+ * SQL for the next `limit` ordering keys with blocked jobs, found by one index lookup for each. A scan would read every
+ * blocked job.
+ */
+const keysWithBlockedJobs = (limit: string, afterQueue = "''", afterKey = "''"): string => `
+  with recursive found as (
+    (${waitingAfter(afterQueue, afterKey)})
+    union all
+    select next.queue, next.key from found cross join lateral (${waitingAfter("found.queue", "found.key")}) as next
+  ) select queue, key from found limit ${limit}`;
+
+const SEARCH_HEADS = statementByShape(
+  named("search_heads"),
+  (hasRules: boolean) => `
+  with given as materialized (${keysWithBlockedJobs("$limit::int", "$after_queue::text", "$after_key::text")}),
+  ${unblockParts(hasRules)}
+  select count(freed.*) as freed, (select count(*) from given) as seen,
+    (select count(*) from locked where id is null) as held, (
+    select json_build_array(queue, key) from given offset $limit::int - 1
+  )::text as last, (select workers from woken) as woken
+  from freed`,
+);
+
+/** Unblocks the next jobs of ordering keys. The duty in `worker.ts` knows no other way to the database. */
+export interface UnblockHeads {
+  /** For the given keys. @returns How many jobs were unblocked, and which keys to try again. */
+  ofKeys(
+    executor: Executor,
+    keys: readonly OrderingKey[],
+    claims: Claims,
+  ): Promise<{ readonly freed: number; readonly again: readonly OrderingKey[] }>;
+  /** For up to `limit` keys after the key `after`. Null begins at the first key. */
+  search(
+    executor: Executor,
+    range: { readonly after: OrderingKey | null; readonly limit: number },
+    claims: Claims,
+  ): Promise<KeySearch>;
+}
+
+/** @param hasRules Whether a job of the app has an order rule. */
+export const unblockHeads = (tables: TableNames, hasRules = false): UnblockHeads => ({
+  async ofKeys(executor, keys, claims) {
+    const values = {
+      ...valuesOf(claims),
+      key_queues: textList(keys.map(({ queue }) => queue)),
+      keys: textList(keys.map(({ key }) => key)),
+    };
+    const [row] = await executor.run(UNBLOCK_HEADS(tables, hasRules, values));
+    const again = readIntegers(row?.["again"]).flatMap((nth) => keys[nth - 1] ?? []);
+    return { freed: Number(row?.["freed"]), again };
+  },
+  async search(executor, { after, limit }, claims) {
+    const { queue, key } = after ?? { queue: "", key: "" };
+    const values = { ...valuesOf(claims), after_queue: queue, after_key: key, limit };
+    const [row] = await executor.run(SEARCH_HEADS(tables, hasRules, values));
+    const last: readonly [string, string] | null = JSON.parse(String(row?.["last"] ?? null));
+    return {
+      seen: Number(row?.["seen"]),
+      freed: Number(row?.["freed"]),
+      held: Number(row?.["held"]),
+      next: last && { queue: last[0], key: last[1] },
+    };
+  },
+});
+
+const valuesOf = ({ pairs, names, inFront }: Claims): Values => ({
+  ...pairValues(pairs),
+  names: textList(names),
+  in_front: inFront,
+});
+
+/** An ordering key that has blocked jobs and no head is work for any worker, whatever its queues and names. */
+export const orderingDue = (hasRules: boolean): DuePiece => ({
+  ctes: `ordering_key as materialized (${keysWithBlockedJobs("$most::int")})`,
+  duty: {
+    name: "unblock",
+    hasWork: `exists (${nextHeads("ordering_key", hasRules)})`,
+    isPartial: "(select count(*) from ordering_key) = $most::int",
+    waitingJobs: `select id from (${nextHeads("ordering_key", hasRules)}) as head`,
+  },
+});
+
+const OF_JOB = ["job.queue", "job.ordering_key"] as const;
 
 /**
  * Whether a blocked job comes before the claimed one. In both cases `nextByRules` chooses another
  * job next, so no job is put back over and over.
  */
 const isOvertaking = `
-  (${smallestOf(queue, key, "(sequence_number, id) < (job.sequence_number, job.id)")})
+  (${smallestOf(...OF_JOB, "(sequence_number, id) < (job.sequence_number, job.id)")})
   -- A holder that was requeued after the claimed job had become the head.
-  or (${firstOf(queue, key, BLOCKED, "id < job.id and (holds_key or job.holds_key) and (sequence_number is null or job.sequence_number is null)")})`;
+  or (${firstOf(...OF_JOB, BLOCKED, "id < job.id and (holds_key or job.holds_key) and (sequence_number is null or job.sequence_number is null)")})`;
 
 const isClaimed = fenceOfList("claimed");
 
-const text = `
+const CHECK_ORDER = statement(
+  "check_order",
+  `
   with checked as materialized (
     select job.id, case
-      when (${holderOf(queue, key)}) is not null then false
+      when (${holderOf(...OF_JOB)}) is not null then false
       -- A job that has taken a step keeps its key until it has ended.
       when ${isOvertaking} then (select id from {steps} as step where job_id = job.id and ${isOwnStep("step")} order by kind, name limit 1) is not null
       else true
@@ -64,28 +305,22 @@ const text = `
     returning id, status
   )
   select id, 'starts' as verdict from checked where may_start
-  union all select id, status from put_back where ${hasStatus("cancelled")}`;
-
-/** The ids of the jobs that may start, and of those that have ended since somebody has asked to cancel them. */
-export interface CheckedOrder {
-  readonly mayStart: ReadonlySet<number>;
-  readonly cancelled: ReadonlySet<number>;
-}
+  union all select id, status from put_back where ${hasStatus("cancelled")}`,
+);
 
 /**
- * Checks claimed jobs against the order rules of their keys. Those that may not start are blocked
- * again, and have not used an attempt.
+ * Checks claimed jobs against the order rules of their ordering keys. Those that may not start are blocked again, and have not
+ * used an attempt. Waits if another transaction has locked one of these since the claim.
  *
- * Waits if another transaction has locked one of these since the claim.
+ * @returns The ids of the jobs that may start, and of those that have ended since somebody has asked to cancel them.
  */
-export function checkOrder(
+export async function checkOrder(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, claimed: readonly Attempt[]) => Promise<CheckedOrder> {
-  const prepared = template("check_order", text, tables);
-  return async (executor, claimed) => {
-    const rows = await executor.run(prepared.bind(listValues("claimed", claimed)));
-    const idsOf = (verdict: string): ReadonlySet<number> =>
-      new Set(rows.filter((row) => row["verdict"] === verdict).map(({ id }) => Number(id)));
-    return { mayStart: idsOf("starts"), cancelled: idsOf("cancelled") };
-  };
+  claimed: readonly Attempt[],
+): Promise<Readonly<Record<"mayStart" | "cancelled", ReadonlySet<number>>>> {
+  const rows = await executor.run(CHECK_ORDER(tables, listValues("claimed", claimed)));
+  const idsOf = (verdict: string): ReadonlySet<number> =>
+    new Set(rows.filter((row) => row["verdict"] === verdict).map(({ id }) => Number(id)));
+  return { mayStart: idsOf("starts"), cancelled: idsOf("cancelled") };
 }

@@ -1,7 +1,7 @@
 import { defineJob, defineJobs } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import type { KeySearch, OrderingKey } from "../../../src/features/ordering/unblock-sql.js";
+import type { KeySearch, OrderingKey } from "../../../src/features/ordering/sql.js";
 import { orderingWorker } from "../../../src/features/ordering/worker.js";
 import { contextInTest } from "../../support/worker-context.js";
 

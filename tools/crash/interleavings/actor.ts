@@ -11,7 +11,7 @@ import { renewLeases } from "../../../src/engine/hold/leases.js";
 import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
-import { unblockHeads } from "../../../src/features/ordering/unblock-sql.js";
+import { unblockHeads } from "../../../src/features/ordering/sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
 import { FEATURE_SQL } from "../../../src/worker/start.js";
 

@@ -14,8 +14,7 @@ import {
 import { actor, at, idle, type Scenario } from "./scenario.js";
 import { atOnce } from "./step-actors.js";
 
-const hold = holdBatch(tableNames());
-const complete = completeBatch(tableNames(), null);
+const tables = tableNames();
 
 /** The statements of a batch's `commit`: its rows are held, its effects written, its jobs completed; then it ends. */
 function batchSteps(session: Session, holds: readonly Hold[]): Step[] {
@@ -25,7 +24,7 @@ function batchSteps(session: Session, holds: readonly Hold[]): Step[] {
   return [
     async () => {
       await client.query("begin isolation level read committed");
-      const ids = await hold(executorOf(session), holds.map(attemptOf));
+      const ids = await holdBatch(executorOf(session), tables, holds.map(attemptOf));
       held = holds.filter(({ jobId }) => ids.has(jobId));
     },
     async () => {
@@ -37,7 +36,9 @@ function batchSteps(session: Session, holds: readonly Hold[]): Step[] {
     },
     async () => {
       const items = held.map((job) => ({ ...attemptOf(job), hasKey: true, result: null }));
-      isComplete = items.length > 0 && (await complete(executorOf(session), items)).isComplete;
+      isComplete =
+        items.length > 0 &&
+        (await completeBatch(executorOf(session), tables, items, null)).isComplete;
     },
     () => client.query(isComplete ? "commit" : "rollback"),
   ];

@@ -1,6 +1,5 @@
 import type { OrderMutant } from "./step-mutants.js";
 
-const HELD = '«and ${hasStatus("running")} and ${hasLiveLease()}»';
 const SCENARIO = "a batch of two jobs, and whoever takes over one of them";
 
 /** Faults at the statements of a batch, which the orders of statements show. */
@@ -8,9 +7,7 @@ export const BATCH_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a batch completes its jobs whatever has become of them",
     changes: [
-      ['and ${fenceOfList("batch")}', ""],
-      [`select id from {jobs} where \${IN_BATCH} ${HELD}`, ""],
-      [`where \${IN_BATCH} ${HELD} returning`, ""],
+      ['and ${fenceOfList("batch")} and ${hasStatus("running")} and ${hasLiveLease()}', ""],
     ],
     expects: ["F1", "I6", "I3"],
     scenario: SCENARIO,
@@ -19,7 +16,7 @@ export const BATCH_MUTANTS: readonly OrderMutant[] = [
     name: "a batch is committed although one of its jobs was lost",
     changes: [
       ["would be left out. order by id «for no key update»", ""],
-      ['isComplete: row?.["number"] === items.length', "isComplete: true"],
+      ['isComplete = row?.["number"] === items.length', "isComplete = true"],
     ],
     expects: ["F1", "I6", "I3"],
     scenario: SCENARIO,
