@@ -1,10 +1,8 @@
+/** What `runHandler` and `runBatch` share before an attempt: the checks of their options, and the claimed job. */
 import { checkInteger, invalidOption, isObject } from "../base/options.js";
 import type { ClaimedJob } from "../engine/claim/answer.js";
 import type { AttemptErrorCode } from "../errors.js";
 import type { NewJob } from "../row/insert.js";
-
-/** The parts of a new job that its handler sees. */
-export type PreparedJob = Omit<NewJob, "runAt" | "delayMs" | "input" | "traceContext">;
 
 interface Claim {
   readonly id: number;
@@ -15,22 +13,14 @@ interface Claim {
 
 /** A job as a worker would have claimed it. */
 export function claimedInTest(
-  {
-    name,
-    presentName = name,
-    queue,
-    priority,
-    maxAttempts,
-    idempotencyKey,
-    orderingKey,
-    payload,
-  }: PreparedJob,
+  job: NewJob,
   { id, attempt, leaseVersion, createdMs = Date.now() }: Claim,
 ): ClaimedJob {
+  const { queue, priority, maxAttempts, idempotencyKey, orderingKey, payload } = job;
   const nowMs = Date.now();
   return {
     id,
-    name: presentName,
+    name: job.presentName ?? job.name,
     queue,
     priority,
     maxAttempts,
@@ -53,12 +43,7 @@ export function claimedInTest(
 }
 
 /** What a test gives beside the job. */
-export interface Parts {
-  readonly queue?: unknown;
-  readonly handlers?: unknown;
-  readonly db?: unknown;
-  readonly abort?: unknown;
-}
+type Parts = { readonly [Part in "queue" | "handlers" | "db" | "abort"]?: unknown };
 
 /** @throws {QueueError} `INVALID_OPTION` that names the part that is wrong. */
 export function checkParts(who: string, { queue, handlers, db, abort }: Parts): void {

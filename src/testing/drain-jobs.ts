@@ -1,3 +1,4 @@
+/** `drainJobs`: a real worker runs all due jobs for a test, within a time limit. */
 import {
   checkBoolean,
   checkInteger,
@@ -23,11 +24,10 @@ import {
   type DrainLog,
   type DrainReport,
   findJobsLeft,
-  type JobLeft,
   type JobsLeft,
 } from "./drain-log.js";
 import { createDrainTime, type DrainTime } from "./drain-time.js";
-import { refuseFakeTimers, timedOut, withMovableDate } from "./test-clock.js";
+import { fakeTimers, timedOut, withMovableDate } from "./test-clock.js";
 
 /** The options of {@link drainJobs}. */
 export interface DrainOptions<
@@ -106,9 +106,17 @@ export async function drainJobs<
   S extends MessageMap = NoMessages,
 >(options: DrainOptions<M, DB, N, S>): Promise<DrainReport<N>> {
   refuseUnknownOptions("drainJobs()", options, OPTIONS);
-  refuseFakeTimers("drainJobs()");
+  const misuse = fakeTimers("drainJobs()");
+  if (misuse !== undefined) throw misuse;
   const { runsScheduled = false, timeoutMs = 2_500, concurrency = 1, ...served } = options;
-  checkOptions({ runsScheduled, timeoutMs, db: options.db });
+  checkBoolean("drainJobs(): runsScheduled", runsScheduled);
+  checkInteger("drainJobs(): timeoutMs", timeoutMs, 1, MAX_INT32);
+  if (isTransaction(options.db))
+    throw invalidOption(
+      "drainJobs(): db",
+      "the database, not a transaction, whose jobs no worker sees before it commits",
+      options.db,
+    );
   const alarm = createAlarm();
   const log = createDrainLog(alarm.ring, (name) => presentNameOf(options.queue.jobs, name));
   const queue = { ...options.queue, limits: withoutLimits(options.queue?.limits) };
@@ -149,7 +157,7 @@ export async function drainJobs<
 }
 
 /**
- * A test should not wait for the next period of a limit. But only a worker that knows a limit for keys finds
+ * A test should not wait for the next period of a limit. But only a worker that knows `perKey` finds
  * the jobs that have one, so this limit becomes as high as it may be.
  */
 const withoutLimits = (limits: QueueLimits = {}): QueueLimits =>
@@ -161,23 +169,6 @@ const withoutLimits = (limits: QueueLimits = {}): QueueLimits =>
     ),
   );
 
-interface Checked {
-  readonly runsScheduled: unknown;
-  readonly timeoutMs: unknown;
-  readonly db: unknown;
-}
-
-function checkOptions({ runsScheduled, timeoutMs, db }: Checked): void {
-  checkBoolean("drainJobs(): runsScheduled", runsScheduled);
-  checkInteger("drainJobs(): timeoutMs", timeoutMs, 1, MAX_INT32);
-  if (isTransaction(db))
-    throw invalidOption(
-      "drainJobs(): db",
-      "the database, not a transaction, whose jobs no worker sees before it commits",
-      db,
-    );
-}
-
 async function runInTime(timeoutMs: number, drain: TestDrain): Promise<void> {
   const drained = drain.run().then(() => true as const);
   // The drain may still end while the jobs that are left are looked up.
@@ -188,7 +179,7 @@ async function runInTime(timeoutMs: number, drain: TestDrain): Promise<void> {
 }
 
 /** What one call of `drainJobs` needs. */
-export interface TestDrainParts extends DrainWorker {
+interface TestDrainParts extends DrainWorker {
   /** The app's database, beside the worker's own connections. */
   readonly executor: Executor;
   readonly tables: WorkerQueue<JobMap>["tables"];
@@ -200,7 +191,7 @@ export interface TestDrainParts extends DrainWorker {
 }
 
 /** One call of `drainJobs`. */
-export interface TestDrain {
+interface TestDrain {
   /**
    * Starts the worker, and resolves when no due job is left. Whenever nothing is due,
    * its time may jump.
@@ -225,11 +216,11 @@ const NAMES_MS = 200;
 /** Creates a call that has not begun. */
 export function createTestDrain(parts: TestDrainParts): TestDrain {
   const { worker, executor, tables, served, log, time, alarm } = parts;
-  const find = findJobsLeft(tables);
   const findDue = findNextDue(tables, served);
   let isOver = false;
 
-  const jobsLeft = () => find(executor, { ...served, workerId: worker.id, limit: NAMED });
+  const jobsLeft = () =>
+    findJobsLeft(executor, tables, { ...served, workerId: worker.id, limit: NAMED });
 
   /** Waits until nothing is due. */
   const settle = (workload: Workload): Promise<void> =>
@@ -260,10 +251,11 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
     },
     async timedOut(afterMs) {
       const left = await within(NAMES_MS, jobsLeft()).catch(() => undefined);
-      const isAnswered = left !== undefined && left.count > 0;
-      const { first, count } = isAnswered ? left : heldOf(log);
+      // If the database does not answer, the worker's events say which jobs it holds.
+      const held = log.held();
+      const known = left?.count ? left : { first: held, count: held.length };
       return timedOut(
-        `drainJobs(): not drained after ${afterMs} ms: ${listed(first, count)}. End what hangs, let go of rows that a transaction has locked, or raise timeoutMs.${adviceOnRestart(log)}`,
+        `drainJobs(): not drained after ${afterMs} ms: ${listed(known)}. End what hangs, let go of rows that a transaction has locked, or raise timeoutMs.${adviceOnRestart(log)}`,
         log.lastFault(),
       );
     },
@@ -277,13 +269,7 @@ function adviceOnRestart(log: DrainLog): string {
     : ` Job "${name}" has restarted. If it goes on for ever, test it with runHandler, or let it wait and leave out runsScheduled.`;
 }
 
-/** If the database does not answer, the worker's events say which jobs it holds. */
-function heldOf(log: DrainLog): JobsLeft {
-  const first = log.held();
-  return { first, count: first.length };
-}
-
-function listed(first: readonly JobLeft[], count: number): string {
+function listed({ first, count }: JobsLeft): string {
   if (count === 0)
     return "the worker or the database does not answer, or the pool has no free connection";
   const named = first.map(({ id, name, state }) => `"${name}" ${id} (${state})`).join(", ");

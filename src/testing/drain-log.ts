@@ -1,7 +1,8 @@
+/** What became of the jobs in a call of `drainJobs`: the report of those that ended, and those that are left. */
 import { type EventAttempt, eventsByType, type QueueEvent } from "../base/events.js";
 import type { EventError } from "../base/read-error.js";
 import type { Executor } from "../db/executor.js";
-import { template, textList } from "../db/statement.js";
+import { statement, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transaction-settings.js";
 import { type DuePiece, servedWith } from "../engine/next-due.js";
@@ -216,24 +217,29 @@ const jobsThat = (condition: string, pieces: readonly DuePiece[] = []): string =
     "total",
   );
 
-const RUN_OR_ARE_DUE = `
+const RUN_OR_ARE_DUE = statement(
+  "find_jobs_left",
+  jobsThat(`
   ${isReady()} and name in (select unnest($names::text::text[])) and (
     (${hasStatus("running")} and locked_by = $worker::text)
     or (queue in (select queue from served) and ${claimableAt()} <= statement_timestamp())
-  )`;
+  )`),
+);
 
-/** The jobs that wait for a duty, by the same pieces as in `findNextDue`. */
-function waitForADuty(served: ServedJobs): string {
-  const all = duePieces({
-    ...served,
-    limits: [],
-    staysAwayMs: 0,
-    hasOrderRules: true,
-    hasMessages: true,
-  });
-  const pieces = all.filter(({ duty }) => duty?.waitingJobs !== undefined);
-  return jobsThat(pieces.map(({ duty }) => `id in (${duty?.waitingJobs})`).join(" or "), pieces);
-}
+/** The pieces of `findNextDue` whose duties jobs may wait for. */
+const DUTIES = duePieces({
+  queues: [],
+  names: [],
+  limits: [],
+  staysAwayMs: 0,
+  hasOrderRules: true,
+  hasMessages: true,
+}).filter(({ duty }) => duty?.waitingJobs !== undefined);
+
+const WAIT_FOR_A_DUTY = statement(
+  "find_jobs_left_to_duties",
+  jobsThat(DUTIES.map(({ duty }) => `id in (${duty?.waitingJobs})`).join(" or "), DUTIES),
+);
 
 /**
  * Names the jobs that one worker runs or is about to claim; if there are none, those that it is about to unblock or wake.
@@ -241,27 +247,22 @@ function waitForADuty(served: ServedJobs): string {
  *
  * It is for the error of a test that has timed out, and reads all open jobs. Whether anything is left, `findNextDue` tells.
  */
-export function findJobsLeft(
-  tables: TableNames,
-): (
+export async function findJobsLeft(
   executor: Executor,
+  tables: TableNames,
   request: ServedJobs & { readonly workerId: string; readonly limit: number },
-) => Promise<JobsLeft> {
-  const due = template("find_jobs_left", jobsThat(RUN_OR_ARE_DUE), tables);
-  return async (executor, { queues, names, workerId, limit }) => {
-    const values = { queues: textList(queues), names: textList(names), worker: workerId, limit };
-    let rows = await executor.run(due.bind(values));
-    if (rows.length === 0) {
-      const waiting = template("find_jobs_left_to_duties", waitForADuty({ queues, names }), tables);
-      rows = await executor.run(waiting.bind({ ...values, most: null }));
-    }
-    return {
-      count: Number(rows[0]?.["total"] ?? 0),
-      first: rows.map(({ id, name, status }) => ({
-        id: Number(id),
-        name: String(name),
-        state: status === "running" ? "running" : "due",
-      })),
-    };
+): Promise<JobsLeft> {
+  const { queues, names, workerId, limit } = request;
+  const values = { queues: textList(queues), names: textList(names), worker: workerId, limit };
+  let rows = await executor.run(RUN_OR_ARE_DUE(tables, values));
+  if (rows.length === 0)
+    rows = await executor.run(WAIT_FOR_A_DUTY(tables, { ...values, most: null }));
+  return {
+    count: Number(rows[0]?.["total"] ?? 0),
+    first: rows.map(({ id, name, status }) => ({
+      id: Number(id),
+      name: String(name),
+      state: status === "running" ? "running" : "due",
+    })),
   };
 }

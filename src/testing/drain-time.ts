@@ -1,6 +1,10 @@
+/**
+ * The time of one call of `drainJobs`. The database's clock cannot be moved. So the clock of the handlers jumps to
+ * what is due next, waits come as much nearer, and the jobs whose time has come are made due.
+ */
 import type { QueueEvent } from "../base/events.js";
 import type { Executor, PgDatabase } from "../db/executor.js";
-import { integerList, template, textList } from "../db/statement.js";
+import { integerList, statement, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import { PAUSED } from "../engine/claim/request.js";
@@ -12,10 +16,6 @@ import { dueAt } from "../row/transitions.js";
 import type { ServedJobs } from "../worker/find-next-due.js";
 import { createTestClock, type TestClock } from "./test-clock.js";
 
-/**
- * The time of one call of `drainJobs`. The database's clock cannot be moved. So the clock of the handlers jumps to
- * what is due next, waits come as much nearer, and the jobs whose time has come are made due.
- */
 export interface DrainTime {
   event(event: QueueEvent): void;
   /** Makes handlers that see this time. */
@@ -27,7 +27,7 @@ export interface DrainTime {
 }
 
 /** Where the jobs are, and which of them the worker serves. */
-export interface TimedDatabase {
+interface TimedDatabase {
   readonly executor: Executor;
   readonly tables: TableNames;
   readonly served: ServedJobs;
@@ -98,7 +98,7 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
   };
 
   const look = async ({ executor, tables, served }: TimedDatabase) =>
-    (await listDueTimes(tables)(executor, served)).map((job) => {
+    (await listDueTimes(executor, tables, served)).map((job) => {
       const time = timeOf(job.id, job.createdMs);
       const passedMs = givenTimes.has(Math.round(job.dueAtMs)) ? clock.aheadMs : 0;
       const due = time.due?.atMs === job.dueAtMs ? time.due : { atMs: job.dueAtMs, passedMs };
@@ -149,7 +149,7 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
       for (const job of jobs) scheduled.add(versionOf(job));
       // They run once, so that the report names those that still wait.
       const withoutTime = jobs.filter(({ dueInMs }) => dueInMs === Number.POSITIVE_INFINITY);
-      await makeDue(database.tables)(database.executor, withoutTime);
+      await makeDue(database.executor, database.tables, withoutTime);
     },
     async jump(database, workload) {
       const { executor, tables } = database;
@@ -166,9 +166,10 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
         due.passedMs += ms;
       }
       const begun = jobs.filter(({ leaseVersion }) => leaseVersion > 0).map(({ id }) => id);
-      if (await stepsInUse(tables)(executor)) await passTime(tables)(executor, begun, ms);
+      if (await stepsInUse(tables)(executor))
+        await executor.run(PASS_TIME(tables, { ids: integerList(begun), ms }));
       for (const stop of stops) madeDue.add(versionOf(stop));
-      await makeDue(tables)(executor, stops);
+      await makeDue(executor, tables, stops);
       return true;
     },
   };
@@ -178,20 +179,20 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
  * Creates the function that chooses the stops of each jump from all stops, which come in their order.
  *
  * A `later` job counts only before the end of a wait, whose branch it may decide. It may put itself off for ever, so
- * after the exact jumps it gets one turn before each such end.
+ * after the exact jumps it runs once before each such end.
  */
 function createStopChoice(): (stops: readonly Stop[]) => readonly Stop[] {
   let exactJumps = 0;
-  let hasLaterTurn = true;
+  let mayRunLater = true;
   return (stops) => {
     const wait = stops.find(({ kind }) => kind === "wait");
-    const countsLater = wait !== undefined && hasLaterTurn;
+    const countsLater = wait !== undefined && mayRunLater;
     const counted = stops.filter(({ kind }) => kind !== "later" || countsLater);
     const upTo = (ms: number) => counted.filter(({ inMs }) => inMs <= Math.max(0, ms));
     const [first] = counted;
     if (first === undefined) return [];
     if (first === wait) {
-      hasLaterTurn = true;
+      mayRunLater = true;
       return upTo(wait.inMs);
     }
     if (exactJumps < EXACT_JUMPS) {
@@ -199,13 +200,13 @@ function createStopChoice(): (stops: readonly Stop[]) => readonly Stop[] {
       return upTo(first.inMs);
     }
     const together = wait === undefined ? counted : counted.slice(0, counted.indexOf(wait));
-    if (together.some(({ kind }) => kind === "later")) hasLaterTurn = false;
+    if (together.some(({ kind }) => kind === "later")) mayRunLater = false;
     return together;
   };
 }
 
 /** When a job that does not run is due. Times are milliseconds. */
-export interface DueTime extends JobVersion {
+interface DueTime extends JobVersion {
   /** Since 1970, as its handler is told. */
   readonly createdMs: number;
   /** Since 1970. Infinite if the job waits without a time-out, as is `dueInMs`. */
@@ -222,7 +223,9 @@ const firstWait = `(
   select min(due_at) from {steps} as step where job_id = job.id and ended_at is null and ${isOwnStep("step")}
 )`;
 
-const listDueTimesText = `
+const LIST_DUE_TIMES = statement(
+  "list_due_times",
+  `
   select json_build_object(
     'id', id, 'leaseVersion', lease_version, 'isChild', parent_id is not null,
     'createdMs', case when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000) else 0 end,
@@ -236,25 +239,27 @@ const listDueTimesText = `
     and queue in (select unnest($queues::text::text[])) and name in (select unnest($names::text::text[]))
     -- No worker runs the job before the pause ends, and then its own time would be lost.
     and queue not in (${PAUSED})
-  order by id`;
+  order by id`,
+);
 
 /** Lists the queued jobs that a worker serves, with their times. For tests: it reads them all. */
-function listDueTimes(
+async function listDueTimes(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, served: ServedJobs) => Promise<readonly DueTime[]> {
-  const prepared = template("list_due_times", listDueTimesText, tables);
-  return async (executor, { queues, names }) => {
-    const values = { queues: textList(queues), names: textList(names) };
-    const rows = await executor.run(prepared.bind(values));
-    return rows.map(({ found }) => {
-      // JSON has an infinite number as a text.
-      const job: DueTime = JSON.parse(String(found));
-      return { ...job, dueAtMs: Number(job.dueAtMs), dueInMs: Number(job.dueInMs) };
-    });
-  };
+  { queues, names }: ServedJobs,
+): Promise<readonly DueTime[]> {
+  const values = { queues: textList(queues), names: textList(names) };
+  const rows = await executor.run(LIST_DUE_TIMES(tables, values));
+  return rows.map(({ found }) => {
+    // JSON has an infinite number as a text.
+    const job: DueTime = JSON.parse(String(found));
+    return { ...job, dueAtMs: Number(job.dueAtMs), dueInMs: Number(job.dueInMs) };
+  });
 }
 
-const makeDueText = `
+const MAKE_DUE = statement(
+  "make_due",
+  `
   with later as materialized (
     select job.id, given.place from {jobs} as job
     -- The version must be the same: a job that was claimed since may have been snoozed.
@@ -266,10 +271,11 @@ const makeDueText = `
   update {jobs} as job
   set ${dueAt("statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond'")}
   from later where job.id = later.id
-  returning job.id`;
+  returning job.id`,
+);
 
 /** A job as it stands between two claims. */
-export interface JobVersion {
+interface JobVersion {
   readonly id: number;
   readonly leaseVersion: number;
 }
@@ -279,33 +285,21 @@ export interface JobVersion {
  *
  * @returns How many jobs became due.
  */
-export function makeDue(
+export async function makeDue(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, jobs: readonly JobVersion[]) => Promise<number> {
-  const prepared = template("make_due", makeDueText, tables);
-  return async (executor, jobs) => {
-    const rows = await executor.run(
-      prepared.bind({
-        ids: integerList(jobs.map(({ id }) => id)),
-        versions: integerList(jobs.map(({ leaseVersion }) => leaseVersion)),
-        count: jobs.length,
-      }),
-    );
-    return rows.length;
-  };
+  jobs: readonly JobVersion[],
+): Promise<number> {
+  const ids = integerList(jobs.map(({ id }) => id));
+  const versions = integerList(jobs.map(({ leaseVersion }) => leaseVersion));
+  return (await executor.run(MAKE_DUE(tables, { ids, versions, count: jobs.length }))).length;
 }
 
-const passTimeText = `
+/** Lets time pass for the waits of jobs that do not run. The jobs still have to be made due. */
+const PASS_TIME = statement(
+  "pass_time",
+  `
   update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'
   -- A wait that has lost a race has no position either. It may open again.
-  where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null`;
-
-/** Lets time pass for the waits of jobs that do not run. The jobs still have to be made due. For tests. */
-function passTime(
-  tables: TableNames,
-): (executor: Executor, jobIds: readonly number[], ms: number) => Promise<void> {
-  const prepared = template("pass_time", passTimeText, tables);
-  return async (executor, jobIds, ms) => {
-    await executor.run(prepared.bind({ ids: integerList(jobIds), ms }));
-  };
-}
+  where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null`,
+);

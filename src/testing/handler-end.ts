@@ -1,3 +1,4 @@
+/** How an attempt has ended, as a test is told. */
 import type { EventError } from "../base/read-error.js";
 import type { JobDefinition, ResultOutput } from "../define/job-definition.js";
 import { parseStored } from "../define/parse-payload.js";
@@ -93,13 +94,14 @@ function endingOf(
   const { outcome, step, committedResult, errorAfterCommit, followUp } = end;
   const told = toldOfEvery(end);
   const where = step === undefined ? {} : { step };
-  if (outcome.kind === "fail") return { ...outcome, ...where, ...toldOf(followUp), ...told };
+  if (outcome.kind === "fail")
+    return { ...outcome, ...where, ...toldOfFollowUp(followUp), ...told };
   if (outcome.kind === "restart")
     return { kind: "wait", dueInMs: 0, restart: { payload: JSON.parse(outcome.payload) }, ...told };
   if (outcome.kind === "retry")
     return { kind: "retry", error: outcome.error, ...where, delayMs: outcome.delayMs, ...told };
   if (outcome.kind === "release") return { kind: "release", ...told };
-  if (!isDone(outcome)) return { ...outcome, ...toldOf(followUp), ...told };
+  if (!isDone(outcome)) return { ...outcome, ...toldOfFollowUp(followUp), ...told };
   const isCommitted = outcome.kind === "committed";
   return {
     kind: "done",
@@ -118,7 +120,7 @@ const toldOfEvery = ({ progress, deferErrors }: AttemptEnd): Told => ({
   ...(deferErrors.length > 0 && { deferErrors }),
 });
 
-const toldOf = (followUp: NewJob | undefined) =>
+const toldOfFollowUp = (followUp: NewJob | undefined) =>
   followUp && {
     followUp: {
       name: followUp.presentName ?? followUp.name,

@@ -1,10 +1,11 @@
+/** Runs an attempt with the worker's own code, on jobs that have no row. */
 import { captureContext } from "../base/async-context.js";
 import type { QueueEvent } from "../base/events.js";
 import type { EventError } from "../base/read-error.js";
 import { after, monotonicMs } from "../base/time.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
-import type { ErrorClasses, MessageMap } from "../define/messages.js";
+import type { MessageMap } from "../define/messages.js";
 import { resultText } from "../engine/attempt/attempt-end.js";
 import { type CommitJob, createCommit } from "../engine/attempt/commit.js";
 import type { GuardedTransaction } from "../engine/attempt/guarded-transaction.js";
@@ -26,6 +27,7 @@ import { mostValueBytes } from "../features/steps/step-rules.js";
 import { NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
+import type { WorkerQueue } from "../worker/options.js";
 import { ABORT_MS } from "../worker/stop.js";
 import { type AbortCode, checkAbortCode } from "./claimed-in-test.js";
 import { isWarning, type StepWarning } from "./drain-log.js";
@@ -35,16 +37,12 @@ import { transactInTest } from "./transact-in-test.js";
 /** An attempt at a job without a row, or at several that run together. */
 export interface Attempt {
   readonly claimed: readonly ClaimedJob[];
-  readonly jobs: JobMap;
-  readonly messages: MessageMap;
+  readonly queue: WorkerQueue<JobMap, MessageMap>;
   /** What is stored of the steps that the job has taken. */
   readonly store: StepStore;
   readonly definition: JobDefinition;
   readonly handlers: CheckedHandlers;
   readonly db: PgDatabase | undefined;
-  readonly maxResultBytes: number;
-  readonly maxStepBytes: number;
-  readonly errorClasses: ErrorClasses;
   readonly abort: AbortCode | PromiseLike<AbortCode> | undefined;
 }
 
@@ -79,7 +77,8 @@ export const runAttempt = (attempt: Attempt): Promise<readonly AttemptEnd[]> =>
   withMovableDate(() => runOnClock(attempt));
 
 async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
-  const { claimed, maxResultBytes, store } = attempt;
+  const { claimed, queue, store } = attempt;
+  const maxResultBytes = queue.maxPayloadBytes;
   const handlers = store.clock.showTo(attempt.handlers);
   const events: QueueEvent[] = [];
   const warnings: StepWarning[] = [];
@@ -93,12 +92,12 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   const progress = new Map<number, Progress>();
   /** The worker's own steps, on what stands for the tables. */
   const stepsParts: StepsParts = {
-    jobs: attempt.jobs,
-    messages: attempt.messages,
-    maxValueBytes: attempt.maxStepBytes,
+    jobs: queue.jobs,
+    messages: queue.messages,
+    maxValueBytes: queue.maxStepBytes,
     maxResultBytes,
     maxBytesOfJob: mostValueBytes(maxResultBytes),
-    errorClasses: attempt.errorClasses,
+    errorClasses: queue.errorClasses,
     unlistedClasses: new Set(),
     connection: NOWHERE,
     deadline: () => ({ atMs: Number.POSITIVE_INFINITY, wholeMs: Number.POSITIVE_INFINITY }),
@@ -127,8 +126,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   const context = contextOf(attempt, emit);
   const followUps: WorkerFeature = {
     settleRules: {
-      followUpOf: (held, error) =>
-        context.inContext(() => followUpOf({ jobs: attempt.jobs }, held, error)),
+      followUpOf: (held, error) => context.inContext(() => followUpOf(queue, held, error)),
     },
   };
   const holdings = createHoldings(context, [followUps], runJob);
@@ -139,7 +137,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   misuse ??= transaction.misuse();
   if (misuse !== undefined) throw misuse;
   const settling = holdings.outcomes.take(monotonicMs()) ?? [];
-  return claimed.map((job, place) => {
+  return claimed.map((job, index) => {
     const told = events.filter((event) => "jobId" in event && event.jobId === job.id);
     const end = endOf(
       told,
@@ -148,7 +146,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     return {
       ...end,
       ...(end.outcome.kind === "cancel" && { followUp: followUpOfCancel(attempt, job) }),
-      attempts: (running[place]?.job ?? job).attempts,
+      attempts: (running[index]?.job ?? job).attempts,
       progress: progress.get(job.id),
       warnings,
       committedResult: resultOf(job.id),
@@ -160,7 +158,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
 
 /** The context of a worker with one slot, and without a database. */
 const contextOf = (
-  { jobs, handlers, definition, maxResultBytes }: Attempt,
+  { queue: { jobs, maxPayloadBytes }, handlers, definition }: Attempt,
   emit: (event: QueueEvent) => void,
 ): HoldingsContext => ({
   workerId: "test",
@@ -170,7 +168,7 @@ const contextOf = (
   capacity: createCapacity(handlers, {
     concurrency: 1,
     shortestLeaseMs: definition.leaseMs,
-    maxPayloadBytes: maxResultBytes,
+    maxPayloadBytes,
   }),
   connections: { canWrite: () => true },
   loops: { notice: () => undefined, yieldsTo: () => undefined },
@@ -180,9 +178,9 @@ const contextOf = (
   inContext: captureContext(),
 });
 
-const followUpOfCancel = ({ jobs, store }: Attempt, job: ClaimedJob): NewJob | undefined =>
+const followUpOfCancel = ({ queue, store }: Attempt, job: ClaimedJob): NewJob | undefined =>
   cancelFollowUpOf(
-    { jobs },
+    queue,
     { ...job, traceContext: null, hasStarted: true, isReplaced: false },
     store.stepsOfCancelled(),
   );
@@ -266,7 +264,7 @@ function endOf(
 }
 
 /** `commit` for jobs without a row. */
-export interface CommitInTest {
+interface CommitInTest {
   readonly commit: CommitJob;
   readonly commitBatch: CommitBatch;
   /** The result that a worker would have stored for a job, as JSON text. */

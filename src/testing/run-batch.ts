@@ -1,3 +1,4 @@
+/** `runBatch`: one call of a batch handler, without a worker. */
 import { invalidOption, refuseUnknownOptions } from "../base/options.js";
 import type { PgDatabase } from "../db/executor.js";
 import { definitionOf } from "../define/define-jobs.js";
@@ -59,22 +60,18 @@ export async function runBatch(
   checkPayloads(name, handlers[name], payloads);
   if (jobIds !== undefined) checkJobIds(jobIds, payloads.length);
   const ends = await runAttempt({
-    claimed: payloads.map((payload, place) =>
+    claimed: payloads.map((payload, index) =>
       claimedInTest(prepareJob(queue, name, payload), {
-        id: jobIds?.[place] ?? place + 1,
+        id: jobIds?.[index] ?? index + 1,
         attempt: 1,
         leaseVersion: 1,
       }),
     ),
-    jobs: queue.jobs,
-    messages: queue.messages,
+    queue,
     store: createStepStore(queue),
     definition,
     handlers,
     db,
-    maxResultBytes: queue.maxPayloadBytes,
-    maxStepBytes: queue.maxStepBytes,
-    errorClasses: queue.errorClasses,
     abort,
   });
   // Without steps, no job can wait in one.

@@ -1,3 +1,4 @@
+/** `runHandler`: one attempt of a handler, without a worker. */
 import { checkInteger, invalidOption, refuseUnknownOptions } from "../base/options.js";
 import type { PgDatabase, TxOf } from "../db/executor.js";
 import { definitionOf } from "../define/define-jobs.js";
@@ -142,15 +143,11 @@ async function runOnce(
   const job = claim(store, prepared, options);
   const [end] = await runAttempt({
     claimed: [job],
-    jobs: queue.jobs,
-    messages: queue.messages,
+    queue,
     store,
     definition,
     handlers: checkHandlers(queue.jobs, [name], options.handlers),
     db,
-    maxResultBytes: queue.maxPayloadBytes,
-    maxStepBytes: queue.maxStepBytes,
-    errorClasses: queue.errorClasses,
     abort,
   });
   // One end for each job.

@@ -1,3 +1,4 @@
+/** The clock that handlers see in a test, on which time can pass at once. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { HandlerJob } from "../engine/attempt/attempt-end.js";
 import type { CheckedHandlers, HandlerFunction } from "../engine/attempt/handlers.js";
@@ -21,7 +22,7 @@ export interface TestClock {
   showTo(handlers: CheckedHandlers, onStart?: (job: HandlerJob) => void): CheckedHandlers;
 }
 
-/** What a handler is given: its job, or those of its batch. */
+/** What a handler is given: its job, or those of its handler batch. */
 type Context = { readonly job: HandlerJob } | { readonly jobs: readonly { job: HandlerJob }[] };
 
 /** The clock of the handler that is being called. */
@@ -126,17 +127,7 @@ function isAskedByWebAssembly(): boolean {
   return /wasm:\/\/|wasm-function/.test(stack);
 }
 
-/**
- * Refuses fake timers, with which a worker would wait for ever.
- *
- * @throws {QueueError} `INVALID_OPTION` that says what to do.
- */
-export function refuseFakeTimers(caller: string): void {
-  const error = fakeTimers(caller);
-  if (error !== undefined) throw error;
-}
-
-/** The same error, or undefined if the timers are real. */
+/** The error for fake timers, with which a worker would wait for ever. Undefined if the timers are real. */
 export const fakeTimers = (caller: string): QueueError | undefined =>
   [setTimeout, setImmediate].some(isFake)
     ? new QueueError(

@@ -1,3 +1,4 @@
+/** The transactions of `commit` and `step.commit` for a job that has no row, on a database, a transaction or a fake. */
 import { oneByOne } from "../db/drivers/transact.js";
 import {
   drizzleExecutor,
@@ -5,6 +6,7 @@ import {
   type PgDatabase,
   type PgTransaction,
 } from "../db/executor.js";
+import { serverStatement } from "../db/statement.js";
 import { KEEP_ROLE, SWAP_ROLES, TO_FIRST_ROLE } from "../db/transaction-settings.js";
 import type { WritingTransact } from "../db/writing-transact.js";
 import {
@@ -14,7 +16,7 @@ import {
 import { QueueError } from "../errors.js";
 
 /** The transactions of an attempt at a job that has no row. */
-export interface TransactInTest {
+interface TransactInTest {
   readonly transact: GuardedTransaction;
   /** Set once a handler has asked for a transaction and there was no database, or none that can be one. */
   misuse(): QueueError | undefined;
@@ -35,16 +37,11 @@ const LINK = {
   transactionId: "0",
 };
 const READ_COMMITTED = { isolationLevel: "read committed" };
-const HARMLESS = {
-  name: "drizzle_queue_transaction_id",
-  text: "select pg_current_xact_id()::text as transaction",
-  values: [],
-};
-const KEEP_FIRST_ROLE = {
-  name: "drizzle_queue_keep_role",
-  text: `select ${KEEP_ROLE}`,
-  values: [],
-};
+const HARMLESS = serverStatement(
+  "transaction_id",
+  "select pg_current_xact_id()::text as transaction",
+);
+const KEEP_FIRST_ROLE = serverStatement("keep_role", `select ${KEEP_ROLE}`);
 
 /**
  * Runs the transactions of `commit` and `step.commit` by the worker's own rules, but for the
@@ -118,7 +115,7 @@ async function keepingRole(
   work: (tx: PgTransaction) => Promise<void>,
 ): Promise<void> {
   const executor = drizzleExecutor(tx);
-  await executor.run(KEEP_FIRST_ROLE);
+  await executor.run(KEEP_FIRST_ROLE());
   await work(tx);
   if (!isSavepoint) await executor.run(TO_FIRST_ROLE);
   await executor.run(SWAP_ROLES);
@@ -132,7 +129,7 @@ async function askIfAborted(tx: PgTransaction | undefined): Promise<void> {
   // A fake is sent nothing that its test has not thought of, unless it is a mock of everything, which may answer nothing.
   if (tx === undefined || !isTransaction(tx) || typeof tx.execute !== "function") return;
   const execute = async (query: never) => (await tx.execute(query)) ?? [];
-  await drizzleExecutor({ ...NOWHERE, execute }).run(HARMLESS);
+  await drizzleExecutor({ ...NOWHERE, execute }).run(HARMLESS());
 }
 
 function misuseOf(

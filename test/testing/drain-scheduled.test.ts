@@ -106,7 +106,7 @@ test("a job that was claimed since it errored is not made due as a retry", async
   const { retrying } = await drain(room.db, { runsScheduled: false });
   expect(retrying).toMatchObject([{ id }]);
   const retry = (leaseVersion: number) =>
-    makeDue(queue.tables)(drizzleExecutor(room.db), [
+    makeDue(drizzleExecutor(room.db), queue.tables, [
       { id: id + 1, leaseVersion },
       { id, leaseVersion },
     ]);

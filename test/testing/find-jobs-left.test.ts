@@ -54,9 +54,8 @@ test.each([0.1, 0.4, 0.9])("what is left is what a worker would claim (seed %d)"
   await room.clear();
   await room.rows(randomRows(seed));
   await room.rows("insert into queue_controls (queue, paused_at) values ('paused', now())");
-  const find = findJobsLeft(queue.tables);
   const of = { ...served, workerId: "nobody", limit: ROWS };
-  const { count, first } = await find(drizzleExecutor(room.db), of);
+  const { count, first } = await findJobsLeft(drizzleExecutor(room.db), queue.tables, of);
   const left = first.map(({ id }) => id).toSorted((a, b) => a - b);
   expect(left).toHaveLength(count);
   expect(count).toBeGreaterThan(20);
@@ -85,7 +84,7 @@ test.each([0.1, 0.4, 0.9])("what is left is what a worker would claim (seed %d)"
   });
   await worker.stop();
   expect(claimed()).toEqual(left);
-  expect((await find(drizzleExecutor(room.db), of)).count).toBe(0);
+  expect((await findJobsLeft(drizzleExecutor(room.db), queue.tables, of)).count).toBe(0);
 });
 
 test("a job whose wait is over is left, before a worker has woken it", async () => {
@@ -97,8 +96,12 @@ test("a job whose wait is over is left, before a worker has woken it", async () 
        insert into queue_steps (job_id, kind, name, message, key) select id, 'message', 'approved', 'approved', 'ada' from job
      ) select id::int from job`,
   );
-  const find = findJobsLeft(queue.tables);
-  const left = () => find(drizzleExecutor(room.db), { ...served, workerId: "nobody", limit: ROWS });
+  const left = () =>
+    findJobsLeft(drizzleExecutor(room.db), queue.tables, {
+      ...served,
+      workerId: "nobody",
+      limit: ROWS,
+    });
   expect((await left()).count).toBe(0);
   await room.rows("insert into queue_messages (name, key, value) values ('approved', 'ada', '1')");
   expect(await left()).toEqual({

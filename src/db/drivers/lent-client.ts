@@ -1,8 +1,7 @@
 /** Lets SQL of ours travel with the statements that Drizzle sends over a client of node-postgres. */
 import { monotonicMs } from "../../base/time.js";
-import { refusedBy } from "../../engine/attempt/commit-sql.js";
 import type { Row, Statement } from "../executor.js";
-import { isAnswered, isMissingPrepared } from "../sql-errors.js";
+import { isAnswered, isMissingPrepared, OWN_REFUSAL, serverMessage } from "../sql-errors.js";
 import { asArguments, plainText, type Sql } from "../statement.js";
 
 /** The messages of the protocol, as node-postgres offers them to queries of others, such as a cursor. */
@@ -206,7 +205,7 @@ class KeptQueryPlans {
     }
     return query(texts.join("; ")).catch((error: unknown) => {
       // A rollback undoes neither `prepare` nor `deallocate`, and only a refusal by the guard tells that they ran.
-      const isInDoubt = texts.length > all.length && refusedBy(error) === undefined;
+      const isInDoubt = texts.length > all.length && !serverMessage(error).includes(OWN_REFUSAL);
       if (isInDoubt || isMissingPrepared(error)) this.#isAllowed = false;
       throw error;
     });

@@ -1,5 +1,5 @@
 import type { Executor, Statement } from "../../db/executor.js";
-import { serverMessage } from "../../db/sql-errors.js";
+import { OWN_REFUSAL, serverMessage } from "../../db/sql-errors.js";
 import { template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
@@ -81,8 +81,8 @@ const isRecorded = `(idempotency_key is null or exists (select from recorded))`;
 const withKey = `${recording("guarded", complete)} select ${isRecorded} as recorded from guarded`;
 
 /** What PostgreSQL says of a text that is no number holds the text, in every language. */
-const LOST = "drizzle_queue: lease lost";
-const PROCESSED = "drizzle_queue: already processed";
+const LOST = `${OWN_REFUSAL}lease lost`;
+const PROCESSED = `${OWN_REFUSAL}already processed`;
 /** Answers no row, which the driver would have to read. */
 const orError = (held: string): string => `select where coalesce((${held}), '${LOST}')::int = 0`;
 
