@@ -12,6 +12,8 @@ import type { WithFollowUps } from "./features/follow-ups/define.js";
 import { checkLimits } from "./features/limits/define.js";
 import type { Answers } from "./features/results/define.js";
 import { createAnswers } from "./features/results/enqueue.js";
+import type { UserSchedules } from "./features/schedules/define.js";
+import { createUserSchedules } from "./features/schedules/enqueue.js";
 import {
   checkErrorClasses,
   checkMessages,
@@ -22,8 +24,6 @@ import {
   type SendMessage,
   sendMessageTemplate,
 } from "./features/steps/messages.js";
-import type { UserSchedules } from "./features/user-schedules/define.js";
-import { createUserSchedules } from "./features/user-schedules/enqueue.js";
 
 /** The options of {@link createQueue}. */
 export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessages> {

@@ -90,10 +90,10 @@ export type {
   WatchedJob,
   WatchOptions,
 } from "./features/results/define.js";
-export type { SendMessage } from "./features/steps/enqueue.js";
 export type {
   Scheduled,
   UserScheduleOptions,
   UserSchedules,
-} from "./features/user-schedules/define.js";
+} from "./features/schedules/define.js";
+export type { SendMessage } from "./features/steps/enqueue.js";
 export type { JobOutcome, JobState, Progress } from "./row/types.js";

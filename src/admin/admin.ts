@@ -1,15 +1,8 @@
 import type { PgExecutor } from "../db/executor.js";
-import type { ActivityPeriod, JobActivity } from "../features/activity/operate.js";
 import type { Backlog } from "../features/backlog/operate.js";
 import type { FullKey } from "../features/limits/operate.js";
 import type { HeldUpKey, SkipAnswer } from "../features/ordering/operate.js";
-import type {
-  PauseScheduleAnswer,
-  ResumeScheduleAnswer,
-  StoredSchedule,
-} from "../features/schedules/operate.js";
 import type { StoredSteps } from "../features/steps/operate.js";
-import type { ListUserSchedules } from "../features/user-schedules/operate.js";
 import type { StoredJobDetails } from "../row/read.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "./arguments.js";
 import type { JobAnswer } from "./change-jobs.js";
@@ -94,27 +87,6 @@ export interface Admin<N extends string = string>
   ) => Promise<readonly JobCounts[]>;
 
   /**
-   * Tells what ran in the last hour, day or week: how many jobs of each queue and name, how long
-   * they waited, and how long they took. The busiest come first, up to 1,000.
-   *
-   * Workers write these figures once a minute. A minute is shown when it has been over for ten
-   * seconds. The last hour of a day, and the last day of a week, are not over yet.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `period` is none of the three, `TABLES_MISSING` when
-   * this role may not read the activity table.
-   * @example
-   * for (const { name, done, failed, tookMs } of await admin.activity(db, { period: "hour" }))
-   *   console.log(name, done, failed, tookMs?.median);
-   */
-  readonly activity: (
-    db: PgExecutor,
-    options: {
-      /** Its slices are 60 minutes, 24 hours, or 7 days. */
-      readonly period: ActivityPeriod;
-    },
-  ) => Promise<readonly JobActivity[]>;
-
-  /**
    * Pauses a queue: no worker claims its jobs until it is resumed, even after a restart.
    *
    * Jobs can still be enqueued, and wait. Running handlers go on. Workers give prefetched jobs back
@@ -175,41 +147,6 @@ export interface Admin<N extends string = string>
    * listed, since they have no row.
    */
   readonly listWorkers: (db: PgExecutor) => Promise<readonly StoredWorker[]>;
-
-  /**
-   * Pauses a schedule: nothing is enqueued for it until it is resumed, even after a restart. Jobs
-   * that exist already still run.
-   *
-   * If a scheduler is just enqueueing for it, this call waits, ten seconds at most. It also waits
-   * if another transaction that pauses or resumes the schedule is still open.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `name` is not a name of 1 to 128 bytes. Errors of
-   * the database pass through.
-   */
-  readonly pauseSchedule: (db: PgExecutor, name: string) => Promise<PauseScheduleAnswer>;
-
-  /**
-   * Resumes a paused schedule. Occurrences during the pause are not made up for.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `name` is not a name of 1 to 128 bytes. Errors of
-   * the database pass through.
-   */
-  readonly resumeSchedule: (db: PgExecutor, name: string) => Promise<ResumeScheduleAnswer>;
-
-  /**
-   * Lists all schedules that a scheduler has ever run, by name, and how far each has come.
-   *
-   * If `nextDueAt` is well in the past and the schedule is not paused, either no scheduler runs, or
-   * the schedule is no longer in the code. Then you may delete its row.
-   */
-  readonly listSchedules: (db: PgExecutor) => Promise<readonly StoredSchedule[]>;
-
-  /**
-   * Lists the schedules that `queue.schedule` has stored, by job name and key, without payloads.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role may not read user schedules.
-   */
-  readonly listUserSchedules: ListUserSchedules;
 }
 
 /** The functions of `Admin` that look into jobs whose ids are known. */

@@ -8,14 +8,11 @@ import {
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
 import { allNamesOf } from "../define/earlier-names.js";
-import { activityIn, checkPeriod } from "../features/activity/operate.js";
 import { listBacklogs } from "../features/backlog/operate.js";
 import { listFullKeys } from "../features/limits/operate.js";
 import { listHeldUpKeys, skipJobs } from "../features/ordering/operate.js";
-import { scheduleControls } from "../features/schedules/operate.js";
 import { listOpenChildren } from "../features/steps/children-sql.js";
 import { listSteps } from "../features/steps/operate.js";
-import { userSchedulesIn } from "../features/user-schedules/operate.js";
 import { getJob } from "../row/read.js";
 import type { Admin } from "./admin.js";
 import { type AnyJobs, checkId, checkIds, executorOf } from "./arguments.js";
@@ -71,11 +68,9 @@ export function createAdmin<const M extends AnyJobs>(options: {
   const backlogs = listBacklogs(tables);
   const failures = listFailures(tables);
   const heldUpKeys = listHeldUpKeys(tables);
-  const activity = activityIn(tables);
   const fullKeys = listFullKeys(tables);
   const workers = listWorkers(tables);
   const queues = queueControls(tables);
-  const schedules = scheduleControls(tables);
   const changes = changesOf(queue);
   const cancel = changes("cancel", cancelJobs(tables));
   const skip = changes("skip", skipJobs(tables));
@@ -136,10 +131,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
       checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
       return heldUpKeys(executorOf("listHeldUpKeys", db), limit);
     },
-    async activity(db, options) {
-      const period = checkPeriod(options);
-      return activity(executorOf("activity", db), period);
-    },
     ...featureAdmin(queue),
     ...createKeyLookup(tables, jobs),
     cancel: cancel.one,
@@ -171,18 +162,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
     },
     async listWorkers(db) {
       return workers(executorOf("listWorkers", db));
-    },
-    async pauseSchedule(db, name) {
-      checkText("pauseSchedule(): name", name);
-      return schedules.pause(executorOf("pauseSchedule", db), name);
-    },
-    async resumeSchedule(db, name) {
-      checkText("resumeSchedule(): name", name);
-      return schedules.resume(executorOf("resumeSchedule", db), name);
-    },
-    listUserSchedules: userSchedulesIn(tables, jobs),
-    async listSchedules(db) {
-      return schedules.list(executorOf("listSchedules", db));
     },
   });
 }

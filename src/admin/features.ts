@@ -1,16 +1,24 @@
 /** What the features add to the admin and to `doctor`. Each has its part in its `operate.ts`. */
+
+import { type ActivityAdmin, activityAdmin } from "../features/activity/operate.js";
 import { checkBacklogs } from "../features/backlog/operate.js";
 import { type JournalAdmin, journalAdmin } from "../features/journal/operate.js";
 import { checkOldRows } from "../features/old-rows/operate.js";
-import { checkUserSchedules } from "../features/user-schedules/operate.js";
+import {
+  checkUserSchedules,
+  type SchedulesAdmin,
+  schedulesAdmin,
+} from "../features/schedules/operate.js";
 import type { AdminQueue } from "./arguments.js";
 import type { Check } from "./doctor/finding.js";
 
 /** The functions of `Admin` that belong to a feature. */
-export interface FeatureAdmin extends JournalAdmin {}
+export interface FeatureAdmin extends ActivityAdmin, JournalAdmin, SchedulesAdmin {}
 
 export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
+  ...activityAdmin(queue),
   ...journalAdmin(queue),
+  ...schedulesAdmin(queue),
 });
 
 export const FEATURE_CHECKS: readonly Check[] = [checkBacklogs, checkUserSchedules, checkOldRows];

@@ -13,6 +13,8 @@ export type {
   PauseScheduleAnswer,
   ResumeScheduleAnswer,
   StoredSchedule,
+  StoredUserSchedule,
+  UserScheduleFilter,
 } from "../features/schedules/operate.js";
 export type {
   StoredChild,
@@ -20,7 +22,6 @@ export type {
   StoredStep,
   StoredSteps,
 } from "../features/steps/operate.js";
-export type { StoredUserSchedule, UserScheduleFilter } from "../features/user-schedules/operate.js";
 export type { StoredJob, StoredJobDetails } from "../row/read.js";
 export type { StoredCause, StoredError, WaitsFor } from "../row/types.js";
 export type { Admin, RequeueOptions } from "./admin.js";

@@ -19,9 +19,8 @@ import { jobsByAllNames } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { isQueueError, QueueError } from "../errors.js";
-import type { Schedules } from "../features/schedules/define.js";
 import { requireInstalled } from "../row/installed.js";
-import { createScheduler, type SchedulerQueue } from "../scheduler/create-scheduler.js";
+import { createScheduler, type SchedulerOptions, type Schedules } from "../scheduler/index.js";
 import { createDrainWorker } from "../worker/create-worker.js";
 import { findNextDue } from "../worker/find-next-due.js";
 import {
@@ -286,7 +285,7 @@ export interface CreateDrainOptions<
     WorkerOptions<M, DB, N, S>,
     "db" | "handlers" | "only" | "queues" | "concurrency" | "retention" | "instrumentation"
   > {
-  readonly queue: WorkerQueue<M, S> & SchedulerQueue<M>;
+  readonly queue: WorkerQueue<M, S> & SchedulerOptions<M>["queue"];
   /**
    * How long a call may take, in milliseconds: 5,000 to 2,147,483,647. Choose some seconds less than
    * your platform allows.

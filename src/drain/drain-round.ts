@@ -1,7 +1,7 @@
 import { type Alarm, monotonicMs, withDeadline } from "../base/time.js";
 import type { NextDue } from "../engine/next-due.js";
 import type { Workload } from "../engine/workload.js";
-import type { Scheduler } from "../scheduler/create-scheduler.js";
+import type { Scheduler } from "../scheduler/index.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { Look } from "../worker/find-next-due.js";
 import type { StopTally, Tally } from "./tally.js";

@@ -1,5 +1,10 @@
 /** Public entry "drizzle-queue/scheduler": enqueues jobs at recurring times. */
 
+export {
+  createScheduler,
+  type Scheduler,
+  type SchedulerOptions,
+} from "../features/schedules/create-scheduler.js";
 export type {
   Occurrence,
   OccurrenceOptions,
@@ -7,4 +12,3 @@ export type {
   ScheduleSettings,
   Schedules,
 } from "../features/schedules/define.js";
-export { createScheduler, type Scheduler, type SchedulerOptions } from "./create-scheduler.js";

@@ -6,7 +6,6 @@ import { addActivity, type MinuteActivity } from "../../src/features/activity/sq
 import { openRoom, type Room } from "../worker/room.js";
 
 const tables = tableNames();
-const read = readActivity(tableNames());
 const MINUTE_MS = 60_000;
 
 let room: Room;
@@ -90,7 +89,7 @@ test("the slices of an hour end with the last minute that all workers have writt
       [beforeMinute - ago, 100 + ago],
     );
   }
-  const [found] = await read(executor, PERIODS.hour);
+  const [found] = await readActivity(executor, tables, PERIODS.hour);
   const lastMinute = found?.lastMinute ?? 0;
   // Seventy seconds ago, it had begun.
   expect(lastMinute * MINUTE_MS).toBeLessThanOrEqual(Date.now() - 70_000);

@@ -3,5 +3,4 @@ export { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../../features/acti
 export { backlogText } from "../../features/backlog/operate.js";
 export { fullKeyText } from "../../features/limits/operate.js";
 export { progressText } from "../../features/progress/sql.js";
-export { isOverdue } from "../../features/schedules/operate.js";
-export { noneWithoutGrant } from "../../features/user-schedules/operate.js";
+export { isOverdue, noneWithoutGrant } from "../../features/schedules/operate.js";

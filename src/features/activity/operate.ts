@@ -1,6 +1,8 @@
+/** `admin.activity`: makes figures of the stored counts. */
+import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { invalidOption, refuseUnknownOptions } from "../../base/options.js";
-import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import type { Executor, PgExecutor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { requireInstalled } from "../../row/installed.js";
 import { percentileMs, sumOfCounts } from "./sql.js";
@@ -77,25 +79,42 @@ export interface JobActivity extends Activity {
   readonly slices: readonly ActivitySlice[];
 }
 
-/** @throws {QueueError} `INVALID_OPTION` when it is no period. */
-export function checkPeriod(options: { readonly period: ActivityPeriod }): ActivityPeriod {
-  refuseUnknownOptions("activity()", options, ["period"]);
-  const { period } = options;
-  if (!Object.hasOwn(PERIODS, period))
-    throw invalidOption("activity(): period", `one of ${ACTIVITY_PERIODS.join(", ")}`, period);
-  return period;
+/** The part of `Admin` that tells what ran. */
+export interface ActivityAdmin {
+  /**
+   * Tells what ran in the last hour, day or week: how many jobs of each queue and name, how long
+   * they waited, and how long they took. The busiest come first, up to 1,000.
+   *
+   * Workers write these figures once a minute. A minute is shown when it has been over for ten
+   * seconds. The last hour of a day, and the last day of a week, are not over yet.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `period` is none of the three, `TABLES_MISSING` when
+   * this role may not read the activity table.
+   * @example
+   * for (const { name, done, failed, tookMs } of await admin.activity(db, { period: "hour" }))
+   *   console.log(name, done, failed, tookMs?.median);
+   */
+  readonly activity: (
+    db: PgExecutor,
+    options: {
+      /** Its slices are 60 minutes, 24 hours, or 7 days. */
+      readonly period: ActivityPeriod;
+    },
+  ) => Promise<readonly JobActivity[]>;
 }
 
-/** Creates the function that tells what ran in a period. */
-export function activityIn(
-  tables: TableNames,
-): (executor: Executor, period: ActivityPeriod) => Promise<readonly JobActivity[]> {
-  const read = readActivity(tables);
-  return async (executor, period) => {
+export const activityAdmin = ({ tables }: AdminQueue): ActivityAdmin => ({
+  async activity(db, options) {
+    refuseUnknownOptions("activity()", options, ["period"]);
+    const { period } = options;
+    if (!Object.hasOwn(PERIODS, period))
+      throw invalidOption("activity(): period", `one of ${ACTIVITY_PERIODS.join(", ")}`, period);
+    const executor = executorOf("activity", db);
     await requireInstalled(executor, tables, ["read the activity"]);
-    return (await read(executor, PERIODS[period])).map((stored) => activityOf(period, stored));
-  };
-}
+    const stored = await readActivity(executor, tables, PERIODS[period]);
+    return stored.map((each) => activityOf(period, each));
+  },
+});
 
 /** Makes figures of what is stored about a queue and job name. */
 function activityOf(period: ActivityPeriod, stored: StoredActivity): JobActivity {
@@ -168,7 +187,9 @@ export interface StoredActivity {
 
 const slice = "$minutes::int * interval '1 minute'";
 
-const text = `
+const READ_ACTIVITY = statement(
+  "read_activity",
+  `
   with period as materialized (
     select last, last - ($slices::int - 1) * ${slice} as first
     from date_bin(${slice}, statement_timestamp() - $delay_ms::int * interval '1 millisecond', 'epoch') as last
@@ -189,18 +210,18 @@ const text = `
   ) as activity
   group by queue, name
   order by sum(done + failed + retried) desc, queue, name
-  limit ${MOST}`;
+  limit ${MOST}`,
+);
 
 /** Reads what ran in a period, the busiest first. Locks nothing. */
-export function readActivity(
+export async function readActivity(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, period: Period) => Promise<readonly StoredActivity[]> {
-  const prepared = template("read_activity", text, tables);
-  return async (executor, { minutes, slices, delayMs }) => {
-    const rows = await executor.run(prepared.bind({ minutes, slices, delay_ms: delayMs }));
-    return rows.map(({ about, counts }) => ({
-      ...JSON.parse(String(about)),
-      counts: JSON.parse(`[${String(counts).replaceAll("{", "[").replaceAll("}", "]")}]`),
-    }));
-  };
+  { minutes, slices, delayMs }: Period,
+): Promise<readonly StoredActivity[]> {
+  const rows = await executor.run(READ_ACTIVITY(tables, { minutes, slices, delay_ms: delayMs }));
+  return rows.map(({ about, counts }) => ({
+    ...JSON.parse(String(about)),
+    counts: JSON.parse(`[${String(counts).replaceAll("{", "[").replaceAll("}", "]")}]`),
+  }));
 }

@@ -1,3 +1,4 @@
+/** `admin.listJournal`: lists the jobs that have ended, from the journal and the jobs table. */
 import { type AdminQueue, checkId, executorOf } from "../../admin/arguments.js";
 import {
   checkInteger,
@@ -7,7 +8,7 @@ import {
   refuseUnknownOptions,
 } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
 import { QueueError } from "../../errors.js";
@@ -68,7 +69,7 @@ function checkFilter(filter: JournalFilter, jobs: JobNames): JournalRequest {
     names: name === undefined ? null : allNamesOf(jobs, name),
     key: keyOf(filter),
     beforeMs: timeOf(before),
-    after: placeOf(after),
+    after: cursorOf(after),
     limit,
   };
 }
@@ -89,8 +90,8 @@ function timeOf(before: unknown): number | null {
   throw invalidOption(`${WHO}: before`, "a valid Date of 1970 or later", before);
 }
 
-function placeOf(after: unknown): string | null {
-  if (after === null || (typeof after === "string" && PLACE.test(after))) return after;
+function cursorOf(after: unknown): string | null {
+  if (after === null || (typeof after === "string" && CURSOR.test(after))) return after;
   throw new QueueError("INVALID_OPTION", `${WHO}: after must be the "next" of an earlier page.`);
 }
 
@@ -114,7 +115,7 @@ export interface JournalEntry {
 }
 
 /** Which entries to read. Null selects all. */
-export interface JournalRequest {
+interface JournalRequest {
   readonly id: number | null;
   readonly names: readonly string[] | null;
   readonly key: string | null;
@@ -131,8 +132,8 @@ export interface JournalPage {
   readonly next: string | null;
 }
 
-/** The place of an entry: when its job ended, in microseconds since 1970, and the id of its row. */
-const PLACE = /^\d{1,17}_-?\d{1,16}$/;
+/** The cursor after an entry: when its job ended, in microseconds since 1970, and the id of its row. */
+const CURSOR = /^\d{1,17}_-?\d{1,16}$/;
 
 const OF_ID = "id = $id::bigint";
 
@@ -179,6 +180,24 @@ function textOf(alternatives: readonly (readonly string[])[]): string {
     from (${parts.join(" union all ")}) as ended ${LATEST}`;
 }
 
+const filtersOf = (request: JournalRequest): readonly (typeof FILTERS)[number][] =>
+  FILTERS.filter(([filter]) => request[filter] !== null);
+
+const READ_JOURNAL = statementByShape<JournalRequest>(
+  (request) =>
+    [
+      "read_journal",
+      request.names?.length ?? 0,
+      ...filtersOf(request).map(([filter]) => filter),
+    ].join("_"),
+  (request) => {
+    const conditions = filtersOf(request).map(([, condition]) => condition);
+    // Each name by itself, since the index has the order of time only within a name.
+    const byName = request.names?.map((_, index) => [`name = $name${index}::text`, ...conditions]);
+    return textOf(byName ?? [conditions]);
+  },
+);
+
 /** An entry as JSON, which no driver parses in a way of its own. Times are milliseconds since 1970. */
 interface EntryJson extends Omit<JournalEntry, "createdAt" | "startedAt" | "finishedAt"> {
   readonly createdAt: number;
@@ -199,15 +218,9 @@ async function readJournal(
   tables: TableNames,
   request: JournalRequest,
 ): Promise<JournalPage> {
-  const filters = FILTERS.filter(([filter]) => request[filter] !== null);
-  const names = (request.names ?? []).map((each, place) => [`name${place}`, each] as const);
-  const name = ["read_journal", names.length, ...filters.map(([filter]) => filter)].join("_");
-  const conditions = filters.map(([, condition]) => condition);
-  // Each name by itself, since the index has the order of time only within a name.
-  const byName = names.map(([parameter]) => [`name = $${parameter}::text`, ...conditions]);
-  const text = textOf(request.names === null ? [conditions] : byName);
-  const { names: _, ...values } = { ...request, ...Object.fromEntries(names) };
-  const rows = await executor.run(template(name, text, tables).bind(values));
+  const { names, ...values } = request;
+  const byName = Object.fromEntries((names ?? []).map((name, index) => [`name${index}`, name]));
+  const rows = await executor.run(READ_JOURNAL(tables, request, { ...values, ...byName }));
   const page = rows.slice(0, request.limit);
   return {
     entries: page.map((row) => entryOf(JSON.parse(String(row["entry"])))),

@@ -1,3 +1,4 @@
+/** Reads and checks cron patterns and time zones. */
 import { Cron, CronPattern } from "croner";
 import { checkText } from "../../base/options.js";
 import { QueueError } from "../../errors.js";

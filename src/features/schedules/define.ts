@@ -1,3 +1,4 @@
+/** The options and types of schedules. A schedule is *in code* if a scheduler is created with it, and a *user schedule* if the app stores it. */
 import {
   checkInteger,
   checkNumber,
@@ -7,9 +8,12 @@ import {
   refusePromise,
   refuseUnknownOptions,
 } from "../../base/options.js";
-import type { JobMap, PayloadInput } from "../../define/job-definition.js";
+import type { PgExecutor, RequireTx } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { JobKey, JobMap, PayloadInput } from "../../define/job-definition.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
+import type { PayloadOf } from "../../enqueue/types.js";
 import { QueueError } from "../../errors.js";
 import { type Occurrences, occurrencesOf } from "./occurrences.js";
 
@@ -182,21 +186,17 @@ const OPTIONS = ["job", "cron", "timeZone", "payload", "options", ...RULES] as c
 /** The options of `enqueue` that a scheduled job may have. */
 export const ENQUEUE_OPTIONS = ["priority", "idempotencyKey", "maxAttempts", "queue"] as const;
 
-/** What to say about options that are in the wrong place. */
+/** What to say about options that are not allowed where they were given. */
 export const NOT_HERE = new Map([
-  ...["runAt", "delayMs"].map((option) => hint(option, "Its job is due at its occurrence.")),
-  ...ENQUEUE_OPTIONS.map((option) => hint(option, "It belongs into the schedule's `options`.")),
-  hint("timezone", "It is `timeZone`."),
+  ["runAt", "Its job is due at its occurrence."],
+  ["delayMs", "Its job is due at its occurrence."],
+  ...ENQUEUE_OPTIONS.map(
+    (option) => [option, "It belongs into the schedule's `options`."] as const,
+  ),
+  ["timezone", "It is `timeZone`."],
 ]);
 
-function hint(option: string, text: string): readonly [string, string] {
-  return [option, text];
-}
-
-/**
- * A year of whole weeks. Keys that repeat with the hour, the weekday or the month are then the
- * same.
- */
+/** A year of whole weeks. Idempotency keys that repeat with the hour, the weekday or the month are then the same. */
 const YEAR_MS = 364 * 86_400_000;
 
 /**
@@ -255,21 +255,18 @@ function checkSchedule(name: string, given: Given): CheckedSchedule {
     name,
     job,
     occurrences: occurrencesOf(where, cron, timeZone),
-    payloadAt: (dueMs) =>
-      typeof payload === "function"
-        ? payloadOf(where, payload as PayloadFunction, { schedule: name, dueAt: new Date(dueMs) })
-        : payload,
+    payloadAt(dueMs) {
+      if (typeof payload !== "function") return payload;
+      const made: unknown = payload({
+        schedule: name,
+        dueAt: new Date(dueMs),
+      } satisfies Occurrence);
+      refusePromise(`${where}.payload`, made);
+      return made;
+    },
     options,
     rules: checkRules(where, given),
   };
-}
-
-type PayloadFunction = (occurrence: Occurrence) => unknown;
-
-function payloadOf(where: string, payload: PayloadFunction, occurrence: Occurrence): unknown {
-  const given = payload(occurrence);
-  refusePromise(`${where}.payload`, given);
-  return given;
 }
 
 /**
@@ -298,4 +295,87 @@ function tryOut(admission: Admission, schedule: CheckedSchedule): void {
       "INVALID_OPTION",
       `Its idempotency key is the same at its next occurrence and at one a year later, so not each would become a job. Let the payload, or the key that job "${job}" derives from it, depend on dueAt, or set options.idempotencyKey to null.`,
     );
+}
+
+/** The options of {@link UserSchedules.schedule}. */
+export interface UserScheduleOptions<Field extends string = never>
+  extends Omit<ScheduleSettings<string>, "job" | "cron"> {
+  /** Tells this schedule from the others of its job, such as a user's id: 1 to 512 bytes. */
+  readonly key: JobKey;
+  /**
+   * A cron pattern, such as `"0 8 * * 1"`, as for schedules in code. It may be due every second, so
+   * build it from what your form offers.
+   */
+  readonly cron: string;
+  /**
+   * The field of the payload that gets the time of each occurrence, as ISO 8601 in UTC. Leave it out
+   * of the payload that you pass. @default all jobs have the same payload
+   */
+  readonly dueAtField?: Field | undefined;
+}
+
+/** A user schedule that was stored. */
+export interface Scheduled {
+  /** The `scheduleId` of its events. It stays when the schedule is changed. */
+  readonly id: number;
+  /** Its first occurrence from now on. Null if all years of its pattern have passed. */
+  readonly nextDueAt: Date | null;
+}
+
+/** The fields of a payload that take any text. */
+type TextField<P> = { [F in keyof P & string]: string extends P[F] ? F : never }[keyof P & string];
+
+/** A payload without a field, member by member if it is a union. */
+type Without<P, F extends string> = [F] extends [never]
+  ? P
+  : P extends unknown
+    ? Omit<P, F>
+    : never;
+
+/** The way to make schedules while the app runs. */
+export interface UserSchedules<M extends JobMap> {
+  /**
+   * Stores a schedule as part of the caller's transaction. A scheduler or drain with
+   * `userSchedules: true` enqueues its jobs.
+   *
+   * It replaces the schedule that has the same job and key. With the same `cron` and `timeZone`, an
+   * occurrence that is due stays due. Otherwise the schedule begins now.
+   *
+   * @throws {QueueError} `UNKNOWN_JOB`, `INVALID_PAYLOAD` or `INVALID_OPTION`, after which the
+   * transaction can go on; `NOT_A_TRANSACTION` when `tx` is a database, or has ended;
+   * `TABLES_MISSING` before the migration.
+   * @example
+   * await db.transaction((tx) =>
+   *   queue.schedule(tx, "report", { reportId: id }, { key: userId, cron: "0 8 * * 1", timeZone: "Europe/Berlin" }),
+   * );
+   */
+  readonly schedule: <
+    T extends PgExecutor,
+    N extends keyof M & string,
+    F extends TextField<PayloadOf<M, N>> = never,
+  >(
+    tx: T & RequireTx<T>,
+    name: N,
+    payload: NoInfer<Without<PayloadOf<M, N>, F>>,
+    options: UserScheduleOptions<F>,
+  ) => Promise<Scheduled>;
+  /**
+   * Removes a schedule as part of the caller's transaction. Once that is committed, no more jobs are
+   * enqueued for it. Jobs that exist already still run.
+   *
+   * @returns Whether there was such a schedule.
+   * @throws {QueueError} as `schedule` does.
+   * @example
+   * await db.transaction((tx) => queue.unschedule(tx, "report", { key: userId }));
+   */
+  readonly unschedule: <T extends PgExecutor, N extends keyof M & string>(
+    tx: T & RequireTx<T>,
+    name: N,
+    options: Pick<UserScheduleOptions, "key">,
+  ) => Promise<boolean>;
+}
+
+/** What user schedules need of their queue. */
+export interface UserScheduleParts extends Admission {
+  readonly tables: TableNames;
 }

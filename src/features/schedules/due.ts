@@ -1,3 +1,4 @@
+/** What schedules in code and user schedules share: which occurrences become jobs, and the transaction that enqueues them. */
 import type { EventOccurrence, QueueEvent } from "../../base/events.js";
 import { after, DeadlineError, timing } from "../../base/time.js";
 import {
@@ -6,13 +7,14 @@ import {
   type PgDatabase,
   type PgTransaction,
 } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
 import type { WritingTransact } from "../../db/writing-transact.js";
 import { isQueueError } from "../../errors.js";
 import type { CheckedRules } from "./define.js";
 import type { Occurrences } from "./occurrences.js";
 
 /** An occurrence that is due. */
-export interface DueOccurrence {
+interface DueOccurrence {
   readonly dueMs: number;
   /** How many right before it are left out. */
   readonly missed: number;
@@ -21,7 +23,7 @@ export interface DueOccurrence {
 }
 
 /** What one transaction does for a schedule, and where the schedule stands afterwards. */
-export interface DuePlan {
+export interface DueOccurrences {
   /** The oldest first. */
   readonly due: readonly DueOccurrence[];
   readonly lastDueMs: number;
@@ -40,11 +42,11 @@ export interface ScheduleState {
 const MOST_AT_ONCE = 50;
 
 /** Decides which occurrences of a schedule become jobs now. */
-export function planDue(
+export function dueOccurrences(
   occurrences: Occurrences,
   rules: CheckedRules,
   state: ScheduleState,
-): DuePlan {
+): DueOccurrences {
   const times = occurrences
     .lastOnes(state.lastDueMs, state.nowMs, rules.mostDue)
     .slice(0, MOST_AT_ONCE);
@@ -92,37 +94,37 @@ function skipConflict(error: unknown): "conflict" {
   throw error;
 }
 
-/** What became of a plan, and where its schedule stands afterwards. */
-export interface PlanResult extends Omit<DuePlan, "due"> {
-  readonly results: readonly DueResult[];
+/** Where a schedule stands after a transaction. */
+export interface ScheduleMove extends Omit<DueOccurrences, "due"> {
+  /** The latest job that was enqueued. Null if all occurrences were skipped. */
+  readonly jobId: number | null;
 }
 
 /**
- * Enqueues the occurrences of a plan, the oldest first. If the backlog gets full on the way, the rest
- * stays due. Otherwise a plan that is larger than its limit would never get through.
+ * Enqueues due occurrences, the oldest first. If the backlog gets full on the way, the others stay
+ * due. Otherwise more occurrences than the backlog's limit would never get through.
  *
  * @throws Errors of `enqueue`. `BACKLOG_FULL` only for the first occurrence.
  */
-export async function enqueuePlan(
-  { due, lastDueMs, nextDueMs }: DuePlan,
+export async function enqueueOccurrences(
+  { due, lastDueMs, nextDueMs }: DueOccurrences,
   enqueue: (dueMs: number) => Promise<ScheduledJob>,
-): Promise<PlanResult> {
+): Promise<ScheduleMove & { readonly results: readonly DueResult[] }> {
   const results: DueResult[] = [];
+  let jobId: number | null = null;
   for (const { dueMs, missed, skipped } of due) {
     try {
-      results.push({ dueMs, missed, job: skipped ?? (await enqueue(dueMs).catch(skipConflict)) });
+      const job = skipped ?? (await enqueue(dueMs).catch(skipConflict));
+      if (typeof job !== "string") jobId = job.id;
+      results.push({ dueMs, missed, job });
     } catch (error) {
       const last = results.at(-1);
       if (last === undefined || !isQueueError(error, "BACKLOG_FULL")) throw error;
-      return { results, lastDueMs: last.dueMs, nextDueMs: dueMs };
+      return { results, jobId, lastDueMs: last.dueMs, nextDueMs: dueMs };
     }
   }
-  return { results, lastDueMs, nextDueMs };
+  return { results, jobId, lastDueMs, nextDueMs };
 }
-
-/** The id of the latest job, or null if all occurrences were skipped. */
-export const lastJobId = (results: readonly DueResult[]): number | null =>
-  results.flatMap(({ job }) => (typeof job === "string" ? [] : [job.id])).at(-1) ?? null;
 
 /** The event that tells what became of an occurrence. */
 export function eventOf(
@@ -135,8 +137,11 @@ export function eventOf(
     : { type: "schedule.enqueued", ...occurrence, jobId: job.id, created: job.created };
 }
 
-export interface BoundedTransactionOptions {
+/** What the parts of a running scheduler share. */
+export interface SchedulerContext {
   readonly db: PgDatabase;
+  readonly tables: TableNames;
+  readonly emit: (event: QueueEvent) => void;
   readonly transact: WritingTransact;
   /** Whether the scheduler was stopped, so that no transaction may begin. */
   readonly isStopped: () => boolean;
@@ -149,7 +154,7 @@ export interface BoundedTransactionOptions {
  * to the limit.
  */
 export async function inBoundedTransaction<T>(
-  { db, transact, isStopped, connectMs = timing.answerMs }: BoundedTransactionOptions,
+  { db, transact, isStopped, connectMs = timing.answerMs }: SchedulerContext,
   work: (executor: Executor, tx: PgTransaction) => Promise<T>,
 ): Promise<T> {
   let result: { readonly value: T } | undefined;

@@ -1,3 +1,4 @@
+/** When a schedule is due: the occurrences of a cron pattern in a time zone. */
 import { QueueError } from "../../errors.js";
 import {
   type ChangeNear,
@@ -61,6 +62,19 @@ export function storedOccurrencesOf(option: string, cron: unknown, timeZone: unk
     nextAfter,
     lastOnes: (afterMs, untilMs, most) => lastOnes(nextAfter, afterMs, untilMs, most),
     countBetween: (afterMs, beforeMs) => countBefore(nextAfter, afterMs, beforeMs),
+  };
+}
+
+/** Creates a function that reads each stored pattern once. Many user schedules have the same one, and croner is the slowest part. */
+export function createStoredOccurrences(): (
+  row: Readonly<Record<"cron" | "timeZone", string>>,
+) => Occurrences {
+  const known = new Map<string, Occurrences>();
+  return ({ cron, timeZone }) => {
+    const pattern = `${timeZone}\0${cron}`;
+    const occurrences = known.get(pattern) ?? storedOccurrencesOf("schedule", cron, timeZone);
+    known.set(pattern, occurrences);
+    return occurrences;
   };
 }
 

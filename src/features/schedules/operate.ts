@@ -1,7 +1,82 @@
-import type { Executor, Row } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+/** What operators see of schedules and user schedules, and how they pause a schedule. */
+import { type AdminQueue, executorOf } from "../../admin/arguments.js";
+import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
+import { checkBoolean, checkInteger, checkText, refuseUnknownOptions } from "../../base/options.js";
+import type { Executor, PgExecutor, Row } from "../../db/executor.js";
+import { statement, textList, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { allNamesOf, type JobNames, presentNameOf } from "../../define/earlier-names.js";
+import type { Admission } from "../../enqueue/prepare-job.js";
+import { isQueueError, QueueError } from "../../errors.js";
+import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
+import { repeatsKey } from "./occurrence-job.js";
+import { createStoredOccurrences, type Occurrences } from "./occurrences.js";
+
+/** The part of `Admin` that is about schedules. */
+export interface SchedulesAdmin {
+  /**
+   * Pauses a schedule: nothing is enqueued for it until it is resumed, even after a restart. Jobs
+   * that exist already still run.
+   *
+   * If a scheduler is just enqueueing for it, this call waits, ten seconds at most. It also waits
+   * if another transaction that pauses or resumes the schedule is still open.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `name` is not a name of 1 to 128 bytes. Errors of
+   * the database pass through.
+   */
+  readonly pauseSchedule: (db: PgExecutor, name: string) => Promise<PauseScheduleAnswer>;
+
+  /**
+   * Resumes a paused schedule. Occurrences during the pause are not made up for.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `name` is not a name of 1 to 128 bytes. Errors of
+   * the database pass through.
+   */
+  readonly resumeSchedule: (db: PgExecutor, name: string) => Promise<ResumeScheduleAnswer>;
+
+  /**
+   * Lists all schedules that a scheduler has ever run, by name, and how far each has come.
+   *
+   * If `nextDueAt` is well in the past and the schedule is not paused, either no scheduler runs, or
+   * the schedule is no longer in the code. Then you may delete its row.
+   */
+  readonly listSchedules: (db: PgExecutor) => Promise<readonly StoredSchedule[]>;
+
+  /**
+   * Lists the schedules that `queue.schedule` has stored, by job name and key, without payloads.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role may not read user schedules.
+   */
+  readonly listUserSchedules: (
+    db: PgExecutor,
+    filter?: UserScheduleFilter,
+  ) => Promise<readonly StoredUserSchedule[]>;
+}
+
+export const schedulesAdmin = ({ tables, jobs }: AdminQueue): SchedulesAdmin => ({
+  async pauseSchedule(db, name) {
+    checkText("pauseSchedule(): name", name);
+    const [row] = await executorOf("pauseSchedule", db).run(PAUSE(tables, { name }));
+    if (row === undefined) return "missing";
+    return row["changed"] === true ? "paused" : "unchanged";
+  },
+  async resumeSchedule(db, name) {
+    checkText("resumeSchedule(): name", name);
+    const [row] = await executorOf("resumeSchedule", db).run(RESUME(tables, { name }));
+    if (row === undefined) return "missing";
+    return row["changed"] === true ? "resumed" : "unchanged";
+  },
+  listSchedules: async (db) =>
+    (await executorOf("listSchedules", db).run(LIST(tables))).map(readSchedule),
+  async listUserSchedules(db, filter = {}) {
+    const executor = executorOf("listUserSchedules", db);
+    const values = checkFilter(filter, jobs);
+    await requireInstalled(executor, tables, ["read user schedules"]);
+    const list = filter.stuck ? LIST_STUCK_OF_USERS : LIST_OF_USERS;
+    return (await executor.run(list(tables, values))).map(readUserSchedule);
+  },
+});
 
 /** How far a schedule has come. */
 export interface StoredSchedule {
@@ -55,24 +130,30 @@ const changeText = (isPaused: boolean, change: string): string => `
   )
   select exists (select from changed) as changed from found`;
 
-const pauseText = changeText(false, "paused_at = statement_timestamp()");
+const PAUSE = statement("pause_schedule", changeText(false, "paused_at = statement_timestamp()"));
 
 /**
  * Occurrences during the pause are skipped. A time that is ahead of the clock stays, so that no
  * occurrence is enqueued twice.
  */
-const resumeText = changeText(
-  true,
-  `paused_at = null, next_due_at = null,
+const RESUME = statement(
+  "resume_schedule",
+  changeText(
+    true,
+    `paused_at = null, next_due_at = null,
     last_due_at = greatest(last_due_at, date_trunc('milliseconds', statement_timestamp()))`,
+  ),
 );
 
 const inMs = (column: string): string => `date_part('epoch', ${column}) * 1000 as ${column}`;
 
-const listText = `
+const LIST = statement(
+  "list_schedules",
+  `
   select to_json(schedule)::text as schedule from (
     select name, ${inMs("last_due_at")}, ${inMs("next_due_at")}, last_job_id, ${inMs("paused_at")} from {schedules}
-  ) as schedule order by name`;
+  ) as schedule order by name`,
+);
 
 /** The row as JSON. Times are milliseconds since 1970, and an infinite time is a string. */
 interface ScheduleJson {
@@ -81,42 +162,6 @@ interface ScheduleJson {
   readonly next_due_at: number | string | null;
   readonly last_job_id: number | null;
   readonly paused_at: number | string | null;
-}
-
-/** Pauses, resumes and lists schedules. */
-export interface ScheduleControls {
-  /**
-   * Pauses a schedule: once the caller's transaction has committed, no scheduler enqueues for it.
-   */
-  pause(executor: Executor, name: string): Promise<PauseScheduleAnswer>;
-  /** Resumes a schedule from now on. */
-  resume(executor: Executor, name: string): Promise<ResumeScheduleAnswer>;
-  list(executor: Executor): Promise<readonly StoredSchedule[]>;
-}
-
-/**
- * The statements that pause, resume and list schedules. They wait for each other, and for a
- * scheduler that is just enqueueing for the schedule.
- */
-export function scheduleControls(tables: TableNames): ScheduleControls {
-  const pause = template("pause_schedule", pauseText, tables);
-  const resume = template("resume_schedule", resumeText, tables);
-  const list = template("list_schedules", listText, tables);
-  return {
-    async pause(executor, name) {
-      const [row] = await executor.run(pause.bind({ name }));
-      if (row === undefined) return "missing";
-      return row["changed"] === true ? "paused" : "unchanged";
-    },
-    async resume(executor, name) {
-      const [row] = await executor.run(resume.bind({ name }));
-      if (row === undefined) return "missing";
-      return row["changed"] === true ? "resumed" : "unchanged";
-    },
-    async list(executor) {
-      return (await executor.run(list.bind({}))).map(readSchedule);
-    },
-  };
 }
 
 function readSchedule(row: Row): StoredSchedule {
@@ -134,7 +179,7 @@ function readSchedule(row: Row): StoredSchedule {
  * An occurrence is normally enqueued within seconds. After errors, a scheduler may try for some
  * minutes.
  */
-export const OVERDUE_MS = 600_000;
+const OVERDUE_MS = 600_000;
 
 /**
  * Whether a schedule was due long ago and nothing was enqueued: no scheduler runs, or the schedule
@@ -145,3 +190,202 @@ export const isOverdue = (
   now: Date,
 ): boolean =>
   pausedAt === null && nextDueAt !== null && Number(now) - Number(nextDueAt) > OVERDUE_MS;
+
+/** Which user schedules to list. */
+export interface UserScheduleFilter {
+  /** Only those of this job, also under its `earlierNames`. */
+  readonly name?: string | undefined;
+  /** Only those with this key. A key of several parts is their JSON text. */
+  readonly key?: string | undefined;
+  /** Only those that error, or were due more than ten minutes ago. @default false */
+  readonly stuck?: boolean | undefined;
+  /** The last schedule of the page before. Not together with `stuck`. */
+  readonly after?: Pick<StoredUserSchedule, "name" | "key"> | undefined;
+  /** How many at most: 1 to 1,000. @default 50 */
+  readonly limit?: number | undefined;
+}
+
+const WHO = "listUserSchedules()";
+const MAX_KEY_BYTES = 512;
+
+/** For pages and checks: only an app with user schedules grants their table to its roles. @throws any other error. */
+export function noneWithoutGrant(error: unknown): readonly StoredUserSchedule[] {
+  if (isQueueError(error, "TABLES_MISSING")) return [];
+  throw error;
+}
+
+function checkAfter({ after, stuck }: UserScheduleFilter): Values {
+  if (after === undefined) return { afterName: "", afterKey: "" };
+  if (stuck) throw new QueueError("INVALID_OPTION", `${WHO}: stuck and after exclude each other.`);
+  checkText(`${WHO}: after.name`, after?.name);
+  checkText(`${WHO}: after.key`, after.key, MAX_KEY_BYTES);
+  return { afterName: after.name, afterKey: after.key };
+}
+
+/** @returns The values of the list's statement. Null stands for any. */
+function checkFilter(filter: UserScheduleFilter, jobs: JobNames): Values {
+  refuseUnknownOptions(WHO, filter, ["name", "key", "stuck", "after", "limit"]);
+  const { name, key, stuck = false, limit = 50 } = filter;
+  if (name !== undefined) checkText(`${WHO}: name`, name);
+  if (key !== undefined) checkText(`${WHO}: key`, key, MAX_KEY_BYTES);
+  checkBoolean(`${WHO}: stuck`, stuck);
+  checkInteger(`${WHO}: limit`, limit, 1, 1_000);
+  return {
+    names: name === undefined ? null : textList(allNamesOf(jobs, name)),
+    key: key ?? null,
+    overdueMs: OVERDUE_MS,
+    ...checkAfter(filter),
+    limit,
+  };
+}
+
+/** A schedule that `queue.schedule` has stored, without its payload. */
+export interface StoredUserSchedule {
+  /** The `scheduleId` of its events. */
+  readonly id: number;
+  /** The name of its job. */
+  readonly name: string;
+  readonly key: string;
+  readonly cron: string;
+  readonly timeZone: string;
+  /** All occurrences up to this time were enqueued or skipped. For a new schedule, when it began. */
+  readonly lastDueAt: Date;
+  /** The next occurrence or, after an error, the next try. Null if there is none. */
+  readonly nextDueAt: Date | null;
+  /** The latest job that was enqueued for it. Its row may be deleted. */
+  readonly lastJobId: number | null;
+  /** Why its job cannot be enqueued. Null if the last try went well. */
+  readonly lastError: string | null;
+}
+
+const ofJob = (condition: string, order: string): string => `(
+  select * from {userSchedules}
+  where name = job.name and ($key::text is null or key = $key::text) and ${condition}
+  order by ${order} limit $limit::int)`;
+
+const ALL = ofJob(
+  "key > case when job.name = $afterName::text then $afterKey::text else '' end",
+  "key",
+);
+
+const STUCK = `${ofJob("errors > 0", "id")} union all ${ofJob(
+  "errors = 0 and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'",
+  "next_due_at",
+)}`;
+
+const listOfUsers = (schedulesOfJob: string): string => `
+  -- Every index begins with the name, so this goes from one name to the next.
+  with recursive job (name) as (
+    select min(name) from {userSchedules} where name >= $afterName::text
+    union all
+    select (select min(name) from {userSchedules} where name > job.name) from job where job.name is not null
+  )
+  select json_build_object(
+    'id', id, 'name', job.name, 'key', key, 'cron', cron, 'timeZone', time_zone,
+    'lastDueAt', date_part('epoch', last_due_at) * 1000, 'nextDueAt', date_part('epoch', next_due_at) * 1000,
+    'lastJobId', last_job_id, 'lastError', last_error
+  )::text as schedule
+  from job cross join lateral (${schedulesOfJob}) as found
+  where $names::text is null or job.name = any($names::text::text[])
+  order by job.name, key limit $limit::int`;
+
+const LIST_OF_USERS = statement("list_user_schedules", listOfUsers(ALL));
+const LIST_STUCK_OF_USERS = statement("list_stuck_user_schedules", listOfUsers(STUCK));
+
+function readUserSchedule(row: Row): StoredUserSchedule {
+  const json = JSON.parse(String(row["schedule"]));
+  return { ...json, lastDueAt: instant(json.lastDueAt), nextDueAt: instantOrNull(json.nextDueAt) };
+}
+
+/** What a user schedule will enqueue. */
+export interface SchedulePayload {
+  readonly id: number;
+  readonly name: string;
+  /** Null if the job's definition decides. */
+  readonly queue: string | null;
+  readonly payload: unknown;
+  readonly nextDueMs: number;
+  readonly cron: string;
+  readonly timeZone: string;
+  /** The options of `schedule` that have no column of their own. */
+  readonly settings: object;
+}
+
+const READ_PAYLOADS = statement(
+  "read_user_schedule_payloads",
+  `
+  select json_build_object('id', id, 'name', name, 'queue', settings->'options'->>'queue', 'payload', payload,
+    'cron', cron, 'timeZone', time_zone, 'settings', settings,
+    'nextDueMs', floor(date_part('epoch', next_due_at) * 1000))::text as schedule
+  from {userSchedules} where id < $beforeId::bigint and next_due_at is not null
+  order by id desc limit $limit::int`,
+);
+
+/**
+ * Reads the user schedules that will be due again, `limit` with each statement. Locks no row. The
+ * newest come first, so it ends however fast others are stored.
+ */
+export async function* readSchedulePayloads(
+  executor: Executor,
+  tables: TableNames,
+  limit: number,
+): AsyncGenerator<SchedulePayload> {
+  let beforeId: number | undefined = Number.MAX_SAFE_INTEGER;
+  while (beforeId !== undefined) {
+    const rows = await executor.run(READ_PAYLOADS(tables, { beforeId, limit }));
+    const page: readonly SchedulePayload[] = rows.map((row) => JSON.parse(String(row["schedule"])));
+    yield* page;
+    beforeId = page[limit - 1]?.id;
+  }
+}
+
+/**
+ * Creates a function that tries a user schedule as a scheduler would, and says why it could enqueue
+ * no job. It gives no message of an error, which might hold a value of the payload.
+ */
+export function createScheduleProblems(
+  admission: Admission,
+): (schedule: SchedulePayload) => string | undefined {
+  const occurrencesOf = createStoredOccurrences();
+  return (schedule) => {
+    let occurrences: Occurrences;
+    try {
+      occurrences = occurrencesOf(schedule);
+    } catch {
+      return "its cron pattern or time zone is refused";
+    }
+    const pattern = { ...schedule, name: presentNameOf(admission.jobs, schedule.name) };
+    try {
+      const isRepeated = repeatsKey(admission, pattern, occurrences, schedule.nextDueMs);
+      return isRepeated ? "the same idempotency key at each occurrence" : undefined;
+    } catch (error) {
+      return isQueueError(error) ? `its job is refused: ${error.code}` : "a key function throws";
+    }
+  };
+}
+
+const KINDS = [
+  {
+    hasError: true,
+    fact: "User schedules of these jobs error, and enqueue nothing",
+    remedy: "See why: npx drizzle-queue user-schedules --stuck",
+  },
+  {
+    hasError: false,
+    fact: "User schedules of these jobs were due, and no scheduler has taken them",
+    remedy:
+      "Run a scheduler or a drain with userSchedules: true. If the job is no longer in the code, delete their rows.",
+  },
+] as const;
+
+/** Finds user schedules for which nothing is enqueued. */
+export async function checkUserSchedules({ db, tables }: Examined): Promise<readonly Finding[]> {
+  const { listUserSchedules } = schedulesAdmin({ tables, jobs: {} });
+  const stuck = await listUserSchedules(db, { stuck: true, limit: 1_000 }).catch(noneWithoutGrant);
+  return KINDS.flatMap(({ hasError, fact, remedy }): readonly Finding[] => {
+    const ofKind = stuck.filter(({ lastError }) => (lastError !== null) === hasError);
+    if (ofKind.length === 0) return [];
+    const names = listText([...new Set(ofKind.map(({ name }) => name))]);
+    return [{ level: "warning", check: "schedules", fact: `${fact}: ${names}.`, remedy }];
+  });
+}

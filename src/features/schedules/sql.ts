@@ -1,21 +1,27 @@
+/**
+ * The statements of schedulers. Times are milliseconds since 1970 on the server's clock.
+ *
+ * Invariant: each occurrence is enqueued at most once. The scheduler that enqueues it has locked
+ * the schedule's row at the occurrence before, and moves the row on in the same transaction.
+ */
 import type { Executor } from "../../db/executor.js";
 import { isPermissionDenied } from "../../db/sql-errors.js";
-import { integerList, statement, template, textList } from "../../db/statement.js";
+import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { lowered } from "../../db/transaction-settings.js";
 import { type DuePiece, dueMs } from "../../engine/next-due.js";
 import { isOpen } from "../../row/states.js";
+import type { ScheduleMove, ScheduleState } from "./due.js";
 
 /**
  * SQL for a column's time in whole milliseconds, as a cron pattern has them. An operator may have
  * written another time by hand, or an infinite one.
  */
-export const whole = (column: string): string =>
+const whole = (column: string): string =>
   `date_trunc('milliseconds', least(greatest(${column}, 'epoch'), '9999-01-01 00:00:00+00'))`;
 
 /** SQL for a time in milliseconds since 1970, as a text. */
-export const inMs = (time: string): string =>
-  `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
+const inMs = (time: string): string => `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
 
 /** SQL for the time that is so many milliseconds after 1970. */
 export const instantOf = (ms: string): string =>
@@ -25,7 +31,7 @@ export const instantOf = (ms: string): string =>
  * SQL for the first user schedule of each job in a list, as `name` and `next_due_at`. It reads one
  * entry of the index for each job.
  */
-export const firstUserSchedules = (names: string, condition = "is not null"): string => `
+const firstUserSchedules = (names: string, condition = "is not null"): string => `
   select job.name, first.next_due_at from unnest(${names}::text::text[]) as job (name)
   cross join lateral (
     select next_due_at from {userSchedules} where name = job.name and next_due_at ${condition}
@@ -97,43 +103,68 @@ export function nextOccurrence(
   };
 }
 
-/**
- * How far a schedule has come, as its row says. Times are milliseconds since 1970 on the server's
- * clock.
- */
-export interface ScheduleProgress {
-  readonly name: string;
+/** How far a schedule in code has come, as its row says. */
+export interface ScheduleRow {
   /** All occurrences up to this time were enqueued or skipped. */
   readonly lastDueMs: number;
   readonly nextDueMs: number | null;
   readonly isPaused: boolean;
 }
 
-/** What the schedules' rows say. */
-export interface SchedulesRead {
-  readonly nowMs: number;
-  /** Without the schedules that have no row yet. */
-  readonly schedules: readonly ScheduleProgress[];
-}
-
 const lastDueAt = whole("last_due_at");
 
 /** Column names are one word, since the app's driver may rename names that have an underscore. */
-const readText = `
+const READ = statement(
+  "look_at_schedules",
+  `
   select name, ${inMs(lastDueAt)} as last,
     case when next_due_at is not null then ${inMs(whole("next_due_at"))} end as next,
     paused_at is not null as paused, ${inMs("statement_timestamp()")} as now
-  from (select) as clock left join {schedules} on name = any($names::text::text[])`;
+  from (select) as clock left join {schedules} on name = any($names::text::text[])`,
+);
 
-const createText = `
+/** Reads the server's time, and how far the schedules have come that have a row. Waits for no lock. */
+export async function readSchedules(
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+): Promise<{ readonly nowMs: number; readonly rows: ReadonlyMap<string, ScheduleRow> }> {
+  const answer = await executor.run(READ(tables, { names: textList(names) }));
+  const rows = new Map<string, ScheduleRow>();
+  for (const { name, last, next, paused } of answer) {
+    if (typeof name !== "string") continue;
+    const nextDueMs = next === null ? null : Number(next);
+    rows.set(name, { lastDueMs: Number(last), nextDueMs, isPaused: paused === true });
+  }
+  return { nowMs: Number(answer[0]?.["now"]), rows };
+}
+
+/** How long a statement waits for a lock of another transaction, in milliseconds. */
+const WAIT_MS = 1_000;
+
+const CREATE = statement(
+  "begin_schedules",
+  `
   insert into {schedules} (name, last_due_at)
   select name, date_trunc('milliseconds', statement_timestamp())
   from unnest($names::text::text[]) as given(name), (select ${lowered("lock_timeout", "$wait_ms")}) as waits
   -- All schedulers create rows in the same order, so that they cannot deadlock.
   order by name collate "C"
-  on conflict do nothing`;
+  on conflict do nothing`,
+);
 
-const noteText = `
+/** Creates the rows of new schedules, which begin now. Waits up to a second for a transaction that creates the same row. */
+export async function createSchedules(
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+): Promise<void> {
+  await executor.run(CREATE(tables, { names: textList(names), wait_ms: WAIT_MS }));
+}
+
+const NOTE_NEXT = statement(
+  "note_next_occurrence",
+  `
   update {schedules} as schedule
   set next_due_at = ${instantOf("given.next_ms")}
   from (
@@ -141,9 +172,24 @@ const noteText = `
     -- Only operators read this time, so a locked row is skipped.
     for no key update skip locked
   ) as free join unnest($names::text::text[], $next_ms::text::bigint[]) as given(name, next_ms) using (name)
-  where schedule.name = free.name`;
+  where schedule.name = free.name`,
+);
 
-const lockText = `
+/** Writes when schedules are due next. Skips locked rows. */
+export async function noteNextDue(
+  executor: Executor,
+  tables: TableNames,
+  schedules: readonly { readonly name: string; readonly nextDueMs: number | null }[],
+): Promise<void> {
+  if (schedules.length === 0) return;
+  const names = textList(schedules.map(({ name }) => name));
+  const nextMs = integerList(schedules.map(({ nextDueMs }) => nextDueMs));
+  await executor.run(NOTE_NEXT(tables, { names, next_ms: nextMs }));
+}
+
+const LOCK = statement(
+  "take_schedule",
+  `
   select exists (select from {jobs} where id = schedule.last_job_id and ${isOpen()}) as unfinished,
     -- The database's clock decides, not the scheduler's.
     ${inMs("statement_timestamp()")} as now,
@@ -152,98 +198,151 @@ const lockText = `
     ${lowered("lock_timeout", "$wait_ms")} as waits
   from {schedules} as schedule
   where name = $name::text and ${lastDueAt} = ${instantOf("$last_ms")} and paused_at is null
-  for no key update skip locked`;
+  for no key update skip locked`,
+);
 
-const advanceText = `
+/**
+ * Locks a schedule's row until the transaction ends, if it still stands at `lastDueMs`. From then
+ * on nothing in the transaction waits longer than a second for a lock.
+ *
+ * @returns Undefined if another transaction holds the row or has changed it, or if the schedule is paused.
+ */
+export async function lockSchedule(
+  executor: Executor,
+  tables: TableNames,
+  name: string,
+  lastDueMs: number,
+): Promise<ScheduleState | undefined> {
+  const [row] = await executor.run(LOCK(tables, { name, last_ms: lastDueMs, wait_ms: WAIT_MS }));
+  return row && { lastDueMs, nowMs: Number(row["now"]), isUnfinished: row["unfinished"] === true };
+}
+
+const MOVE_ON = statement(
+  "move_schedule_on",
+  `
   update {schedules} set last_due_at = ${instantOf("$due_ms")}, next_due_at = ${instantOf("$next_ms")},
     last_job_id = coalesce($job_id::bigint, last_job_id)
-  where name = $name::text`;
+  where name = $name::text`,
+);
 
-/** How long a statement waits for a lock of another transaction, in milliseconds. */
-const WAIT_MS = 1_000;
+/** Moves on a schedule whose row this transaction has locked. */
+export async function moveScheduleOn(
+  executor: Executor,
+  tables: TableNames,
+  name: string,
+  { lastDueMs, nextDueMs, jobId }: ScheduleMove,
+): Promise<void> {
+  await executor.run(
+    MOVE_ON(tables, { name, due_ms: lastDueMs, next_ms: nextDueMs, job_id: jobId }),
+  );
+}
 
-/** The statements about the rows of a scheduler's schedules. */
-export interface ScheduleRows {
-  /** Reads how far schedules have come. Waits for no lock. */
-  read(executor: Executor, names: readonly string[]): Promise<SchedulesRead>;
-  /**
-   * Creates the rows of new schedules, which begin now. Waits up to a second for another
-   * transaction that creates the same row.
-   */
-  create(executor: Executor, names: readonly string[]): Promise<void>;
-  /** Writes when schedules are due next. Skips locked rows. */
-  noteNext(
-    executor: Executor,
-    schedules: readonly { readonly name: string; readonly nextDueMs: number | null }[],
-  ): Promise<void>;
-  /**
-   * Locks a schedule's row until the transaction ends, if it still stands at `lastDueMs`. From then
-   * on nothing in the transaction waits longer than a second for a lock.
-   *
-   * @returns The time, and whether the job of the occurrence before has not ended yet. Undefined if
-   * another transaction holds the row or has changed it, or if the schedule is paused.
-   */
-  lock(
-    executor: Executor,
-    name: string,
-    lastDueMs: number,
-  ): Promise<{ readonly nowMs: number; readonly isUnfinished: boolean } | undefined>;
-  /** Advances a schedule whose row this transaction has locked. */
-  advance(
-    executor: Executor,
-    to: {
-      readonly name: string;
-      readonly dueMs: number;
-      readonly nextDueMs: number | null;
-      /** The job that was enqueued, or null if the occurrence was skipped. */
-      readonly jobId: number | null;
-    },
-  ): Promise<void>;
+/** A user schedule that is due. */
+export interface DueUserSchedule extends ScheduleState {
+  readonly id: number;
+  /** Changes with each write to the row. */
+  readonly version: string;
+  readonly name: string;
+  readonly cron: string;
+  readonly timeZone: string;
+  readonly settings: object;
+  readonly payload: unknown;
+  readonly nextDueMs: number;
+  readonly errors: number;
+}
+
+/** What is written to the row of a user schedule that was due. */
+export interface UserScheduleMove extends ScheduleMove, Pick<DueUserSchedule, "id" | "version"> {
+  /** Why nothing could be enqueued. Null if all went well. */
+  readonly error: string | null;
+}
+
+const FIRST_OF_USERS = statement(
+  "look_at_user_schedules",
+  `
+  select name, date_part('epoch', ${whole("next_due_at")} - statement_timestamp()) * 1000 as due
+  from (${firstUserSchedules("$names")}) as schedule order by next_due_at`,
+);
+
+/** Tells when the first user schedule of each of these jobs is due, the earliest first. */
+export async function findFirstUserSchedules(
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+): Promise<readonly { readonly name: string; readonly dueInMs: number }[]> {
+  const rows = await executor.run(FIRST_OF_USERS(tables, { names: textList(names) }));
+  return rows.map((row) => ({ name: String(row["name"]), dueInMs: Number(row["due"]) }));
 }
 
 /**
- * The statements of a scheduler.
- *
- * Invariant: each occurrence is enqueued at most once. The scheduler that enqueues it has locked
- * the schedule's row at the occurrence before, and advances the row in the same transaction.
+ * How long the enqueue for a user schedule waits for a lock, in milliseconds. The lock's holder may wait for one of the
+ * schedules. Then the scheduler should give way before PostgreSQL looks for a deadlock.
  */
-export function scheduleRows(tables: TableNames): ScheduleRows {
-  const read = template("look_at_schedules", readText, tables);
-  const create = template("begin_schedules", createText, tables);
-  const note = template("note_next_occurrence", noteText, tables);
-  const lock = template("take_schedule", lockText, tables);
-  const advance = template("move_schedule_on", advanceText, tables);
-  return {
-    async read(executor, names) {
-      const rows = await executor.run(read.bind({ names: textList(names) }));
-      return {
-        nowMs: Number(rows[0]?.["now"]),
-        schedules: rows
-          .filter((row) => row["name"] !== null)
-          .map((row) => ({
-            name: String(row["name"]),
-            lastDueMs: Number(row["last"]),
-            nextDueMs: row["next"] === null ? null : Number(row["next"]),
-            isPaused: row["paused"] === true,
-          })),
-      };
-    },
-    async create(executor, names) {
-      await executor.run(create.bind({ names: textList(names), wait_ms: WAIT_MS }));
-    },
-    async noteNext(executor, schedules) {
-      if (schedules.length === 0) return;
-      const names = textList(schedules.map(({ name }) => name));
-      const nextMs = integerList(schedules.map(({ nextDueMs }) => nextDueMs));
-      await executor.run(note.bind({ names, next_ms: nextMs }));
-    },
-    async lock(executor, name, lastDueMs) {
-      const [row] = await executor.run(lock.bind({ name, last_ms: lastDueMs, wait_ms: WAIT_MS }));
-      if (row === undefined) return undefined;
-      return { nowMs: Number(row["now"]), isUnfinished: row["unfinished"] === true };
-    },
-    async advance(executor, { name, dueMs, nextDueMs, jobId }) {
-      await executor.run(advance.bind({ name, due_ms: dueMs, next_ms: nextDueMs, job_id: jobId }));
-    },
+const USER_WAIT_MS = 250;
+
+const TAKE_OF_USERS = statement(
+  "take_user_schedules",
+  `
+  with due as materialized (
+    select xmin::text as version, * from {userSchedules}
+    where name = $name::text and next_due_at <= statement_timestamp()
+    order by next_due_at limit $most::int
+    for no key update skip locked
+  )
+  select json_build_object(
+    'id', id, 'version', version, 'name', name, 'cron', cron, 'timeZone', time_zone,
+    'settings', settings, 'payload', payload, 'errors', errors,
+    'lastDueMs', ${inMs(whole("last_due_at"))}::bigint,
+    'nextDueMs', ${inMs(whole("next_due_at"))}::bigint,
+    'isUnfinished', coalesce((select ${isOpen()} from {jobs} where id = due.last_job_id), false),
+    'nowMs', ${inMs("statement_timestamp()")}::bigint
+  )::text as schedule, ${lowered("lock_timeout", "$wait_ms")} as waits
+  from due order by next_due_at`,
+);
+
+/** Locks due user schedules of a job until the transaction ends, the earliest first. Waits for no row. */
+export async function takeUserSchedules(
+  executor: Executor,
+  tables: TableNames,
+  name: string,
+  most: number,
+): Promise<readonly DueUserSchedule[]> {
+  const rows = await executor.run(TAKE_OF_USERS(tables, { name, most, wait_ms: USER_WAIT_MS }));
+  return rows.map((row) => JSON.parse(String(row["schedule"])));
+}
+
+const MOVE_OF_USERS = statement(
+  "move_user_schedules_on",
+  `
+  with free as materialized (
+    select id, xmin::text as version from {userSchedules} where id = any($ids::text::bigint[])
+    for no key update skip locked
+  )
+  update {userSchedules} as schedule set
+    last_due_at = ${instantOf("given.last_ms")}, next_due_at = ${instantOf("given.next_ms")},
+    last_job_id = coalesce(given.job_id, schedule.last_job_id), last_error = given.error,
+    errors = case when given.error is null then 0 else schedule.errors + 1 end
+  from free join unnest(
+    $ids::text::bigint[], $versions::text::text[], $last_ms::text::bigint[], $next_ms::text::bigint[],
+    $job_ids::text::bigint[], $errors::text::text[]
+  ) as given (id, version, last_ms, next_ms, job_id, error) using (id, version)
+  where schedule.id = free.id`,
+);
+
+/** Moves user schedules on. Skips a row that another transaction holds, or has changed since it was taken. */
+export async function moveUserSchedulesOn(
+  executor: Executor,
+  tables: TableNames,
+  moves: readonly UserScheduleMove[],
+): Promise<void> {
+  if (moves.length === 0) return;
+  const values = {
+    ids: integerList(moves.map(({ id }) => id)),
+    versions: textList(moves.map(({ version }) => version)),
+    last_ms: integerList(moves.map(({ lastDueMs }) => lastDueMs)),
+    next_ms: integerList(moves.map(({ nextDueMs }) => nextDueMs)),
+    job_ids: integerList(moves.map(({ jobId }) => jobId)),
+    errors: textList(moves.map(({ error }) => error)),
   };
+  await executor.run(MOVE_OF_USERS(tables, values));
 }

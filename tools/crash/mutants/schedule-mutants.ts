@@ -1,6 +1,6 @@
 import type { Mutant } from "./mutant.js";
 
-const MOVE = "await rows.move(executor, outcomes);";
+const MOVE = "await moveUserSchedulesOn(executor, tables, outcomes);";
 const COMMIT = 'await executor.run({ name: "commit", text: "commit and chain", values: [] });';
 
 /** Faults of schedules that the stories in tools/crash/schedules show. */

@@ -1,22 +1,22 @@
+/** `queue.schedule` and `queue.unschedule`. Loaded at the first call. */
 import { checkText, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/row-security.js";
-import { template, textList } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
+import { statement, textList } from "../../db/statement.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { allNamesOf, firstNameOf } from "../../define/earlier-names.js";
 import { messageKeyOf } from "../../enqueue/options.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
-import { checkRules, ENQUEUE_OPTIONS, NOT_HERE, RULES } from "../schedules/define.js";
-import { occurrencesOf } from "../schedules/occurrences.js";
-import { instantOf } from "../schedules/sql.js";
 import type { Scheduled, UserScheduleOptions, UserScheduleParts } from "./define.js";
+import { checkRules, ENQUEUE_OPTIONS, NOT_HERE, RULES } from "./define.js";
 import type { TransactionMark } from "./enqueue.js";
 import { type JobPattern, payloadAt, tryOccurrence } from "./occurrence-job.js";
+import { occurrencesOf } from "./occurrences.js";
+import { instantOf } from "./sql.js";
 
 /** One call in a transaction of the app. */
-export interface ScheduleCall extends UserScheduleParts {
+interface ScheduleCall extends UserScheduleParts {
   readonly executor: Executor;
   readonly mark: TransactionMark;
 }
@@ -39,9 +39,9 @@ export async function schedule(
   const triedMs = nextDueMs ?? mark.nowMs;
   const payload = storedPayload(call, { name, payload: given, settings }, triedMs);
   tryOccurrence(call, { name, payload: JSON.parse(payload), settings }, occurrences, triedMs);
-  const id = await storeUserSchedule(executor, tables, {
+  const values = {
     ...mark,
-    names: allNamesOf(jobs, name),
+    names: textList(allNamesOf(jobs, name)),
     firstName: firstNameOf(jobs[name], name),
     key: messageKeyOf("schedule().key", key),
     cron,
@@ -49,9 +49,10 @@ export async function schedule(
     settings: JSON.stringify(settings),
     payload,
     nextDueMs,
-  });
-  if (id === undefined) throw transactionEnded("schedule()");
-  return { id, nextDueAt: nextDueMs === null ? null : new Date(nextDueMs) };
+  };
+  const [row] = await executor.run(STORE(tables, values));
+  if (row === undefined) throw transactionEnded("schedule()");
+  return { id: Number(row["id"]), nextDueAt: nextDueMs === null ? null : new Date(nextDueMs) };
 }
 
 /** Removes a user schedule: `queue.unschedule`. */
@@ -64,10 +65,10 @@ export async function unschedule(
   definitionOf(jobs, name);
   refuseUnknownOptions("unschedule()", options, ["key"]);
   const key = messageKeyOf("unschedule().key", options.key);
-  const names = allNamesOf(jobs, name);
-  const isRemoved = await removeUserSchedule(executor, tables, { ...mark, names, key });
-  if (isRemoved === undefined) throw transactionEnded("unschedule()");
-  if (isRemoved) return true;
+  const names = textList(allNamesOf(jobs, name));
+  const [row] = await executor.run(REMOVE(tables, { ...mark, names, key }));
+  if (row === undefined) throw transactionEnded("unschedule()");
+  if (row["removed"] === true) return true;
   if ((await findHiddenRows(executor, tables))?.closed.includes(tables.userSchedules) === true)
     throw new QueueError(
       "TABLES_HIDDEN",
@@ -97,31 +98,21 @@ const transactionEnded = (who: string): QueueError =>
     `${who} has changed nothing, since its transaction has ended. Await it inside of db.transaction().`,
   );
 
-/** Which user schedule a transaction changes. */
-export interface ScheduleChange extends TransactionMark {
-  /** All names that its job has had. */
-  readonly names: readonly string[];
-  readonly key: string;
-}
-
-/** A user schedule that has been checked. `settings` and `payload` are JSON. */
-export interface NewUserSchedule extends ScheduleChange {
-  /** The name that a new row gets: the one that all versions of the app look for. */
-  readonly firstName: string;
-  readonly cron: string;
-  readonly timeZone: string;
-  readonly settings: string;
-  readonly payload: string;
-  readonly nextDueMs: number | null;
-}
-
 /** If the caller's transaction has ended, its connection may by now serve another request. */
 const IS_SAME_TRANSACTION = "pg_current_xact_id_if_assigned()::text = $transactionId::text";
 const HAS_SAME_TIMES = "(stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone)";
 
 const IS_OF_JOB = "name = any($names::text::text[])";
 
-const storeText = `
+/**
+ * Stores a user schedule, or replaces the one of its job and key. With the same pattern and zone it keeps its progress,
+ * otherwise it begins now. A new row gets the job's first name, which all versions of the app look for.
+ *
+ * Answers no row if the transaction has ended, and writes nothing then.
+ */
+const STORE = statement(
+  "store_user_schedule",
+  `
   with kept as materialized (
     select name from {userSchedules} where key = $key::text and ${IS_OF_JOB}
     order by name <> $firstName::text, id limit 1
@@ -145,42 +136,16 @@ const storeText = `
       -- The new payload may be the cure, so it is tried at once.
       when stored.errors > 0 then excluded.last_due_at
       else stored.next_due_at end
-  returning id`;
+  returning id`,
+);
 
-const removeText = `
+/** Answers no row if the transaction has ended, and deletes nothing then. */
+const REMOVE = statement(
+  "remove_user_schedule",
+  `
   with removed as (
     delete from {userSchedules} where ${IS_OF_JOB} and key = $key::text and ${IS_SAME_TRANSACTION}
     returning id
   )
-  select exists (select from removed) as removed where ${IS_SAME_TRANSACTION}`;
-
-/**
- * Stores a user schedule, or replaces the one of its job and key. With the same pattern and zone it
- * keeps its progress, otherwise it begins now.
- *
- * @returns Its id. Undefined if the transaction has ended: then nothing was written.
- */
-async function storeUserSchedule(
-  executor: Executor,
-  tables: TableNames,
-  schedule: NewUserSchedule,
-): Promise<number | undefined> {
-  const store = template("store_user_schedule", storeText, tables);
-  const [row] = await executor.run(store.bind({ ...schedule, names: textList(schedule.names) }));
-  return row && Number(row["id"]);
-}
-
-/**
- * Deletes a user schedule.
- *
- * @returns Whether there was one. Undefined if the transaction has ended: then nothing was deleted.
- */
-async function removeUserSchedule(
-  executor: Executor,
-  tables: TableNames,
-  change: ScheduleChange,
-): Promise<boolean | undefined> {
-  const remove = template("remove_user_schedule", removeText, tables);
-  const [row] = await executor.run(remove.bind({ ...change, names: textList(change.names) }));
-  return row && row["removed"] === true;
-}
+  select exists (select from removed) as removed where ${IS_SAME_TRANSACTION}`,
+);

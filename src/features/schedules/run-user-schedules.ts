@@ -1,3 +1,4 @@
+/** Runs the user schedules: takes those that are due page by page, and enqueues their jobs together. */
 import type { EventOccurrence, QueueEvent } from "../../base/events.js";
 import { eventError } from "../../base/read-error.js";
 import { monotonicMs } from "../../base/time.js";
@@ -6,91 +7,98 @@ import { refuseHidden } from "../../db/row-security.js";
 import { allNamesOf, presentNameOf } from "../../define/earlier-names.js";
 import type { Admission } from "../../enqueue/prepare-job.js";
 import { isQueueError } from "../../errors.js";
-import { checkRules } from "../schedules/define.js";
+import type { UserScheduleParts } from "./define.js";
+import { checkRules } from "./define.js";
 import {
-  type BoundedTransactionOptions,
-  type DuePlan,
-  enqueuePlan,
+  type DueOccurrences,
+  dueOccurrences,
+  enqueueOccurrences,
   eventOf,
   inBoundedTransaction,
-  lastJobId,
-  planDue,
   type ScheduledJob,
-} from "../schedules/due.js";
-import { type Occurrences, storedOccurrencesOf } from "../schedules/occurrences.js";
-import type { UserScheduleParts } from "./define.js";
+  type SchedulerContext,
+} from "./due.js";
 import { type OccurrenceJob, occurrenceJob, tryOccurrence } from "./occurrence-job.js";
-import { type DueUserSchedule, type UserScheduleMove, userScheduleRows } from "./sql.js";
+import { createStoredOccurrences, type Occurrences } from "./occurrences.js";
+import {
+  type DueUserSchedule,
+  findFirstUserSchedules,
+  moveUserSchedulesOn,
+  takeUserSchedules,
+  type UserScheduleMove,
+} from "./sql.js";
 
 /** The queue whose user schedules a scheduler runs. */
-export type UserScheduleQueue = BatchQueue & UserScheduleParts;
+export interface UserScheduleQueue extends UserScheduleParts {
+  readonly enqueueMany: (tx: never, jobs: never) => Promise<readonly ScheduledJob[]>;
+}
 
 /** How many schedules one transaction takes. */
-const BATCH = 100;
+const PAGE = 100;
 /** The pause while other transactions hold all that is due, or a backlog is full, in milliseconds. */
 const HELD_MS = 1_000;
 
 /**
- * Creates the function that runs one batch of due user schedules for each job. So schedules in code,
+ * Creates the function that runs one page of due user schedules for each job. So schedules in code,
  * and those of other jobs, do not wait for thousands that are due at once.
  *
  * It tells when to call it again, by the local clock. It throws errors of the database that are not
  * the fault of a schedule.
  */
 export function createUserScheduleRunner(
-  options: BoundedTransactionOptions,
+  context: SchedulerContext,
   queue: UserScheduleQueue,
-  emit: (event: QueueEvent) => void,
 ): () => Promise<number> {
-  const rows = userScheduleRows(queue.tables);
+  const { tables, emit } = context;
   const names = Object.keys(queue.jobs).flatMap((name) => allNamesOf(queue.jobs, name));
-  /** A batch that errors is halved until the schedule at fault is alone. Then batches grow again. */
+  /** A page that errors is halved until the schedule at fault is alone. Then pages grow again. */
   const sizes = new Map<string, number>();
-  /** Until when a job's schedules wait for room. Otherwise each of thousands would be refused and put off. */
+  /** Until when a job's schedules wait for their backlog to shrink. Otherwise each of thousands would be refused and put off. */
   const fullUntilMs = new Map<string, number>();
 
-  const runBatch = async (name: string): Promise<readonly ScheduleOutcome[]> => {
+  const runPage = async (name: string): Promise<readonly ScheduleOutcome[]> => {
     if (monotonicMs() < (fullUntilMs.get(name) ?? 0)) return [];
-    const size = sizes.get(name) ?? BATCH;
+    const size = sizes.get(name) ?? PAGE;
     let taken: readonly DueUserSchedule[] = [];
     try {
-      return await inBoundedTransaction(options, async (executor, tx) => {
-        taken = await rows.take(executor, name, size);
-        const outcomes = await enqueueBatch(queue, tx, taken);
+      return await inBoundedTransaction(context, async (executor, tx) => {
+        taken = await takeUserSchedules(executor, tables, name, size);
+        const outcomes = await enqueuePage(queue, tx, taken);
         // What errors from here on is not the fault of a schedule.
         taken = [];
-        await rows.move(executor, outcomes);
-        sizes.set(name, Math.min(2 * size, BATCH));
+        await moveUserSchedulesOn(executor, tables, outcomes);
+        sizes.set(name, Math.min(2 * size, PAGE));
         return outcomes;
       });
     } catch (error) {
       const [row] = taken;
       if (row === undefined) throw error;
       sizes.set(name, Math.ceil(taken.length / 2));
-      if (taken.length > 1) return runBatch(name);
+      if (taken.length > 1) return runPage(name);
       if (isQueueError(error, "BACKLOG_FULL")) fullUntilMs.set(name, monotonicMs() + HELD_MS);
-      const outcomes = [putOff({ row, error })];
-      await inBoundedTransaction(options, (executor) => rows.move(executor, outcomes));
+      const outcomes = [putOff(row, error)];
+      await inBoundedTransaction(context, (executor) =>
+        moveUserSchedulesOn(executor, tables, outcomes),
+      );
       return outcomes;
     }
   };
 
   let isTableSeen = false;
-  const look = async (executor: Executor): ReturnType<typeof rows.look> => {
-    const firsts = await rows.look(executor, names);
-    if (firsts.length === 0 && !isTableSeen)
-      await refuseHidden(executor, queue.tables, "userSchedules");
+  const look = async (executor: Executor): ReturnType<typeof findFirstUserSchedules> => {
+    const firsts = await findFirstUserSchedules(executor, tables, names);
+    if (firsts.length === 0 && !isTableSeen) await refuseHidden(executor, tables, "userSchedules");
     isTableSeen = true;
     return firsts;
   };
 
   return async () => {
-    const firsts = await inBoundedTransaction(options, look);
+    const firsts = await inBoundedTransaction(context, look);
     const lookedMs = monotonicMs();
     let againInMs = Number.POSITIVE_INFINITY;
     for (const { name, dueInMs } of firsts) {
-      if (dueInMs > 0 || options.isStopped()) return lookedMs + Math.min(againInMs, dueInMs);
-      const outcomes = await runBatch(name);
+      if (dueInMs > 0 || context.isStopped()) return lookedMs + Math.min(againInMs, dueInMs);
+      const outcomes = await runPage(name);
       for (const event of outcomes.flatMap(({ events }) => events)) emit(event);
       againInMs = Math.min(againInMs, outcomes.length === 0 ? HELD_MS : 0);
     }
@@ -98,13 +106,8 @@ export function createUserScheduleRunner(
   };
 }
 
-/** The parts of a queue that enqueue for user schedules. */
-export interface BatchQueue extends Admission {
-  readonly enqueueMany: (tx: never, jobs: never) => Promise<readonly ScheduledJob[]>;
-}
-
 /** What is written to a schedule's row, and what is reported once that is committed. */
-export interface ScheduleOutcome extends UserScheduleMove {
+interface ScheduleOutcome extends UserScheduleMove {
   readonly events: readonly QueueEvent[];
 }
 
@@ -117,33 +120,33 @@ const MOST_PAUSE_MS = 600_000;
  *
  * @throws Errors of `enqueueMany`, which do not tell whose job it was.
  */
-async function enqueueBatch(
-  queue: BatchQueue,
+async function enqueuePage(
+  queue: UserScheduleQueue,
   tx: PgTransaction,
   rows: readonly DueUserSchedule[],
 ): Promise<readonly ScheduleOutcome[]> {
-  const { planned, errored } = planBatch(queue, rows);
-  const jobs = planned.flatMap((schedule) => schedule.jobs);
+  const { prepared, errored } = preparePage(queue, rows);
+  const jobs = prepared.flatMap((schedule) => schedule.jobs);
   // A schedule by itself enqueues job by job, so that a refusal hits only one occurrence.
   const isTogether = rows.length > 1 && jobs.length > 0;
   const answers = isTogether ? await queue.enqueueMany(tx as never, jobs as never) : [];
   let next = 0;
   const nextJob = async (): Promise<ScheduledJob> => {
-    const place = next++;
-    const job = answers[place] ?? (await queue.enqueueMany(tx as never, [jobs[place]] as never))[0];
+    const index = next++;
+    const job = answers[index] ?? (await queue.enqueueMany(tx as never, [jobs[index]] as never))[0];
     return job as ScheduledJob;
   };
   const enqueued: ScheduleOutcome[] = [];
-  for (const { row, ...plan } of planned) {
-    const { results, ...moved } = await enqueuePlan(plan, nextJob);
+  for (const { row, ...found } of prepared) {
+    const { results, ...moved } = await enqueueOccurrences(found, nextJob);
     const events = results.map((result) => eventOf(inEvents(row), result));
-    enqueued.push({ ...row, ...moved, jobId: lastJobId(results), error: null, events });
+    enqueued.push({ ...row, ...moved, error: null, events });
   }
-  return [...enqueued, ...errored.map(putOff)];
+  return [...enqueued, ...errored];
 }
 
 /** Has a schedule tried again later. Its occurrences stay due, and it is out of the way of the others. */
-function putOff({ row, error: thrown }: ErroredSchedule): ScheduleOutcome {
+function putOff(row: DueUserSchedule, thrown: unknown): ScheduleOutcome {
   const retryInMs = Math.min(FIRST_PAUSE_MS * 2 ** row.errors, MOST_PAUSE_MS);
   const error = eventError(thrown);
   const dueAt = new Date(row.nextDueMs);
@@ -151,7 +154,7 @@ function putOff({ row, error: thrown }: ErroredSchedule): ScheduleOutcome {
     ...row,
     nextDueMs: row.nowMs + retryInMs,
     jobId: null,
-    // PostgreSQL would refuse such a text, and the whole batch with it.
+    // PostgreSQL would refuse such a text, and the whole page with it.
     error: error.message.replaceAll("\0", "").toWellFormed(),
     events: [{ type: "schedule.errored", ...inEvents(row), dueAt, error, retryInMs }],
   };
@@ -165,63 +168,52 @@ const inEvents = ({ id, name }: DueUserSchedule): Omit<EventOccurrence, "dueAt">
 });
 
 /** What is to be enqueued for a user schedule. */
-export interface PlannedSchedule extends DuePlan {
+interface PreparedSchedule extends DueOccurrences {
   readonly row: DueUserSchedule;
   /** One for each occurrence that is not skipped. */
   readonly jobs: readonly OccurrenceJob[];
 }
 
-/** A user schedule for which nothing can be enqueued. */
-export interface ErroredSchedule {
-  readonly row: DueUserSchedule;
-  readonly error: unknown;
-}
-
-/** What one transaction does with the schedules that it has taken. */
-export interface BatchPlan {
-  readonly planned: readonly PlannedSchedule[];
-  readonly errored: readonly ErroredSchedule[];
-}
-
 /**
- * Planning ends after so many milliseconds, since nothing else runs in the process meanwhile. The
+ * Preparing a page ends after so many milliseconds, since nothing else runs in the process meanwhile. The
  * other schedules stay due.
  */
-const PLANNING_MS = 100;
+const PREPARING_MS = 100;
 
-/** Plans the first of these schedules, and as many more as there is time for. Never throws. */
-function planBatch(admission: Admission, rows: readonly DueUserSchedule[]): BatchPlan {
-  const planned: PlannedSchedule[] = [];
-  const errored: ErroredSchedule[] = [];
-  // Schedules that are due together mostly have the same pattern, and croner is the slowest part.
-  const patterns = new Map<string, Occurrences>();
-  const untilMs = monotonicMs() + PLANNING_MS;
+/** Prepares the first of these schedules, and as many more as there is time for. A schedule that errors is put off. */
+function preparePage(
+  admission: Admission,
+  rows: readonly DueUserSchedule[],
+): {
+  readonly prepared: readonly PreparedSchedule[];
+  readonly errored: readonly ScheduleOutcome[];
+} {
+  const prepared: PreparedSchedule[] = [];
+  const errored: ScheduleOutcome[] = [];
+  const occurrencesOf = createStoredOccurrences();
+  const untilMs = monotonicMs() + PREPARING_MS;
   for (const row of rows) {
     try {
-      const pattern = `${row.timeZone}\0${row.cron}`;
-      const occurrences =
-        patterns.get(pattern) ?? storedOccurrencesOf("schedule", row.cron, row.timeZone);
-      patterns.set(pattern, occurrences);
-      planned.push(planSchedule(admission, row, occurrences));
+      prepared.push(prepareSchedule(admission, row, occurrencesOf(row)));
     } catch (error) {
-      errored.push({ row, error });
+      errored.push(putOff(row, error));
     }
     if (monotonicMs() > untilMs) break;
   }
-  return { planned, errored };
+  return { prepared, errored };
 }
 
-function planSchedule(
+function prepareSchedule(
   admission: Admission,
   row: DueUserSchedule,
   occurrences: Occurrences,
-): PlannedSchedule {
-  const plan = planDue(occurrences, checkRules("schedule", row.settings), row);
+): PreparedSchedule {
+  const found = dueOccurrences(occurrences, checkRules("schedule", row.settings), row);
   // The job's definition may have changed since the schedule was stored.
   const pattern = { ...row, name: presentNameOf(admission.jobs, row.name) };
-  tryOccurrence(admission, pattern, occurrences, plan.lastDueMs);
-  const jobs = plan.due
+  tryOccurrence(admission, pattern, occurrences, found.lastDueMs);
+  const jobs = found.due
     .filter(({ skipped }) => skipped === undefined)
     .map(({ dueMs }) => occurrenceJob(admission.jobs, pattern, dueMs));
-  return { ...plan, row, jobs };
+  return { ...found, row, jobs };
 }

@@ -1,3 +1,4 @@
+/** Makes the job of a user schedule for one occurrence, from the stored payload. */
 import { isObject } from "../../base/options.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import type { JobMap } from "../../define/job-definition.js";
@@ -9,9 +10,9 @@ import {
   prepareJob,
 } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
-import { hasConstantKey } from "../schedules/define.js";
-import type { Occurrences } from "../schedules/occurrences.js";
 import type { UserScheduleOptions } from "./define.js";
+import { hasConstantKey } from "./define.js";
+import type { Occurrences } from "./occurrences.js";
 
 /** The options of `schedule` that have no column of their own. */
 export type StoredSettings = Omit<UserScheduleOptions<string>, "key" | "cron" | "timeZone">;

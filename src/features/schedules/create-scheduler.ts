@@ -1,6 +1,7 @@
-import { captureContext, listeningIn } from "../base/async-context.js";
-import { emitter, followed, follower, type Listeners } from "../base/instrumentation.js";
-import { consoleWarnings } from "../base/logging.js";
+/** `createScheduler`: its options, its start and its stop. */
+import { captureContext, listeningIn } from "../../base/async-context.js";
+import { emitter, followed, follower, type Listeners } from "../../base/instrumentation.js";
+import { consoleWarnings } from "../../base/logging.js";
 import {
   checkBoolean,
   checkListeners,
@@ -8,24 +9,19 @@ import {
   invalidOption,
   isObject,
   refuseUnknownOptions,
-} from "../base/options.js";
-import { eventError } from "../base/read-error.js";
-import { schedulerDriverOf } from "../db/drivers/driver-of.js";
-import { watchAppPool } from "../db/drivers/node-postgres.js";
-import type { PgDatabase } from "../db/executor.js";
-import type { TableNames } from "../db/table-names.js";
-import type { JobMap } from "../define/job-definition.js";
-import type { Enqueued } from "../enqueue/types.js";
-import { QueueError } from "../errors.js";
-import { checkDatabaseSleep } from "../features/rest/define.js";
-import {
-  checkSchedules,
-  type OccurrenceOptions,
-  type Schedules,
-} from "../features/schedules/define.js";
-import { scheduleRows } from "../features/schedules/sql.js";
-import type { BatchQueue, UserScheduleQueue } from "../features/user-schedules/scheduler.js";
+} from "../../base/options.js";
+import { eventError } from "../../base/read-error.js";
+import { schedulerDriverOf } from "../../db/drivers/driver-of.js";
+import { watchAppPool } from "../../db/drivers/node-postgres.js";
+import type { PgDatabase } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { JobMap } from "../../define/job-definition.js";
+import type { Enqueued } from "../../enqueue/types.js";
+import { QueueError } from "../../errors.js";
+import { checkDatabaseSleep } from "../rest/define.js";
+import { checkSchedules, type OccurrenceOptions, type Schedules } from "./define.js";
 import { createScheduleLoop, type ScheduleLoop } from "./loop.js";
+import type { UserScheduleQueue } from "./run-user-schedules.js";
 
 /** The parts of a queue that a scheduler needs. `createQueue` makes it. */
 export interface SchedulerQueue<M extends JobMap> {
@@ -40,7 +36,7 @@ export interface SchedulerQueue<M extends JobMap> {
     options?: OccurrenceOptions,
   ) => Promise<Enqueued>;
   /** Needed for user schedules. */
-  readonly enqueueMany?: BatchQueue["enqueueMany"];
+  readonly enqueueMany?: UserScheduleQueue["enqueueMany"];
 }
 
 /** What {@link createScheduler} takes. */
@@ -154,7 +150,6 @@ export function createScheduler<const M extends JobMap>(
   const emit = listeningIn((call) => inContext(call), emitter(instrumentation));
   const follow = follower(instrumentation);
   const driver = schedulerDriverOf("createScheduler()", db);
-  const rows = scheduleRows(tables);
   let current: Run | undefined;
 
   const begin = (): Run => {
@@ -165,7 +160,6 @@ export function createScheduler<const M extends JobMap>(
       db,
       driver,
       tables,
-      rows,
       schedules,
       userSchedulesOf,
       databaseSleepMs,

@@ -1,5 +1,6 @@
-import type { QueueEvent } from "../base/events.js";
-import { eventError } from "../base/read-error.js";
+/** The loop of a scheduler: when it runs the schedules in code and the user schedules, and what it does after an error. */
+import type { QueueEvent } from "../../base/events.js";
+import { eventError } from "../../base/read-error.js";
 import {
   createAlarm,
   createRetryPause,
@@ -8,29 +9,24 @@ import {
   untilNextMark,
   watchSuspensions,
   withDeadline,
-} from "../base/time.js";
-import { watchUse } from "../db/destination.js";
-import type { Driver } from "../db/drivers/driver.js";
-import { isFatal } from "../db/own-connections.js";
-import { WAKE_UP_MS } from "../db/session.js";
-import { isLockTimeout } from "../db/sql-errors.js";
-import type { TableNames } from "../db/table-names.js";
-import { createWriteAccess, readOnlyReasonNow } from "../db/write-access.js";
-import { writingTransact } from "../db/writing-transact.js";
-import type { CheckedSchedule } from "../features/schedules/define.js";
-import { type BoundedTransactionOptions, inBoundedTransaction } from "../features/schedules/due.js";
+} from "../../base/time.js";
+import { watchUse } from "../../db/destination.js";
+import type { Driver } from "../../db/drivers/driver.js";
+import { isFatal } from "../../db/own-connections.js";
+import { WAKE_UP_MS } from "../../db/session.js";
+import { createWriteAccess, readOnlyReasonNow } from "../../db/write-access.js";
+import { writingTransact } from "../../db/writing-transact.js";
+import { requireInstalled } from "../../row/installed.js";
+import type { CheckedSchedule } from "./define.js";
+import { inBoundedTransaction, type SchedulerContext } from "./due.js";
 import {
+  createRows,
   createScheduleRunner,
-  type EnqueueDueOptions,
+  type EnqueueOccurrence,
   ERROR_PAUSE,
-  readProgress,
-} from "../features/schedules/scheduler.js";
-import type { ScheduleRows } from "../features/schedules/sql.js";
-import {
-  createUserScheduleRunner,
-  type UserScheduleQueue,
-} from "../features/user-schedules/scheduler.js";
-import { requireInstalled } from "../row/installed.js";
+  readRows,
+} from "./run-in-code.js";
+import { createUserScheduleRunner, type UserScheduleQueue } from "./run-user-schedules.js";
 
 /** Runs all schedules, one after the other, until it is stopped. */
 export interface ScheduleLoop {
@@ -44,9 +40,9 @@ export interface ScheduleLoop {
   stop(): Promise<void>;
 }
 
-export interface ScheduleLoopOptions extends Omit<EnqueueDueOptions, "isStopped" | "transact"> {
+interface ScheduleLoopOptions extends Pick<SchedulerContext, "db" | "tables"> {
   readonly driver: Driver;
-  readonly tables: TableNames;
+  readonly enqueue: EnqueueOccurrence;
   readonly schedules: readonly CheckedSchedule[];
   /** Undefined if the scheduler runs no user schedules. */
   readonly userSchedulesOf: UserScheduleQueue | undefined;
@@ -60,7 +56,7 @@ const ROWS_MISSING =
 
 /** Creates the loop of one scheduler. */
 export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
-  const { userSchedulesOf, databaseSleepMs: sleepMs } = given;
+  const { db, tables, schedules, userSchedulesOf, databaseSleepMs: sleepMs } = given;
   let isStopped = false;
   let running: Promise<void> | undefined;
   // Errors that come from the stop itself are not reported.
@@ -70,17 +66,24 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
   };
   const alarm = createAlarm();
   const hasUserSchedules = userSchedulesOf !== undefined;
-  const reads = createReadTimes({ hasUserSchedules, sleepMs, wake: alarm.ring });
+  const reads = createReadTimes(hasUserSchedules, sleepMs, alarm.ring);
   const askAnew = () => readOnlyReasonNow(given.driver);
   const access = createWriteAccess({ ask: askAnew, askAnew, onWritable: alarm.ring, emit });
-  const options = {
-    ...given,
+  const context: SchedulerContext = {
+    db,
+    tables,
+    emit,
     transact: writingTransact(given.driver, access.ask),
     isStopped: () => isStopped,
     connectMs: sleepMs === undefined ? undefined : WAKE_UP_MS,
   };
-  const runners = given.schedules.map((schedule) => createScheduleRunner(options, schedule, emit));
-  const runUsers = userSchedulesOf && createUserScheduleRunner(options, userSchedulesOf, emit);
+  const runners = new Map(
+    schedules.map((schedule) => [
+      schedule.name,
+      createScheduleRunner(context, schedule, given.enqueue),
+    ]),
+  );
+  const runUsers = userSchedulesOf && createUserScheduleRunner(context, userSchedulesOf);
   const usersPause = createRetryPause(ERROR_PAUSE);
   const readPause = createRetryPause(ERROR_PAUSE);
   const createPause = createRetryPause(ERROR_PAUSE);
@@ -98,7 +101,7 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
     if (monotonicMs() < createPause.untilMs()) return createPause.untilMs();
     try {
       if (names.some((name) => created.has(name))) throw new Error(ROWS_MISSING);
-      await createRows(options, names);
+      await createRows(context, names);
       for (const name of names) created.add(name);
       createPause.succeeded();
       return 0;
@@ -111,16 +114,17 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
 
   /** Runs the schedules in code. @returns When to do it again, by the local clock. */
   const roundInCode = async (): Promise<number> => {
-    if (runners.length === 0) return Number.POSITIVE_INFINITY;
-    const progress = await readProgress(options);
+    if (runners.size === 0) return Number.POSITIVE_INFINITY;
+    const { rows, clock } = await readRows(context, schedules);
     readPause.succeeded();
     let nextAtMs = Number.POSITIVE_INFINITY;
-    for (const name of progress.rows.keys()) created.delete(name);
-    for (const runner of runners) {
+    for (const name of rows.keys()) created.delete(name);
+    for (const [name, run] of runners) {
       if (isStopped) return nextAtMs;
-      if (progress.rows.has(runner.name)) nextAtMs = Math.min(nextAtMs, await runner.run(progress));
+      const row = rows.get(name);
+      if (row !== undefined) nextAtMs = Math.min(nextAtMs, await run(row, clock));
     }
-    const missing = runners.map(({ name }) => name).filter((name) => !progress.rows.has(name));
+    const missing = [...runners.keys()].filter((name) => !rows.has(name));
     // Last, since it may have to wait.
     if (missing.length > 0) nextAtMs = Math.min(nextAtMs, await createMissing(missing));
     return nextAtMs;
@@ -160,12 +164,10 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
   /** The rows of new schedules are read at once, so that they say when each is due next. */
   const firstRounds = async (): Promise<number> => {
     const uses = [
-      ...(runners.length > 0 ? (["run schedules"] as const) : []),
+      ...(runners.size > 0 ? (["run schedules"] as const) : []),
       ...(hasUserSchedules ? (["run user schedules"] as const) : []),
     ];
-    await inBoundedTransaction(options, (executor) =>
-      requireInstalled(executor, given.tables, uses),
-    );
+    await inBoundedTransaction(context, (executor) => requireInstalled(executor, tables, uses));
     const nextAtMs = await round();
     return nextAtMs === 0 && !isStopped ? round() : nextAtMs;
   };
@@ -196,21 +198,6 @@ export function createScheduleLoop(given: ScheduleLoopOptions): ScheduleLoop {
   };
 }
 
-/** Says when a scheduler reads its schedules though none is due. */
-export interface ReadTimes {
-  /** In how many milliseconds the next read is. */
-  nextInMs(): number;
-  stop(): void;
-}
-
-export interface ReadTimesOptions {
-  readonly hasUserSchedules: boolean;
-  /** How far apart the reads are that let the database sleep between them; undefined: it need not. */
-  readonly sleepMs: number | undefined;
-  /** Has the scheduler read now. */
-  readonly wake: () => void;
-}
-
 /** Clocks drift, and operators resume schedules. */
 const READ_MS = 30_000;
 /** Nobody tells a scheduler of a new user schedule. */
@@ -218,8 +205,12 @@ const READ_USERS_MS = 5_000;
 /** When this process uses the queue, it may store a user schedule. So long it has to commit that. */
 const AWAKE_MS = 30_000;
 
-/** Creates the read times of one scheduler. */
-function createReadTimes({ hasUserSchedules, sleepMs, wake }: ReadTimesOptions): ReadTimes {
+/** Says when a scheduler reads its schedules though none is due. `wake` has the scheduler read now. */
+function createReadTimes(
+  hasUserSchedules: boolean,
+  sleepMs: number | undefined,
+  wake: () => void,
+): { nextInMs(): number; stop(): void } {
   const readMs = hasUserSchedules ? READ_USERS_MS : READ_MS;
   if (sleepMs === undefined) return { nextInMs: () => readMs, stop: () => undefined };
   let awakeUntilMs = 0;
@@ -238,32 +229,4 @@ function createReadTimes({ hasUserSchedules, sleepMs, wake }: ReadTimesOptions):
       unwatchUse?.();
     },
   };
-}
-
-/**
- * Creates the rows of new schedules, which begin now.
- *
- * That may have to wait for another transaction that creates one of the same rows. So it has a
- * transaction of its own: schedules that have a row do not wait. After a wait in vain the rows are
- * created one by one.
- *
- * @throws The server's error when another transaction still creates one of the rows.
- */
-async function createRows(
-  options: BoundedTransactionOptions & { readonly rows: ScheduleRows },
-  names: readonly string[],
-): Promise<void> {
-  const create = (some: readonly string[]): Promise<void> =>
-    inBoundedTransaction(options, (executor) => options.rows.create(executor, some));
-  try {
-    await create(names);
-  } catch (error) {
-    if (!isLockTimeout(error) || names.length === 1) throw error;
-    for (const name of names) {
-      await create([name]).catch((again: unknown) => {
-        if (!isLockTimeout(again)) throw again;
-      });
-    }
-    throw error;
-  }
 }
