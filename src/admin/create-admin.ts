@@ -13,7 +13,6 @@ import { listFullKeys } from "../features/limits/operate.js";
 import { listHeldUpKeys, skipJobs } from "../features/ordering/operate.js";
 import { listOpenChildren } from "../features/steps/children-sql.js";
 import { listSteps } from "../features/steps/operate.js";
-import { getJob } from "../row/read.js";
 import type { Admin } from "./admin.js";
 import { type AnyJobs, checkId, checkIds, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
@@ -29,6 +28,7 @@ import { listFailures } from "./sql/list-failures.js";
 import { listJobIds } from "./sql/list-job-ids.js";
 import { listJobs } from "./sql/list-jobs.js";
 import { listWorkers, queueControls } from "./sql/queue-controls.js";
+import { getJob } from "./sql/stored-job.js";
 
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
 
@@ -58,7 +58,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
   const debounced = Object.entries(queue.jobs).flatMap(([name, { debounce }]) =>
     debounce ? allNamesOf(jobs, name) : [],
   );
-  const get = getJob(tables);
   const circumstances = jobCircumstances(tables);
   const steps = listSteps(tables);
   const openChildren = listOpenChildren(tables);
@@ -80,7 +79,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
   return Object.freeze<Admin<keyof M & string>>({
     async getJob(db, id) {
       checkId("getJob(): id", id);
-      return get(executorOf("getJob", db), id);
+      return getJob(executorOf("getJob", db), tables, id);
     },
     async explainJob(db, id) {
       checkId("explainJob(): id", id);

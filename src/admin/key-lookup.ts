@@ -2,7 +2,7 @@ import { checkInteger, refuseUnknownOptions } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobNames } from "../define/earlier-names.js";
-import { getJob, type StoredJob, type StoredJobDetails } from "../row/read.js";
+import { type StoredJob, type StoredJobDetails } from "../row/read.js";
 import {
   type ByIdempotencyKey,
   type ByOrderingKey,
@@ -13,6 +13,7 @@ import {
 } from "./arguments.js";
 import type { NamedFilter } from "./job-pages.js";
 import { findByKey } from "./sql/find-by-key.js";
+import { getJob } from "./sql/stored-job.js";
 
 /** The functions of `Admin` that find jobs by their keys. */
 export interface KeyLookup<N extends string> {
@@ -52,14 +53,13 @@ export interface KeyLookup<N extends string> {
 /** Makes them for a set of tables. */
 export function createKeyLookup(tables: TableNames, jobs: JobNames): KeyLookup<string> {
   const find = findByKey(tables);
-  const get = getJob(tables);
   return {
     async findJob(db, key) {
       const request = byIdempotencyKey("findJob()", key, jobs);
       const executor = executorOf("findJob", db);
       // Several names of the job may have the key. Then the latest job is meant.
       const id = (await find.ids(executor, request, false)).ids.at(-1);
-      return id === undefined ? undefined : get(executor, id);
+      return id === undefined ? undefined : getJob(executor, tables, id);
     },
     async findJobs(db, key, page = {}) {
       const request = byOrderingKey("findJobs()", key, USUAL_STATES.findJobs);

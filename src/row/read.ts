@@ -1,14 +1,5 @@
-import type { Executor, Row } from "../db/executor.js";
-import { template } from "../db/statement.js";
-import type { TableNames } from "../db/table-names.js";
-import {
-  countChildren,
-  MAY_WAIT_FOR_CHILDREN,
-  presentProgress,
-  readProgress,
-} from "../features/progress/sql.js";
-import { isBlocked, MAX_DATE_MS, shownDueAt, shownLimitKey, shownWaitsFor } from "./states.js";
-import { isOwnStep } from "./steps.js";
+/** What a job's row is to those who read it, and how its times and errors are read. */
+import { MAX_DATE_MS } from "./states.js";
 import type { JobState, Progress, StoredCause, StoredError, WaitsFor } from "./types.js";
 
 /** A job as it is stored, without its payload, result and errors, which may be large. */
@@ -73,94 +64,16 @@ export interface StoredJobDetails extends StoredJob {
   readonly hasSteps: boolean;
 }
 
-const TIMES = ["created_at", "started_at", "finished_at", "lease_until", "cancel_requested_at"];
+/** Reads a time in milliseconds since 1970. An infinite time becomes the latest or the earliest `Date`. */
+export const instant = (at: number | string): Date =>
+  new Date(Math.max(-MAX_DATE_MS, Math.min(Number(at), MAX_DATE_MS)));
 
-/** The columns of a {@link StoredJob}, for a select list. */
-export const storedJobColumns = `
-  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, ${isBlocked()} as is_blocked, locked_by, last_error,
-  date_part('epoch', ${shownDueAt()}) * 1000 as available_at, ${shownWaitsFor()} as waits_for,
-  ${TIMES.map((column) => `date_part('epoch', ${column}) * 1000 as ${column}`).join(", ")}`;
-
-/** SQL for {@link StoredJobDetails.hasSteps} of the table `job`. */
-export const HAS_STEPS = `(parent_id is not null
-  or (select id from {steps} as step where job_id = job.id and ${isOwnStep("step")} limit 1) is not null)`;
-
-/** The further columns of {@link StoredJobDetails}, of the table `job`. */
-const storedJobDetails = `
-  ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
-  case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
-
-/**
- * The row as JSON text. With separate columns, the app's driver might parse values in its own way,
- * and rename columns that have an underscore.
- */
-interface JobJson {
-  readonly id: number;
-  readonly name: string;
-  readonly queue: string;
-  readonly status: JobState;
-  readonly priority: number;
-  readonly attempts: number;
-  readonly max_attempts: number;
-  readonly expired_leases: number;
-  readonly idempotency_key: string | null;
-  readonly ordering_key: string | null;
-  readonly is_blocked: boolean;
-  readonly waits_for: WaitsFor | null;
-  readonly locked_by: string | null;
-  readonly last_error: string | null;
-  /**
-   * Times are milliseconds since 1970. An infinite time is a string, since JSON has no number for
-   * it.
-   */
-  readonly created_at: number | string;
-  readonly available_at: number | string;
-  readonly started_at: number | string | null;
-  readonly finished_at: number | string | null;
-  readonly lease_until: number | string | null;
-  readonly cancel_requested_at: number | string | null;
-  readonly progress: unknown;
-  readonly may_wait_for_children: boolean;
-}
-
-interface DetailsJson extends JobJson {
-  readonly payload: unknown;
-  readonly result: unknown;
-  readonly errors: readonly unknown[] | null;
-  readonly has_steps: boolean;
-  readonly limit_key: string | null;
-  readonly sequence_number: number | null;
-}
-
-/** Reads a row whose column `job` is the JSON text of {@link storedJobColumns}. */
-export const readStoredJob = (row: Row): StoredJob => jobOf(JSON.parse(String(row["job"])));
-
-/** The same with {@link storedJobDetails}. */
-function readStoredJobDetails(row: Row): StoredJobDetails {
-  const json: DetailsJson = JSON.parse(String(row["job"]));
-  const { payload, result, errors, has_steps: hasSteps, limit_key: limitKey } = json;
-  const details = { payload, result, limitKey, errors: (errors ?? []).map(errorOf), hasSteps };
-  return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };
-}
-
-/** Puts the count of their children into the progress of jobs. Takes and gives rows for {@link readStoredJob}. */
-export function withChildrenCounted(
-  tables: TableNames,
-): (executor: Executor, rows: readonly Row[]) => Promise<readonly Row[]> {
-  return async (executor, rows) => {
-    const jobs = rows.map(({ job }): JobJson | null => JSON.parse(String(job)));
-    const parents = jobs.flatMap((job) => (job?.may_wait_for_children ? [jobOf(job)] : []));
-    const counted = await countChildren(executor, tables, parents);
-    return rows.map((row, nth) => {
-      const job = jobs[nth];
-      const progress = job && counted.get(job.id);
-      return progress ? { ...row, job: JSON.stringify({ ...job, progress }) } : row;
-    });
-  };
-}
+/** Reads a time that may be missing. */
+export const instantOrNull = (at: number | string | null): Date | null =>
+  at === null ? null : instant(at);
 
 /** Reads a stored error. It may have been written by hand, in any form. */
-function errorOf(json: unknown): StoredError {
+export function readStoredError(json: unknown): StoredError {
   const { attempt, at, startedAt, worker, step, afterStep } = Object(json) as Readonly<
     Record<string, unknown>
   >;
@@ -198,53 +111,3 @@ const textOf = (json: unknown): string | null => {
   if (json === undefined || json === null) return null;
   return typeof json === "string" ? json : JSON.stringify(json);
 };
-
-function jobOf(json: JobJson): StoredJob {
-  return {
-    id: json.id,
-    name: json.name,
-    queue: json.queue,
-    status: json.status,
-    priority: json.priority,
-    attempts: json.attempts,
-    maxAttempts: json.max_attempts,
-    expiredLeases: json.expired_leases,
-    idempotencyKey: json.idempotency_key,
-    orderingKey: json.ordering_key,
-    isBlocked: json.is_blocked,
-    createdAt: instant(json.created_at),
-    availableAt: instant(json.available_at),
-    waitsFor: json.waits_for,
-    startedAt: instantOrNull(json.started_at),
-    finishedAt: instantOrNull(json.finished_at),
-    lockedBy: json.locked_by,
-    leaseUntil: instantOrNull(json.lease_until),
-    cancelRequestedAt: instantOrNull(json.cancel_requested_at),
-    lastError: json.last_error,
-    progress: readProgress(json.progress),
-  };
-}
-
-/** Reads a time in milliseconds since 1970. An infinite time becomes the latest or the earliest `Date`. */
-export const instant = (at: number | string): Date =>
-  new Date(Math.max(-MAX_DATE_MS, Math.min(Number(at), MAX_DATE_MS)));
-
-/** Reads a time that may be missing. */
-export const instantOrNull = (at: number | string | null): Date | null =>
-  at === null ? null : instant(at);
-
-const text = `
-  select to_json(row)::text as job
-  from (select ${storedJobColumns}, ${storedJobDetails} from {jobs} as job where id = $id::bigint) as row`;
-
-/** Reads a job with everything that is stored about it. Locks nothing. */
-export function getJob(
-  tables: TableNames,
-): (executor: Executor, id: number) => Promise<StoredJobDetails | undefined> {
-  const prepared = template("get_job", text, tables);
-  const counted = withChildrenCounted(tables);
-  return async (executor, id) => {
-    const [row] = await counted(executor, await executor.run(prepared.bind({ id })));
-    return row === undefined ? undefined : readStoredJobDetails(row);
-  };
-}

@@ -1,15 +1,11 @@
 import type { Executor } from "../../db/executor.js";
 import { readIntegers, type Template, template, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import {
-  readStoredJob,
-  type StoredJob,
-  storedJobColumns,
-  withChildrenCounted,
-} from "../../row/read.js";
+import { type StoredJob } from "../../row/read.js";
 import { hasEnded, hasOutcome, isBlocked, isHolder, isReady } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import { ownTransaction } from "./change-jobs.js";
+import { readStoredJob, storedJobColumns, withChildrenCounted } from "./stored-job.js";
 
 /** A state of jobs, or "holding" for the failed ones that hold their ordering key. */
 export type KeyState = JobState | "holding";
@@ -86,7 +82,6 @@ export function findByKey(tables: TableNames): KeyFinder {
   });
   const ids = prepare("ids", idsText);
   const jobs = prepare("jobs", jobsText);
-  const counted = withChildrenCounted(tables);
   return {
     async ids(executor, request, isInTransaction) {
       const values = { ...valuesOf(request), in_transaction: isInTransaction };
@@ -98,7 +93,7 @@ export function findByKey(tables: TableNames): KeyFinder {
     },
     async jobs(executor, request, page) {
       const rows = await executor.run(jobs[request.kind].bind({ ...valuesOf(request), ...page }));
-      return (await counted(executor, rows)).map(readStoredJob);
+      return (await withChildrenCounted(executor, tables, rows)).map(readStoredJob);
     },
   };
 }

@@ -14,14 +14,7 @@ import {
 } from "../../features/steps/operate.js";
 import { isUnreadable, unreadableBy, unreadableSince } from "../../features/unreadable/sql.js";
 import { firstOf, holderOf } from "../../row/heads.js";
-import {
-  HAS_STEPS,
-  instant,
-  instantOrNull,
-  readStoredJob,
-  type StoredJob,
-  storedJobColumns,
-} from "../../row/read.js";
+import { instant, instantOrNull, type StoredJob } from "../../row/read.js";
 import {
   hasLiveLease,
   hasNoLease,
@@ -31,6 +24,7 @@ import {
   shownDueAt,
 } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
+import { HAS_STEPS, readStoredJob, storedJobColumns } from "./stored-job.js";
 
 /** A job, and everything that decides whether it runs, as of one moment. */
 export interface JobCircumstances {

@@ -3,15 +3,11 @@ import { type Template, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_KIND } from "../../row/how-it-ended.js";
-import {
-  readStoredJob,
-  type StoredJob,
-  storedJobColumns,
-  withChildrenCounted,
-} from "../../row/read.js";
+import { type StoredJob } from "../../row/read.js";
 import { hasEnded, hasOutcome, isBlocked, isReady } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import { failureSources, LATEST_FIRST, OF_SOURCE } from "./list-failures.js";
+import { readStoredJob, storedJobColumns, withChildrenCounted } from "./stored-job.js";
 
 /** The place of a job in a list. */
 export interface JobPlace {
@@ -182,9 +178,8 @@ const textOf = ({ where, orderBy, behind, at }: Order, isFirst: boolean): string
 export function listJobs(
   tables: TableNames,
 ): (executor: Executor, request: JobsRequest) => Promise<JobsFound> {
-  const counted = withChildrenCounted(tables);
   const prepare = (name: string, order: Order): Texts => ({
-    counted,
+    tables,
     first: template(`list_${name}_jobs`, textOf(order, true), tables),
     further: template(`list_further_${name}_jobs`, textOf(order, false), tables),
   });
@@ -216,22 +211,22 @@ export function listJobs(
   };
 }
 
-/** The statements for the first page, for further pages, and for the children of their jobs. */
+/** The statements for the first page and for further pages. */
 interface Texts {
   readonly first: Template;
   readonly further: Template;
-  readonly counted: ReturnType<typeof withChildrenCounted>;
+  readonly tables: TableNames;
 }
 
 async function walk(
   executor: Executor,
-  { first, further, counted }: Texts,
+  { first, further, tables }: Texts,
   { after: place, ...request }: JobsRequest,
 ): Promise<JobsFound> {
   const rows = await executor.run(
     place === null ? first.bind(request) : further.bind({ ...request, ...placeValues(place) }),
   );
-  return readPage(await counted(executor, rows), request.limit);
+  return readPage(await withChildrenCounted(executor, tables, rows), request.limit);
 }
 
 /** Of more sources no page is put together: it is faster to search for its jobs among all. */
