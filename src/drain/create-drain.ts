@@ -1,3 +1,4 @@
+/** `createDrain`: its options, its wiring, and its answers to requests. */
 import { captureContext, listeningIn, workEndsWithRequest } from "../base/async-context.js";
 import {
   emitter,
@@ -33,6 +34,37 @@ import { nextDueOptions } from "../worker/served-jobs.js";
 import { createDrainRun, type DrainRun } from "./drain-run.js";
 import { createTally, type Tally } from "./tally.js";
 
+/** The options of {@link createDrain}. */
+export interface CreateDrainOptions<
+  M extends JobMap,
+  DB extends PgDatabase,
+  N extends keyof M & string,
+  S extends MessageMap = NoMessages,
+> extends Pick<
+    WorkerOptions<M, DB, N, S>,
+    "db" | "handlers" | "only" | "queues" | "concurrency" | "retention" | "instrumentation"
+  > {
+  readonly queue: WorkerQueue<M, S> & SchedulerOptions<M>["queue"];
+  /**
+   * How long a call may take, in milliseconds: 5,000 to 2,147,483,647. Choose some seconds less than
+   * your platform allows.
+   *
+   * Three to five seconds before the end, no new job starts. Then the handlers that still run are
+   * aborted, and their jobs are given back without using an attempt. A durable function is handed over
+   * earlier, between two steps.
+   */
+  readonly maxDurationMs: number;
+  /** The schedules to run, as `createScheduler` takes them. @default none */
+  readonly schedules?: Schedules<NoInfer<M>> | undefined;
+  /** Whether to run the schedules that `queue.schedule` has stored. @default false */
+  readonly userSchedules?: boolean | undefined;
+  /**
+   * Decides whether a request may run the drain: only `true` lets it. If it throws, the error goes to
+   * your server. @default no request may, and only `now()` runs the drain
+   */
+  readonly authorize?: ((request: Request) => boolean | Promise<boolean>) | undefined;
+}
+
 /** What a call of a drain did. As the answer to a request it is JSON, with the time as a text. */
 export interface DrainAnswer {
   /** How many jobs were done. */
@@ -67,6 +99,25 @@ export interface Drain {
   now(): Promise<DrainAnswer>;
 }
 
+/** Every option of a drain. */
+const OPTIONS = [
+  "queue",
+  "db",
+  "handlers",
+  "only",
+  "queues",
+  "concurrency",
+  "maxDurationMs",
+  "schedules",
+  "userSchedules",
+  "retention",
+  "authorize",
+  "instrumentation",
+] as const;
+
+/** Shorter calls would have no time left for jobs. */
+const LEAST_MS = 5_000;
+
 /**
  * Creates a drain: a function that runs all due jobs and schedules, and then ends. For platforms that
  * end a process after seconds, and databases that go to sleep.
@@ -92,7 +143,8 @@ export function createDrain<
   S extends MessageMap = NoMessages,
 >(options: CreateDrainOptions<M, DB, N, S>): Drain {
   refuseUnknownOptions("createDrain()", options, OPTIONS);
-  checkCalls(options);
+  checkInteger("createDrain(): maxDurationMs", options.maxDurationMs, LEAST_MS, MAX_INT32);
+  if (options.authorize !== undefined) checkFunction("createDrain(): authorize", options.authorize);
   inNameOfDrain(() => checkRequired(options));
   const wire = (): WiredDrain => inNameOfDrain(() => wireDrain(options));
   // A build loads all routes, often without the address of the database. Then the first call tells.
@@ -129,7 +181,7 @@ export function createDrain<
       retryInMs: 0,
     });
 
-  return Object.assign(answerRequests({ authorize: options.authorize, now, onError }), { now });
+  return Object.assign(answerRequests(options.authorize, now, onError), { now });
 }
 
 /** The checks of workers and schedulers name the function that they are made for. */
@@ -144,14 +196,14 @@ function inNameOfDrain<T>(act: () => T): T {
 }
 
 /** The parts of a drain that its calls use. */
-export interface WiredDrain {
+interface WiredDrain {
   readonly run: DrainRun;
   readonly tally: Tally;
 }
 
 /** How often the worker looks for new jobs while others run, in milliseconds. */
 const POLL_INTERVAL_MS = 250;
-/** In this share of a call, running handlers may end by themselves; never longer than this, in milliseconds. */
+/** Running handlers may end by themselves in this share of a call, and in so many milliseconds at most. */
 const GRACE_SHARE = 0.05;
 const MOST_GRACE_MS = 2_000;
 
@@ -213,20 +265,12 @@ function wireDrain<
   return { run, tally };
 }
 
-/** Who hears the events of a drain. */
+/** The listeners to the events of a drain. */
 const listenersOf = (options: {
   readonly instrumentation?: Listeners | undefined;
   readonly queue: { readonly instrumentation: Listeners | undefined };
 }): readonly Instrumentation[] =>
   [options.instrumentation ?? options.queue.instrumentation ?? consoleWarnings].flat();
-
-export interface AnswerRequestsOptions {
-  /** Undefined: nobody may call. */
-  readonly authorize: ((request: Request) => boolean | Promise<boolean>) | undefined;
-  /** Runs the drain. Its answer is sent as JSON. */
-  readonly now: () => Promise<object>;
-  readonly onError: (error: unknown) => void;
-}
 
 const METHODS = ["GET", "POST"];
 
@@ -238,8 +282,12 @@ const NO_SECRET =
 const PREFETCHED = "This is a prefetch, which runs no jobs.";
 const ERRORED = "The drain errored. Its instrumentation has the reason.";
 
-/** Creates the function that answers requests. It runs the drain for those that are authorized. */
-function answerRequests({ authorize, now, onError }: AnswerRequestsOptions): AnswerRequest {
+/** Creates the function that runs the drain for authorized requests. Without `authorize` nobody may call. */
+function answerRequests(
+  authorize: ((request: Request) => boolean | Promise<boolean>) | undefined,
+  now: Drain["now"],
+  onError: (error: unknown) => void,
+): AnswerRequest {
   return async (request) => {
     // Read before all else. While Next.js builds an app, it calls routes that do not look at their
     // request, and keeps the answer for ever.
@@ -274,64 +322,3 @@ const lacksSecret = (headers: Headers): boolean =>
 const isPrefetch = (headers: Headers): boolean =>
   headers.has("next-router-prefetch") ||
   ["sec-purpose", "purpose"].some((name) => headers.get(name)?.includes("prefetch"));
-
-/** The options of {@link createDrain}. */
-export interface CreateDrainOptions<
-  M extends JobMap,
-  DB extends PgDatabase,
-  N extends keyof M & string,
-  S extends MessageMap = NoMessages,
-> extends Pick<
-    WorkerOptions<M, DB, N, S>,
-    "db" | "handlers" | "only" | "queues" | "concurrency" | "retention" | "instrumentation"
-  > {
-  readonly queue: WorkerQueue<M, S> & SchedulerOptions<M>["queue"];
-  /**
-   * How long a call may take, in milliseconds: 5,000 to 2,147,483,647. Choose some seconds less than
-   * your platform allows.
-   *
-   * Three to five seconds before the end, no new job starts. Then the handlers that still run are
-   * aborted, and their jobs are given back without using an attempt. A durable function is handed over
-   * earlier, between two steps.
-   */
-  readonly maxDurationMs: number;
-  /** The schedules to run, as `createScheduler` takes them. @default none */
-  readonly schedules?: Schedules<NoInfer<M>> | undefined;
-  /** Whether to run the schedules that `queue.schedule` has stored. @default false */
-  readonly userSchedules?: boolean | undefined;
-  /**
-   * Decides whether a request may run the drain: only `true` lets it. If it throws, the error goes to
-   * your server. @default no request may, and only `now()` runs the drain
-   */
-  readonly authorize?: ((request: Request) => boolean | Promise<boolean>) | undefined;
-}
-
-/** Every option of a drain. */
-const OPTIONS = [
-  "queue",
-  "db",
-  "handlers",
-  "only",
-  "queues",
-  "concurrency",
-  "maxDurationMs",
-  "schedules",
-  "userSchedules",
-  "retention",
-  "authorize",
-  "instrumentation",
-] as const;
-
-/** Shorter calls would have no time left for jobs. */
-const LEAST_MS = 5_000;
-
-/** @throws {QueueError} `INVALID_OPTION` when an option about calls is wrong. */
-function checkCalls({ maxDurationMs, authorize }: CallOptions): void {
-  checkInteger("createDrain(): maxDurationMs", maxDurationMs, LEAST_MS, MAX_INT32);
-  if (authorize !== undefined) checkFunction("createDrain(): authorize", authorize);
-}
-
-interface CallOptions {
-  readonly maxDurationMs: unknown;
-  readonly authorize?: unknown;
-}

@@ -1,3 +1,4 @@
+/** One round of a drain: the worker starts, works off the due jobs, and stops. */
 import { type Alarm, monotonicMs, withDeadline } from "../base/time.js";
 import type { NextDue } from "../engine/next-due.js";
 import type { Workload } from "../engine/workload.js";
@@ -6,7 +7,7 @@ import type { DrainWorker } from "../worker/create-worker.js";
 import type { Look } from "../worker/find-next-due.js";
 import type { StopTally, Tally } from "./tally.js";
 
-/** What a drain works with. */
+/** The parts that every round of a drain uses. */
 export interface DrainParts {
   /** Asks the database what is due. */
   readonly look: (look: Look) => Promise<NextDue>;
@@ -20,7 +21,7 @@ export interface DrainParts {
   readonly graceMs: number;
 }
 
-/** What one round is to do. */
+/** The tasks of one round. */
 export interface RoundRequest {
   /** Whether to stay until old rows are deleted. */
   readonly prunes: boolean;
@@ -29,22 +30,19 @@ export interface RoundRequest {
   readonly leftMs: () => number;
 }
 
-/** What became of it. */
+/** How a round has ended. */
 export interface RoundEnd extends StopTally {
   /** How long it took until the worker ran, in milliseconds. */
   readonly startMs: number;
-  /** Whether it has given up something that is due. */
+  /** Whether the round has given up on due work. */
   readonly isInVain: boolean;
 }
 
-/** What is due so soon is waited for, in milliseconds: to end and to begin anew would take longer. */
+/** A round waits for work that is due within so many milliseconds: to end and to begin anew would take longer. */
 const SOON_MS = 1_000;
-/** How often to look whether the worker has got what is due, in milliseconds. */
+/** How often to look whether the worker has got the due work, in milliseconds. */
 const LOOK_AGAIN_MS = 100;
-/**
- * What the worker has not got after so long, and so many claims and looks, cannot start: somebody has
- * locked the row, say.
- */
+/** Due work cannot start if the worker has not got it after so long, and so many claims and looks. Its row may be locked. */
 const PATIENCE_MS = 2_000;
 const PATIENCE_TRIES = 5;
 
@@ -65,9 +63,9 @@ export async function runRound(
   let isInVain = false;
   let stopped: StopTally = { cutOff: [], hasHandedOver: false };
   try {
-    // Resolves when the jobs of all that is due are enqueued.
+    // Resolves when the jobs of all due schedules are enqueued.
     await scheduler?.start();
-    // That may take ten seconds. Jobs that are claimed now would be lost with the process.
+    // The scheduler's start may take ten seconds. Jobs that are claimed after the time would be lost with the process.
     if (!isOver()) await worker.worker.start();
     startMs = monotonicMs() - beganMs;
     const workload = worker.workload();
@@ -103,7 +101,7 @@ export async function runRound(
 const isSoon = (atMs: number | null, { nowMs }: NextDue): boolean =>
   atMs !== null && atMs <= nowMs + SOON_MS;
 
-/** Creates the question whether to give up what is due. It is asked after each look, and told whether anything is. */
+/** Creates the function that tells after each look whether to give up on due work. */
 function createPatience(workload: Workload, tally: Tally): (isDue: boolean) => boolean {
   const got = (): number => workload.claimed().jobs + tally.occurrences();
   const begin = () => ({
@@ -112,7 +110,7 @@ function createPatience(workload: Workload, tally: Tally): (isDue: boolean) => b
     got: got(),
     looks: 0,
   });
-  /** Since when something is due that the worker has not got. */
+  /** Since when work is due that the worker has not got. */
   let since = begin();
   return (isDue) => {
     if (!isDue || got() !== since.got) since = begin();
@@ -127,14 +125,14 @@ function createPatience(workload: Workload, tally: Tally): (isDue: boolean) => b
   };
 }
 
-/** How a worker is watched that works off what is due. */
+/** How to watch a worker that works off the due jobs. */
 export interface UntilDrainedOptions {
   readonly hasWork: Workload["hasWork"];
   /** Asks the workload of the worker what is left. */
   readonly whatIsLeft: () => Promise<NextDue | undefined>;
-  /** Whether to wait for what is left. */
+  /** Whether to wait for the work that is left. */
   readonly goesOn: (left: NextDue) => boolean;
-  /** How long to wait for the worker to get at that, in milliseconds. */
+  /** How long to wait for the worker to get at that work, in milliseconds. */
   readonly lookAgainMs: number;
   /** Whether to stop waiting. */
   readonly isOver: () => boolean;
@@ -142,10 +140,7 @@ export interface UntilDrainedOptions {
   readonly alarm: Alarm;
 }
 
-/**
- * How often a busy worker is looked at, in milliseconds: at first, and if that lasts. Some platforms
- * count the time for which a process computes.
- */
+/** How often a busy worker is looked at, in milliseconds: at first, and later. Some platforms count the time for which a process computes. */
 const BUSY_MS = 10;
 const LONG_BUSY_MS = 100;
 

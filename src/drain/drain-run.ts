@@ -1,3 +1,4 @@
+/** A run of a drain: looks for due work and rounds alternate, until no work is left or the time is over. */
 import type { QueueEvent } from "../base/events.js";
 import { monotonicMs, withDeadline, within } from "../base/time.js";
 import type { NextDue } from "../engine/next-due.js";
@@ -13,14 +14,14 @@ export interface RunEnd {
   readonly advice: readonly string[];
 }
 
-/** Works off what is due, for all calls of a process together. */
+/** Works off the due jobs, for all calls of a process together. */
 export interface DrainRun {
   /**
-   * Resolves when nothing is due that can start, or when the time of this call is over. Sees what was
+   * Resolves when nothing is due that can start, or when the time of this call is over. Sees the jobs that were
    * committed before the call.
    */
   join(): Promise<RunEnd>;
-  /** When the handlers that still run are aborted, on the local clock. Each call moves that. */
+  /** When the handlers that still run are aborted, on the local clock. Each call moves that time. */
   abortsAtMs(): number;
 }
 
@@ -33,7 +34,7 @@ export interface DrainRunOptions extends DrainParts {
 
 /**
  * How long before its end a call takes no more time for jobs, in milliseconds. To stop the worker
- * takes 2.5 s at most, and then it looks when to come again.
+ * takes 2.5 s at most, and then the drain looks when to come again.
  */
 const STOP_MS = 3_000;
 /** How long before its end a call is answered in any case, in milliseconds. */
@@ -44,16 +45,16 @@ const PRUNE_MS = 300_000;
 /** For so long after a full look, a call begins with a quick one, in milliseconds. */
 const FULL_LOOK_MS = 60_000;
 
-/** When to come again for something that is due and cannot start, in milliseconds. */
+/** When to come again for due work that cannot start, in milliseconds. */
 const COME_AGAIN_MS = 30_000;
 
-/** Creates it. Nothing happens before the first call, nor between two calls. */
+/** Nothing happens before the first call, nor between two calls. */
 export function createDrainRun(options: DrainRunOptions): DrainRun {
   const { maxDurationMs, schedules, graceMs, emit } = options;
   let running: Promise<RunEnd> | undefined;
   /** How many calls have come. A look that was sent before a call does not see its jobs. */
   let calls = 0;
-  /** When the last of them has to be over, on the local clock. */
+  /** When the last call has to be over, on the local clock. */
   let untilMs = 0;
   let hasRunSchedules = false;
   let prunedAtMs = Number.NEGATIVE_INFINITY;
@@ -63,7 +64,7 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
   const leftForJobsMs = (): number => leftMs() - STOP_MS - graceMs;
   const isOver = (): boolean => leftForJobsMs() <= 0;
 
-  /** What has run may have ended any wait, so the look after a round is a full one. */
+  /** The jobs of a round may have ended any wait, so the look after a round is a full one. */
   const look = async ({ isAfterRound }: RunState): Promise<NextDue> => {
     const isFull = isAfterRound || monotonicMs() >= nextFullLookMs;
     const looking = options.look(isFull ? "full" : "quick");
@@ -90,7 +91,7 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
   const isTooLate = ({ handedOverFor }: RunState, heard: number): boolean =>
     isOver() || handedOverFor === heard;
 
-  /** Looks what is due, and runs a round for it. @returns The end, if nothing is left to do. */
+  /** Looks for due work, and runs a round for it. @returns The end of the run, if no work is left. */
   const step = async (state: RunState, heard: number): Promise<RunEnd | undefined> => {
     const { advice } = state;
     const found = await look(state);
@@ -124,7 +125,7 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
     for (;;) {
       const heard = calls;
       const end = await step(state, heard).catch((error: unknown) => {
-        // Whoever has called since is not to get an old error.
+        // A call that has come since is not to get an old error.
         if (calls !== heard) return undefined;
         // The jobs have had their time. Only the next time is missing.
         if (state.found !== undefined && leftForJobsMs() <= ANSWER_MS)
@@ -142,30 +143,30 @@ export function createDrainRun(options: DrainRunOptions): DrainRun {
     async join() {
       calls += 1;
       untilMs = monotonicMs() + maxDurationMs;
-      // There is time for their steps again.
+      // The jobs that were handed over have time for their steps again.
       options.worker.workload()?.releaseHandedOver();
       running ??= run();
       const end = await within(maxDurationMs - ANSWER_MS, running);
-      // The run goes on if others have called later, so there is more to do.
+      // The run goes on if other calls have come later, so there is more to do.
       return end ?? { nextDueAt: new Date(), advice: [] };
     },
     abortsAtMs: () => untilMs - STOP_MS,
   };
 }
 
-/** What is known in a run. */
+/** The facts that a run keeps from one round to the next. */
 interface RunState {
   readonly advice: string[];
-  /** What the last look has found. */
+  /** The answer of the last look. */
   found: NextDue | undefined;
   isAfterRound: boolean;
-  /** How many calls had come when a round gave up what was due. */
+  /** How many calls had come when a round gave up on due work. */
   inVainFor: number | undefined;
   /** How many calls had come when a round began that handed over a job. */
   handedOverFor: number | undefined;
 }
 
-/** What is due and cannot start must not make the caller come at once, again and again. */
+/** Due work that cannot start must not make the caller come at once, again and again. */
 function comeAgainAt(found: NextDue, isInVain: boolean, fullLookInMs: number): Date | null {
   const { nowMs, jobsMs, laterMs, schedulesMs, isPartial } = found;
   const times = [jobsMs, laterMs, schedulesMs, isPartial ? nowMs + fullLookInMs : null]

@@ -1,5 +1,9 @@
 /** Public entry "drizzle-queue/drain": runs jobs where no process lives long. */
 
 export { type NodeRequest, type NodeResponse, nodeListener } from "../base/node-listener.js";
-export type { CreateDrainOptions } from "./create-drain.js";
-export { createDrain, type Drain, type DrainAnswer } from "./create-drain.js";
+export {
+  type CreateDrainOptions,
+  createDrain,
+  type Drain,
+  type DrainAnswer,
+} from "./create-drain.js";

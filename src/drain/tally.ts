@@ -3,8 +3,8 @@ import type { Instrumentation } from "../base/instrumentation.js";
 import { monotonicMs } from "../base/time.js";
 import { countedAs, isAttemptEnd } from "../engine/settle/endings.js";
 
-/** How many jobs have ended, by how they did. */
-export interface Counts {
+/** How many attempts have ended in each way. */
+interface Counts {
   readonly done: number;
   readonly failed: number;
   readonly retrying: number;
@@ -15,16 +15,16 @@ export interface Counts {
 export interface CutOff {
   readonly attempt: EventAttempt;
   readonly ranMs: number;
-  /** Whether it has taken a step, so that the next attempt begins further on. */
+  /** Whether the attempt has taken a step, so that the next attempt begins further on. */
   readonly hasTakenStep: boolean;
-  /** Whether its handler ignores its abort. Then the job stays where it is until its lease has run out. */
+  /** Whether the handler ignores its abort. Then the job stays running until its lease has run out. */
   readonly isAbandoned: boolean;
 }
 
-/** What the stop of a drain's worker has left undone. */
+/** The work that the stop of a drain's worker has left undone. */
 export interface StopTally {
   readonly cutOff: readonly CutOff[];
-  /** Whether a job was given back between two steps. That is not cut off. */
+  /** Whether a job was given back between two steps. Such a job is not cut off. */
   readonly hasHandedOver: boolean;
 }
 
@@ -33,9 +33,9 @@ export interface Tally extends Instrumentation {
   counts(): Counts;
   /** How many occurrences of schedules were enqueued or skipped. */
   occurrences(): number;
-  /** The worker is about to be stopped: what is given back from now on is cut off. */
+  /** The worker is about to be stopped: a job that is given back from now on is cut off. */
   beginStop(): void;
-  /** Counts the attempts that were cut off since, and answers them. */
+  /** Counts and returns the attempts that were cut off since `beginStop`. */
   endStop(): StopTally;
 }
 
@@ -45,7 +45,7 @@ interface Running {
   hasTakenStep: boolean;
 }
 
-/** Starts with nothing. It calls `onQuiet` when no handler runs any more, as far as the events say. */
+/** Calls `onQuiet` when no handler runs any more, as far as the events say. */
 export function createTally(onQuiet: () => void): Tally {
   const running = new Map<number, Running>();
   let givenBack: CutOff[] = [];

@@ -7,7 +7,7 @@ import { watchAppPool } from "../db/drivers/node-postgres.js";
 import type { PgDatabase } from "../db/executor.js";
 import { createOwnConnections, type OwnConnections } from "../db/own-connections.js";
 
-/** A worker's connections, and who hears of what goes wrong there. */
+/** A worker's connections, and the report of their errors. */
 export interface WorkerConnections extends OwnConnections {
   /** Whether claims and other statements may go over `listen`, while `main` is at work. */
   readonly hasTwo: boolean;
@@ -17,7 +17,7 @@ export interface WorkerConnections extends OwnConnections {
   canWrite(): boolean;
   /** Tells of a statement that errored. */
   report(statement: string, error: unknown, retryInMs?: number): void;
-  /** Ends them; `listenClosed` resolves when somebody else has ended `listen`. */
+  /** Ends the connections. `listenClosed` resolves when somebody else has ended `listen`. */
   close(timeoutMs: number, listenClosed?: Promise<void>): Promise<void>;
 }
 
@@ -34,12 +34,12 @@ export interface WorkerConnectionsOptions {
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
-/** Creates them; each is made at its first use. */
+/** Each connection is made at its first use. */
 export function createWorkerConnections(options: WorkerConnectionsOptions): WorkerConnections {
   const { db, driver, isResting, emit } = options;
   const own = createOwnConnections(options);
   const { main, listen, renewal, access } = own;
-  // Behind a pooler nobody listens on it.
+  // Behind a pooler nobody listens, so `listen` is not opened.
   const hasTwo = driver.hasOwnConnections && options.throughPooler !== true;
   const unwatchAppPool = watchAppPool((db as { readonly $client?: unknown }).$client, (error) => {
     if (!isResting()) emit?.({ type: "connection.lost", role: "app", error: eventError(error) });
@@ -63,10 +63,10 @@ export function createWorkerConnections(options: WorkerConnectionsOptions): Work
 }
 
 /**
- * What is to be sent.
+ * The kind of a statement, by which its connection is chosen.
  *
  * - `short`: a claim, or outcomes.
- * - `aside`: what may take long behind an old snapshot, as the search for ordering keys does. So is the claim that
+ * - `aside`: a statement that may take long behind an old snapshot, as the search for ordering keys does. Also the claim that
  *   answers a notification: the server's process behind `listen` is awake, since it has just sent that.
  * - `slow`: a full scan over many dead entries, or a search for unanswered claims. It may take half a second.
  */

@@ -1,3 +1,4 @@
+/** What the parts of a worker share, and the hooks by which features take part. */
 import type { InContext } from "../base/async-context.js";
 import type { QueueEvent } from "../base/events.js";
 import type { QueueWork } from "../base/instrumentation.js";
@@ -120,7 +121,7 @@ export interface WorkerFeature {
   afterClaim?(claim: AnsweredClaim): void;
   /** Gets the jobs of a claim that are about to be offered a slot. */
   beforeRun?(jobs: readonly HeldJob[], claim: AnsweredClaim): void;
-  /** What is written beside each outcome. */
+  /** Adds to each outcome that is to be written. The SQL for that is in `FeatureSql`. */
   readonly settleRules?: Partial<SettleRules>;
   /**
    * Hears of each claimed job that leaves the worker, in whatever way.

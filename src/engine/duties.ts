@@ -50,7 +50,6 @@ interface Loop {
   ended?: Promise<void>;
 }
 
-/** Starts with no duty. */
 export function createDuties({ createAlarm, onError }: DutiesOptions): Duties {
   const loops: Loop[] = [];
   let isFinishing = false;

@@ -5,23 +5,22 @@ import type { NextDue } from "./next-due.js";
 
 /** Answers whether a worker has anything left to do. A drain, a rest and `drainJobs` all ask here. */
 export interface Workload extends Pick<Holdings, "releaseHandedOver"> {
-  /** Whether it has work in this process: a job, an outcome to write, or a duty. */
+  /** Whether the worker has work in this process: a job, an outcome to write, or a duty. */
   hasWork(): boolean;
-  /** Gives what `look` has found in the database. Undefined if the worker has had work meanwhile, which outdates that. */
+  /** Gives the answer of a `look` into the database. Undefined if the worker has had work meanwhile, which outdates the answer. */
   whileIdle<Found>(look: () => Promise<Found>): Promise<Found | undefined>;
   /**
-   * Asks the database what is left, and sets the worker to whatever is due.
+   * Asks the database for the work that is left, and sets the worker to the work that is due.
    *
    * @returns The same as `whileIdle`.
    */
   whatIsLeft(look: () => Promise<NextDue>): Promise<NextDue | undefined>;
-  /** Has all duties do at once what they otherwise do by their timers. */
+  /** Has all duties do at once the work that their timers would bring. */
   hurry(): void;
   /** How many claims are over, also those that errored, and how many jobs they have brought or ended. */
   claimed(): { readonly claims: number; readonly jobs: number };
 }
 
-/** Reads it from the parts of the worker. */
 export function createWorkload(
   context: WorkerContext,
   holdings: Pick<Holdings, "hasWork" | "releaseHandedOver">,

@@ -24,8 +24,6 @@ import {
 import { createRun, type Run } from "./start.js";
 import type { StopReport } from "./stop.js";
 
-export type { StopReport } from "./stop.js";
-
 /** Runs jobs, from `start` to `stop`. */
 export interface Worker {
   /**
@@ -249,7 +247,7 @@ function newWorkerId(): string {
 }
 
 /** What a worker does. Two workers in one process with the same work are mostly a mistake. */
-export interface ServedWork {
+interface ServedWork {
   readonly tables: string;
   readonly queues: readonly string[];
   readonly names: readonly string[];

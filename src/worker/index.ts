@@ -34,5 +34,6 @@ export type {
   WaitTime,
 } from "../features/steps/define.js";
 export type { Progress } from "../row/types.js";
-export { createWorker, type StopReport, type Worker } from "./create-worker.js";
+export { createWorker, type Worker } from "./create-worker.js";
 export type { WorkerOptions, WorkerSettings } from "./options.js";
+export type { StopReport } from "./stop.js";

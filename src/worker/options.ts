@@ -1,3 +1,4 @@
+/** The options of a worker, and their checks. */
 import type { Listeners } from "../base/instrumentation.js";
 import {
   checkBoolean,
@@ -119,18 +120,16 @@ export const MISPLACED: ReadonlyMap<string, string> = new Map(
   ]),
 );
 
-interface RequiredOptions {
-  readonly queue: unknown;
-  readonly db: unknown;
-  readonly handlers: unknown;
-}
-
 /**
  * Checks the options that a worker must have.
  *
  * @throws {QueueError} `INVALID_OPTION` that names the option.
  */
-export function checkRequired({ queue, db, handlers }: RequiredOptions): void {
+export function checkRequired({
+  queue,
+  db,
+  handlers,
+}: Readonly<Record<"queue" | "db" | "handlers", unknown>>): void {
   if (!isObject(queue) || !("jobs" in queue) || !("tables" in queue))
     throw invalidOption("createWorker(): queue", "made by createQueue()", queue);
   if (!isObject(db) || typeof (db as { transaction?: unknown }).transaction !== "function")

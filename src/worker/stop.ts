@@ -38,7 +38,7 @@ const CLOSE_MS = 400;
  * Stops a worker, in this order:
  *
  * - It claims no more jobs, and gives back jobs that have not started.
- * - Handlers end, or are aborted. What they have deferred runs, also if they ignore the abort.
+ * - Handlers end, or are aborted. Their deferred functions run, also if they ignore the abort.
  * - Outcomes are written. Then the duties unblock and wake the jobs that have waited for these, and write what ran.
  * - Leases and connections are given up.
  *

@@ -1,6 +1,7 @@
+/** The guard, which is the last statement in the transaction of a `commit`, and the record of idempotency keys. */
 import type { Executor, Statement } from "../../db/executor.js";
 import { OWN_REFUSAL, serverMessage } from "../../db/sql-errors.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
@@ -90,18 +91,19 @@ const withoutKeyOrError = `with done as (${completeOnly} returning id) ${orError
 const withKeyOrError = `${recording("done", completeOnly)}
   ${orError(`select case when ${isRecorded} then '1' else '${PROCESSED}' end from done`)}`;
 
+const ALONE = {
+  withKey: statement("guard_with_key", withKey),
+  withoutKey: statement("guard", withoutKey),
+};
+const OR_ERROR = {
+  withKey: statement("guard_with_key_or_error", withKeyOrError),
+  withoutKey: statement("guard_or_error", withoutKeyOrError),
+};
+
 /** Creates the guard for a set of tables. */
 export function guardJob(tables: TableNames, processedKeysMs: number | null = null): Guard {
-  const alone = {
-    withKey: template("guard_with_key", withKey, tables),
-    withoutKey: template("guard", withoutKey, tables),
-  };
-  const orElse = {
-    withKey: template("guard_with_key_or_error", withKeyOrError, tables),
-    withoutKey: template("guard_or_error", withoutKeyOrError, tables),
-  };
-  const bound = (templates: typeof alone, attempt: GuardedAttempt): Statement =>
-    templates[attempt.hasKey ? "withKey" : "withoutKey"].bind({
+  const bound = (statements: typeof ALONE, attempt: GuardedAttempt): Statement =>
+    statements[attempt.hasKey ? "withKey" : "withoutKey"](tables, {
       ...fenceValues(attempt),
       result: attempt.result,
       progress: attempt.progress === undefined ? null : JSON.stringify(attempt.progress),
@@ -109,7 +111,7 @@ export function guardJob(tables: TableNames, processedKeysMs: number | null = nu
     });
   return {
     async run(executor, attempt) {
-      const [row] = await executor.run(bound(alone, attempt));
+      const [row] = await executor.run(bound(ALONE, attempt));
       if (row === undefined) return "lost";
       if (row["recorded"] === false) return "already_processed";
       // Neither yes nor no: a driver that renames or parses differently must not pass for an answer.
@@ -119,7 +121,7 @@ export function guardJob(tables: TableNames, processedKeysMs: number | null = nu
     },
     withCommit: (attempt) =>
       attempt.result === null && attempt.progress === undefined
-        ? bound(orElse, attempt)
+        ? bound(OR_ERROR, attempt)
         : undefined,
   };
 }

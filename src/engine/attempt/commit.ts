@@ -1,7 +1,3 @@
-import { attemptError, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
-import { type Guard, type GuardAnswer, refusedBy } from "./commit-sql.js";
-import type { GuardedTransaction, GuardSender } from "./guarded-transaction.js";
-
 /**
  * Runs the effect of a handler and completes its job in one transaction.
  *
@@ -9,6 +5,9 @@ import type { GuardedTransaction, GuardSender } from "./guarded-transaction.js";
  * transaction moves the job from `running` to `done`, and only if the attempt still has the current
  * lease version.
  */
+import { attemptError, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
+import { type Guard, type GuardAnswer, refusedBy } from "./commit-sql.js";
+import type { GuardedTransaction, GuardSender } from "./guarded-transaction.js";
 
 export interface CommitOptions {
   readonly transact: GuardedTransaction;
@@ -34,7 +33,7 @@ export function createCommit(options: CommitOptions): CommitJob {
     const end = await options.transact(held, {
       effect: (tx) => effect(tx as never),
       async guard(executor, result, closeWith) {
-        goesWithCommit = await complete(options, held, { executor, result, closeWith });
+        goesWithCommit = await complete(options, held, { executor, closeWith }, result);
       },
       onUnanswered() {
         held.commit = "unknown";
@@ -60,10 +59,6 @@ function refuseWhenOver(held: HeldJob): void {
     throw attemptError(held, "LEASE_LOST", "commit was called after the attempt had ended.");
 }
 
-interface Completed extends GuardSender {
-  readonly result: unknown;
-}
-
 /**
  * Completes the job, as the last thing before COMMIT.
  *
@@ -73,7 +68,8 @@ interface Completed extends GuardSender {
 async function complete(
   { guard, resultText }: CommitOptions,
   held: HeldJob,
-  { executor, result, closeWith }: Completed,
+  { executor, closeWith }: GuardSender,
+  result: unknown,
 ): Promise<boolean> {
   const { id, leaseVersion, claimedUs, idempotencyKey } = held.job;
   const attempt = {

@@ -1,3 +1,10 @@
+/**
+ * Invariant: a handler's writes are committed only by the attempt that holds the job. The last statement before COMMIT, the
+ * guard, makes sure of that.
+ *
+ * The transaction runs on the app's own pool and is explicitly READ COMMITTED: at a higher
+ * level any renewal meanwhile would make the guard error (40001).
+ */
 import { inBackground, jittered, monotonicMs, timing } from "../../base/time.js";
 import {
   drizzleExecutor,
@@ -12,14 +19,6 @@ import type { Sql } from "../../db/statement.js";
 import { SWAP_ROLES, TO_FIRST_ROLE } from "../../db/transaction-settings.js";
 import type { WritingLink, WritingTransact } from "../../db/writing-transact.js";
 import { type Leased, leaseEndMs, refuseWhenAborted } from "../hold/held-job.js";
-
-/**
- * Invariant: a handler's writes are committed only by the attempt that holds the job. The last statement before COMMIT, the
- * guard, makes sure of that.
- *
- * The transaction runs on the app's own pool and is explicitly READ COMMITTED: at a higher
- * level any renewal meanwhile would make the guard error (40001).
- */
 
 export interface GuardedTransactionOptions {
   readonly db: PgDatabase;
@@ -134,7 +133,8 @@ async function fateOf(
   transactionId: string,
 ): Promise<TransactionFate<unknown>["fate"]> {
   do {
-    const status = await statusOrError(own, transactionId);
+    // The connection reports its own losses. After an error the question is asked again.
+    const status = await transactionStatus(own, transactionId).catch(() => undefined);
     if (status === "committed") return "committed";
     if (status === "aborted") return "none";
     if (status === "unknown") break;
@@ -142,18 +142,6 @@ async function fateOf(
     await new Promise((done) => inBackground(setTimeout(done, jittered(100))));
   } while (monotonicMs() < leaseEndMs(held));
   return "unknown";
-}
-
-async function statusOrError(
-  own: Executor,
-  transactionId: string,
-): Promise<TransactionStatus | "unreachable"> {
-  try {
-    return await transactionStatus(own, transactionId);
-  } catch {
-    // The connection reports its own losses; this question is asked again.
-    return "unreachable";
-  }
 }
 
 /** The ways in which a guard is sent. */
@@ -189,7 +177,7 @@ function asFirstRole(
 }
 
 /** What became of a transaction; `unknown` when the server has forgotten it. */
-export type TransactionStatus = "committed" | "aborted" | "in progress" | "unknown";
+type TransactionStatus = "committed" | "aborted" | "in progress" | "unknown";
 
 /** Tells what became of a transaction whose answer to COMMIT was lost. */
 async function transactionStatus(

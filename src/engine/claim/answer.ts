@@ -1,3 +1,4 @@
+/** The answer of a claim: the SQL that writes it, its types, and its reader. */
 import type { Said } from "../../db/compose.js";
 import type { Attempt } from "../../row/fence.js";
 import { type ClaimRequest, type Place, wordsOf } from "./request.js";

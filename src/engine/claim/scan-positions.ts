@@ -1,6 +1,3 @@
-import { type ClaimAnswer, type ClaimedJob, type PassedOver, takenInOrder } from "./answer.js";
-import type { ClaimPair, Place } from "./request.js";
-
 /**
  * A scan position belongs to one queue and priority of a worker. All jobs up to the position have been claimed. So no claim
  * walks again over their dead index entries, which stay while an old transaction is open (ADR 0010).
@@ -10,6 +7,8 @@ import type { ClaimPair, Place } from "./request.js";
  * A position is the exact place of a job, with its id. All jobs of an enqueue batch are due at the same microsecond, so a
  * time alone would not move among them.
  */
+import { type ClaimAnswer, type ClaimedJob, type PassedOver, takenInOrder } from "./answer.js";
+import type { ClaimPair, Place } from "./request.js";
 
 /** How far a position stays behind the present. The jobs of transactions that commit later than this are left to the scans. */
 const COMMIT_LAG_US = 1_000_000;

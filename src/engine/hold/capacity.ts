@@ -8,7 +8,7 @@ export interface Capacity {
   readonly batchSizes: BatchSizes;
   readonly prefetch: Prefetch;
   readonly batchRoom: BatchRoom;
-  /** Reserves room for so many jobs that a claim may bring; what it returns gives that back, once. */
+  /** Reserves room for so many jobs that a claim may bring. The function that it returns ends the reservation. */
   reserve(jobs: number): () => void;
   /** The room that no claim has reserved, while so many slots are free and so many jobs wait for one. */
   room(free: number, waiting: number, holdsSuspectedCrasher: boolean): ClaimRoom;
@@ -56,7 +56,7 @@ export function createCapacity(
 export interface Prefetch {
   /** Tells how long a handler took, how large a payload was, and how many jobs it ran. */
   observe(durationMs: number, payloadLength: number, jobs?: number): void;
-  /** What was prefetched has waited in vain. Nothing more is until a handler has ended. */
+  /** The prefetched jobs have waited in vain. No more are prefetched until a handler has ended. */
   startOver(): void;
   /** How many jobs to hold beyond the slots. */
   size(): number;
@@ -66,15 +66,15 @@ export interface Prefetch {
   readonly most: number;
 }
 
-/** Fetch what this long will use up, in milliseconds: enough to hide a statement, too little to hoard. */
+/** The jobs of so many milliseconds are prefetched: enough to hide a statement, too few to hoard. */
 const REACH_MS = 50;
 /** Never more than this share of a lease, so that a waiting job cannot outlive its lease. */
 const LEASE_SHARE = 0.1;
-/** What a claim fetches well. A drain gained 5 % over claims of 800; with claims of 600 it lost 8 %, with 400 a fifth. */
+/** The most jobs that a claim prefetches. A drain gained 5 % over claims of 800; with claims of 600 it lost 8 %, with 400 a fifth. */
 const MAX_CLAIMED = 1_200;
 /** Two claims and a little more: while one is under way, the last one is read and what is left of the one before it runs (ADR 0011). */
 const MAX_JOBS = 2_800;
-/** How much payload text may wait, in characters, going by what was seen. */
+/** How much payload text may wait, in characters, going by the payloads so far. */
 const MAX_PAYLOAD_LENGTH = 4_000_000;
 /** The same in bytes if each turns out as large as is allowed: a process must be able to hold what comes next. */
 const WORST_PAYLOAD_BYTES = 192_000_000;
@@ -99,9 +99,9 @@ export function createPrefetch(options: {
   let meanJobs = 1;
 
   const size = (): number => {
-    // None has ended yet. By a guess, a worker of many slots would fetch jobs and give them back, again and again.
+    // No handler has ended yet. By a guess, a worker of many slots would fetch jobs and give them back, again and again.
     if (meanLength === undefined) return 0;
-    // In whole batches: a part of one would wait for a slot as long as the rest of it.
+    // In whole handler batches: a part of one would wait for a slot as long as the rest of it.
     const calls = Math.floor((options.concurrency * reachMs) / Math.max(meanMs, 0.01));
     const byTime = calls * meanJobs;
     const byLength = MAX_PAYLOAD_LENGTH / Math.max(meanLength, 1);
@@ -111,7 +111,7 @@ export function createPrefetch(options: {
   return {
     most: Math.floor(maxJobs),
     observe(durationMs, payloadLength, jobs = 1) {
-      // A longer one counts at once: a queue that turns slow must not keep what it cannot start.
+      // A much longer duration counts at once: a queue that becomes slow must not keep jobs that it cannot start.
       meanMs += (durationMs - meanMs) * (durationMs > 4 * meanMs ? 0.5 : WEIGHT);
       meanLength ??= payloadLength;
       meanLength += (payloadLength - meanLength) * WEIGHT;
@@ -124,7 +124,7 @@ export function createPrefetch(options: {
     size,
     room(waiting) {
       const left = size() - waiting;
-      // Half of it is used up before more is fetched: a statement for each job would cost more than it hides.
+      // Half of the prefetched jobs start before more are fetched: a statement for each job would cost more than it hides.
       return left < Math.min(size() / 2, MAX_CLAIMED) ? 0 : Math.min(left, MAX_CLAIMED);
     },
   };
@@ -134,25 +134,25 @@ export function createPrefetch(options: {
 export type BatchSizes = ReadonlyMap<string, number>;
 
 /**
- * Sizes claims for handlers that take many jobs: a free slot has room for a whole batch. Jobs of
+ * Sizes claims for handlers that take many jobs: a free slot has room for a whole handler batch. Jobs of
  * other names are not claimed beyond the slots for it.
  */
 export interface BatchRoom {
-  /** The room with that of batches, where they need more than is prefetched anyhow. */
+  /** The room with that of handler batches, where these need more jobs than are prefetched anyhow. */
   with(room: ClaimRoom): ClaimRoom;
-  /** Learns from what a claim has found. */
+  /** Learns from the jobs that a claim has found. */
   learn(answer: ClaimAnswer): void;
 }
 
 /** @param most How many jobs a worker can hold, if their payloads are as large as is allowed. */
 export function createBatchRoom(sizes: BatchSizes, most: number): BatchRoom {
   const largest = Math.max(1, ...sizes.values());
-  /** A backlog of other jobs is not to be searched for these with each claim. */
+  /** A backlog of other jobs is not to be searched for the jobs of batch handlers with each claim. */
   let isWorthwhile = true;
   return {
     with(room) {
       if (largest === 1) return room;
-      // Where handlers are so short that no slot is ever free, one batch may wait.
+      // Where handlers are so short that no slot is ever free, one handler batch may wait.
       const wanted = room.free > 0 ? room.free * (largest - 1) : Math.min(room.prefetch, largest);
       const prefetch = Math.min(wanted, most, MAX_CLAIMED);
       const forBatches = { ...room, prefetch, batchSizes: sizes };

@@ -1,3 +1,4 @@
+/** Ends attempts whose handlers go on, and calls the functions that a run has given to `defer`. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { captureContext } from "../../base/async-context.js";
 import type { QueueEvent } from "../../base/events.js";
@@ -20,7 +21,7 @@ export interface ForcedEnds {
    * @returns Resolves when the deferred functions that were left have ended.
    */
   abandon(held: HeldJob): Promise<void>;
-  /** Ends those that had to wait: for the server, or for the end of their time. */
+  /** Ends the attempts that had to wait: for the server, or for the end of their time. */
   goOn(): void;
 }
 
@@ -46,7 +47,6 @@ const holdsUpFollowUp = (held: HeldJob): boolean =>
   !held.hasLostLease &&
   monotonicMs() - held.startedAtMs < (held.definition.timeoutMs ?? MOST_HELD_UP_MS);
 
-/** Creates them for one worker. */
 export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOptions): ForcedEnds {
   /** Jobs without a lease: while the server is away nobody else can start them, and each handler that still returns has done its job. */
   const waiting = new Set<HeldJob>();
@@ -184,7 +184,7 @@ export function refuseInDeferred({ deferred }: HeldJob, what: string): void {
 
 function createDeferred(): Deferred {
   const calls: (() => Promise<void>)[] = [];
-  /** What was begun. Empty until the run ends. */
+  /** The calls that have begun. Empty until the run ends. */
   const begun: Promise<void>[] = [];
   let hasEnded = false;
   let rest: Promise<void> | undefined;

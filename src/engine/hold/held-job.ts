@@ -47,7 +47,7 @@ export class HeldJob {
   readonly definition: JobDefinition;
   /** When the lease was asked for last; it ends `leaseMs` later, on the local monotonic clock. */
   leasedAtMs: number;
-  /** Since when it waits in line, prefetched; 0 if it never did. */
+  /** Since when the job waits as a prefetched one. 0 if it never did. */
   waitsSinceMs = 0;
   /** Until when its handler may be called, if its queue has a rate limit. */
   callByMs: number | undefined;
@@ -258,10 +258,9 @@ const isWritten = ({ phase, job }: HeldJob, claimed: ClaimedJob): boolean =>
   claimed.createdMs === job.createdMs &&
   claimed.leaseVersion > job.leaseVersion;
 
-/** Starts with none. */
 export function createHeldJobs(jobs: JobMap): HeldJobs {
   const byId = new Map<number, HeldJob>();
-  /** Those that may kill their process: mostly none. */
+  /** The jobs that may kill their process: mostly none. */
   const suspectedCrashers = new Set<HeldJob>();
   return {
     add(job, sentAtMs, onReplaced) {

@@ -11,8 +11,8 @@ import { eventAttempt, type HeldJob } from "./held-job.js";
 import { type Batch, createSlots, type Slots } from "./slots.js";
 
 /**
- * What a worker does with the jobs that it holds: it starts them, and takes their outcomes.
- * A lease that runs out changes nothing of that: what has ended is still written.
+ * The way of a job through a worker: `hold`, a slot, `run`, `end`. Its outcome then waits in `outcomes` for the settle loop.
+ * Once the outcome is written, `afterEnd` tells the listeners and the features. That holds even if the lease has run out.
  */
 export interface Holdings
   extends Pick<Slots, "offer">,
@@ -20,7 +20,7 @@ export interface Holdings
   readonly outcomes: Outcomes;
   /** Ends the jobs of a claim that a feature has refused. @returns The answer without them. */
   leaveOut(answer: ClaimAnswer, refused: RefusedJobs): ClaimAnswer;
-  /** Takes what a claim gave that was sent at `sentAtMs`. @returns The jobs that are to be offered a slot. */
+  /** Takes the jobs of a claim that was sent at `sentAtMs`. @returns The jobs that are to be offered a slot. */
   hold(answer: ClaimAnswer, sentAtMs: number): readonly HeldJob[];
   /** Neither a job is held nor does a handler run. */
   isEmpty(): boolean;
@@ -30,19 +30,19 @@ export interface Holdings
   room(): ClaimRoom;
   /** Whether a slot is free, reserved or not, and jobs are taken. */
   hasFreeSlot(): boolean;
-  /** Its lease has run out, or may have: its handler is told to end, and what has not started is given back. */
+  /** The job's lease has run out, or may have. Its handler is told to end; a job that has not started is given back. */
   expire(held: HeldJob, noticedBy: "renewal" | "deadline"): void;
   /** Ends the run of a handler that does nothing but wait, and never returns. The outcome is settled like any other. */
   leave(held: HeldJob, outcome: Outcome): void;
-  /** Frees the slots of handlers that ignore their abort, and gives back what waits in vain for a slot. */
+  /** Frees the slots of handlers that ignore their abort, and gives back jobs that wait in vain for a slot. */
   freeUp(nowMs: number): void;
-  /** Gives back those of these queues that have not started. */
+  /** Gives back the jobs of these queues that have not started. */
   withdraw(queues: ReadonlySet<string>): void;
   /** Takes no more jobs and gives back those that have not started, now or when they come in. */
   close(): void;
   /** Gives back the jobs that were handed over for a drain's deadline. `close` does that too. */
   releaseHandedOver(): void;
-  /** How many jobs were given back since, without having started. */
+  /** How many jobs were given back since `close`, without having started. */
   released(): number;
   /** Tells every handler that the worker stops. */
   abortAll(): void;
@@ -81,7 +81,6 @@ const LAST_LEASE_EXPIRED = {
   code: "LEASE_EXPIRED",
 };
 
-/** Creates empty holdings. */
 export function createHoldings(
   context: HoldingsContext,
   features: readonly WorkerFeature[],

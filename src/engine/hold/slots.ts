@@ -8,29 +8,28 @@ import { eventAttempt, type HeldJob } from "./held-job.js";
 const STUCK_AFTER_MS = 5_000;
 
 /**
- * When the first in line has waited for this long, what was prefetched is given back, in milliseconds:
- * it was to start within a twentieth of it, after short handlers, and those that run now are not.
+ * When the first prefetched job has waited for so many milliseconds, all prefetched jobs are given back. That job was to
+ * start within a twentieth of this time, after short handlers, and the handlers that run now are not short.
  */
 const HELD_UP_MS = 1_000;
 
 /**
- * How many handlers start in one turn of the event loop, or as many as there are slots. Short
- * ones follow each other without a turn in between: the whole line would be run before the next
- * statement leaves, and server and process would wait for each other by turns.
+ * How many handlers start in one iteration of the event loop, or as many as there are slots. Short handlers follow each other
+ * at once: all prefetched jobs would run before the next statement leaves, and server and process would wait for each other.
  */
-const STARTS_PER_TURN = 50;
+const STARTS_AT_ONCE = 50;
 
-/** The places in which handlers run, and the jobs that wait for one. */
+/** The slots in which handlers run, and the jobs that wait for one. */
 export interface Slots {
-  /** Starts jobs as far as slots are free, and keeps the others in line; they were claimed for so many slots, and prefetched beyond them. */
+  /** Starts jobs as far as slots are free, and lets the others wait. They were claimed for `claimedFor` slots, and prefetched beyond these. */
   offer(jobs: readonly HeldJob[], claimedFor: number): void;
   /** Takes back every job that has not started and that is meant. */
   withdraw(isMeant: (held: HeldJob) => boolean): readonly HeldJob[];
-  /** Takes back what was prefetched where it waits in vain: another worker may have room for it. */
+  /** Takes back the prefetched jobs if they wait in vain: another worker may have room for them. */
   withdrawHeldUp(nowMs: number): readonly HeldJob[];
   /** How many handlers could start now. */
   free(): number;
-  /** How many were prefetched and have not started. */
+  /** How many jobs were prefetched and have not started. */
   waiting(): number;
   /** Whether any handler runs or waits to. */
   hasJobs(): boolean;
@@ -45,11 +44,11 @@ export interface Slots {
 
 export interface SlotsOptions {
   readonly concurrency: number;
-  /** Runs a handler to its end; never rejects. With a batch, it runs all jobs of that. */
+  /** Runs a handler to its end, for one job or all jobs of a handler batch. Never rejects. */
   readonly run: (held: HeldJob, batch?: Batch) => Promise<void>;
-  /** How many jobs the handler of this one may take at once; undefined: it takes single jobs. */
+  /** How many jobs the handler of this job may take at once. Undefined if it takes single jobs. */
   readonly mostTogether?: ((held: HeldJob) => number | undefined) | undefined;
-  /** The priority of a job that was passed over, if any: what was prefetched and is not more urgent leaves free slots to it. */
+  /** The priority of a job that was passed over, if any. Prefetched jobs that are not more urgent leave free slots to that job. */
   readonly yieldsTo: () => number | undefined;
   /** Called when a handler has gone on for long after its abort and lost its slot. */
   readonly onStuck: (held: HeldJob) => void;
@@ -60,30 +59,28 @@ export interface SlotsOptions {
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
-/** Creates `concurrency` free slots. */
 export function createSlots(options: SlotsOptions): Slots {
   const { concurrency, run, onStuck, onFree, emit } = options;
-  /** The jobs in slots; of a batch the first one. */
+  /** The jobs in slots. The first job of a handler batch stands for all. */
   const running = new Set<HeldJob>();
-  /** The batches that run, by their first jobs. */
+  /** The handler batches that run, by their first jobs. */
   const batches = new Map<HeldJob, Batch>();
   /** Handlers that still run but no longer count. */
   const stuck = new Set<HeldJob>();
   const abortedAtMs = new WeakMap<HeldJob, number>();
-  /** Jobs that were claimed for a free slot: the next one is theirs. */
-  const promised = createLine();
-  /** Jobs that were prefetched. */
-  const prefetched = createLine();
+  /** Jobs that were claimed for a free slot: the next slot is theirs. */
+  const promised = createWaitingList();
+  const prefetched = createWaitingList();
   let onIdle: (() => void)[] = [];
-  const startsPerTurn = Math.max(concurrency, STARTS_PER_TURN);
-  let startsInTurn = 0;
+  const startsAtOnce = Math.max(concurrency, STARTS_AT_ONCE);
+  let starts = 0;
 
-  const takeTurn = (): void => {
-    startsInTurn = 0;
+  const goOn = (): void => {
+    starts = 0;
     fill();
   };
 
-  /** Whether the first that was prefetched leaves a free slot to others. */
+  /** Whether the first prefetched job leaves a free slot to a job that was passed over. */
   const yields = (): boolean => {
     const first = prefetched.first();
     const passedPriority = options.yieldsTo();
@@ -93,26 +90,26 @@ export function createSlots(options: SlotsOptions): Slots {
   };
 
   const free = (): number => {
-    const inLine = promised.length() + (yields() ? 0 : prefetched.length());
-    return Math.max(0, concurrency - running.size - inLine);
+    const waiting = promised.length() + (yields() ? 0 : prefetched.length());
+    return Math.max(0, concurrency - running.size - waiting);
   };
 
   const fill = (): void => {
-    while (running.size < concurrency && startsInTurn < startsPerTurn) {
+    while (running.size < concurrency && starts < startsAtOnce) {
       const held = promised.next() ?? (yields() ? undefined : prefetched.next());
       if (held === undefined) return;
       if (isTooLate(held)) {
         options.onTooLate(held);
         continue;
       }
-      if (startsInTurn === 0) setImmediate(takeTurn);
-      startsInTurn += 1;
+      if (starts === 0) setImmediate(goOn);
+      starts += 1;
       running.add(held);
       void run(held, batchOf(held)).then(() => leave(held));
     }
   };
 
-  /** Takes along the jobs in line that may run with this one. It does not wait for any to come. */
+  /** Takes along the waiting jobs that may run with this one. It does not wait for more to come. */
   const batchOf = (held: HeldJob): Batch | undefined => {
     const most = options.mostTogether?.(held);
     if (most === undefined) return undefined;
@@ -121,8 +118,8 @@ export function createSlots(options: SlotsOptions): Slots {
       other.job.name === name && !runsAlone(other.job) && !isTooLate(other);
     const jobs = [held];
     if (mayJoin(held))
-      for (const line of [promised, prefetched])
-        jobs.push(...line.take(most - jobs.length, mayJoin));
+      for (const list of [promised, prefetched])
+        jobs.push(...list.take(most - jobs.length, mayJoin));
     const batch = { jobs };
     batches.set(held, batch);
     return batch;
@@ -152,10 +149,10 @@ export function createSlots(options: SlotsOptions): Slots {
         if (!isPromised) held.waitsSinceMs = nowMs;
         (isPromised ? promised : prefetched).add(held);
       }
-      // Those in line may have waited for this claim.
+      // Prefetched jobs may have yielded to this claim.
       fill();
     },
-    withdraw: (isMeant) => [promised, prefetched].flatMap((line) => line.take(Infinity, isMeant)),
+    withdraw: (isMeant) => [promised, prefetched].flatMap((list) => list.take(Infinity, isMeant)),
     withdrawHeldUp(nowMs) {
       const first = prefetched.first();
       if (first === undefined || nowMs - first.waitsSinceMs < HELD_UP_MS) return [];
@@ -168,7 +165,7 @@ export function createSlots(options: SlotsOptions): Slots {
     leave,
     freeStuck(nowMs) {
       for (const held of running) {
-        // A batch goes on while any of its jobs does.
+        // A handler batch goes on while any of its jobs does.
         if (jobsOf(held).some(({ abortReason }) => abortReason === undefined)) continue;
         const sinceMs = abortedAtMs.get(held);
         if (sinceMs === undefined) abortedAtMs.set(held, nowMs);
@@ -195,40 +192,40 @@ const isTooLate = ({ callByMs }: HeldJob): boolean =>
 /** A claim takes such jobs for a free slot only. */
 const needsSlot = ({ job }: HeldJob): boolean => job.attempts > 1 || job.maxAttempts === 1;
 
-/** So many places of a line that have been passed are given up together. */
+/** A waiting list drops the jobs that have left it when they are so many. */
 const PASSED = 1_000;
 
 /** Jobs in the order in which they are to start. */
-function createLine() {
-  let line: HeldJob[] = [];
+function createWaitingList() {
+  let list: HeldJob[] = [];
   let position = 0;
-  /** The first that is still to start: what was lost while it waited must not. */
+  /** The first job that is still to start. A job that was lost while it waited must not. */
   const first = (): HeldJob | undefined => {
-    while (position < line.length && line[position]?.phase !== "waiting") position += 1;
-    // A line that is always refilled never ends, and would keep all that has run.
-    if (position >= PASSED || (position > 0 && position === line.length)) {
-      line = line.slice(position);
+    while (position < list.length && list[position]?.phase !== "waiting") position += 1;
+    // A list that is always refilled never ends, and would keep every job that has run.
+    if (position >= PASSED || (position > 0 && position === list.length)) {
+      list = list.slice(position);
       position = 0;
     }
-    return line[position];
+    return list[position];
   };
   return {
-    add: (held: HeldJob) => void line.push(held),
+    add: (held: HeldJob) => void list.push(held),
     first,
     next(): HeldJob | undefined {
       const held = first();
       if (held !== undefined) position += 1;
       return held;
     },
-    length: () => line.length - position,
+    length: () => list.length - position,
     take(most: number, isMeant: (held: HeldJob) => boolean): readonly HeldJob[] {
       const taken: HeldJob[] = [];
       const skipped: HeldJob[] = [];
-      for (; position < line.length && taken.length < most; position += 1) {
-        const held = line[position];
+      for (; position < list.length && taken.length < most; position += 1) {
+        const held = list[position];
         if (held?.phase === "waiting") (isMeant(held) ? taken : skipped).push(held);
       }
-      line = skipped.concat(line.slice(position));
+      list = skipped.concat(list.slice(position));
       position = 0;
       return taken;
     },

@@ -1,3 +1,4 @@
+/** What a worker knows of its queues: how often jobs arrive, and which queues are paused. */
 import type { QueueEvent } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
 
@@ -74,10 +75,10 @@ export function createArrivals(now: () => number = monotonicMs): Arrivals {
 
 /** What a worker knows of the pauses of the queues that it serves. */
 export interface PausedQueues {
-  /** Learns which of them are paused, by a statement about all or `about` some that was sent at `sentAtMs`. */
+  /** Learns which queues are paused, by a statement about all or `about` some that was sent at `sentAtMs`. */
   learn(paused: readonly string[], sentAtMs: number, about?: readonly string[]): PauseChanges;
   isPaused(queue: string): boolean;
-  /** Those that are not, as far as is known. */
+  /** The queues that are not paused, as far as is known. */
   open(): readonly string[];
 }
 
@@ -94,14 +95,14 @@ export interface PausedQueuesOptions {
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
-/** Starts with none: the first claim tells. */
+/** Starts with no paused queue: the first claim tells. */
 export function createPausedQueues(options: PausedQueuesOptions): PausedQueues {
   const { workerId, queues, emit } = options;
   let paused: ReadonlySet<string> = new Set();
   let knownSinceMs = Number.NEGATIVE_INFINITY;
   return {
     learn(told, sentAtMs, about = queues) {
-      // Claims, scans and the worker's row are on their way at once: what was sent earlier may know less.
+      // Claims, scans and the worker's row are on their way at once: a statement that was sent earlier may know less.
       if (sentAtMs < knownSinceMs) return { paused: new Set(), hasResumed: false };
       knownSinceMs = sentAtMs;
       const before = paused;

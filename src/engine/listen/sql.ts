@@ -1,5 +1,5 @@
 import type { Executor } from "../../db/executor.js";
-import { template, textList } from "../../db/statement.js";
+import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 
 /** The payload of a notification for all workers: a queue was paused or resumed. */
@@ -28,25 +28,31 @@ export interface Registered {
   readonly paused: readonly string[];
 }
 
-const registerText = `
+const REGISTER = statement(
+  "register",
+  `
   insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
   values ($worker, $queues::text::text[], $names::text::text[], $cancel_names::text::text[], $poll_interval_ms::int,
     $waiting::boolean, statement_timestamp(), statement_timestamp())
   on conflict (id) do update set queues = excluded.queues, waiting = excluded.waiting, seen_at = excluded.seen_at
   returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
-    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($served::text::text[])) as paused`;
+    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($served::text::text[])) as paused`,
+);
 
-const unregisterText = `delete from {workers} where id = $worker`;
+const UNREGISTER = statement("unregister", "delete from {workers} where id = $worker");
 
 /** Deletes the rows of killed workers. Each worker does that when it starts. */
-const forgetText = `
+const FORGET = statement(
+  "forget",
+  `
   delete from {workers} where id = any(array(
     select id from {workers} where seen_at < statement_timestamp() - interval '1 hour'
     for update skip locked
-  ))`;
+  ))`,
+);
 
 /** The statements about a worker's own row, by which an enqueue finds a worker to wake. */
-export function workerRow(tables: TableNames): {
+export interface WorkerRow {
   /**
    * Writes or refreshes the row. It is sent over the connection that listens, so the answer proves
    * that this connection is alive and still listens.
@@ -54,35 +60,28 @@ export function workerRow(tables: TableNames): {
   register(executor: Executor, registration: WorkerRegistration): Promise<Registered>;
   unregister(executor: Executor, workerId: string): Promise<void>;
   forgetDead(executor: Executor): Promise<void>;
-} {
-  const register = template("register", registerText, tables);
-  const unregister = template("unregister", unregisterText, tables);
-  const forget = template("forget", forgetText, tables);
-  return {
-    async register(executor, registration) {
-      const [row] = await executor.run(
-        register.bind({
-          worker: registration.workerId,
-          served: textList(registration.served),
-          queues: textList(registration.queues),
-          names: textList(registration.names),
-          cancel_names: textList(registration.cancelNames),
-          poll_interval_ms: registration.pollIntervalMs,
-          waiting: registration.isWaiting,
-          channel: tables.channel,
-        }),
-      );
-      const paused = row?.["paused"];
-      return {
-        isListening: row?.["is_listening"] === true,
-        paused: typeof paused === "string" ? (JSON.parse(paused) as string[]) : [],
-      };
-    },
-    async unregister(executor, workerId) {
-      await executor.run(unregister.bind({ worker: workerId }));
-    },
-    async forgetDead(executor) {
-      await executor.run(forget.bind({}));
-    },
-  };
 }
+
+export const workerRow = (tables: TableNames): WorkerRow => ({
+  async register(executor, registration) {
+    const [row] = await executor.run(
+      REGISTER(tables, {
+        worker: registration.workerId,
+        served: textList(registration.served),
+        queues: textList(registration.queues),
+        names: textList(registration.names),
+        cancel_names: textList(registration.cancelNames),
+        poll_interval_ms: registration.pollIntervalMs,
+        waiting: registration.isWaiting,
+        channel: tables.channel,
+      }),
+    );
+    const paused = row?.["paused"];
+    return {
+      isListening: row?.["is_listening"] === true,
+      paused: typeof paused === "string" ? (JSON.parse(paused) as string[]) : [],
+    };
+  },
+  unregister: async (executor, worker) => void (await executor.run(UNREGISTER(tables, { worker }))),
+  forgetDead: async (executor) => void (await executor.run(FORGET(tables))),
+});

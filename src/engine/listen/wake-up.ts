@@ -7,7 +7,7 @@ import type { JobLoops } from "../job-loops.js";
 import type { NamedJob } from "./arrivals.js";
 import { CONTROLS_CHANGED, workerRow } from "./sql.js";
 
-/** Being woken by an enqueue, as far as that is worth it; polling goes on behind it. */
+/** Lets enqueues wake a worker, as far as that is worth it. Polling goes on behind it. */
 export interface WakeUp {
   /** Ends listening and takes the worker's row away. */
   stop(timeoutMs: number): Promise<void>;
@@ -30,11 +30,11 @@ interface WokenParts {
   readonly loops: Pick<JobLoops, "wake" | "learnPauses">;
 }
 
-/** The flag changes at most this often: each change is a row version for every enqueue to step over. */
+/** The flag `waiting` changes at most this often: each change is a row version for every enqueue to step over. */
 const SECOND_MS = 1_000;
 /** How long after the flag went on a transaction that did not see it may still commit, in milliseconds: its enqueue may have relied on an earlier search. */
 const COMMIT_LAG_MS = 1_000 + 2 * LOOK_HOLDS_MS;
-/** Who was not seen for longer is about to be taken for dead, and not woken, in milliseconds. */
+/** A worker that was not seen for so many milliseconds is about to be taken for dead, and not woken. */
 const FORGOTTEN_MS = 20_000;
 const PAUSE = { firstMs: 500, maxMs: 2_000 };
 
@@ -64,7 +64,7 @@ export function createWakeUp(
   let isListening = false;
   let isWaiting = false;
   let queues: readonly string[] = [];
-  /** What is said about queues has changed since the row was written. */
+  /** A queue was paused or resumed since the row was written. */
   let isOutdated = false;
   let waitingSinceMs = Number.NEGATIVE_INFINITY;
   /** Calls off the poll that ends the close polling. */
@@ -75,14 +75,14 @@ export function createWakeUp(
   /** Whether a pooler keeps notifications away. */
   let isDeaf = false;
   const pause = createRetryPause(PAUSE);
-  /** With what a notification begins that tells this worker of a job: its id and queue follow. */
+  /** The beginning of a notification that tells this worker of a job. Its id and queue follow. */
   const toUs = `${workerId} `;
 
   const tellFeatures = (isOneJob = false): void => {
     for (const feature of features) feature.onWake?.(isOneJob);
   };
 
-  /** Jobs may be there that nobody tells of. */
+  /** Looks for jobs that no notification tells of. */
   const poll = (): void => {
     context.loops.poll();
     tellFeatures();
@@ -146,7 +146,7 @@ export function createWakeUp(
     return isNews;
   };
 
-  /** Whether the row tells anything else than what is to be told. */
+  /** Whether the row has to be written anew. */
   const isOther = (waits: boolean): boolean =>
     waits !== isWaiting || isOutdated || !isAlike(pauses.open(), queues);
 
@@ -164,12 +164,12 @@ export function createWakeUp(
     if (!isListening) return;
     // A notification is of use if arrivals are rare and a slot is free.
     const waits = !arrivals.isFrequent() && holdings.hasFreeSlot();
-    const isTurned = isNew || isOther(waits);
-    const isDue = isTurned || monotonicMs() - lastPingMs >= timing.checkEveryMs;
+    const hasChanged = isNew || isOther(waits);
+    const isDue = hasChanged || monotonicMs() - lastPingMs >= timing.checkEveryMs;
     const isNews = isDue && (await write(waits));
-    // What was sent while nobody listened, or committed while no notification was asked for, is not told
-    // again; and who is not notified any more is to poll closely from now on.
-    if (isTurned || isNews) poll();
+    // No notification is repeated for jobs that came while the worker did not listen or wait.
+    // And a worker that is not notified any more is to poll closely from now on.
+    if (hasChanged || isNews) poll();
     pause.succeeded();
   };
 

@@ -30,8 +30,8 @@ export function createMaintenance(
   const connection = connections.hasTwo ? connections.listen : connections.main;
   /** A worker that rests does a round at once, and does not spread it over its minute. */
   const isAtOnce = context.settings.databaseSleepMs !== undefined;
-  /** For the time between two batches of one pass. */
-  const batches = createAlarm();
+  /** For the time between two pages of one pass. */
+  const alarm = createAlarm();
   let isStopped = false;
 
   const unreferenced = (ids: readonly number[]): Promise<readonly number[]> =>
@@ -54,9 +54,9 @@ export function createMaintenance(
       onHeld: (error) => report("prune", error, ROUND_MS),
       onPruned: (count) => emit?.(event(count)),
       isStopped: () => isStopped,
-      sleep: batches.sleep,
+      sleep: alarm.sleep,
       nowMs: monotonicMs,
-    }).pass;
+    });
 
   const pruner: Pruner = {
     connection,
@@ -119,7 +119,7 @@ export function createMaintenance(
         await makePasses(passes.length);
         isHurried = false;
       }
-      // By turns, not all at once: a worker that has nothing to do is to be seen doing nothing.
+      // One pass at a time: a worker that has nothing to do is to be seen doing nothing.
       else await makePasses(1);
       return jittered(isAtOnce ? INTERVAL_MS : INTERVAL_MS / passes.length);
     },
@@ -129,7 +129,7 @@ export function createMaintenance(
     },
     stop() {
       isStopped = true;
-      batches.ring();
+      alarm.ring();
     },
   };
 }

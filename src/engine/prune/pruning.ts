@@ -3,7 +3,7 @@ import type { Executor } from "../../db/executor.js";
 import type { CheckedRetention } from "./retention.js";
 import type { JobsToPrune, OldRow, OldRows } from "./sql.js";
 
-/** Deletes old rows of one kind, until none is left that can go. */
+/** Deletes old rows of one kind page by page, until none is left that can go. After an error, the next pass goes on from there. */
 export type Pass = () => Promise<void>;
 
 /** Makes the passes of one worker. */
@@ -14,16 +14,6 @@ export interface Pruner {
   rows(rows: OldRows, event: (count: number) => QueueEvent): Pass;
   /** One pass for each outcome whose jobs are not kept for ever. It leaves jobs that a row of the app refers to. */
   jobs(ageMs: CheckedRetention["jobsMs"], which?: JobsToPrune): readonly Pass[];
-}
-
-/** Deletes rows of one kind that have outlived their retention. */
-export interface Pruning {
-  /**
-   * Deletes batch after batch until none is left that is old and can go.
-   *
-   * @throws what `find`, `unreferenced` and `remove` reject with, but for refusals; a later pass goes on from there.
-   */
-  pass(): Promise<void>;
 }
 
 export interface PruningOptions {
@@ -43,11 +33,11 @@ export interface PruningOptions {
 }
 
 /** A foreign key of the app without an index makes each delete read a whole table, so it begins with few. */
-const FIRST_BATCH = 20;
-const MAX_BATCH = 1_000;
-/** A batch that takes longer is followed by a smaller one, in milliseconds: others use the connection too. */
+const FIRST_PAGE = 20;
+const MAX_PAGE = 1_000;
+/** A page that takes longer is followed by a smaller one, in milliseconds: others use the connection too. */
 const SLOW_MS = 100;
-/** It rests for this many times as long as a batch took. */
+/** It rests for this many times as long as a page took. */
 const REST = 4;
 /** A few held rows are nobody's trouble. */
 const MANY_HELD = 10;
@@ -62,10 +52,10 @@ export const ROUND_MS = 3_600_000;
 const ROUND_REST = 20;
 
 /** Creates the pruning of one kind of rows, which keeps how far it has come. */
-export function createPruning(options: PruningOptions): Pruning {
+export function createPruning(options: PruningOptions): Pass {
   const { nowMs } = options;
-  let size = FIRST_BATCH;
-  // Rows grow old in their order, so behind this place are all that a pass has not seen.
+  let size = FIRST_PAGE;
+  // Rows grow old in their order, so behind this row are all rows that a pass has not seen.
   let after: OldRow | null = null;
   let roundSinceMs = nowMs();
   /** When all old rows are looked at anew; undefined until the end was reached. */
@@ -131,8 +121,8 @@ export function createPruning(options: PruningOptions): Pruning {
     return false;
   };
 
-  /** Deletes one batch; tells whether there is more to do in this pass, and how long it took. */
-  const batch = async (): Promise<{ readonly isLast: boolean; readonly tookMs: number }> => {
+  /** Deletes one page; tells whether there is more to do in this pass, and how long it took. */
+  const page = async (): Promise<{ readonly isLast: boolean; readonly tookMs: number }> => {
     const startedMs = nowMs();
     const limit = size;
     try {
@@ -144,7 +134,7 @@ export function createPruning(options: PruningOptions): Pruning {
       return { isLast: isEnd || isRestLeft, tookMs: nowMs() - startedMs };
     } finally {
       const isSlow = nowMs() - startedMs > SLOW_MS;
-      size = isSlow ? Math.max(FIRST_BATCH, Math.floor(limit / 2)) : Math.min(MAX_BATCH, limit * 2);
+      size = isSlow ? Math.max(FIRST_PAGE, Math.floor(limit / 2)) : Math.min(MAX_PAGE, limit * 2);
     }
   };
 
@@ -154,23 +144,21 @@ export function createPruning(options: PruningOptions): Pruning {
     nextRoundMs ??= roundSinceMs + Math.max(ROUND_MS, tookMs * ROUND_REST);
   };
 
-  return {
-    async pass() {
-      for (let isLast = false; !isLast && !options.isStopped(); ) {
-        const done = await batch();
-        isLast = done.isLast;
-        if (!isLast) await options.sleep(done.tookMs * REST);
-      }
-      if (nextRoundMs === undefined || nowMs() < nextRoundMs) return;
-      roundSinceMs = nowMs();
-      nextRoundMs = undefined;
-      after = null;
-      held = 0;
-    },
+  return async () => {
+    for (let isLast = false; !isLast && !options.isStopped(); ) {
+      const done = await page();
+      isLast = done.isLast;
+      if (!isLast) await options.sleep(done.tookMs * REST);
+    }
+    if (nextRoundMs === undefined || nowMs() < nextRoundMs) return;
+    roundSinceMs = nowMs();
+    nextRoundMs = undefined;
+    after = null;
+    held = 0;
   };
 }
 
-/** In any order: else what stands at the end of a batch would be left in each round. */
+/** In any order: else what stands at the end of a page would be left in each round. */
 function halvesOf(ids: readonly number[]): readonly (readonly number[])[] {
   const half = Math.floor(ids.length / 2);
   const halves = [ids.slice(half), ids.slice(0, half)];

@@ -1,3 +1,4 @@
+/** The statements that find and delete old rows. */
 import type { Executor } from "../../db/executor.js";
 import { integerList, statement, statementByShape, type Values } from "../../db/statement.js";
 import { fingerprint, type TableNames } from "../../db/table-names.js";

@@ -1,3 +1,4 @@
+/** Translates the outcome of an attempt: into the settlement that is written, and the event that follows. */
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
 import { attemptEventError, type EventError } from "../../base/read-error.js";
 import { monotonicMs } from "../../base/time.js";

@@ -1,3 +1,4 @@
+/** Outcomes on their way to the database, and the loop that writes them. */
 import type { QueueEvent } from "../../base/events.js";
 import { type Alarm, createRetryPause, jittered, monotonicMs } from "../../base/time.js";
 import { mayHaveBeenSent } from "../../db/connection.js";
@@ -25,24 +26,24 @@ import type { SettleAnswer, Settled, SettleItem } from "./sql.js";
 export interface Outcomes {
   /** Takes the outcome of a held job. */
   add(held: HeldJob, outcome: Outcome): void;
-  /** Takes what is to be sent now. */
+  /** Takes the outcomes that are to be sent now. */
   take(nowMs: number): SettleBatch | undefined;
-  /** Takes what may leave with a claim, since no other outcome has to go before it. */
+  /** Takes the outcomes that may leave with a claim, since no other outcome has to go before them. */
   takeAlong(nowMs: number): SettleBatch | undefined;
   /** When there is something to send, on the local clock. */
   nextMs(): number;
   answered(batch: SettleBatch, unsettled: ReadonlyMap<number, SettleAnswer>): void;
   /**
-   * Takes back a batch whose statement errored.
+   * Takes back the outcomes of a statement that errored.
    *
-   * @returns Whether to send on at once: the batch was cut up, or what was wrong with it set apart.
+   * @returns Whether to send on at once: the outcomes were cut up, or the refused one was set apart.
    */
   errored(batch: SettleBatch, error: unknown): boolean;
-  /** The end is near: what waits for a lock, or for a trigger to be mended, is tried now. */
+  /** The worker stops: outcomes that wait for a lock, or for a trigger to be mended, are tried now. */
   hurry(): void;
   size(): number;
-  /** Whether there are as many as one statement carries. */
-  fillsBatch(): boolean;
+  /** Whether there are as many outcomes as one statement carries. */
+  fillsStatement(): boolean;
   /** Whether so many wait that no more jobs are to be claimed: each is kept in memory, and runs again after a crash. */
   isFull(): boolean;
 }
@@ -50,16 +51,16 @@ export interface Outcomes {
 /** How long an outcome waits for others while handlers run, in milliseconds. */
 const GATHER_MS = 2;
 /** The most outcomes in one statement. */
-const MAX_BATCH = 1_000;
+const MAX_OUTCOMES = 1_000;
 /** The most text in one statement, in characters; one outcome may have more. */
 const MAX_LENGTH = 4_000_000;
-/** While so many wait, the server does not take them, or not as fast as jobs end. */
+/** While so many outcomes wait, the server does not take them, or not as fast as jobs end. */
 const MOST_WAITING = 10_000;
 /** How long a locked row is left alone at most, in milliseconds. */
 const MAX_BUSY_MS = 1_000;
 
 export interface OutcomesOptions extends SettleRules {
-  /** Whether others are about to end: an outcome then waits for them. */
+  /** Whether other jobs are about to end: an outcome then waits for theirs. */
   readonly hasJobs: () => boolean;
   /** The outcome is written. */
   readonly onSettled: (held: HeldJob, outcome: Outcome) => void;
@@ -68,12 +69,11 @@ export interface OutcomesOptions extends SettleRules {
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
-/** Starts with none. */
 export function createOutcomes(options: OutcomesOptions): Outcomes {
   const { hasJobs, onSettled, onLost } = options;
   let gathered: Settling[] = [];
   let gatheringSinceMs = 0;
-  /** Those whose rows were locked. */
+  /** The outcomes whose rows were locked. */
   let busy: Settling[] = [];
 
   /** That a commit has succeeded is told before its row goes. */
@@ -120,13 +120,13 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
 
   const gatheredMs = (): number => {
     if (gathered.length === 0) return Number.POSITIVE_INFINITY;
-    return gathered.length < MAX_BATCH && hasJobs() ? gatheringSinceMs + GATHER_MS : 0;
+    return gathered.length < MAX_OUTCOMES && hasJobs() ? gatheringSinceMs + GATHER_MS : 0;
   };
 
   const nextMs = (): number =>
     Math.min(refused.nextMs(), gatheredMs(), ...busy.map(({ notBeforeMs }) => notBeforeMs));
 
-  /** As many as one statement carries. */
+  /** Takes as many outcomes as one statement carries. */
   const takeTogether = (nowMs: number): SettleBatch | undefined => {
     const batch: Settling[] = [];
     const later: Settling[] = [];
@@ -136,7 +136,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     const due = busy.filter(({ notBeforeMs }) => notBeforeMs <= nowMs);
     for (const settling of stillOurs([...due, ...gathered])) {
       const { id } = settling.held.job;
-      if (batch.length < MAX_BATCH && length < MAX_LENGTH && !ids.has(id)) {
+      if (batch.length < MAX_OUTCOMES && length < MAX_LENGTH && !ids.has(id)) {
         batch.push(settling);
         ids.add(id);
         length += textLength(settling);
@@ -190,7 +190,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
       for (const settling of busy) Object.assign(settling, { notBeforeMs: 0, busyMs: BUSY_MS });
     },
     size,
-    fillsBatch: () => gathered.length >= MAX_BATCH,
+    fillsStatement: () => gathered.length >= MAX_OUTCOMES,
     isFull: () => size() >= MOST_WAITING,
   };
 }
@@ -212,16 +212,16 @@ const asFailed = (settling: Settling): Settling => {
     : settling;
 };
 
-/** Writes how attempts ended, one batch after the other, while the claims go on. */
+/** Writes how attempts ended, one statement after the other, while the claims go on. */
 export interface SettleLoop {
   /** Runs until `finish` has been called and every outcome is written, or until `end` is called. */
   run(): Promise<void>;
   /**
-   * A statement is about to leave, and what has gathered leaves with it, by `send`. If a batch is under way,
-   * only a full one does: otherwise jobs that end faster than one batch after the other can tell would pile up.
+   * A claim is about to leave, and the gathered outcomes leave with it, by `send`. If a settle statement is under way, they
+   * leave only if they fill a statement: otherwise jobs that end faster than the loop can write would pile up.
    */
   sendAlong(send: SettleLoopOptions["send"]): void;
-  /** The end is near: nothing is put off any more. */
+  /** The worker stops: no outcome is put off any more. */
   hurry(): void;
   finish(): void;
   /** Ends the loop once its statement has been answered. */
@@ -233,16 +233,15 @@ export interface SettleLoopOptions {
   readonly alarm: Alarm;
   readonly outcomes: Outcomes;
   readonly send: (items: readonly SettleItem[]) => Promise<Settled>;
-  /** A batch was written: some of its jobs may be queued again, and others enqueued for those that have failed. */
+  /** Outcomes were written: some of their jobs may be queued again, and follow-ups may be enqueued. */
   readonly onSettled: (items: readonly SettleItem[], settled: Settled) => void;
   readonly onError: (error: unknown, retryInMs: number) => void;
 }
 
-/** Creates the loop that settles. */
 export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
   const { alarm, outcomes } = options;
   const pause = createRetryPause();
-  /** Whether a batch of the loop's own is under way, and one that left with a claim. */
+  /** Whether a statement of the loop's own is under way, and whether outcomes are under way with a claim. */
   let isSending = false;
   let isAlong = false;
   let isFinishing = false;
@@ -262,7 +261,7 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
 
   /** One statement, or a sleep until there is one to send. */
   const step = async (): Promise<void> => {
-    if (isAlong && !outcomes.fillsBatch()) return alarm.sleep(Number.POSITIVE_INFINITY);
+    if (isAlong && !outcomes.fillsStatement()) return alarm.sleep(Number.POSITIVE_INFINITY);
     const nowMs = monotonicMs();
     if (nowMs < pause.untilMs()) return alarm.sleep(pause.untilMs() - nowMs);
     const batch = outcomes.take(nowMs);
@@ -284,7 +283,7 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
     },
     sendAlong(send) {
       const nowMs = monotonicMs();
-      if (isAlong || isSending !== outcomes.fillsBatch() || nowMs < pause.untilMs()) return;
+      if (isAlong || isSending !== outcomes.fillsStatement() || nowMs < pause.untilMs()) return;
       const batch = outcomes.takeAlong(nowMs);
       if (batch === undefined) return;
       isAlong = true;

@@ -16,29 +16,48 @@ import type { HeldJob } from "../hold/held-job.js";
 import { type SettleRules, settleItemOf } from "./endings.js";
 import type { SettleItem } from "./sql.js";
 
+/** One outcome on its way to the database. */
+export interface Settling {
+  readonly held: HeldJob;
+  outcome: Outcome;
+  item: SettleItem;
+  /** An earlier statement with it was left without an answer: it may have been written. */
+  isResent: boolean;
+  /** The server refused what it said, so it says less now. */
+  isReduced: boolean;
+  /** When it was tried last, a trigger of the app could not take it. */
+  isFaulty: boolean;
+  /** How long it is left alone when its row is locked. */
+  busyMs: number;
+  notBeforeMs: number;
+}
+
+/** Outcomes that leave in one statement. */
+export type SettleBatch = readonly Settling[];
+
 /**
  * Outcomes that the server has refused, or that somebody holds up: they go apart from the others, so that
  * one of them does not hold up the rest (ADR 0011).
  */
 export interface RefusedOutcomes {
   /**
-   * Takes a batch whose statement errored.
+   * Takes the outcomes of a statement that errored.
    *
-   * @returns Whether to send on `at once` or `later`; `none` where the batch is not to blame, and was not taken.
+   * @returns Whether to send on `at once` or `later`. `none` if the outcomes are not to blame, and were not taken.
    */
   add(batch: SettleBatch, error: unknown): "at once" | "later" | "none";
-  /** Takes what is to be sent by itself now: a part of a batch, or one that was put off. */
+  /** Takes the outcomes that are to be sent by themselves now: a part of a refused statement, or one that was put off. */
   take(nowMs: number): SettleBatch | undefined;
-  /** Takes all that a trigger of the app could not take. */
+  /** Takes all outcomes that a trigger of the app could not take. */
   takeFaulty(): SettleBatch;
   nextMs(): number;
-  /** Has each that was put off tried now. */
+  /** Has the outcomes that were put off tried now. */
   hurry(): void;
   size(): number;
 }
 
-export interface RefusedOutcomesOptions extends SettleRules {
-  /** Nothing can be written of it. */
+interface RefusedOutcomesOptions extends SettleRules {
+  /** Nothing can be written of this outcome. */
   readonly onLost: (settling: Settling) => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
@@ -48,13 +67,12 @@ export interface RefusedOutcomesOptions extends SettleRules {
  * may hold up all others for as long as the session waits for locks. So are those that a trigger cannot take.
  */
 const PUT_OFF_MS = 5_000;
-/** If a trigger cannot take so many, it takes none: to cut up more batches would only cost statements. */
+/** If a trigger cannot take so many outcomes, it takes none: to cut up more statements would only cost time. */
 const MOST_FAULTY = 20;
 
-/** Starts with none. */
 export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedOutcomes {
   const { emit, onLost } = options;
-  /** Refused batches, cut up until the bad row stands alone. */
+  /** The outcomes of refused statements, cut up until the bad one stands alone. */
   const parts: Settling[][] = [];
   /** Outcomes whose rows others hold up by locks that cannot be skipped. */
   const locked = createPutOff();
@@ -75,7 +93,7 @@ export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedO
     });
   };
 
-  /** The server does not store it: so it says less. */
+  /** The server does not store this outcome, so a shorter one is sent. */
   const reduce = (settling: Settling, error: unknown): void => {
     const { held, outcome, item } = settling;
     if (outcome.kind === "committed") return;
@@ -113,7 +131,7 @@ export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedO
   return {
     add(batch, error) {
       const isOfOne = isFaultOfOne(batch, error) && !isGeneral(batch, error);
-      // A batch that took too long goes in parts; a row that alone takes too long to delete stays for now.
+      // Outcomes that took too long go in parts. A row that alone takes too long to delete stays for now.
       const isLong = isTooLong(error) && (batch.length > 1 || batch.every(isDelete));
       if (!isOfOne && !isLong) return "none";
       setApart(batch, error);
@@ -157,11 +175,11 @@ function createPutOff() {
   };
 }
 
-/** Whether one outcome of the batch is to blame. */
+/** Whether one of these outcomes is to blame. */
 const isFaultOfOne = (batch: SettleBatch, error: unknown): boolean =>
   isDataError(error) || waits(batch, error);
 
-/** Whether it is to wait, and to be tried again as it is. */
+/** Whether an outcome is to wait, and to be tried again as it is. */
 const waits = (batch: SettleBatch, error: unknown): boolean =>
   isLockTimeout(error) ||
   isTriggerFault(error) ||
@@ -172,7 +190,7 @@ const waits = (batch: SettleBatch, error: unknown): boolean =>
 const mayNotEnqueue = (batch: SettleBatch, error: unknown): boolean =>
   isPermissionDenied(error) && batch.some(({ item }) => item.followUp !== undefined);
 
-/** Into as many parts as each has rows: few statements to the bad one, also where each try waits for its lock. */
+/** Cuts into as many parts as each has rows. So few statements find the bad row, also where each try waits for its lock. */
 function cutUp(batch: SettleBatch): Settling[][] {
   const size = Math.floor(Math.sqrt(batch.length));
   return Array.from({ length: Math.ceil(batch.length / size) }, (_, part) =>
@@ -189,33 +207,14 @@ function refusal(error: unknown): unknown {
   return { name: "QueueError", code: "OUTCOME_REFUSED", message };
 }
 
-/** One outcome on its way to the database. */
-export interface Settling {
-  readonly held: HeldJob;
-  outcome: Outcome;
-  item: SettleItem;
-  /** An earlier statement with it was left without an answer: it may have been written. */
-  isResent: boolean;
-  /** The server refused what it said, so it says less now. */
-  isReduced: boolean;
-  /** When it was tried last, a trigger of the app could not take it. */
-  isFaulty: boolean;
-  /** How long it is left alone when its row is locked. */
-  busyMs: number;
-  notBeforeMs: number;
-}
-
-/** Outcomes that leave in one statement. */
-export type SettleBatch = readonly Settling[];
-
 /** How long a locked row is left alone at first before it is tried again, in milliseconds. */
 export const BUSY_MS = 25;
 
-/** Leaves out what another worker was found to have while it waited. */
+/** Leaves out the jobs that another worker has taken while their outcomes waited. */
 export const stillOurs = (batch: SettleBatch): Settling[] =>
   batch.filter(({ held, outcome }) => held.phase !== "over" || outcome.kind === "committed");
 
-/** How much text it sends, in characters. */
+/** How much text an outcome sends, in characters. */
 export function textLength({ item: { settlement } }: Settling): number {
   if (settlement.way === "restart") return settlement.payload.length;
   const error = "error" in settlement ? settlement.error : null;

@@ -4,14 +4,19 @@ import type { Mutant } from "./mutant.js";
 export const JOURNAL_MUTANTS: readonly Mutant[] = [
   {
     name: "a job that ends by commit is deleted without an entry",
-    changes: [["shape.keepsJournal && deletes(way)", 'shape.keepsJournal && way === "remove"']],
+    changes: [
+      [
+        "return shape.keepsJournal && deletes(way)",
+        'return shape.keepsJournal && way === "remove"',
+      ],
+    ],
     expects: ["J1"],
   },
   {
     name: "jobs that stay get an entry too",
     changes: [
-      ["if (keepsJournal && «deletes(way)»)", '(deletes(way) || way === "end")'],
-      ["shape.keepsJournal && «deletes(way)»", '(deletes(way) || way === "end")'],
+      ["if (shape.keepsJournal && «deletes(way)»)", '(deletes(way) || way === "end")'],
+      ["return shape.keepsJournal && «deletes(way)»", '(deletes(way) || way === "end")'],
     ],
     expects: ["J1"],
   },

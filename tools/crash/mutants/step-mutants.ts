@@ -72,8 +72,8 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
     changes: [
       ["waiting.childEnded(parentId)", "undefined"],
       [
-        "  if (recordsKeys) parts.push(",
-        `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (recordsKeys) parts.push(`,
+        "  if (shape.recordsKeys) {",
+        `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (shape.recordsKeys) {`,
       ],
     ],
     expects: ["I12"],
