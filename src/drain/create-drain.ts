@@ -23,14 +23,13 @@ import { isQueueError, QueueError } from "../errors.js";
 import { requireInstalled } from "../row/installed.js";
 import { createScheduler, type SchedulerOptions, type Schedules } from "../scheduler/index.js";
 import { createDrainWorker } from "../worker/create-worker.js";
-import { findNextDue } from "../worker/find-next-due.js";
+import { findNextDue, nextDueOptions } from "../worker/find-next-due.js";
 import {
   checkRequired,
   servedBy,
   type WorkerOptions,
   type WorkerQueue,
 } from "../worker/options.js";
-import { nextDueOptions } from "../worker/served-jobs.js";
 import { createDrainRun, type DrainRun } from "./drain-run.js";
 import { createTally, type Tally } from "./tally.js";
 

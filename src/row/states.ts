@@ -30,6 +30,13 @@ export const hasEndedBadly = (job = ""): string => `${job}outcome in ('failed', 
 /** The job has ended in this way. Together with {@link hasEnded} it fits the index of outcomes. */
 export const hasOutcome = (outcome: JobOutcome, job = ""): string => `${job}outcome = '${outcome}'`;
 
+/**
+ * The job is cancelled, and has had no follow-up for that. The index of cancelled jobs holds these. The times are compared
+ * since a requeue of 0.2.0 does not clear `followed_up_at`.
+ */
+export const lacksFollowUp = (job = ""): string =>
+  `${hasOutcome("cancelled", job)} and (${job}followed_up_at is null or ${job}followed_up_at < ${job}cancel_requested_at)`;
+
 // Whether an ordering key holds a job back.
 
 /** The value of `blockers` for a job that waits for an earlier job of its ordering key. Other open jobs have 0. */

@@ -16,9 +16,8 @@ import { untilDrained } from "../drain/drain-round.js";
 import { hasDueWork, type Workload } from "../engine/workload.js";
 import type { QueueError } from "../errors.js";
 import { createWorkerAlone, type DrainWorker } from "../worker/create-worker.js";
-import { findNextDue, type NextDueOptions } from "../worker/find-next-due.js";
+import { findNextDue, type NextDueOptions, nextDueOptions } from "../worker/find-next-due.js";
 import { servedBy, type WorkerOptions, type WorkerQueue } from "../worker/options.js";
-import { nextDueOptions } from "../worker/served-jobs.js";
 import {
   createDrainLog,
   type DrainLog,

@@ -2,15 +2,19 @@ import type { Executor } from "../db/executor.js";
 import { template, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transaction-settings.js";
-import type { NextDue } from "../engine/next-due.js";
-import { type DuePiece, nextDueText } from "../engine/next-due.js";
+import type { WorkerContext, WorkerSetup } from "../engine/context.js";
+import { type DuePiece, type NextDue, nextDueText } from "../engine/next-due.js";
 import { followUpsDue } from "../features/follow-ups/cancelled-sql.js";
+import { namesWithWhenCancelled } from "../features/follow-ups/worker.js";
 import { type ClaimLimit, limitsDue } from "../features/limits/sql.js";
+import { claimLimits } from "../features/limits/worker.js";
 import { OLD_ROWS_DUE } from "../features/old-rows/sql.js";
+import { hasOrderRules } from "../features/ordering/define.js";
 import { orderingDue } from "../features/ordering/sql.js";
-import { schedulesDue } from "../features/schedules/sql.js";
+import type { RestQuestions } from "../features/rest/worker.js";
+import { nextOccurrence, schedulesDue } from "../features/schedules/sql.js";
 import { stepsDue } from "../features/steps/wake-sql.js";
-import { unreadableDue } from "../features/unreadable/sql.js";
+import { STAYS_AWAY_MS, unreadableDue } from "../features/unreadable/sql.js";
 
 /** The jobs that a worker serves. */
 export interface ServedJobs {
@@ -34,6 +38,23 @@ export interface NextDueOptions extends ServedJobs {
   /** The jobs whose user schedules it runs. */
   readonly userSchedulesOf?: readonly string[] | undefined;
 }
+
+/** What `findNextDue` has to know of a worker that serves these jobs of an app. */
+export const nextDueOptions = (
+  { jobs, limits, messages }: Pick<WorkerSetup, "jobs" | "limits" | "messages">,
+  { queues, names }: Pick<NextDueOptions, "queues" | "names">,
+): NextDueOptions => ({
+  queues,
+  names,
+  limits: claimLimits(limits, queues).map((limit) => ({
+    ...limit,
+    perKey: limits[limit.queue]?.perKey?.running,
+  })),
+  hasOrderRules: hasOrderRules(jobs),
+  hasMessages: Object.keys(messages).length > 0,
+  cancelNames: namesWithWhenCancelled(jobs, names),
+  staysAwayMs: STAYS_AWAY_MS,
+});
 
 /** A `full` look reads each ordering key that has blocked jobs, and each wait for jobs. A `quick` one reads the first few. */
 export type Look = "quick" | "full";
@@ -78,5 +99,15 @@ export function findNextDue(
     const most = look === "quick" ? FEW : null;
     const [row] = await executor.run(prepared.bind({ ...values, most }));
     return JSON.parse(String(row?.["found"]));
+  };
+}
+
+/** What a worker asks before it rests. It also wakes for the schedules that other processes run. */
+export function restQuestions(context: WorkerContext): RestQuestions {
+  const { tables, names, settings } = context;
+  const findDue = findNextDue(tables, nextDueOptions(context, { queues: settings.queues, names }));
+  return {
+    nextDue: (executor) => findDue(executor, "full"),
+    nextOccurrenceInMs: nextOccurrence(tables, names),
   };
 }

@@ -1,10 +1,4 @@
 import type { JobMap } from "../define/job-definition.js";
-import type { WorkerSetup } from "../engine/context.js";
-import { namesWithWhenCancelled } from "../features/follow-ups/worker.js";
-import { claimLimits } from "../features/limits/worker.js";
-import { hasOrderRules } from "../features/ordering/define.js";
-import { STAYS_AWAY_MS } from "../features/unreadable/sql.js";
-import type { NextDueOptions } from "./find-next-due.js";
 
 /** What the statements of a worker say of the jobs that it serves. */
 export interface ServedJobs {
@@ -28,20 +22,3 @@ export function servedJobs(jobs: JobMap, names: readonly string[]): ServedJobs {
     shortestLeaseMs: Math.min(...leases.map(([, leaseMs]) => leaseMs)),
   };
 }
-
-/** What `findNextDue` has to know of a worker that serves these jobs of an app. */
-export const nextDueOptions = (
-  { jobs, limits, messages }: Pick<WorkerSetup, "jobs" | "limits" | "messages">,
-  { queues, names }: Pick<NextDueOptions, "queues" | "names">,
-): NextDueOptions => ({
-  queues,
-  names,
-  limits: claimLimits(limits, queues).map((limit) => ({
-    ...limit,
-    perKey: limits[limit.queue]?.perKey?.running,
-  })),
-  hasOrderRules: hasOrderRules(jobs),
-  hasMessages: Object.keys(messages).length > 0,
-  cancelNames: namesWithWhenCancelled(jobs, names),
-  staysAwayMs: STAYS_AWAY_MS,
-});

@@ -45,6 +45,7 @@ import { stepsWorker } from "../features/steps/worker.js";
 import { SETTLE_LEAVE } from "../features/unreadable/sql.js";
 import { unreadableWorker } from "../features/unreadable/worker.js";
 import { requireInstalled } from "../row/installed.js";
+import { restQuestions } from "./find-next-due.js";
 import { servedJobs } from "./served-jobs.js";
 import { type StopReport, stopRun } from "./stop.js";
 
@@ -85,7 +86,7 @@ export function createRun(given: WorkerSetup): Run {
   const setup = { ...given, emit: listeningIn(given.inContext, attempts.emit) };
   const lifetime: Lifetime = { wholeMs: Infinity, graceEndsAtMs: Infinity };
   // Every loop sleeps on an alarm of the rest.
-  const rest = restWorker(setup);
+  const rest = restWorker(setup, restQuestions);
   const { context, plan, planOptions, alarms } = createContext(setup, rest, lifetime);
   const inRun = { ...context, emit: attempts.emit };
   const { workerId, tables, names, settings, connections, duties, report, emit } = context;

@@ -8,7 +8,7 @@ import { renewLeases } from "../../src/engine/hold/leases.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { cancelFollowUps } from "../../src/features/follow-ups/cancelled-sql.js";
+import { findCancelled, followUpCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { failLostJobs } from "../../src/features/follow-ups/sql.js";
 import { withinLimit } from "../../src/features/limits/sql.js";
 import type { UncheckedSearch } from "../../src/features/limits/turns-sql.js";
@@ -136,12 +136,13 @@ export const STATEMENTS: readonly (readonly [
         })),
       ),
   ],
-  ["find cancelled jobs", (executor) => cancels.find(executor, 20, [])],
+  ["find cancelled jobs", (executor) => findCancelled(executor, tables, ["note", "report"], [])],
   [
     "follow up cancelled jobs",
     (executor, ids) =>
-      cancels.enqueue(
+      followUpCancelled(
         executor,
+        tables,
         ids.map((id) => ({ id, version: "1", followUp: followUpOf(id) })),
       ),
   ],
@@ -226,7 +227,6 @@ export const STATEMENTS: readonly (readonly [
 
 const claim = claimJobs(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
-const cancels = cancelFollowUps(tables, ["note", "report"]);
 
 const item = (id: number, settlement: Settlement) => ({
   id,

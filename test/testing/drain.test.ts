@@ -6,7 +6,7 @@ import type { NextDue } from "../../src/engine/next-due.js";
 import { createWorkload } from "../../src/engine/workload.js";
 import { createTestDrain } from "../../src/testing/drain-jobs.js";
 import { createDrainLog } from "../../src/testing/drain-log.js";
-import { nextDueOptions } from "../../src/worker/served-jobs.js";
+import { nextDueOptions } from "../../src/worker/find-next-due.js";
 import { contextInTest } from "../support/worker-context.js";
 
 const served = nextDueOptions(

@@ -16,7 +16,7 @@ import pg from "pg";
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import type { Row, Statement } from "../../src/db/executor.js";
-import { cancelFollowUps } from "../../src/features/follow-ups/cancelled-sql.js";
+import { findCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { runCommand } from "../cli/command-line.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -476,7 +476,7 @@ test("the search for cancelled jobs reads none that needs no follow-up", async (
     plan = JSON.stringify((await client.query(`explain analyze execute search(${list})`)).rows);
     return [{ jobs: "[]" }];
   };
-  await cancelFollowUps(queue.tables, ["trip", "quick"]).find({ run: explain }, 20, []);
+  await findCancelled({ run: explain }, queue.tables, ["trip", "quick"], []);
   await client.end();
   expect(plan).toContain("queue_jobs_cancelled_idx");
   expect(plan).not.toMatch(/Rows Removed by Filter: \d{3}/);

@@ -3,4 +3,8 @@ export { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../../features/acti
 export { backlogText } from "../../features/backlog/operate.js";
 export { fullKeyText } from "../../features/limits/operate.js";
 export { progressText } from "../../features/progress/sql.js";
-export { isOverdue, noneWithoutGrant } from "../../features/schedules/operate.js";
+export {
+  isOverdue,
+  noneWithoutGrant,
+  type StoredSchedule,
+} from "../../features/schedules/operate.js";

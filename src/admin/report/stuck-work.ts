@@ -1,8 +1,8 @@
 import type { HeldUpKey } from "../../features/ordering/operate.js";
-import { isOverdue, type StoredSchedule } from "../../features/schedules/operate.js";
 import { type Finding, listText } from "../doctor/finding.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import type { PausedQueue, StoredWorker } from "../sql/queue-controls.js";
+import { isOverdue, type StoredSchedule } from "./features.js";
 import {
   distanceText,
   isNever,

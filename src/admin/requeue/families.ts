@@ -2,9 +2,8 @@ import type { Executor, Row } from "../../db/executor.js";
 import { integerList, type Template, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { lacksFollowUp } from "../../features/follow-ups/cancelled-sql.js";
 import { mayRead } from "../../row/installed.js";
-import { hasLiveLease, hasOutcome, hasStatus, isHolder } from "../../row/states.js";
+import { hasLiveLease, hasOutcome, hasStatus, isHolder, lacksFollowUp } from "../../row/states.js";
 import {
   childEnds,
   childIds,
@@ -219,7 +218,7 @@ const text = (readsJournal: boolean): string => `
     select found.* from unnest($ids::text::bigint[]) as given(id) cross join lateral (
       select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, ordering_key,
         ${IS_REPLACED} as is_replaced, (${isHolder()}) is true as is_holder,
-        ${hasStatus("cancelled")} and (${lacksFollowUp("listed")}) is not true as is_followed_up,
+        ${hasStatus("cancelled")} and (${lacksFollowUp("listed.")}) is not true as is_followed_up,
         case when ${hasStatus("failed")} then error_history -> -1 end as error
       from {jobs} as listed where id = given.id limit 1
     ) as found

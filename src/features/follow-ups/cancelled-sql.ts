@@ -1,24 +1,6 @@
-import { runPieces } from "../../db/compose.js";
-import type { Executor } from "../../db/executor.js";
-import { integerList, template, textList } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import type { DuePiece } from "../../engine/next-due.js";
-import { wokenPart } from "../../engine/settle/sql.js";
-import { IS_ALIVE } from "../../enqueue/new-job.js";
-import type { NewJob } from "../../row/insert.js";
-import { mayRead } from "../../row/installed.js";
-import { hasOutcome } from "../../row/states.js";
-import { readCancelledSteps } from "../steps/cancelled-sql.js";
-import {
-  FOLLOWED,
-  type FollowUp,
-  followUpParts,
-  followUpValue,
-  readFollowUps,
-  shapeOfFollowUps,
-} from "./sql.js";
-
 /**
+ * The statements of `whenCancelled`.
+ *
  * Invariant: a cancelled job whose definition has `whenCancelled` gets exactly one follow-up for that
  * cancel. One statement inserts the follow-up and writes `followed_up_at`, if the job's row is still as it
  * was read. Until then the row is not pruned.
@@ -27,6 +9,17 @@ import {
  * key, which no job can have. Its `processed_at` says since when the option holds. So a deploy that adds
  * the option does not undo the cancels of last month, and workers without the definition know what to keep.
  */
+import { runPieces } from "../../db/compose.js";
+import type { Executor } from "../../db/executor.js";
+import { integerList, statement, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { DuePiece } from "../../engine/next-due.js";
+import { wokenPart } from "../../engine/settle/sql.js";
+import { IS_ALIVE } from "../../enqueue/new-job.js";
+import type { NewJob } from "../../row/insert.js";
+import { mayRead } from "../../row/installed.js";
+import { lacksFollowUp } from "../../row/states.js";
+import { type FollowUp, followUpsSql, readFollowUps } from "./sql.js";
 
 /** The payload of a notification for all workers: a job was cancelled. */
 export const CANCELLED = "cancelled";
@@ -48,13 +41,6 @@ const isRenewedWithin = (days: number, name: string): string =>
   `${registration("expires_at", name)} > statement_timestamp() + interval '${REGISTERED_DAYS - days} days'`;
 
 /**
- * SQL for whether `job` is cancelled, and has had no follow-up for that. It is the condition of an index. The times
- * are compared since a requeue of 0.2.0 does not clear `followed_up_at`.
- */
-export const lacksFollowUp = (job: string): string =>
-  `${hasOutcome("cancelled", `${job}.`)} and (${job}.followed_up_at is null or ${job}.followed_up_at < ${job}.cancel_requested_at)`;
-
-/**
  * SQL for whether the follow-up of `job` is still to be enqueued.
  *
  * A job that has never started may be cancelled before the first worker runs, as in a test. So for such a job
@@ -62,15 +48,18 @@ export const lacksFollowUp = (job: string): string =>
  */
 export function awaitsFollowUp(job: string, name = `${job}.name`): string {
   const since = registration("processed_at", name);
-  return `${lacksFollowUp(job)}
+  return `${lacksFollowUp(`${job}.`)}
     and ${job}.finished_at >= ${since} - interval '1 hour' and (${job}.lease_version = 0 or ${job}.finished_at >= ${since})`;
 }
 
 /** Only if a worker had the option in the last two days: the app may have removed it. */
-const awaitedText = `
+const FIND_AWAITING = statement(
+  "find_awaiting_follow_up",
+  `
   select job.id::text as id from unnest($ids::text::bigint[]) as given (id)
   cross join lateral (select * from {jobs} where id = given.id limit 1) as job
-  where ${awaitsFollowUp("job")} and ${isRenewedWithin(2, "job.name")}`;
+  where ${awaitsFollowUp("job")} and ${isRenewedWithin(2, "job.name")}`,
+);
 
 /** Tells which of these jobs still await their follow-up. None, if this role may not read the processed keys. */
 export async function findAwaiting(
@@ -79,8 +68,8 @@ export async function findAwaiting(
   ids: readonly number[],
 ): Promise<readonly number[]> {
   if (ids.length === 0 || !(await mayRead(executor, tables, "processedKeys"))) return [];
-  const find = template("find_awaiting_follow_up", awaitedText, tables);
-  return (await executor.run(find.bind({ ids: integerList(ids) }))).map(({ id }) => Number(id));
+  const rows = await executor.run(FIND_AWAITING(tables, { ids: integerList(ids) }));
+  return rows.map(({ id }) => Number(id));
 }
 
 const NAMES = "unnest($cancel_names::text::text[]) as given (name)";
@@ -116,37 +105,26 @@ export const followUpsDue = (names: readonly string[]): DuePiece => ({
   values: { cancel_names: textList(names) },
 });
 
-const registerText = `
+const REGISTER = statement(
+  "when_cancelled_since",
+  `
   insert into {processedKeys} (job_id, name, idempotency_key, processed_at, expires_at)
   select 0, name, '', statement_timestamp() - $ago_ms::float8 * interval '1 millisecond',
     statement_timestamp() + interval '${REGISTERED_DAYS} days'
   -- All workers take the rows in one order. Otherwise two could wait for each other.
   from ${NAMES} order by name collate "C"
-  on conflict (name, idempotency_key) do update set expires_at = excluded.expires_at`;
+  on conflict (name, idempotency_key) do update set expires_at = excluded.expires_at`,
+);
 
-const FOUND = `json_build_object(
-  'id', id, 'version', xmin::text, 'name', name, 'payload', payload, 'traceContext', trace_context::text,
-  'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null
-) as job`;
-
-const findText = `
-  select ${NEEDS_REGISTRATION} as needs_registration, (
-    select coalesce(json_agg(job), '[]')
-    from (${awaiting(FOUND, "id <> all($passed::text::bigint[])", "$most::int")}) as found
-  )::text as jobs`;
-
-const enqueueText = `
-  followed as (
-    update {jobs} set followed_up_at = greatest(statement_timestamp(), cancel_requested_at)
-    where id = any(array(
-      select job.id from unnest($ids::text::bigint[], $versions::text::text[]) as seen (id, version)
-      cross join lateral (
-        select id from {jobs} where id = seen.id and xmin::text = seen.version for no key update skip locked
-      ) as job
-    ))
-    returning id, status
-  ),
-  marked as (select concat_ws(',', '"marked"', id) as said from followed)`;
+/** Registers the names that have `whenCancelled`, or renews that. For a new name the option holds since `agoMs`. */
+export async function registerNames(
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+  agoMs: number,
+): Promise<void> {
+  await executor.run(REGISTER(tables, { cancel_names: textList(names), ago_ms: agoMs }));
+}
 
 /** A cancelled job that awaits its follow-up. */
 export interface AwaitingJob {
@@ -161,59 +139,70 @@ export interface AwaitingJob {
   readonly isReplaced: boolean;
 }
 
-/** The statements by which a worker follows up the cancelled jobs of some names. */
-export interface CancelFollowUps {
-  /** Registers the names, or renews that. For a new name the option holds since `agoMs`. */
-  register(executor: Executor, agoMs: number): Promise<void>;
-  /** Finds up to `most` jobs, except those that are `passed` over. Locks nothing. */
-  find(
-    executor: Executor,
-    most: number,
-    passed: readonly number[],
-  ): Promise<{ readonly needsRegistration: boolean; readonly jobs: readonly AwaitingJob[] }>;
-  /** Reads the steps of jobs, in the order of their ends. */
-  readonly steps: ReturnType<typeof readCancelledSteps>;
-  /** Enqueues the follow-ups. Waits for no job's row: one that is locked or has changed is not `marked`. */
-  enqueue(
-    executor: Executor,
-    jobs: readonly (Pick<AwaitingJob, "id" | "version"> & { readonly followUp: NewJob })[],
-  ): Promise<{ readonly marked: readonly number[]; readonly followUps: readonly FollowUp[] }>;
+const FOUND = `json_build_object(
+  'id', id, 'version', xmin::text, 'name', name, 'payload', payload, 'traceContext', trace_context::text,
+  'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null
+) as job`;
+
+const FIND_CANCELLED = statement(
+  "find_cancelled",
+  `
+  select ${NEEDS_REGISTRATION} as needs_registration, (
+    select coalesce(json_agg(job), '[]')
+    from (${awaiting(FOUND, "id <> all($passed::text::bigint[])", "$most::int")}) as found
+  )::text as jobs`,
+);
+
+/** So many cancelled jobs go in one statement. Each may have a mebibyte of values. */
+export const PAGE = 20;
+
+/** Finds a page of the jobs of these names that await their follow-up, except the jobs that are `passed` over. Locks nothing. */
+export async function findCancelled(
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+  passed: readonly number[],
+): Promise<{ readonly needsRegistration: boolean; readonly jobs: readonly AwaitingJob[] }> {
+  const values = { cancel_names: textList(names), most: PAGE, passed: integerList(passed) };
+  const [row] = await executor.run(FIND_CANCELLED(tables, values));
+  return {
+    needsRegistration: row?.["needs_registration"] === true,
+    jobs: JSON.parse(String(row?.["jobs"])),
+  };
 }
 
-/** Prepares them for the names that have `whenCancelled`. */
-export function cancelFollowUps(tables: TableNames, names: readonly string[]): CancelFollowUps {
-  const register = template("when_cancelled_since", registerText, tables);
-  const find = template("find_cancelled", findText, tables);
-  const values = { cancel_names: textList(names) };
-  return {
-    async register(executor, agoMs) {
-      await executor.run(register.bind({ ...values, ago_ms: agoMs }));
+const MARK = `
+  followed as (
+    update {jobs} set followed_up_at = greatest(statement_timestamp(), cancel_requested_at)
+    where id = any(array(
+      select job.id from unnest($ids::text::bigint[], $versions::text::text[]) as seen (id, version)
+      cross join lateral (
+        select id from {jobs} where id = seen.id and xmin::text = seen.version for no key update skip locked
+      ) as job
+    ))
+    returning id, status
+  ),
+  marked as (select concat_ws(',', '"marked"', id) as said from followed)`;
+
+/** Enqueues the follow-ups of cancelled jobs. Waits for no job's row: a job whose row is locked or has changed is not `marked`. */
+export async function followUpCancelled(
+  executor: Executor,
+  tables: TableNames,
+  jobs: readonly (Pick<AwaitingJob, "id" | "version"> & { readonly followUp: NewJob })[],
+): Promise<{ readonly marked: readonly number[]; readonly followUps: readonly FollowUp[] }> {
+  const inserts = followUpsSql(jobs, "cancelled");
+  const said = await runPieces(executor, tables, [
+    {
+      name: inserts.name,
+      text: () => [MARK, inserts.parts(["followed"]), wokenPart([inserts.wakes])].join(","),
+      results: () => ["marked", inserts.result, "woken"],
+      values: {
+        ids: integerList(jobs.map(({ id }) => id)),
+        versions: textList(jobs.map(({ version }) => version)),
+        ...inserts.values,
+      },
     },
-    async find(executor, most, passed) {
-      const [row] = await executor.run(find.bind({ ...values, most, passed: integerList(passed) }));
-      return {
-        needsRegistration: row?.["needs_registration"] === true,
-        jobs: JSON.parse(String(row?.["jobs"])),
-      };
-    },
-    steps: readCancelledSteps(tables),
-    async enqueue(executor, jobs) {
-      const shape = shapeOfFollowUps(jobs.map(({ followUp }) => followUp));
-      const inserts = followUpParts(["followed"], shape, "cancelled");
-      const said = await runPieces(executor, tables, [
-        {
-          name: ["follow_up_cancelled", ...shape].join("_"),
-          text: () => [enqueueText, inserts, wokenPart([FOLLOWED])].join(","),
-          results: () => ["marked", "follow_ups", "woken"],
-          values: {
-            ids: integerList(jobs.map(({ id }) => id)),
-            versions: textList(jobs.map(({ version }) => version)),
-            follow_ups: followUpValue(jobs),
-          },
-        },
-      ]);
-      const marked = said().flatMap(([, about, id]) => (about === "marked" ? [Number(id)] : []));
-      return { marked, followUps: readFollowUps(said()) };
-    },
-  };
+  ]);
+  const marked = said().flatMap(([, about, id]) => (about === "marked" ? [Number(id)] : []));
+  return { marked, followUps: readFollowUps(said()) };
 }

@@ -1,3 +1,4 @@
+/** The payloads of the jobs that `whenFailed` and `whenCancelled` name, and the types that check those options. */
 import { $ZodTransform, type $ZodType, type output } from "zod/v4/core";
 import { isObject } from "../../base/options.js";
 import type { JobMap, PayloadInput } from "../../define/job-definition.js";

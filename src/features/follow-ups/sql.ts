@@ -1,3 +1,12 @@
+/**
+ * The SQL that inserts follow-ups, and the statements of `whenFailed`.
+ *
+ * Invariant: a job that has failed for good, and whose definition names a follow-up in `whenFailed`, has
+ * exactly one for that failure. The statement that writes `failed` inserts it, under the same guard:
+ * so both are written or neither, and a statement that is sent again finds nothing left to fail.
+ *
+ * As in an enqueue, one job may stand for several: that of an idempotency key, or a debounced one.
+ */
 import type { Said } from "../../db/compose.js";
 import { textList } from "../../db/statement.js";
 import { rowAbout } from "../../engine/claim/answer.js";
@@ -11,30 +20,18 @@ import { fieldsOf, type NewJob, type Shape, shapeOfJobs } from "../../row/insert
 import { hasStatus } from "../../row/states.js";
 import { toFailing } from "../../row/transitions.js";
 
-/**
- * Invariant: a job that has failed for good, and whose definition names a follow-up in `whenFailed`, has
- * exactly one for that failure. The statement that writes `failed` inserts it, under the same guard:
- * so both are written or neither, and a statement that is sent again finds nothing left to fail.
- *
- * As in an enqueue, one job may stand for several: that of an idempotency key, or a debounced one.
- */
-
 /** A job that was enqueued by a settling statement. */
 export interface FollowUp {
   readonly id: number;
   readonly name: string;
   readonly queue: string;
   readonly orderingKey: string | null;
-  /** False where another job had its idempotency key before, or was replaced: that one's id is told. */
+  /** False if another job had its idempotency key before, or was replaced. Then `id` is that job's. */
   readonly created: boolean;
 }
 
-/** What the follow-ups of every statement are taken to have. A connection keeps a plan for each shape, so there are few. */
+/** What the follow-ups of every statement are taken to have. A connection keeps a query plan for each shape, so there are few. */
 const ALWAYS: Shape = ["ordered", "keyed", "traced"];
-
-/** The features of these follow-ups, beside those that all are taken to have. */
-export const shapeOfFollowUps = (jobs: readonly NewJob[]): Shape =>
-  shapeOfJobs(jobs).filter((feature) => !ALWAYS.includes(feature));
 
 const read = (name: keyof NewJob, type: string): string =>
   type === "jsonb" ? `job -> '${name}'` : `(job ->> '${name}')::${type}`;
@@ -69,13 +66,9 @@ function followUpRows(settled: readonly string[], shape: Shape, end: End): strin
  * The parts that enqueue the follow-ups of those jobs of `settled` that have this end. They need the
  * value `follow_ups`.
  *
- * One that has an ordering key goes in as blocked, as if an earlier job of its key were there. Its worker frees it at once.
+ * A follow-up with an ordering key goes in as blocked, as if an earlier job had that ordering key. Its worker frees it at once.
  */
-export const followUpParts = (
-  settled: readonly string[],
-  shape: Shape,
-  end: End = "failed",
-): string => `
+const followUpParts = (settled: readonly string[], shape: Shape, end: End): string => `
   ${insertRowsParts([...ALWAYS, ...shape], {
     given: (all) => followUpRows(settled, all, end),
     kind: "follow-ups",
@@ -91,28 +84,26 @@ export const followUpParts = (
     ) as one
   )`;
 
-/** For which workers are to be woken. */
-export const FOLLOWED = "select queue, name, count(*) as jobs from written group by queue, name";
-
-/** The value of `follow_ups`, by the ids of the jobs that they follow. */
-export const followUpValue = (
-  items: readonly { readonly id: number; readonly followUp?: NewJob | undefined }[],
-): string =>
-  `{${items.flatMap(({ id, followUp }) => (followUp ? [`"${id}":${textOf(followUp)}`] : [])).join(",")}}`;
-
-/** The follow-ups that a settle statement enqueues for those of its items that fail. */
-export function followUpsOfItems(items: readonly SettleItem[]): FollowUpsSql | undefined {
-  const jobs = items.map(({ followUp }) => followUp).filter((job) => job !== undefined);
-  if (jobs.length === 0) return undefined;
-  const shape = shapeOfFollowUps(jobs);
+/** The part of a statement that enqueues these follow-ups, each for the job of its `id`. */
+export function followUpsSql(
+  items: readonly Pick<SettleItem, "id" | "followUp">[],
+  end: End,
+): FollowUpsSql {
+  const jobs = items.flatMap(({ followUp }) => followUp ?? []);
+  const shape = shapeOfJobs(jobs).filter((feature) => !ALWAYS.includes(feature));
+  const byId = items.flatMap(({ id, followUp }) => (followUp ? `"${id}":${textOf(followUp)}` : []));
   return {
-    name: ["followed", ...shape].join("_"),
-    parts: (settled) => followUpParts(settled, shape),
+    name: [end === "failed" ? "followed" : "follow_up_cancelled", ...shape].join("_"),
+    parts: (settled) => followUpParts(settled, shape, end),
     result: "follow_ups",
-    wakes: FOLLOWED,
-    values: { follow_ups: followUpValue(items) },
+    wakes: "select queue, name, count(*) as jobs from written group by queue, name",
+    values: { follow_ups: `{${byId.join(",")}}` },
   };
 }
+
+/** The follow-ups that a settle statement enqueues for those of its items that fail. */
+export const followUpsOfItems = (items: readonly SettleItem[]): FollowUpsSql | undefined =>
+  items.some(({ followUp }) => followUp !== undefined) ? followUpsSql(items, "failed") : undefined;
 
 /** As JSON, in which some parts are JSON already. */
 function textOf({ payload, input, traceContext, ...rest }: NewJob): string {
@@ -122,7 +113,7 @@ function textOf({ payload, input, traceContext, ...rest }: NewJob): string {
   return `${told},"payload":${payload}${inputText}${traceText}}`;
 }
 
-/** Reads them from what a statement says. */
+/** Reads the follow-ups from what a statement says. */
 export const readFollowUps = (rows: readonly Said[]): readonly FollowUp[] =>
   rows.filter(([, about]) => about === "followed").map(([, , followUp]) => followUp as FollowUp);
 

@@ -1,3 +1,4 @@
+/** Makes the follow-ups of jobs that have failed or were cancelled, and has them enqueued. */
 import { jittered, monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import { isDataError } from "../../db/sql-errors.js";
@@ -11,9 +12,16 @@ import type { DueDuty } from "../../engine/next-due.js";
 import { type Admission, hasPerKey, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
 import type { OrderingWorker } from "../ordering/worker.js";
-import type { StepOfCancelled } from "../steps/cancelled-sql.js";
+import { readCancelledSteps, type StepOfCancelled } from "../steps/cancelled-sql.js";
 import type { ChildEnd } from "../steps/children-sql.js";
-import { type AwaitingJob, CANCELLED, cancelFollowUps } from "./cancelled-sql.js";
+import {
+  type AwaitingJob,
+  CANCELLED,
+  findCancelled,
+  followUpCancelled,
+  PAGE,
+  registerNames,
+} from "./cancelled-sql.js";
 import type { CancelledJob, DoneStep, FailedJob } from "./define.js";
 import { type FollowUp, failLostJobs, readFollowUps } from "./sql.js";
 
@@ -21,7 +29,7 @@ import { type FollowUp, failLostJobs, readFollowUps } from "./sql.js";
 const ANY_SIZE = Number.MAX_SAFE_INTEGER;
 
 /** What the job that follows is checked against. */
-export type FollowUpAdmission = Omit<Admission, "maxPayloadBytes">;
+type FollowUpAdmission = Omit<Admission, "maxPayloadBytes">;
 
 /**
  * Makes the job that `whenFailed` asks for when this job has failed for good. Undefined if its
@@ -122,8 +130,6 @@ function prepared(
 
 type Followed = AwaitingJob & { readonly followUp: NewJob };
 
-/** So many jobs go in one statement. Each may have a mebibyte of values. */
-const BATCH = 20;
 /** A search ends when so many jobs were locked or refused. */
 const MOST_PASSED = 1_000;
 
@@ -169,7 +175,7 @@ function followUpCancelledJobs(
   enqueued: (followUp: FollowUp) => void,
 ): () => void {
   const connection = (): Executor => context.over("aside");
-  const statements = cancelFollowUps(context.tables, names);
+  const { tables } = context;
   const startedAtMs = monotonicMs();
   let isStopped = false;
   /** Whether there is work for the next search, and whether this search has work. */
@@ -177,15 +183,15 @@ function followUpCancelledJobs(
   let isAtNews = false;
 
   const find = async (passed: readonly number[]): Promise<readonly AwaitingJob[]> => {
-    const { needsRegistration, jobs } = await statements.find(connection(), BATCH, passed);
+    const { needsRegistration, jobs } = await findCancelled(connection(), tables, names, passed);
     if (!needsRegistration) return jobs;
-    await statements.register(connection(), monotonicMs() - startedAtMs);
-    return (await statements.find(connection(), BATCH, passed)).jobs;
+    await registerNames(connection(), tables, names, monotonicMs() - startedAtMs);
+    return (await findCancelled(connection(), tables, names, passed)).jobs;
   };
 
   const withFollowUps = async (jobs: readonly AwaitingJob[]): Promise<readonly Followed[]> => {
     const ids = jobs.filter(({ hasStarted }) => hasStarted).map(({ id }) => id);
-    const steps = await statements.steps(connection(), ids);
+    const steps = await readCancelledSteps(tables)(connection(), ids);
     return jobs.flatMap((job) => {
       const own = steps.filter(({ jobId }) => jobId === job.id);
       const followUp = cancelFollowUpOf(context, job, own);
@@ -203,7 +209,7 @@ function followUpCancelledJobs(
     refusals: unknown[],
   ): Promise<readonly number[]> => {
     try {
-      const { marked, followUps } = await statements.enqueue(connection(), jobs);
+      const { marked, followUps } = await followUpCancelled(connection(), tables, jobs);
       for (const followUp of followUps) enqueued(followUp);
       return marked;
     } catch (error) {
@@ -225,7 +231,7 @@ function followUpCancelledJobs(
       isAtNews = true;
       const marked = await enqueue(await withFollowUps(jobs), refusals);
       passed.push(...jobs.map(({ id }) => id).filter((id) => !marked.includes(id)));
-      goesOn = jobs.length === BATCH && passed.length < MOST_PASSED;
+      goesOn = jobs.length === PAGE && passed.length < MOST_PASSED;
     }
     if (refusals.length > 0) throw refusals[0];
   };

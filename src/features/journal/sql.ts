@@ -1,23 +1,5 @@
 import type { JournalSql } from "../../engine/settle/sql.js";
 
-/** What an entry has beside the job's id. */
-const FACTS = [
-  "queue",
-  "name",
-  "idempotency_key",
-  "ordering_key",
-  "attempts",
-  "created_at",
-  "started_at",
-  "finished_at",
-  "outcome",
-  "worker",
-];
-
-/** The columns of a job that an entry is made of, beside its id, name and idempotency key. */
-const journaledColumns =
-  "queue, ordering_key, attempts, created_at, started_at, finished_at, outcome, locked_by";
-
 /**
  * CTEs that write an entry for each job that the same statement deletes (ADR 0039).
  *
@@ -25,12 +7,13 @@ const journaledColumns =
  * to a random negative `id`, with its job's in `reused_id`. The primary key cannot be widened, since workers
  * of 0.2.0 name it in `on conflict`.
  *
- * @param deleted The name of a CTE with id, name, idempotency_key and {@link journaledColumns}.
+ * @param deleted The name of a CTE with id, name, idempotency_key and the `columns` of {@link JOURNAL_SQL}.
  * @param worker SQL: the worker that has run the jobs.
  */
 function writeJournal(deleted: string, worker: string): string {
   const insert = `
-    insert into {journal} (id, ${FACTS.join(", ")})
+    insert into {journal} (id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
+      finished_at, outcome, worker)
     select id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
       -- A row that is deleted as its job completes has never said so.
       coalesce(finished_at, statement_timestamp()), coalesce(outcome, 'done'), ${worker}
@@ -48,4 +31,7 @@ function writeJournal(deleted: string, worker: string): string {
 }
 
 /** The journal's part of the statements that delete jobs. */
-export const JOURNAL_SQL: JournalSql = { columns: journaledColumns, parts: writeJournal };
+export const JOURNAL_SQL: JournalSql = {
+  columns: "queue, ordering_key, attempts, created_at, started_at, finished_at, outcome, locked_by",
+  parts: writeJournal,
+};

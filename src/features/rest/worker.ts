@@ -12,10 +12,8 @@ import { watchUse } from "../../db/destination.js";
 import type { Executor } from "../../db/executor.js";
 import type { WorkerContext, WorkerFeature, WorkerSetup } from "../../engine/context.js";
 import type { WakeUp } from "../../engine/listen/wake-up.js";
+import type { NextDue } from "../../engine/next-due.js";
 import type { Workload } from "../../engine/workload.js";
-import { findNextDue } from "../../worker/find-next-due.js";
-import { nextDueOptions } from "../../worker/served-jobs.js";
-import { nextOccurrence } from "../schedules/sql.js";
 import { announceRest, openTransactions } from "./sql.js";
 
 /** The rest of a worker. It is created first, since all loops sleep on its alarms. `start` hands it the other parts. */
@@ -23,6 +21,13 @@ export interface RestWorker
   extends WorkerFeature,
     Pick<Rest, "isResting" | "createAlarm" | "stop"> {
   start(context: WorkerContext, workload: Workload, wakeUp: WakeUp | undefined): void;
+}
+
+/** How a worker learns when its rest has to end. */
+export interface RestQuestions {
+  nextDue(executor: Executor): Promise<NextDue>;
+  /** Null if no schedule is due again. */
+  nextOccurrenceInMs(executor: Executor): Promise<number | null>;
 }
 
 /** Stands in for the rest if a worker never rests. */
@@ -36,7 +41,10 @@ const NO_REST: RestWorker = {
 const NEVER = Number.POSITIVE_INFINITY;
 
 /** Lets a worker rest if the app lets its database sleep. */
-export function restWorker({ workerId, db, driver, settings, emit }: WorkerSetup): RestWorker {
+export function restWorker(
+  { workerId, db, driver, settings, emit }: WorkerSetup,
+  questionsOf: (context: WorkerContext) => RestQuestions,
+): RestWorker {
   const pollMs = settings.databaseSleepMs;
   // PGlite is a part of this process.
   if (pollMs === undefined || !driver.hasOwnConnections) return NO_REST;
@@ -54,7 +62,7 @@ export function restWorker({ workerId, db, driver, settings, emit }: WorkerSetup
       rest.start({
         hasWork: workload.hasWork,
         isReady: () => !access.isReadOnly() && wakeUp?.mayAnnounceRest() !== false,
-        prepare: createPrepareRest(context, workload, wakeUp, pollMs),
+        prepare: createPrepareRest(context, workload, wakeUp, { pollMs, ...questionsOf(context) }),
         onResting(forMs) {
           // Some databases stay awake as long as a client is connected.
           if (!listen.isListening())
@@ -84,18 +92,16 @@ function createPrepareRest(
   context: WorkerContext,
   workload: Workload,
   wakeUp: WakeUp | undefined,
-  pollMs: number,
+  { pollMs, nextDue, nextOccurrenceInMs }: RestQuestions & { readonly pollMs: number },
 ): RestOptions["prepare"] {
-  const { tables, names, settings } = context;
+  const { tables } = context;
   const { main, listen } = context.connections;
   const connection = (): Executor => (listen.isListening() ? listen : main);
-  const findDue = findNextDue(tables, nextDueOptions(context, { queues: settings.queues, names }));
-  const findOccurrence = nextOccurrence(tables, names);
   /** Since when enqueues can know of this worker, and the number of a transaction that began after that time. */
   let mark: { readonly transaction: bigint; readonly knownSinceMs: number } | undefined;
 
   const jobInMs = async (): Promise<number> => {
-    const found = await workload.whatIsLeft(() => findDue(connection(), "full"));
+    const found = await workload.whatIsLeft(() => nextDue(connection()));
     if (found === undefined) return 0;
     return found.jobsMs === null ? NEVER : found.jobsMs - found.nowMs;
   };
@@ -111,7 +117,7 @@ function createPrepareRest(
     const { first, next } = await openTransactions(connection(), tables);
     if (mark?.knownSinceMs !== knownSinceMs) mark = { transaction: next, knownSinceMs };
     if (first < mark.transaction) return 0;
-    return Math.min(await jobInMs(), (await findOccurrence(connection())) ?? NEVER);
+    return Math.min(await jobInMs(), (await nextOccurrenceInMs(connection())) ?? NEVER);
   };
 }
 

@@ -1,3 +1,12 @@
+/**
+ * What the row of a job says when its payload is unreadable.
+ *
+ * A worker that cannot read a stored payload leaves the job to the other workers, which may run
+ * another version of the app. The last entry of the job's errors says how that stands: since when
+ * (`at`), which workers have tried (`triedBy`), and when the job was due then (`dueAt`). A retry
+ * adds another entry; a snooze, a requeue and "run now" make the job due at another time. So each
+ * of them ends it.
+ */
 import type { DuePiece } from "../../engine/next-due.js";
 import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { hasStatus, isFromSql } from "../../row/states.js";
@@ -9,15 +18,7 @@ import {
   unlessCancelled,
 } from "../../row/transitions.js";
 
-/**
- * A worker that cannot read a stored payload leaves the job to the other workers, which may run
- * another version of the app. The last entry of the job's errors says how that stands: since when
- * (`at`), which workers have tried (`triedBy`), and when the job was due then (`dueAt`). A retry
- * adds another entry; a snooze, a requeue and "run now" make the job due at another time. So each
- * of them ends it.
- */
-
-/** What no worker can read for so long has failed. */
+/** A job fails when no worker could read it for so long. */
 export const UNREADABLE_FOR_MS = 86_400_000;
 /** For so long a worker stays away from a job that it has tried, unless somebody changes the job. */
 export const STAYS_AWAY_MS = 300_000;
@@ -28,32 +29,26 @@ const entry = "(error_history -> -1)";
 export const isUnreadable = `
   (last_error like 'STORED_PAYLOAD_INVALID%' and ${entry} -> 'dueAt' = to_jsonb(extract(epoch from available_at)))`;
 
-/** Since when; null where that is not so. */
+/** Since when the payload is unreadable. Null if it is not. */
 export const unreadableSince = `case when ${isUnreadable} then (${entry} ->> 'at')::timestamptz end`;
 
-/** How many workers have tried; of a row that is unreadable. */
+/** How many workers have tried to read an unreadable payload. */
 export const unreadableBy = `jsonb_array_length(${entry} -> 'triedBy')`;
 
 /** The random part of a worker's id is enough. */
 const shortId = (worker: string): string => `right(${worker}::text, 12)`;
 
-/**
- * For a claim: the row at hand is none that this worker has just tried.
- *
- * @param dueTime SQL: when the job at hand is due.
- */
-export const notJustTried = (
-  dueTime: string,
-): string => ` and (${isUnreadable} and ${entry} -> 'triedBy' @> to_jsonb(${shortId("$worker")})
-  and ${dueTime} > statement_timestamp() - interval '${STAYS_AWAY_MS} milliseconds') is not true`;
+/** For a claim: this worker has not just tried the job at hand. */
+export const NOT_JUST_TRIED = ` and (${isUnreadable} and ${entry} -> 'triedBy' @> to_jsonb(${shortId("$worker")})
+  and available_at > statement_timestamp() - interval '${STAYS_AWAY_MS} milliseconds') is not true`;
 
-/** Queued again, unless the payload came from SQL or the time is over. */
+/** The job is queued again, unless its payload came from SQL or its time is over. */
 const status = `
   case when ${isFromSql()} then 'failed'
     when ${unreadableSince} <= statement_timestamp() - interval '${UNREADABLE_FOR_MS} milliseconds' then 'failed'
     else 'queued' end`;
 
-/** Those that have tried, this one last. More than ever run at once, since each restart makes another one. */
+/** The workers that have tried, this one last. The list is longer than any fleet, since each restart adds a worker. */
 const triedBy = `
   jsonb_path_query_array(
     coalesce(case when ${isUnreadable} then ${entry} -> 'triedBy' end, '[]') - ${shortId("locked_by")},
@@ -63,7 +58,7 @@ const triedBy = `
 /**
  * What is set in the row of a job whose payload its worker cannot read.
  *
- * It is due again at once: the others are to find it, and this one stays away. Where that fails the job, the attempt counts.
+ * The job is due again at once: other workers are to find it, and this worker stays away. If the job fails, the attempt counts.
  */
 export const SETTLE_LEAVE: WayOfFeature = (item) => ({
   set: `

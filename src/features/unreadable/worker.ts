@@ -3,7 +3,7 @@ import { monotonicMs } from "../../base/time.js";
 import { type ClaimExtension, extended } from "../../engine/claim/request.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
-import { notJustTried, STAYS_AWAY_MS } from "./sql.js";
+import { NOT_JUST_TRIED, STAYS_AWAY_MS } from "./sql.js";
 
 /** Keeps a worker away from jobs that it cannot read, so that workers of another version find them. */
 export interface UnreadableWorker extends WorkerFeature {
@@ -12,7 +12,7 @@ export interface UnreadableWorker extends WorkerFeature {
 }
 
 /** Has a claim pass over the jobs that this worker has just tried to read. */
-export const AVOIDING: ClaimExtension = { name: "avoiding", filter: notJustTried("available_at") };
+export const AVOIDING: ClaimExtension = { name: "avoiding", filter: NOT_JUST_TRIED };
 
 /** So many jobs are remembered, so that none of them is told of twice. */
 const MOST_TOLD = 10_000;
