@@ -1,3 +1,4 @@
+/** The arguments that the admin's functions share, and their checks. */
 import {
   checkInteger,
   checkText,
@@ -12,7 +13,6 @@ import { allNamesOf, type JobNames } from "../define/earlier-names.js";
 import type { JobKey } from "../define/job-definition.js";
 import { messageKeyOf as requiredKeyOf } from "../enqueue/options.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
-import type { KeyRequest, KeyState } from "./sql/find-by-key.js";
 
 /** The parts of a job definition that the admin uses. */
 export type AnyJobs = Readonly<
@@ -77,6 +77,18 @@ export interface ByOrderingKey {
    * @default what the function says
    */
   readonly status?: JobState | undefined;
+}
+
+/** A state of jobs, or "holding" for the failed ones that hold their ordering key. */
+export type KeyState = JobState | "holding";
+
+/** Selects jobs by an idempotency key or an ordering key. */
+export interface KeyRequest {
+  readonly kind: "idempotency" | "ordering";
+  readonly key: string;
+  /** What the key belongs to: the job names of an idempotency key, or the queue of an ordering key. */
+  readonly within: readonly string[];
+  readonly states: readonly KeyState[];
 }
 
 /** Whether an argument is meant as a key, and not as ids. */

@@ -12,10 +12,11 @@ import {
   checkIds,
   executorOf,
   isByKey,
+  type KeyRequest,
   USUAL_STATES,
 } from "./arguments.js";
+import { findIds } from "./key-lookup.js";
 import type { ChangeAnswer, JobChange, Remark } from "./sql/change-jobs.js";
-import { findByKey, type KeyRequest } from "./sql/find-by-key.js";
 
 /** The answer for one job. */
 export interface JobAnswer<A> extends Remark<A> {
@@ -37,7 +38,7 @@ export interface Changes<A> {
 interface JobChanger<A> {
   readonly change: JobChange<A>;
   readonly keyMatesOf: ReturnType<typeof findKeyMates>;
-  readonly find: ReturnType<typeof findByKey>;
+  readonly tables: TableNames;
 }
 
 /** The database or transaction of a call. */
@@ -53,7 +54,7 @@ export function changesOf(queue: {
   readonly tables: TableNames;
   readonly jobs: JobNames;
 }): <A>(who: keyof typeof USUAL_STATES, change: JobChange<A>) => Changes<A | "busy" | "missing"> {
-  const lookups = { keyMatesOf: findKeyMates(queue.tables), find: findByKey(queue.tables) };
+  const lookups = { keyMatesOf: findKeyMates(queue.tables), tables: queue.tables };
   return (who, change) => functionsOf(who, { ...lookups, change }, queue.jobs);
 }
 
@@ -63,7 +64,7 @@ function functionsOf<A>(
   changer: JobChanger<A>,
   names: JobNames,
 ): Changes<A | "busy" | "missing"> {
-  const { find } = changer;
+  const { tables } = changer;
   const placeOf = (caller: string, db: PgExecutor): Place => ({
     executor: executorOf(caller, db),
     isInTransaction: isTransaction(db),
@@ -72,10 +73,8 @@ function functionsOf<A>(
     place: Place,
     key: KeyRequest,
   ): Promise<readonly JobAnswer<A | "busy">[]> => {
-    const { ids, transaction } = await find.ids(place.executor, key, place.isInTransaction);
-    // Several names of a job may have an idempotency key. Then the latest job is meant.
-    const meant = key.kind === "idempotency" ? ids.slice(-1) : ids;
-    return changeJobs(changer, { ...place, transaction }, meant);
+    const { ids, transaction } = await findIds(place.executor, tables, key, place.isInTransaction);
+    return changeJobs(changer, { ...place, transaction }, ids);
   };
   return {
     async one(db, job) {

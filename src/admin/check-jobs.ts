@@ -1,3 +1,4 @@
+/** `checkJobs`: whether new code can run the jobs that are stored. */
 import type { $ZodType } from "zod/v4/core";
 import { checkText, invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
@@ -13,7 +14,7 @@ import { createScheduleProblems, readSchedulePayloads } from "../features/schedu
 import { listMessageWaits, type MessageWaits } from "../features/steps/operate.js";
 import { mayRead } from "../row/installed.js";
 import { executorOf } from "./arguments.js";
-import { readOpenPayloads } from "./sql/list-job-ids.js";
+import { readOpenPayloads } from "./sql/open-payloads.js";
 
 /** The options of {@link checkJobs}. */
 export interface CheckJobsOptions {
@@ -208,7 +209,7 @@ export interface CheckedName {
   readonly problems: readonly PayloadProblem[];
 }
 
-/** A place at which payloads do not fit their schema. */
+/** A path at which payloads do not fit their schema. */
 export interface PayloadProblem {
   /** Such as `items.*.price`, where `*` is any index, or key of a record. Empty for the whole payload. */
   readonly path: string;
@@ -221,7 +222,7 @@ export interface PayloadProblem {
 }
 
 /** Counts the jobs of one name, and keeps none of their payloads. */
-export interface NameCheck {
+interface NameCheck {
   /** @param findProblem Says what else is wrong, if anything. It is called if the payload fits. */
   add(
     job: { readonly id: number; readonly payload: unknown },

@@ -18,16 +18,15 @@ import { type AnyJobs, checkId, checkIds, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
 import { featureAdmin } from "./features.js";
 import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from "./job-pages.js";
-import { createKeyLookup } from "./key-lookup.js";
+import { keyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
 import { createRequeue, modeOf, requeueReasons } from "./requeue/requeue.js";
 import { cancelJobs, runJobsNow } from "./sql/change-jobs.js";
 import { countJobs } from "./sql/count-jobs.js";
 import { jobCircumstances } from "./sql/job-circumstances.js";
 import { listFailures } from "./sql/list-failures.js";
-import { listJobIds } from "./sql/list-job-ids.js";
-import { listJobs } from "./sql/list-jobs.js";
-import { listWorkers, queueControls } from "./sql/queue-controls.js";
+import { listJobIds, listJobs } from "./sql/list-jobs.js";
+import { listPausedQueues, listWorkers, pauseQueue, resumeQueue } from "./sql/queue-controls.js";
 import { getJob } from "./sql/stored-job.js";
 
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
@@ -61,15 +60,9 @@ export function createAdmin<const M extends AnyJobs>(options: {
   const circumstances = jobCircumstances(tables);
   const steps = listSteps(tables);
   const openChildren = listOpenChildren(tables);
-  const list = listJobs(tables);
-  const listIds = listJobIds(tables);
-  const count = countJobs(tables);
   const backlogs = listBacklogs(tables);
-  const failures = listFailures(tables);
   const heldUpKeys = listHeldUpKeys(tables);
   const fullKeys = listFullKeys(tables);
-  const workers = listWorkers(tables);
-  const queues = queueControls(tables);
   const changes = changesOf(queue);
   const cancel = changes("cancel", cancelJobs(tables));
   const skip = changes("skip", skipJobs(tables));
@@ -100,19 +93,19 @@ export function createAdmin<const M extends AnyJobs>(options: {
     },
     async listJobs(db, filter) {
       const request = checkFilter(filter);
-      const { jobs, next } = await list(executorOf("listJobs", db), request);
+      const { jobs, next } = await listJobs(executorOf("listJobs", db), tables, request);
       return { jobs, next: next === null ? null : writeCursor(request, next) };
     },
     async listJobIds(db, selection) {
       const request = checkSelection(selection);
-      return listIds(executorOf("listJobIds", db), request);
+      return listJobIds(executorOf("listJobIds", db), tables, request);
     },
     async countJobs(db, options = {}) {
       refuseUnknownOptions("countJobs()", options, ["limit", "failedLimit"]);
       const { limit = 10_000, failedLimit = limit } = options;
       checkInteger("countJobs(): limit", limit, 1, 1_000_000);
       checkInteger("countJobs(): failedLimit", failedLimit, 1, 1_000_000);
-      return count(executorOf("countJobs", db), { limit, failedLimit });
+      return countJobs(executorOf("countJobs", db), tables, { limit, failedLimit });
     },
     async listBacklogs(db, options = {}) {
       refuseUnknownOptions("listBacklogs()", options, ["limit"]);
@@ -122,7 +115,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
     },
     async listFailures(db, filter) {
       const request = checkFailuresFilter(filter);
-      return failures(executorOf("listFailures", db), request);
+      return listFailures(executorOf("listFailures", db), tables, request);
     },
     async listHeldUpKeys(db, options = {}) {
       refuseUnknownOptions("listHeldUpKeys()", options, ["limit"]);
@@ -131,7 +124,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
       return heldUpKeys(executorOf("listHeldUpKeys", db), limit);
     },
     ...featureAdmin(queue),
-    ...createKeyLookup(tables, jobs),
+    ...keyLookup(queue),
     cancel: cancel.one,
     cancelMany: cancel.many,
     requeue: async (db, job, options) =>
@@ -144,11 +137,11 @@ export function createAdmin<const M extends AnyJobs>(options: {
     runNowMany: runNow.many,
     async pauseQueue(db, name) {
       checkText("pauseQueue(): queue", name);
-      return queues.pause(executorOf("pauseQueue", db), name, defined.has(name));
+      return pauseQueue(executorOf("pauseQueue", db), tables, name, defined.has(name));
     },
     async resumeQueue(db, name) {
       checkText("resumeQueue(): queue", name);
-      return queues.resume(executorOf("resumeQueue", db), name);
+      return resumeQueue(executorOf("resumeQueue", db), tables, name);
     },
     async listFullKeys(db, options = {}) {
       refuseUnknownOptions("listFullKeys()", options, ["limit"]);
@@ -157,10 +150,10 @@ export function createAdmin<const M extends AnyJobs>(options: {
       return fullKeys(executorOf("listFullKeys", db), limit);
     },
     async listPausedQueues(db) {
-      return queues.list(executorOf("listPausedQueues", db));
+      return listPausedQueues(executorOf("listPausedQueues", db), tables);
     },
     async listWorkers(db) {
-      return workers(executorOf("listWorkers", db));
+      return listWorkers(executorOf("listWorkers", db), tables);
     },
   });
 }

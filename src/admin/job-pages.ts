@@ -1,10 +1,10 @@
+/** The filters of lists of jobs, their checks, and the cursor between two pages. */
 import { checkInteger, checkText, invalidOption, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { StoredJob } from "../row/read.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { FailuresRequest } from "./sql/list-failures.js";
-import type { JobIdsRequest } from "./sql/list-job-ids.js";
-import type { JobPlace, JobsRequest } from "./sql/list-jobs.js";
+import type { Cursor, JobsRequest, Selection } from "./sql/list-jobs.js";
 
 /** Selects jobs. */
 export interface JobSelection {
@@ -51,7 +51,7 @@ const MAX_CURSOR_BYTES = 8_000;
 /**
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, out of its range, or no state.
  */
-export function checkSelection(selection: JobSelection): JobIdsRequest {
+export function checkSelection(selection: JobSelection): Selection {
   refuseUnknownOptions("listJobIds()", selection, ["status", "name", "queue", "error"]);
   return checked("listJobIds()", selection);
 }
@@ -78,7 +78,7 @@ export function checkFilter(filter: JobFilter): JobsRequest {
   };
 }
 
-function checked(who: string, { status, name, queue, error }: JobSelection): JobIdsRequest {
+function checked(who: string, { status, name, queue, error }: JobSelection): Selection {
   if (!JOB_STATES.includes(status))
     throw invalidOption(`${who}: status`, `one of ${JOB_STATES.join(", ")}`, status);
   if (name !== undefined) checkText(`${who}: name`, name);
@@ -102,17 +102,17 @@ function kindOf(option: string, error: unknown): string {
 }
 
 /** The filter of a page, as its cursor repeats it. */
-const filterOf = ({ status, queue, name, kind }: JobIdsRequest): readonly unknown[] => [
+const filterOf = ({ status, queue, name, kind }: Selection): readonly unknown[] => [
   status,
   queue,
   name,
   ...(kind === null ? [] : [kind]),
 ];
 
-/** Writes a place in the list as a text, which an app may put into a link. */
+/** Writes a cursor as a text, which an app may put into a link. */
 export const writeCursor = (
   request: JobsRequest,
-  { id, at, queue, priority, key }: JobPlace,
+  { id, at, queue, priority, key }: Cursor,
 ): string =>
   JSON.stringify([filterOf(request), id, at, queue, priority, ...(key === null ? [] : [key])]);
 
@@ -120,10 +120,10 @@ export const writeCursor = (
 const [EARLIEST_US, LATEST_US] = [-210_866_803_200_000_000n, 9_224_318_015_999_999_999n];
 
 /**
- * Reads a place. The text may come from anywhere, so only a text that {@link writeCursor} could
+ * Reads a cursor. The text may come from anywhere, so only a text that {@link writeCursor} could
  * have written gets into SQL.
  */
-function readCursor(cursor: string, expected: readonly unknown[]): JobPlace {
+function readCursor(cursor: string, expected: readonly unknown[]): Cursor {
   checkText("listJobs(): after", cursor, MAX_CURSOR_BYTES);
   try {
     const [filter, id, at, queue, priority, key = null] = JSON.parse(cursor) as unknown[];
@@ -133,7 +133,7 @@ function readCursor(cursor: string, expected: readonly unknown[]): JobPlace {
     checkInteger("priority", priority, 0, 9);
     if (key !== null) checkText("key", key, MAX_CURSOR_BYTES);
     if (!isTime(at)) throw new TypeError("no time");
-    return { id, at, queue, priority, key } as JobPlace;
+    return { id, at, queue, priority, key } as Cursor;
   } catch (cause) {
     throw new QueueError(
       "INVALID_OPTION",

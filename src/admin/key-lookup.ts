@@ -1,19 +1,24 @@
+/** Finds jobs by an idempotency key or an ordering key. */
+
 import { checkInteger, refuseUnknownOptions } from "../base/options.js";
-import type { PgExecutor } from "../db/executor.js";
+import type { Executor, PgExecutor } from "../db/executor.js";
+import { readIntegers, statementByShape, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
-import type { JobNames } from "../define/earlier-names.js";
-import { type StoredJob, type StoredJobDetails } from "../row/read.js";
+import type { StoredJob, StoredJobDetails } from "../row/read.js";
+import { hasEnded, hasOutcome, isBlocked, isHolder, isReady } from "../row/states.js";
 import {
+  type AdminQueue,
   type ByIdempotencyKey,
   type ByOrderingKey,
   byIdempotencyKey,
   byOrderingKey,
   executorOf,
+  type KeyRequest,
   USUAL_STATES,
 } from "./arguments.js";
 import type { NamedFilter } from "./job-pages.js";
-import { findByKey } from "./sql/find-by-key.js";
-import { getJob } from "./sql/stored-job.js";
+import { ownTransaction } from "./sql/change-jobs.js";
+import { getJob, readStoredJob, storedJobColumns, withChildrenCounted } from "./sql/stored-job.js";
 
 /** The functions of `Admin` that find jobs by their keys. */
 export interface KeyLookup<N extends string> {
@@ -50,24 +55,94 @@ export interface KeyLookup<N extends string> {
   ) => Promise<readonly StoredJob[]>;
 }
 
-/** Makes them for a set of tables. */
-export function createKeyLookup(tables: TableNames, jobs: JobNames): KeyLookup<string> {
-  const find = findByKey(tables);
-  return {
-    async findJob(db, key) {
-      const request = byIdempotencyKey("findJob()", key, jobs);
-      const executor = executorOf("findJob", db);
-      // Several names of the job may have the key. Then the latest job is meant.
-      const id = (await find.ids(executor, request, false)).ids.at(-1);
-      return id === undefined ? undefined : getJob(executor, tables, id);
-    },
-    async findJobs(db, key, page = {}) {
-      const request = byOrderingKey("findJobs()", key, USUAL_STATES.findJobs);
-      refuseUnknownOptions("findJobs()", page, ["limit", "afterId"]);
-      const { limit = 100, afterId = 0 } = page;
-      checkInteger("findJobs(): limit", limit, 1, 1_000);
-      checkInteger("findJobs(): afterId", afterId, 0, Number.MAX_SAFE_INTEGER);
-      return find.jobs(executorOf("findJobs", db), request, { limit, afterId });
-    },
-  };
+export const keyLookup = ({ tables, jobs }: AdminQueue): KeyLookup<string> => ({
+  async findJob(db, key) {
+    const request = byIdempotencyKey("findJob()", key, jobs);
+    const executor = executorOf("findJob", db);
+    const [id] = (await findIds(executor, tables, request)).ids;
+    return id === undefined ? undefined : getJob(executor, tables, id);
+  },
+  async findJobs(db, key, page = {}) {
+    const request = byOrderingKey("findJobs()", key, USUAL_STATES.findJobs);
+    refuseUnknownOptions("findJobs()", page, ["limit", "afterId"]);
+    const { limit = 100, afterId = 0 } = page;
+    checkInteger("findJobs(): limit", limit, 1, 1_000);
+    checkInteger("findJobs(): afterId", afterId, 0, Number.MAX_SAFE_INTEGER);
+    const executor = executorOf("findJobs", db);
+    const values = { ...valuesOf(request), limit, afterId };
+    const rows = await executor.run(FIND_JOBS(tables, request.kind, values));
+    return (await withChildrenCounted(executor, tables, rows)).map(readStoredJob);
+  },
+});
+
+const STATES = "any($states::text::text[])";
+const WITHIN = "any($within::text::text[])";
+
+const ofOrderingKey = (condition: string): string => `
+  select id from {jobs}
+  where ${condition} and queue = ${WITHIN} and ordering_key = $key::text and status = ${STATES}`;
+
+const HOLDERS = `
+  select id from {jobs}
+  where ${isHolder()} and queue = ${WITHIN} and ordering_key = $key::text and 'holding' = ${STATES}`;
+
+const FOUND: Readonly<Record<KeyRequest["kind"], string>> = {
+  idempotency: `
+    select id from {jobs} where name = ${WITHIN} and idempotency_key = $key::text and status = ${STATES}`,
+  // One part for each index. None has the keys of jobs that have ended, so all of their state are read.
+  ordering: [
+    isReady(),
+    isBlocked(),
+    `${hasEnded()} and ${hasOutcome("failed")} and 'failed' = ${STATES}`,
+    `${hasEnded()} and ${hasOutcome("cancelled")} and 'cancelled' = ${STATES}`,
+    `${hasEnded()} and ${hasOutcome("done")} and 'done' = ${STATES}`,
+  ]
+    .map(ofOrderingKey)
+    .concat(HOLDERS)
+    .join(" union all "),
+};
+
+const FIND_IDS = statementByShape<KeyRequest["kind"]>(
+  (kind) => `find_ids_by_${kind}_key`,
+  (kind) => `
+  select string_agg(id::text, ',' order by id) as ids, ${ownTransaction} from (${FOUND[kind]}) as found`,
+);
+
+const FIND_JOBS = statementByShape<KeyRequest["kind"]>(
+  (kind) => `find_jobs_by_${kind}_key`,
+  (kind) => `
+  -- Materialized, or the order by id might lead through the whole table.
+  with found as materialized (${FOUND[kind]})
+  select to_json(row)::text as job
+  from (
+    select ${storedJobColumns} from {jobs}
+    where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
+  ) as row
+  order by row.id`,
+);
+
+/**
+ * Finds the ids of a key's jobs, as of one moment, the oldest first. Locks nothing.
+ *
+ * Several names of a job may have an idempotency key. Then only the latest job is meant.
+ *
+ * @param isInTransaction Whether to ask for the transaction's number, for a change that follows.
+ */
+export async function findIds(
+  executor: Executor,
+  tables: TableNames,
+  request: KeyRequest,
+  isInTransaction = false,
+): Promise<{ readonly ids: readonly number[]; readonly transaction: string | null }> {
+  const values = { ...valuesOf(request), in_transaction: isInTransaction };
+  const [row] = await executor.run(FIND_IDS(tables, request.kind, values));
+  const ids = readIntegers(row?.["ids"]);
+  const transaction = row?.["transaction"] as string | null;
+  return { ids: request.kind === "idempotency" ? ids.slice(-1) : ids, transaction };
 }
+
+const valuesOf = ({ key, within, states }: KeyRequest): Readonly<Record<string, string>> => ({
+  key,
+  within: textList(within),
+  states: textList(states),
+});

@@ -1,8 +1,8 @@
 /** The options by which commands select jobs. */
 
-import { byOrderingKey } from "../admin/arguments.js";
+import { byOrderingKey, type KeyState } from "../admin/arguments.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "../admin/index.js";
-import { findByKey, type KeyState } from "../admin/sql/find-by-key.js";
+import { findIds } from "../admin/key-lookup.js";
 import { drizzleExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobState } from "../row/types.js";
@@ -105,5 +105,5 @@ export async function idsOfKey(
     return job === undefined ? [] : [job.id];
   }
   const request = byOrderingKey("findJobs()", key, usual);
-  return (await findByKey(tables).ids(drizzleExecutor(db), request, false)).ids;
+  return (await findIds(drizzleExecutor(db), tables, request)).ids;
 }

@@ -51,7 +51,6 @@ test("a process that only enqueues loads no code of workers or operators, by any
 /** The files that have SQL and replace text, with what they replace. */
 const REPLACING = {
   "admin/doctor/check-sequences.ts": "quotes a literal",
-  "admin/doctor/check-server.ts": "drops comments and line breaks",
   "admin/doctor/check-vacuum.ts": "reads the name of a setting",
   "db/read-only.ts": "drops line breaks",
   "db/row-security.ts": "quotes a name",

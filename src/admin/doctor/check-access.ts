@@ -1,26 +1,21 @@
+/** What `doctor` checks of roles: rows that are hidden, strangers who reach the queue, and grants that are missing. */
+
 import type { Executor } from "../../db/executor.js";
+import type { Grant, Use } from "../../db/grants.js";
 import { allTables, findHiddenRows, letsAllRowsThrough } from "../../db/row-security.js";
-import { template, textList } from "../../db/statement.js";
+import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { enqueueFunctionNames } from "../../enqueue/sql-function.js";
+import { findMissing, grantsOf, type Missing, refusalOf } from "../../row/installed.js";
 import { type Examined, type Finding, listText } from "./finding.js";
 
 /** Checks that the connected role sees all rows of the queue, and that strangers reach none. */
 export async function checkAccess({ executor, tables }: Examined): Promise<readonly Finding[]> {
-  return [
-    ...(await checkRowSecurity(executor, tables)),
-    ...checkExposure(await exposedObjects(executor, tables), tables),
-  ];
-}
-
-async function checkRowSecurity(
-  executor: Executor,
-  tables: TableNames,
-): Promise<readonly Finding[]> {
   const hidden = await findHiddenRows(executor, tables);
-  if (hidden === undefined) return [];
+  const exposed = checkExposure(await exposedObjects(executor, tables), tables);
+  if (hidden === undefined) return exposed;
   const fact = `${hidden.fact} Workers of this role miss them, and so do the other checks.`;
-  return [{ level: "error", check: "row_security", fact, remedy: hidden.remedy }];
+  return [{ level: "error", check: "row_security", fact, remedy: hidden.remedy }, ...exposed];
 }
 
 function checkExposure(all: readonly Exposure[], { schema }: TableNames): readonly Finding[] {
@@ -76,7 +71,7 @@ function revoking(exposures: readonly Exposure[]): string {
 const BROWSER_ROLES = ["anon", "anonymous", "web_anon", "authenticated"];
 
 /** One way by which PUBLIC, or a role of browsers, reaches a part of the queue. All names are ready to stand in SQL. */
-export interface Exposure {
+interface Exposure {
   readonly role: string;
   readonly kind: "table" | "sequence" | "function";
   readonly name: string;
@@ -124,7 +119,9 @@ const isClosed = `exists (
     and (relforcerowsecurity or pg_has_role(stranger.oid, relowner, 'usage') is not true)
     and not exists (select from unnest('{r,a,w,d}'::text[]) as letter where ${letsAllRowsThrough(scope)}))`;
 
-const text = `
+const EXPOSED_OBJECTS = statement(
+  "exposed_objects",
+  `
   with relation as (
     select * from pg_class where oid in (select to_regclass(name) from unnest($tables::text::text[]) as name)
   )
@@ -136,21 +133,68 @@ const text = `
   from (${strangers}) as stranger cross join (${objects}) as object cross join lateral (${grantees}) as granted
     left join pg_auth_members on member = stranger.oid and grantee <> stranger.oid and pg_has_role(roleid, nullif(grantee, 0), 'usage')
   where grantee = 0 or pg_has_role(stranger.oid, nullif(grantee, 0), 'usage')
-  order by role, name`;
+  order by role, name`,
+);
 
 /** Asks the catalog who can reach the queue that should not. Reads no rows. */
 async function exposedObjects(
   executor: Executor,
   tables: TableNames,
 ): Promise<readonly Exposure[]> {
-  const statement = template("exposed_objects", text, tables).bind({
+  const values = {
     roles: textList(BROWSER_ROLES),
     schema: tables.schema,
     tables: textList(allTables(tables)),
     jobs: tables.jobs,
     functions: textList(enqueueFunctionNames(tables)),
-  });
-  return (await executor.run(statement)).map(
-    ({ exposure }): Exposure => JSON.parse(String(exposure)),
-  );
+  };
+  const rows = await executor.run(EXPOSED_OBJECTS(tables, values));
+  return rows.map(({ exposure }): Exposure => JSON.parse(String(exposure)));
+}
+
+/** A role that has one of these grants is meant for its use, since no other use needs that grant. */
+const SIGNS: readonly (readonly [use: Use, sign: Grant])[] = [
+  ["run jobs", ["workers", "insert"]],
+  ["debounce with limit keys", ["jobs", "update (limit_key)"]],
+];
+
+/** The roles that have a grant of their own on the jobs table, or on one of its columns. */
+const LIST_GRANTEES = statement(
+  "list_grantees",
+  `
+  select rolname::text as role from pg_roles where oid in (
+    select refobjid from pg_shdepend
+    where dbid = (select oid from pg_database where datname = current_database())
+      and classid = 'pg_class'::regclass and deptype = 'a' and objid = (
+        select pg_class.oid from pg_class join pg_namespace on pg_namespace.oid = relnamespace
+        where nspname = $schema::text::name and relname = $jobs::text::name
+      )
+  ) order by rolname limit 50`,
+);
+
+/** Finds the roles that have a part of the grants for a use, as after an upgrade, whichever role asks. */
+export async function checkGrants({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  const values = { schema: tables.schema, jobs: `${tables.prefix}jobs` };
+  const roles = await executor.run(LIST_GRANTEES(tables, values));
+  const wanted = SIGNS.flatMap(([use, sign]) => [sign, ...grantsOf([use])]);
+  const findings: Finding[] = [];
+  for (const { role } of roles) {
+    const missing = await findMissing(executor, tables, wanted, String(role));
+    const uses = SIGNS.flatMap(([use, sign]) => (missing.grants.includes(sign) ? [] : [use]));
+    findings.push(...missingGrants("warning", missing, tables, uses));
+  }
+  return findings;
+}
+
+/** Reports the grants that a role lacks for these uses. */
+export function missingGrants(
+  level: Finding["level"],
+  missing: Missing,
+  tables: TableNames,
+  uses: readonly Use[],
+): readonly Finding[] {
+  const refusal = refusalOf(missing, tables, uses);
+  if (refusal === undefined) return [];
+  const fact = `The role ${missing.role} lacks grants that it needs to ${refusal.uses}.`;
+  return [{ level, check: "privileges", fact, remedy: refusal.remedy }];
 }

@@ -1,5 +1,6 @@
+/** What `doctor` checks of the sequences that give out ids. */
 import type { Executor } from "../../db/executor.js";
-import { template, textList } from "../../db/statement.js";
+import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { childIds } from "../../row/steps.js";
 import { type Examined, type Finding, listText } from "./finding.js";
@@ -43,10 +44,10 @@ const TABLES = [
 type Table = (typeof TABLES)[number];
 
 /** Where ids stand: a table, and SQL for the highest id in a row of it. */
-type Place = readonly [table: Table, id: string, unindexed?: "unindexed"];
+type IdColumn = readonly [table: Table, id: string, unindexed?: "unindexed"];
 
 /** For each table with a sequence, where its ids stand beside its own `id`. They outlive their rows there. */
-const REFERENCES: readonly (readonly [Table, readonly Place[]])[] = [
+const REFERENCES: readonly (readonly [Table, readonly IdColumn[]])[] = [
   [
     "jobs",
     [
@@ -69,7 +70,7 @@ const REFERENCES: readonly (readonly [Table, readonly Place[]])[] = [
 const NEWEST = 100_000;
 
 /** A sequence that will give out an id which a table holds already. */
-export interface SequenceBehind {
+interface SequenceBehind {
   /** Qualified, as SQL names it. */
   readonly name: string;
   readonly next: number;
@@ -77,7 +78,7 @@ export interface SequenceBehind {
 }
 
 /** What was found of the sequences of a queue. */
-export interface Sequences {
+interface Sequences {
   readonly behind: readonly SequenceBehind[];
   /** SQL that moves each of these past all of its ids. It never moves one back. */
   readonly mend: string;
@@ -85,14 +86,17 @@ export interface Sequences {
   readonly unreadable: readonly string[];
 }
 
-const accessText = `
+const SEQUENCE_ACCESS = statement(
+  "sequence_access",
+  `
   select json_object_agg(key, json_build_object(
     'mayRead', has_table_privilege(name, 'select'), 'sequence', sequence,
     'maySelect', has_sequence_privilege(sequence, 'select'), 'mayUse', has_sequence_privilege(sequence, 'select, usage')
   ))::text as access
   from unnest($keys::text::text[], $tables::text::text[]) as listed (key, name)
   -- That table has no column "id".
-  cross join lateral (select case when key <> 'schedules' then pg_get_serial_sequence(name, 'id') end as sequence) as owned`;
+  cross join lateral (select case when key <> 'schedules' then pg_get_serial_sequence(name, 'id') end as sequence) as owned`,
+);
 
 /** What this role may do with a table and its sequence. */
 interface Access {
@@ -111,8 +115,8 @@ const nextOf = (sequence: string, maySelect: boolean): string =>
     ? `(select last_value + is_called::int from ${sequence})`
     : `coalesce(pg_sequence_last_value(${literal(sequence)}) + 1, 1)`;
 
-function highestIn(places: readonly Place[], tables: TableNames, isBounded: boolean): string {
-  const each = places.map(([table, id, unindexed]) => {
+function highestIn(columns: readonly IdColumn[], tables: TableNames, isBounded: boolean): string {
+  const each = columns.map(([table, id, unindexed]) => {
     const rows =
       isBounded && unindexed
         ? `(select * from ${tables[table]} order by id desc limit ${NEWEST})`
@@ -130,7 +134,9 @@ export async function findSequencesBehind(
   executor: Executor,
   tables: TableNames,
 ): Promise<Sequences> {
-  const access = await readAccess(executor, tables);
+  const values = { keys: textList(TABLES), tables: textList(TABLES.map((table) => tables[table])) };
+  const [row] = await executor.run(SEQUENCE_ACCESS(tables, values));
+  const access: Record<Table, Access> = JSON.parse(String(row?.["access"]));
   const behind: SequenceBehind[] = [];
   const unreadable: string[] = [];
   const mended: string[] = [];
@@ -141,21 +147,15 @@ export async function findSequencesBehind(
       unreadable.push(name);
       continue;
     }
-    const places: readonly Place[] = [[table, "id"], ...references];
-    const readable = places.filter(([holder]) => access[holder].mayRead);
+    const columns: readonly IdColumn[] = [[table, "id"], ...references];
+    const readable = columns.filter(([holder]) => access[holder].mayRead);
     const text = `select ${nextOf(name, maySelect)}::text as next, ${highestIn(readable, tables, true)}::text as highest`;
     const [found] = await executor.run({ name: `drizzle_queue_ids_of_${table}`, text, values: [] });
     const [next, highest] = [Number(found?.["next"]), Number(found?.["highest"])];
     if (next > highest) continue;
     behind.push({ name, next, highest });
-    mended.push(`(${literal(name)}, ${highestIn(places, tables, false)})`);
+    mended.push(`(${literal(name)}, ${highestIn(columns, tables, false)})`);
   }
   const mend = `select setval(name, highest) from (values ${mended.join(", ")}) as ids (name, highest) where highest >= nextval(name);`;
   return { behind, mend, unreadable };
-}
-
-async function readAccess(executor: Executor, tables: TableNames): Promise<Record<Table, Access>> {
-  const values = { keys: textList(TABLES), tables: textList(TABLES.map((table) => tables[table])) };
-  const [row] = await executor.run(template("sequence_access", accessText, tables).bind(values));
-  return JSON.parse(String(row?.["access"]));
 }

@@ -1,4 +1,8 @@
-import type { Executor, Statement } from "../../db/executor.js";
+/** What `doctor` checks of the server and of the connection to it. */
+
+import type { Executor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
 import { instant, instantOrNull } from "../../row/read.js";
 import type { Finding } from "./finding.js";
 
@@ -130,7 +134,9 @@ const setting = (name: string): string =>
   // Not current_setting, which this transaction may have changed.
   `(select reset_val from pg_settings where name = '${name}')`;
 
-const text = `
+const SERVER_FACTS = statement(
+  "server_facts",
+  `
   select to_json(facts)::text as facts from (
     select date_part('epoch', statement_timestamp()) * 1000 as now, current_setting('server_version') as version,
       current_database() as database,
@@ -145,7 +151,8 @@ const text = `
         select kind, id, application, date_part('epoch', since) * 1000 as since from (${holders}) as holder
         order by holder.since limit 5
       ) as holder) as open_transactions
-  ) as facts`;
+  ) as facts`,
+);
 
 /** What `to_json(row)::text` makes of it. */
 interface FactsJson {
@@ -164,15 +171,9 @@ interface FactsJson {
     | null;
 }
 
-const statement: Statement = {
-  name: "drizzle_queue_server_facts",
-  text: text.replaceAll(/--.*$/gm, "").replaceAll(/\s+/g, " ").trim(),
-  values: [],
-};
-
 /** Asks the server about itself. Reads no table of the app. */
-export async function serverFacts(executor: Executor): Promise<ServerFacts> {
-  const [row] = await executor.run(statement);
+export async function serverFacts(executor: Executor, tables: TableNames): Promise<ServerFacts> {
+  const [row] = await executor.run(SERVER_FACTS(tables));
   const json: FactsJson = JSON.parse(String(row?.["facts"]));
   return {
     now: instant(json.now),

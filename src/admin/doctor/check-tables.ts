@@ -1,4 +1,5 @@
-import type { Executor, Statement } from "../../db/executor.js";
+/** What `doctor` checks of tables, columns and indexes. */
+import type { Statement } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { Missing, TableParts } from "../../row/installed.js";
 import { shellWord } from "../report/texts.js";
@@ -28,8 +29,9 @@ export async function checkMigration(
 ): Promise<readonly Finding[]> {
   if (missing.tables.length === 0) return missing.parts.flatMap(missingColumns);
   const isAllMissing = missing.parts.length === 0;
-  const elsewhere = (isAllMissing ? await findQueueTables(executor) : []).map(
-    ({ schema, prefix }) => `--schema ${shellWord(schema)} --prefix ${shellWord(prefix)}`,
+  const elsewhere = (isAllMissing ? await executor.run(FIND_QUEUE_TABLES) : []).map(
+    ({ schema, prefix }) =>
+      `--schema ${shellWord(String(schema))} --prefix ${shellWord(String(prefix))}`,
   );
   const fact = `This database lacks ${listText(missing.tables)}.`;
   const remedy =
@@ -92,19 +94,11 @@ function onClaimedColumns({ name, columns }: IndexFacts, tables: TableNames): re
 const indexName = (name: string, { schema }: TableNames): string =>
   `"${schema}"."${name.replaceAll('"', '""')}"`;
 
-/** Every jobs table has the column `lease_version`, and hardly any other table does. */
-const statement: Statement = {
+/** Finds the queues of this database. Every jobs table has the column `lease_version`, and hardly any other table does. */
+const FIND_QUEUE_TABLES: Statement = {
   name: "drizzle_queue_find_queue_tables",
   text: `select nspname::text as schema, left(relname, -4) as prefix
     from pg_attribute join pg_class as relation on relation.oid = attrelid join pg_namespace as namespace on namespace.oid = relnamespace
     where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p') order by 1, 2 limit 5`,
   values: [],
 };
-
-/** Finds the queues' tables in this database, by schema and prefix. */
-async function findQueueTables(
-  executor: Executor,
-): Promise<readonly { readonly schema: string; readonly prefix: string }[]> {
-  const rows = await executor.run(statement);
-  return rows.map((row) => ({ schema: String(row["schema"]), prefix: String(row["prefix"]) }));
-}

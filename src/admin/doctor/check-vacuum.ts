@@ -1,5 +1,6 @@
+/** What `doctor` checks of vacuum and of the cost of updates. */
 import type { Executor } from "../../db/executor.js";
-import { template, textList } from "../../db/statement.js";
+import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { instantOrNull } from "../../row/read.js";
 import { STORAGE_SETTINGS } from "../../row/storage.js";
@@ -155,7 +156,9 @@ const indexes = `
     ))
   ))) from pg_index join pg_class as entry on entry.oid = indexrelid where indrelid = relation.oid`;
 
-const text = `
+const TABLE_FACTS = statement(
+  "table_facts",
+  `
   select to_json(facts)::text as facts from (
     select relation.relname as name, reloptions as settings,
       (${indexes}) as indexes,
@@ -164,7 +167,8 @@ const text = `
     from pg_class as relation left join pg_stat_all_tables as stats on stats.relid = relation.oid
     where relation.relnamespace = (select oid from pg_namespace where nspname = $schema::text)
       and relation.relname = any($names::text::text[]) and relkind in ('r', 'p')
-  ) as facts`;
+  ) as facts`,
+);
 
 /** What `to_json(row)::text` makes of it. */
 interface FactsJson {
@@ -182,24 +186,25 @@ interface FactsJson {
  * Reads what the catalog and the statistics say about tables in the queue's schema. A table that
  * does not exist is left out. Reads no rows.
  */
-export function tableFacts(
+export async function tableFacts(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, names: readonly string[]) => Promise<readonly TableFacts[]> {
-  const prepared = template("table_facts", text, tables);
-  return async (executor, names) => {
-    const values = { schema: tables.schema, names: textList(names) };
-    return (await executor.run(prepared.bind(values))).map((row) => {
-      const json: FactsJson = JSON.parse(String(row["facts"]));
-      return {
-        name: json.name,
-        indexes: json.indexes ?? [],
-        settings: json.settings ?? [],
-        updates: json.updates ?? 0,
-        hotUpdates: json.hot_updates ?? 0,
-        liveRows: json.live_rows ?? 0,
-        deadRows: json.dead_rows ?? 0,
-        vacuumedAt: instantOrNull(json.vacuumed_at),
-      };
-    });
-  };
+  names: readonly string[],
+): Promise<readonly TableFacts[]> {
+  const rows = await executor.run(
+    TABLE_FACTS(tables, { schema: tables.schema, names: textList(names) }),
+  );
+  return rows.map((row) => {
+    const json: FactsJson = JSON.parse(String(row["facts"]));
+    return {
+      name: json.name,
+      indexes: json.indexes ?? [],
+      settings: json.settings ?? [],
+      updates: json.updates ?? 0,
+      hotUpdates: json.hot_updates ?? 0,
+      liveRows: json.live_rows ?? 0,
+      deadRows: json.dead_rows ?? 0,
+      vacuumedAt: instantOrNull(json.vacuumed_at),
+    };
+  });
 }

@@ -1,48 +1,20 @@
+/** Runs all checks of `doctor`. */
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { expectedTables, findMissing, grantsOf } from "../../row/installed.js";
 import type { Admin } from "../admin.js";
 import { FEATURE_CHECKS } from "../features.js";
 import { checkWork } from "../report/stuck-work.js";
-import { shellWord } from "../report/texts.js";
-import { type FailureFacts, failureFacts } from "../sql/list-failures.js";
-import { checkAccess } from "./check-access.js";
-import { checkGrants, missingGrants } from "./check-grants.js";
+import { checkAccess, checkGrants, missingGrants } from "./check-access.js";
+import { checkFailures } from "./check-failures.js";
 import { checkSequences } from "./check-sequences.js";
 import { checkServer, type ServerFacts, serverFacts } from "./check-server.js";
 import { checkIndexes, checkMigration } from "./check-tables.js";
 import { checkVacuum, tableFacts } from "./check-vacuum.js";
-import type { Check, Examined, Finding, FindingLevel } from "./finding.js";
-
-/** A finding needs this many failed jobs of one name in a day. Fewer may be chance. */
-const FEWEST_FAILED = 5;
-
-/** Checks whether half or more of the latest jobs of a name have failed. */
-async function checkFailures({ executor, tables }: Examined): Promise<readonly Finding[]> {
-  return (await failureFacts(tables)(executor, FEWEST_FAILED))
-    .filter(({ failed, done }) => failed >= FEWEST_FAILED && failed >= done)
-    .map(failures);
-}
-
-function failures({ queue, name, failed, done, missing, error, alike }: FailureFacts): Finding {
-  const filter = `--name ${shellWord(name)} --queue ${shellWord(queue)}`;
-  const which = alike > 1 ? `The commonest error, ${alike} times` : "The latest error";
-  const why = error === null ? "" : ` ${which}: ${error}`;
-  // If done jobs are deleted at once, only failed jobs are left to count.
-  const isShareKnown = missing < failed + done;
-  const share = isShareKnown
-    ? `${failed} of the latest ${failed + done} jobs`
-    : `${failed} jobs of the last day, of an unknown number since done ones are not kept,`;
-  return {
-    level: isShareKnown ? "warning" : "hint",
-    check: "failures",
-    fact: `Failed: ${share} "${name}" in queue "${queue}".${why}`,
-    remedy: `See drizzle-queue jobs --status failed ${filter}. Once the cause is gone: drizzle-queue requeue --status failed ${filter}`,
-  };
-}
+import type { Check, Finding, FindingLevel } from "./finding.js";
 
 /** What to examine. */
-export interface ExamineOptions {
+interface ExamineOptions {
   readonly admin: Admin;
   readonly tables: TableNames;
   /** Whether a pooler shares the sessions of this server. */
@@ -50,7 +22,7 @@ export interface ExamineOptions {
 }
 
 /** The findings, the worst first. */
-export interface Examination {
+interface Examination {
   readonly server: ServerFacts;
   readonly findings: readonly Finding[];
 }
@@ -69,7 +41,7 @@ export async function examine(db: PgExecutor, options: ExamineOptions): Promise<
   const { admin, tables, isPooled } = options;
   const executor = drizzleExecutor(db);
   const queue = { db, executor, tables };
-  const server = await serverFacts(executor);
+  const server = await serverFacts(executor, tables);
   const ofServer = checkServer(server, isPooled);
   const missing = await findMissing(executor, tables, grantsOf(["examine the queue"]));
   const unmigrated = await checkMigration(queue, missing);
@@ -90,7 +62,7 @@ export async function examine(db: PgExecutor, options: ExamineOptions): Promise<
   ];
   for (const check of CHECKS) findings.push(...(await check(queue)));
   const names = expectedTables(tables).map(({ name }) => name);
-  const found = await tableFacts(tables)(executor, names);
+  const found = await tableFacts(executor, tables, names);
   const jobs = found.find(({ name }) => name === names[0]);
   findings.push(
     ...checkIndexes(missing, found, tables),

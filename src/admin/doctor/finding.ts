@@ -1,3 +1,4 @@
+/** What a check of `doctor` gets and gives. */
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 

@@ -1,5 +1,6 @@
+/** Counts jobs by queue, name and state. */
 import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { isUnreadable } from "../../features/unreadable/sql.js";
@@ -79,7 +80,7 @@ const sumOf = (kind: string, column = "jobs"): string =>
  * Finds each queue and priority by an index lookup, then reads its rows in the order of that index.
  * Grouping would read the whole table. Each part is counted by itself, or all rows would be sorted.
  */
-const text = `
+const countsText = `
   with recursive pair as (
     (select queue, priority from {jobs} where ${isReady()} order by queue, priority limit 1)
     union all
@@ -140,6 +141,8 @@ const text = `
     order by queue, name
   ) as counts`;
 
+const COUNT_JOBS = statement("count_jobs", withoutJit(countsText, "counts"));
+
 interface CountsJson {
   readonly queue: string;
   readonly name: string;
@@ -158,7 +161,7 @@ interface CountsJson {
 }
 
 /** How many rows are counted at most. */
-export interface CountLimits {
+interface CountLimits {
   /** For each queue and priority, and for the blocked jobs of each queue. */
   readonly limit: number;
   /** For the failed jobs of all queues, the latest first. */
@@ -166,22 +169,21 @@ export interface CountLimits {
 }
 
 /** Counts jobs, but reads no more rows than the limits say. Locks nothing. */
-export function countJobs(
+export async function countJobs(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, limits: CountLimits) => Promise<readonly JobCounts[]> {
-  const prepared = template("count_jobs", withoutJit(text, "counts"), tables);
-  return async (executor, { limit, failedLimit }) => {
-    const rows = await executor.run(prepared.bind({ limit, failed_limit: failedLimit }));
-    return rows.map((row) => {
-      const counts: CountsJson = JSON.parse(String(row["counts"]));
-      const { oldest_due_at, oldest_lost_at, is_at_least, is_paused, ...numbers } = counts;
-      return {
-        ...numbers,
-        oldestDueAt: instantOrNull(oldest_due_at),
-        oldestLostAt: instantOrNull(oldest_lost_at),
-        isAtLeast: is_at_least,
-        isPaused: is_paused,
-      };
-    });
-  };
+  { limit, failedLimit }: CountLimits,
+): Promise<readonly JobCounts[]> {
+  const rows = await executor.run(COUNT_JOBS(tables, { limit, failed_limit: failedLimit }));
+  return rows.map((row) => {
+    const counts: CountsJson = JSON.parse(String(row["counts"]));
+    const { oldest_due_at, oldest_lost_at, is_at_least, is_paused, ...numbers } = counts;
+    return {
+      ...numbers,
+      oldestDueAt: instantOrNull(oldest_due_at),
+      oldestLostAt: instantOrNull(oldest_lost_at),
+      isAtLeast: is_at_least,
+      isPaused: is_paused,
+    };
+  });
 }

@@ -1,16 +1,17 @@
+/**
+ * Groups failed jobs by their error.
+ *
+ * Failed jobs have an index of their own, by queue and name, and in these by time. A *source* is one
+ * queue and name. Statements go from source to source by one lookup each, so that many failures of one
+ * job do not hide those of another.
+ */
 import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_KIND } from "../../row/how-it-ended.js";
 import { instant } from "../../row/read.js";
 import { hasEnded, hasOutcome } from "../../row/states.js";
-
-/**
- * Failed jobs have an index of their own, by queue and name, and in these by time. A *source* is one
- * queue and name. Statements go from source to source by one lookup each, so that many failures of one
- * job do not hide those of another.
- */
 
 /** CTEs that find the sources that fit `$queue` and `$name`. */
 export const failureSources = `
@@ -86,7 +87,7 @@ const equalShare = "$reach::int / greatest(1, (select count(*) from source))";
  * If more jobs have failed than are looked at, each source gets an equal share, and the large ones get
  * what the small ones leave.
  */
-const listFailuresText = `
+const failuresText = `
   with recursive ${failureSources},
   size as materialized (
     select count(*) as jobs from ${firstOfSource(`${equalShare} + 1`)} group by source.queue, source.name
@@ -130,6 +131,8 @@ const listFailuresText = `
     ) order by last_at desc, kind), '[]') from found)
   )::text as failures`;
 
+const LIST_FAILURES = statement("list_failures", withoutJit(failuresText, "failures"));
+
 interface GroupJson extends Pick<FailureGroup, "error" | "jobs" | "of"> {
   readonly firstMs: number;
   /** Null if it was requeued or deleted since the statement has begun. */
@@ -146,21 +149,20 @@ interface GroupJson extends Pick<FailureGroup, "error" | "jobs" | "of"> {
  *
  * It finds the jobs by an index, and reads no more of them than `reach` says.
  */
-export function listFailures(
+export async function listFailures(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, request: FailuresRequest) => Promise<FailureGroups> {
-  const prepared = template("list_failures", withoutJit(listFailuresText, "failures"), tables);
-  return async (executor, request) => {
-    const [row] = await executor.run(prepared.bind({ ...request }));
-    const found: { count: number; isCut: boolean; groups: readonly GroupJson[] } = JSON.parse(
-      String(row?.["failures"]),
-    );
-    return {
-      // What was not looked at may belong to any group.
-      groups: found.groups.flatMap((group) => groupOf(group, found.isCut)),
-      count: found.count,
-      isAtLeast: found.isCut,
-    };
+  request: FailuresRequest,
+): Promise<FailureGroups> {
+  const [row] = await executor.run(LIST_FAILURES(tables, { ...request }));
+  const found: { count: number; isCut: boolean; groups: readonly GroupJson[] } = JSON.parse(
+    String(row?.["failures"]),
+  );
+  return {
+    // What was not looked at may belong to any group.
+    groups: found.groups.flatMap((group) => groupOf(group, found.isCut)),
+    count: found.count,
+    isAtLeast: found.isCut,
   };
 }
 
@@ -178,90 +180,4 @@ function groupOf(
       latest: { id, name, finishedAt: instant(ms), lastError },
     },
   ];
-}
-
-/** How the latest jobs of one queue and name ended, if some of them failed in the last day. */
-export interface FailureFacts {
-  readonly queue: string;
-  readonly name: string;
-  readonly failed: number;
-  /** How many jobs were done in the same time. */
-  readonly done: number;
-  /**
-   * How many jobs of any name were enqueued in the same time and are deleted by now. Done jobs may
-   * be deleted at once.
-   */
-  readonly missing: number;
-  /**
-   * The latest error of the most common kind. Errors that differ only in ids are of one kind.
-   */
-  readonly error: string | null;
-  /** How many jobs have an error of that kind. */
-  readonly alike: number;
-}
-
-/** How many failed jobs of the last day are read. */
-const FAILED = 100_000;
-/** How many of them count for each queue and name, the latest first. */
-const LATEST = 100;
-/** How many later jobs are read to see what became of them. */
-const REACH = 20_000;
-/** How many names are reported: those with the most failures. */
-const NAMES = 10;
-
-const failureFactsText = `
-  with latest as materialized (
-    select *, ${ERROR_KIND} as kind
-    from (
-      select queue, name, id, finished_at, last_error,
-        row_number() over (partition by queue, name order by finished_at desc, id desc) as nth
-      from (
-        select queue, name, id, finished_at, last_error from {jobs}
-        where ${hasEnded()} and ${hasOutcome("failed")} and finished_at > statement_timestamp() - interval '1 day'
-        order by finished_at desc, id desc limit ${FAILED}
-      ) as day
-    ) as numbered where nth <= ${LATEST}
-  ),
-  named as materialized (
-    select queue, name, min(finished_at) as since, min(id) as from_id, max(id) as to_id
-    from latest group by queue, name having count(*) >= $least::int
-    order by count(*) desc, max(finished_at) desc limit ${NAMES}
-  )
-  select to_json(facts)::text as facts from (
-    select queue, name, done.count as done,
-      -- Only failures in the time for which done jobs were counted.
-      (select count(*) from latest where (latest.queue, latest.name) = (named.queue, named.name)
-        and finished_at <= coalesce(done.until, 'infinity')) as failed,
-      least(to_id - from_id + 1, ${REACH}) - (
-        select count(*) from (select from {jobs} where id between from_id and to_id order by id limit ${REACH}) as present
-      ) as missing,
-      error.text as error, error.count as alike
-    from named cross join lateral (
-      select count(*) filter (where (ended.queue, ended.name) = (named.queue, named.name)) as count,
-        case when count(*) >= ${REACH} then max(finished_at) end as until
-      from (
-        select queue, name, finished_at from {jobs}
-        where ${hasEnded()} and ${hasOutcome("done")} and finished_at >= named.since
-        order by finished_at, id limit ${REACH}
-      ) as ended
-    ) as done
-    cross join lateral (
-      select (array_agg(last_error order by nth))[1] as text, count(*) as count
-      from latest where (latest.queue, latest.name) = (named.queue, named.name)
-      group by kind order by count(*) desc, min(nth) limit 1
-    ) as error
-  ) as facts`;
-
-/**
- * Finds the names with at least `least` failures in the last day, and how their other jobs ended.
- * Locks nothing.
- */
-export function failureFacts(
-  tables: TableNames,
-): (executor: Executor, least: number) => Promise<readonly FailureFacts[]> {
-  const prepared = template("failure_facts", failureFactsText, tables);
-  return async (executor, least) => {
-    const rows = await executor.run(prepared.bind({ least }));
-    return rows.map((row): FailureFacts => JSON.parse(String(row["facts"])));
-  };
 }

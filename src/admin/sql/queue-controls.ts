@@ -1,5 +1,6 @@
+/** Pauses and resumes queues, and lists the workers. */
 import type { Executor, Row } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { CONTROLS_CHANGED } from "../../engine/listen/sql.js";
 import { IS_ALIVE } from "../../enqueue/new-job.js";
@@ -34,63 +35,61 @@ const firstOpen = `
   select id from {jobs} where queue = $queue::text and ${isReady()}
   order by priority, available_at, id limit 1`;
 
-const pauseText = `
+const PAUSE_QUEUE = statement(
+  "pause_queue",
+  `
   insert into {controls} as control (queue, paused_at) values ($queue::text, statement_timestamp())
   on conflict (queue) do update set paused_at = excluded.paused_at where control.paused_at is null
   returning $is_defined::boolean
     or (${firstOpen}) is not null
-    or exists (select from {workers} where $queue::text = any(queues)) as known, ${notifyAll} as notified`;
+    or exists (select from {workers} where $queue::text = any(queues)) as known, ${notifyAll} as notified`,
+);
 
 /** The row is deleted, since every claim reads this table. */
-const resumeText = `
+const RESUME_QUEUE = statement(
+  "resume_queue",
+  `
   delete from {controls} where queue = $queue::text and paused_at is not null
-  returning true as changed, ${notifyAll} as notified`;
+  returning true as changed, ${notifyAll} as notified`,
+);
 
-const listText = `
+const LIST_PAUSED_QUEUES = statement(
+  "list_paused_queues",
+  `
   select queue, date_part('epoch', paused_at) * 1000 as at from {controls}
-  where paused_at is not null order by queue`;
-
-/** Pauses and resumes queues. */
-export interface QueueControls {
-  /**
-   * Pauses a queue: once the caller's transaction has committed, no new claim takes jobs from it.
-   * `isDefined` says whether a job definition names the queue.
-   */
-  pause(executor: Executor, queue: string, isDefined: boolean): Promise<PauseAnswer>;
-  /**
-   * Resumes a queue, and wakes the workers.
-   *
-   * @returns Whether it was paused.
-   */
-  resume(executor: Executor, queue: string): Promise<boolean>;
-  list(executor: Executor): Promise<readonly PausedQueue[]>;
-}
+  where paused_at is not null order by queue`,
+);
 
 /**
- * The statements that pause and resume queues. Two statements about the same queue wait for each
- * other.
+ * Pauses a queue: once the caller's transaction has committed, no new claim takes jobs from it. Two statements about the
+ * same queue wait for each other.
+ *
+ * @param isDefined Whether a job definition names the queue.
  */
-export function queueControls(tables: TableNames): QueueControls {
-  const pause = template("pause_queue", pauseText, tables);
-  const resume = template("resume_queue", resumeText, tables);
-  const list = template("list_paused_queues", listText, tables);
-  return {
-    async pause(executor, queue, isDefined) {
-      const [row] = await executor.run(pause.bind({ queue, is_defined: isDefined }));
-      if (row === undefined) return "unchanged";
-      return row["known"] === true ? "paused" : "paused_unknown";
-    },
-    async resume(executor, queue) {
-      return (await executor.run(resume.bind({ queue }))).length > 0;
-    },
-    async list(executor) {
-      const rows = await executor.run(list.bind({}));
-      return rows.map((row) => ({
-        queue: String(row["queue"]),
-        pausedAt: new Date(Number(row["at"])),
-      }));
-    },
-  };
+export async function pauseQueue(
+  executor: Executor,
+  tables: TableNames,
+  queue: string,
+  isDefined: boolean,
+): Promise<PauseAnswer> {
+  const [row] = await executor.run(PAUSE_QUEUE(tables, { queue, is_defined: isDefined }));
+  if (row === undefined) return "unchanged";
+  return row["known"] === true ? "paused" : "paused_unknown";
+}
+
+/** Resumes a queue, wakes the workers, and tells whether the queue was paused. */
+export const resumeQueue = async (
+  executor: Executor,
+  tables: TableNames,
+  queue: string,
+): Promise<boolean> => (await executor.run(RESUME_QUEUE(tables, { queue }))).length > 0;
+
+export async function listPausedQueues(
+  executor: Executor,
+  tables: TableNames,
+): Promise<readonly PausedQueue[]> {
+  const rows = await executor.run(LIST_PAUSED_QUEUES(tables));
+  return rows.map(({ queue, at }) => ({ queue: String(queue), pausedAt: new Date(Number(at)) }));
 }
 
 /** A worker, as its row describes it. A worker behind a pooler has no row. */
@@ -111,40 +110,33 @@ export interface StoredWorker {
   readonly isAlive: boolean;
 }
 
-const text = `
+const LIST_WORKERS = statement(
+  "list_workers",
+  `
   select to_json(worker)::text as worker from (
     select id, queues, names, date_part('epoch', started_at) * 1000 as started_at,
       -- The seen_at of a resting worker lies in the future.
       date_part('epoch', least(seen_at, statement_timestamp())) * 1000 as seen_at, ${IS_ALIVE} as is_alive
     from {workers}
-  ) as worker order by worker.started_at, worker.id`;
+  ) as worker order by worker.started_at, worker.id`,
+);
 
 /** What `to_json(row)::text` makes of it: times are milliseconds since 1970. */
-interface WorkerJson {
-  readonly id: string;
-  readonly queues: readonly string[];
-  readonly names: readonly string[];
+interface WorkerJson extends Pick<StoredWorker, "id" | "queues" | "names"> {
   readonly started_at: number;
   readonly seen_at: number;
   readonly is_alive: boolean;
 }
 
 /** Lists the workers that have a row, the oldest first. Locks nothing. */
-export function listWorkers(
+export const listWorkers = async (
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor) => Promise<readonly StoredWorker[]> {
-  const prepared = template("list_workers", text, tables);
-  return async (executor) => (await executor.run(prepared.bind({}))).map(readWorker);
-}
+): Promise<readonly StoredWorker[]> => (await executor.run(LIST_WORKERS(tables))).map(readWorker);
 
 function readWorker(row: Row): StoredWorker {
-  const json: WorkerJson = JSON.parse(String(row["worker"]));
-  return {
-    id: json.id,
-    queues: json.queues,
-    names: json.names,
-    startedAt: instant(json.started_at),
-    seenAt: instant(json.seen_at),
-    isAlive: json.is_alive,
-  };
+  const { started_at, seen_at, is_alive, ...worker }: WorkerJson = JSON.parse(
+    String(row["worker"]),
+  );
+  return { ...worker, startedAt: instant(started_at), seenAt: instant(seen_at), isAlive: is_alive };
 }

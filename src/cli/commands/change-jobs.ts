@@ -1,5 +1,5 @@
 /** The commands that change jobs: `cancel`, `requeue`, `run-now` and `skip`. */
-import { USUAL_STATES } from "../../admin/arguments.js";
+import { type KeyState, USUAL_STATES } from "../../admin/arguments.js";
 import type { Admin, JobAnswer, JobSelection } from "../../admin/index.js";
 import {
   CANCEL_MEANINGS,
@@ -8,7 +8,6 @@ import {
   RUN_NOW_MEANINGS,
   SKIP_MEANINGS,
 } from "../../admin/report/change-meanings.js";
-import type { KeyState } from "../../admin/sql/find-by-key.js";
 import type { PgExecutor } from "../../db/executor.js";
 import type { JobState } from "../../row/types.js";
 import {
@@ -108,21 +107,22 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const flags = new Map(given.map((flag) => [flag.name, textOf(options, flag)]));
       const isOne = options.key !== undefined;
       const areNamed = isOne || !isFiltered;
-      const hasIds = ids.length > 0;
-      if (hasIds === isFiltered)
-        throw new UsageError(
-          `${command.name} takes either ids or a filter: drizzle-queue ${command.examples.join(", or drizzle-queue ")}`,
-        );
+      checkMeant(command, ids.length > 0, isFiltered);
       checkFlags(given, areNamed);
       const { admin, db } = await open();
+      const change = (meant: readonly number[], filter?: JobSelection): Promise<Answer> =>
+        carryOut(command, { admin, db, ids: meant, areNamed, flags }, filter);
+      if (!isFiltered) return change(ids);
+      if (key !== undefined) {
+        const found = await idsOfKey(
+          { admin, db, tables },
+          key,
+          command.statesOfKey ?? [command.states[0]],
+        );
+        return isOne && found.length === 0 ? NO_SUCH_JOB : change(found);
+      }
       const filter = { status: state ?? command.states[0], name, queue, error };
-      const find = (): Promise<readonly number[]> =>
-        key === undefined
-          ? admin.listJobIds(db, filter)
-          : idsOfKey({ admin, db, tables }, key, command.statesOfKey ?? [command.states[0]]);
-      const request = { admin, db, ids: hasIds ? ids : await find(), areNamed, flags };
-      if (isOne && request.ids.length === 0) return NO_SUCH_JOB;
-      return carryOut(command, request, hasIds || key !== undefined ? undefined : filter);
+      return change(await admin.listJobIds(db, filter), filter);
     },
   });
 
@@ -147,6 +147,17 @@ const NO_SUCH_JOB: Answer = {
   text: () => "There is no job of this name and key: nothing was changed.",
   isWrong: true,
 };
+
+/** @throws {UsageError} unless there are either ids or a filter. */
+function checkMeant(
+  { name, examples }: Pick<ChangeCommand<never>, "name" | "examples">,
+  hasIds: boolean,
+  isFiltered: boolean,
+): void {
+  if (hasIds !== isFiltered) return;
+  const calls = examples.join(", or drizzle-queue ");
+  throw new UsageError(`${name} takes either ids or a filter: drizzle-queue ${calls}`);
+}
 
 /** @throws {UsageError} unless the given options go with each other, and with a filter if there is one. */
 function checkFlags(given: readonly Flag[], areNamed: boolean): void {

@@ -87,9 +87,7 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
       const fullKeys = hasLimitKeys ? await admin.listFullKeys(tx) : [];
       const workers = await admin.listWorkers(tx);
       const unserved = unservedJobs(counts, workers);
-      const activity = (await admin.activity(tx, { period })).map(
-        ({ slices: _, ...inSum }) => inSum,
-      );
+      const activity = (await admin.activity(tx, { period })).map(inSum);
       return {
         database,
         now,
@@ -179,6 +177,11 @@ function workersText(output: Output, { workers, now }: Status): string {
     workers.slice(0, MOST_WORKERS),
   );
   return rest > 0 ? `${rows}\nand ${rest} more: --json has them all` : rows;
+}
+
+function inSum(activity: JobActivity): JobFigures {
+  const { slices: _, ...figures } = activity;
+  return figures;
 }
 
 /** Writes what ran in a period as a table. */

@@ -1,0 +1,110 @@
+/** What `doctor` checks of failed jobs. */
+import { statement } from "../../db/statement.js";
+import { ERROR_KIND } from "../../row/how-it-ended.js";
+import { hasEnded, hasOutcome } from "../../row/states.js";
+import { shellWord } from "../report/texts.js";
+import type { Examined, Finding } from "./finding.js";
+
+/** A finding needs this many failed jobs of one name in a day. Fewer may be chance. */
+const FEWEST_FAILED = 5;
+
+/** Checks whether half or more of the latest jobs of a name have failed. */
+export async function checkFailures({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  const rows = await executor.run(FAILURE_FACTS(tables, { least: FEWEST_FAILED }));
+  return rows
+    .map((row): FailureFacts => JSON.parse(String(row["facts"])))
+    .filter(({ failed, done }) => failed >= FEWEST_FAILED && failed >= done)
+    .map(failures);
+}
+
+function failures({ queue, name, failed, done, missing, error, alike }: FailureFacts): Finding {
+  const filter = `--name ${shellWord(name)} --queue ${shellWord(queue)}`;
+  const which = alike > 1 ? `The commonest error, ${alike} times` : "The latest error";
+  const why = error === null ? "" : ` ${which}: ${error}`;
+  // If done jobs are deleted at once, only failed jobs are left to count.
+  const isShareKnown = missing < failed + done;
+  const share = isShareKnown
+    ? `${failed} of the latest ${failed + done} jobs`
+    : `${failed} jobs of the last day, of an unknown number since done ones are not kept,`;
+  return {
+    level: isShareKnown ? "warning" : "hint",
+    check: "failures",
+    fact: `Failed: ${share} "${name}" in queue "${queue}".${why}`,
+    remedy: `See drizzle-queue jobs --status failed ${filter}. Once the cause is gone: drizzle-queue requeue --status failed ${filter}`,
+  };
+}
+
+/** How the latest jobs of one queue and name ended, if some of them failed in the last day. */
+interface FailureFacts {
+  readonly queue: string;
+  readonly name: string;
+  readonly failed: number;
+  /** How many jobs were done in the same time. */
+  readonly done: number;
+  /**
+   * How many jobs of any name were enqueued in the same time and are deleted by now. Done jobs may
+   * be deleted at once.
+   */
+  readonly missing: number;
+  /**
+   * The latest error of the most common kind. Errors that differ only in ids are of one kind.
+   */
+  readonly error: string | null;
+  /** How many jobs have an error of that kind. */
+  readonly alike: number;
+}
+
+/** How many failed jobs of the last day are read. */
+const FAILED = 100_000;
+/** How many of them count for each queue and name, the latest first. */
+const LATEST = 100;
+/** How many later jobs are read to see what became of them. */
+const REACH = 20_000;
+/** How many names are reported: those with the most failures. */
+const NAMES = 10;
+
+const FAILURE_FACTS = statement(
+  "failure_facts",
+  `
+  with latest as materialized (
+    select *, ${ERROR_KIND} as kind
+    from (
+      select queue, name, id, finished_at, last_error,
+        row_number() over (partition by queue, name order by finished_at desc, id desc) as nth
+      from (
+        select queue, name, id, finished_at, last_error from {jobs}
+        where ${hasEnded()} and ${hasOutcome("failed")} and finished_at > statement_timestamp() - interval '1 day'
+        order by finished_at desc, id desc limit ${FAILED}
+      ) as day
+    ) as numbered where nth <= ${LATEST}
+  ),
+  named as materialized (
+    select queue, name, min(finished_at) as since, min(id) as from_id, max(id) as to_id
+    from latest group by queue, name having count(*) >= $least::int
+    order by count(*) desc, max(finished_at) desc limit ${NAMES}
+  )
+  select to_json(facts)::text as facts from (
+    select queue, name, done.count as done,
+      -- Only failures in the time for which done jobs were counted.
+      (select count(*) from latest where (latest.queue, latest.name) = (named.queue, named.name)
+        and finished_at <= coalesce(done.until, 'infinity')) as failed,
+      least(to_id - from_id + 1, ${REACH}) - (
+        select count(*) from (select from {jobs} where id between from_id and to_id order by id limit ${REACH}) as present
+      ) as missing,
+      error.text as error, error.count as alike
+    from named cross join lateral (
+      select count(*) filter (where (ended.queue, ended.name) = (named.queue, named.name)) as count,
+        case when count(*) >= ${REACH} then max(finished_at) end as until
+      from (
+        select queue, name, finished_at from {jobs}
+        where ${hasEnded()} and ${hasOutcome("done")} and finished_at >= named.since
+        order by finished_at, id limit ${REACH}
+      ) as ended
+    ) as done
+    cross join lateral (
+      select (array_agg(last_error order by nth))[1] as text, count(*) as count
+      from latest where (latest.queue, latest.name) = (named.queue, named.name)
+      group by kind order by count(*) desc, min(nth) limit 1
+    ) as error
+  ) as facts`,
+);
