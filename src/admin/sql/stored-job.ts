@@ -16,6 +16,7 @@ import {
   type StoredJobDetails,
 } from "../../row/read.js";
 import { isBlocked, shownDueAt, shownLimitKey, shownWaitsFor } from "../../row/states.js";
+import { isOwnStep } from "../../row/steps.js";
 import type { JobState, WaitsFor } from "../../row/types.js";
 
 const TIMES = ["created_at", "started_at", "finished_at", "lease_until", "cancel_requested_at"];
