@@ -3,7 +3,8 @@
  * from the SQL function. So an option that has a line in {@link FIELDS} is stored on each of these ways.
  */
 import { BLOCKED } from "./states.js";
-import { lineCheckedAt, SHIFTED_YEARS, unshiftedAt } from "./transitions.js";
+import { lineCheckedAt } from "./transitions.js";
+import { SHIFTED_YEARS, unshiftedAt } from "./true-times.js";
 import type { JobState } from "./types.js";
 
 /** A job to insert. It was checked, and its JSON is text. */

@@ -5,7 +5,7 @@
  * `job` is the name of the table with its dot, as in `isOpen("parent.")`. Without it the nearest table is meant. The
  * conditions of partial indexes have the words of `schema/jobs.ts`, or PostgreSQL would not use the index.
  */
-import { hasDurableProgress, trueDueAt, trueLimitKey } from "../features/old-rows/true-times.js";
+import { hasDurableProgress, trueDueAt, trueLimitKey } from "./true-times.js";
 import type { JobOutcome, JobState } from "./types.js";
 
 const NOW = "statement_timestamp()";

@@ -1,4 +1,5 @@
 import { BLOCKED, NEVER } from "./states.js";
+import { unshiftedAt } from "./true-times.js";
 
 /**
  * The SET lists that change a job's state or its due time. Every `update` of the jobs table takes
@@ -151,18 +152,11 @@ export const CHECK_LINE = "line_checked_at = statement_timestamp()";
 export const lineCheckedAt = (isPerKey: string): string =>
   `case when ${isPerKey} then statement_timestamp() end`;
 
-/** The years in which 0.2.0 hides jobs. There, `unshifted_at` marks a due time as true. */
-export const SHIFTED_YEARS = { from: "2110", before: "2640" } as const;
-
-/** The value of `unshifted_at` for a job that is due at this time. */
-export const unshiftedAt = (at: string): string =>
-  `case when ${at} >= '${SHIFTED_YEARS.from}-01-01 00:00+00' and ${at} < '${SHIFTED_YEARS.before}-01-01 00:00+00' then ${at} end`;
-
 /**
  * Gives a job that was never claimed the time of the debounced job that replaces it. Names no column
  * without need, since the role of an app may write only some.
  *
- * @param isFar Whether the time may lie in {@link SHIFTED_YEARS}.
+ * @param isFar Whether the time may lie in the years in which 0.2.0 hides jobs.
  */
 export const debounceTo = (at: string, isFar: boolean): string =>
   `available_at = ${at}${isFar ? `, unshifted_at = ${unshiftedAt(at)}` : ""}`;

@@ -1,6 +1,7 @@
 /** The sentences of the features, and the rules behind them, for the command line and the dashboard. */
 export { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../../features/activity/operate.js";
 export { backlogText } from "../../features/backlog/operate.js";
+export { journalText } from "../../features/journal/operate.js";
 export { fullKeyText } from "../../features/limits/operate.js";
 export { progressText } from "../../features/progress/sql.js";
 export {

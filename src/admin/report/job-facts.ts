@@ -1,12 +1,10 @@
 import type { PgExecutor } from "../../db/executor.js";
-import { isQueueError } from "../../errors.js";
-import type { JournalFilter } from "../../features/journal/operate.js";
-import { progressText } from "../../features/progress/sql.js";
 import { NO_STEPS, type StoredSteps } from "../../features/steps/operate.js";
 import type { StoredJobDetails } from "../../row/read.js";
 import type { Admin } from "../admin.js";
 import { WAITS_FOR_TEXTS } from "./explain-job.js";
-import { isNever, timeText, utcText, type Word } from "./texts.js";
+import { progressText } from "./features.js";
+import { isNever, timeText, type Word } from "./texts.js";
 
 /** One thing that is stored about a job. */
 export interface Fact {
@@ -75,21 +73,3 @@ export const stepsOfJob = async (
   { id, hasSteps }: StoredJobDetails,
   maxValueBytes?: number,
 ): Promise<StoredSteps> => (hasSteps ? admin.listSteps(db, id, { maxValueBytes }) : NO_STEPS);
-
-/** Says what the journal knows of a job whose row is gone. Undefined if it knows nothing, or if this role may not read the journal. */
-export async function journalText(
-  admin: Pick<Admin, "listJournal">,
-  db: PgExecutor,
-  job: number | Pick<JournalFilter, "name" | "idempotencyKey">,
-): Promise<string | undefined> {
-  const filter = typeof job === "number" ? { id: job } : job;
-  const page = await admin.listJournal(db, filter).catch((error: unknown) => {
-    if (!isQueueError(error, "TABLES_MISSING")) throw error;
-  });
-  const entry = page?.entries[0];
-  if (entry === undefined) return undefined;
-  const { id, name, outcome, finishedAt, attempts, worker } = entry;
-  const used = attempts === 1 ? "1 attempt" : `${attempts} attempts`;
-  const where = worker === null ? "" : `, on worker ${worker}`;
-  return `Job ${id} ("${name}") has moved to the journal: ${outcome} at ${utcText(finishedAt)}, after ${used}${where}.`;
-}

@@ -7,7 +7,8 @@ import type {
   StoredSteps,
 } from "../../admin/index.js";
 import { type JobReason, stepErrorText, stepStateText } from "../../admin/report/explain-job.js";
-import { type Fact, jobFacts, journalText, stepsOfJob } from "../../admin/report/job-facts.js";
+import { journalText } from "../../admin/report/features.js";
+import { type Fact, jobFacts, stepsOfJob } from "../../admin/report/job-facts.js";
 import { preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredCause, StoredError } from "../../row/types.js";

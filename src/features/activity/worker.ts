@@ -32,7 +32,7 @@ export function activityWorker(
 ): WorkerFeature {
   if (isAlone) return {};
   const clock = createServerClock();
-  let minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined;
+  let minute: Minute | undefined;
   let unwritten: Page[] = [];
   let underWay = Promise.resolve();
   /** When to write next. */
@@ -52,7 +52,7 @@ export function activityWorker(
   };
 
   const write = async (): Promise<void> => {
-    const pages = [...unwritten.slice(-MOST_KEPT), ...pagesOf(minute)];
+    const pages = [...unwritten.slice(-MOST_KEPT), ...(minute ? pagesOf(minute) : [])];
     unwritten = [];
     minute = undefined;
     for (const page of pages) await send(page);
@@ -86,15 +86,19 @@ export function activityWorker(
     flush: writeNow,
   });
 
-  const tallyOf = (job: ClaimedJob): Tally => {
+  const tallyOf = ({ queue, name }: ClaimedJob): Tally => {
     if (minute === undefined) {
       const nowMs = clock.at(monotonicMs());
       const beginsMs = Math.floor(nowMs / MINUTE_MS) * MINUTE_MS;
-      minute = { beginsMs, tallies: createTallies() };
+      minute = { beginsMs, tallies: new Map() };
       writeIn(beginsMs + MINUTE_MS - nowMs + Math.random() * SPREAD_MS);
       ring();
     }
-    return minute.tallies.of(job);
+    let byName = minute.tallies.get(queue);
+    if (byName === undefined) minute.tallies.set(queue, (byName = new Map()));
+    let tally = byName.get(name);
+    if (tally === undefined) byName.set(name, (tally = emptyTally(queue, name)));
+    return tally;
   };
 
   return {
@@ -126,13 +130,22 @@ function countIn(counts: number[], ms: number): void {
 /** Since when a job could start. One that is enqueued for a time in the past begins to wait then. */
 const dueMs = ({ place, createdMs }: ClaimedJob): number => Math.max(createdMs, place.atUs / 1_000);
 
-function pagesOf(
-  minute: { readonly beginsMs: number; readonly tallies: Tallies } | undefined,
-): readonly Page[] {
-  if (minute === undefined) return [];
-  const all = minute.tallies.all();
+/** The counts of one minute, by queue and job name. */
+interface Minute {
+  readonly beginsMs: number;
+  readonly tallies: Map<string, Map<string, Tally>>;
+}
+
+function pagesOf({ beginsMs, tallies }: Minute): readonly Page[] {
+  const all = [...tallies.values()]
+    .flatMap((byName) => [...byName.values()])
+    .map((tally) => ({
+      ...tally,
+      waited: withoutLastZeros(tally.waited),
+      took: withoutLastZeros(tally.took),
+    }));
   return Array.from({ length: Math.ceil(all.length / PAGE) }, (_, nth) => ({
-    minuteMs: minute.beginsMs,
+    minuteMs: beginsMs,
     ended: all.slice(nth * PAGE, (nth + 1) * PAGE),
   }));
 }
@@ -144,45 +157,6 @@ interface Tally extends MinuteActivity {
   retried: number;
   readonly waited: number[];
   readonly took: number[];
-}
-
-/** The counts of one minute. */
-interface Tallies {
-  /** Gives the tally of a job's queue and name. */
-  of(job: Pick<ClaimedJob, "queue" | "name">): Tally;
-  /** Gives all of them as they are stored. */
-  all(): readonly MinuteActivity[];
-}
-
-/** Creates empty counts. */
-function createTallies(): Tallies {
-  const byQueue = new Map<string, Map<string, Tally>>();
-  /** Jobs of one name mostly end together. */
-  let last: Tally | undefined;
-
-  const find = (queue: string, name: string): Tally => {
-    let byName = byQueue.get(queue);
-    if (byName === undefined) byQueue.set(queue, (byName = new Map()));
-    let tally = byName.get(name);
-    if (tally === undefined) byName.set(name, (tally = emptyTally(queue, name)));
-    return tally;
-  };
-
-  return {
-    of({ queue, name }) {
-      if (last === undefined || last.name !== name || last.queue !== queue)
-        last = find(queue, name);
-      return last;
-    },
-    all: () =>
-      [...byQueue.values()].flatMap((byName) =>
-        [...byName.values()].map((tally) => ({
-          ...tally,
-          waited: withoutLastZeros(tally.waited),
-          took: withoutLastZeros(tally.took),
-        })),
-      ),
-  };
 }
 
 const emptyTally = (queue: string, name: string): Tally => ({

@@ -1,5 +1,6 @@
 /** `admin.listJournal`: lists the jobs that have ended, from the journal and the jobs table. */
 import { type AdminQueue, checkId, executorOf } from "../../admin/arguments.js";
+import { utcText } from "../../admin/report/texts.js";
 import {
   checkInteger,
   checkText,
@@ -11,7 +12,7 @@ import type { Executor, PgExecutor } from "../../db/executor.js";
 import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
-import { QueueError } from "../../errors.js";
+import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
 import { hasEnded, hasOutcome } from "../../row/states.js";
@@ -226,4 +227,22 @@ async function readJournal(
     entries: page.map((row) => entryOf(JSON.parse(String(row["entry"])))),
     next: rows.length > page.length ? String(page.at(-1)?.["place"]) : null,
   };
+}
+
+/** Says what the journal knows of a job whose row is gone. Undefined if it knows nothing, or if this role may not read the journal. */
+export async function journalText(
+  admin: JournalAdmin,
+  db: PgExecutor,
+  job: number | Pick<JournalFilter, "name" | "idempotencyKey">,
+): Promise<string | undefined> {
+  const filter = typeof job === "number" ? { id: job } : job;
+  const page = await admin.listJournal(db, filter).catch((error: unknown) => {
+    if (!isQueueError(error, "TABLES_MISSING")) throw error;
+  });
+  const entry = page?.entries[0];
+  if (entry === undefined) return undefined;
+  const { id, name, outcome, finishedAt, attempts, worker } = entry;
+  const used = attempts === 1 ? "1 attempt" : `${attempts} attempts`;
+  const where = worker === null ? "" : `, on worker ${worker}`;
+  return `Job ${id} ("${name}") has moved to the journal: ${outcome} at ${utcText(finishedAt)}, after ${used}${where}.`;
 }

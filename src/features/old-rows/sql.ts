@@ -4,10 +4,10 @@
  *
  * The release after this one does not run beside 0.2.0. If it requires that no old row is left, it may drop this folder, and:
  *
- * - `worker/start.ts`, `worker/find-next-due.ts`, `admin/doctor`: the duty, `OLD_ROWS_DUE` and the check `old_rows`.
- * - `row/states.ts`: the uses of `true-times.ts`. What is shown is then the column itself.
- * - `row/transitions.ts`, `row/insert.ts`: `unshiftedAt`, `SHIFTED_YEARS` and the shape `far`, with their uses.
- * - `engine/claim/sql-parts.ts`, `features/limits`: the test `limit_key is null`.
+ * - `worker/start.ts`, `worker/find-next-due.ts`, `admin/features.ts`: the duty, `OLD_ROWS_DUE` and the check `old_rows`.
+ * - `row/true-times.ts`, and its uses in `row/states.ts`, `row/transitions.ts` and `row/insert.ts`.
+ * - `row/insert.ts`, `enqueue/sql-function.ts`, `features/debounce/sql.ts`: the shape `far`.
+ * - `engine/claim/sql-parts.ts`, `features/limits/turns-sql.ts`: the test `limit_key is null`.
  * - `schema/jobs.ts`: the columns `limit_key` and `unshifted_at`, and the indexes `line_idx` and `old_rows_idx`.
  * - `db/grants.ts`, `admin/doctor/check-grants.ts`: the grants on these two columns.
  */
@@ -18,8 +18,13 @@ import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { hasEnded, hasLiveLease, hasStatus, isOpen, NEVER } from "../../row/states.js";
 import { firstWaitEnds, firstWaitIsFor } from "../../row/steps.js";
-import { unshiftedAt } from "../../row/transitions.js";
-import { hasDurableProgress, isOldRow, trueDueAt, trueLimitKey } from "./true-times.js";
+import {
+  hasDurableProgress,
+  isOldRow,
+  trueDueAt,
+  trueLimitKey,
+  unshiftedAt,
+} from "../../row/true-times.js";
 
 /** So many rows are converted in one statement. */
 const PAGE = 1_000;

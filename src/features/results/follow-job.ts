@@ -18,7 +18,7 @@ import type { AnswerParts } from "./define.js";
 import { type AskedJob, type Look, lookAtJobs, PREPARED, type SeenJob } from "./sql.js";
 
 /** The jobs that share a statement: those of one queue object on one pool. */
-const shared = new WeakMap<AnswerParts, WeakMap<object, FollowedJobs>>();
+const shared = new WeakMap<AnswerParts, WeakMap<object, Follow>>();
 
 /**
  * Follows a job until its end.
@@ -48,20 +48,14 @@ export function followJob(
     );
   checkInteger(`${who}: the job's id`, follower.id, 1, Number.MAX_SAFE_INTEGER);
   const sender = canShareWork() ? senderOf(db) : undefined;
-  if (sender === undefined) return followedJobsOn(parts, db, false).follow(follower);
-  const ofQueue = shared.get(parts) ?? new WeakMap<object, FollowedJobs>();
-  const jobs = ofQueue.get(sender) ?? followedJobsOn(parts, db, true);
-  shared.set(parts, ofQueue.set(sender, jobs));
-  return parts.inContext(() =>
-    followedInBackground(parts.follow, "waits", () => jobs.follow(follower)),
-  );
+  if (sender === undefined) return followedJobsOn(parts, db, false)(follower);
+  const ofQueue = shared.get(parts) ?? new WeakMap<object, Follow>();
+  const follow = ofQueue.get(sender) ?? followedJobsOn(parts, db, true);
+  shared.set(parts, ofQueue.set(sender, follow));
+  return parts.inContext(() => followedInBackground(parts.follow, "waits", () => follow(follower)));
 }
 
-function followedJobsOn(
-  { tables, emit }: AnswerParts,
-  db: PgExecutor,
-  isShared: boolean,
-): FollowedJobs {
+function followedJobsOn({ tables, emit }: AnswerParts, db: PgExecutor, isShared: boolean): Follow {
   const look = lookAtJobs(tables);
   const executor = drizzleExecutor(db);
   return createFollowedJobs({
@@ -77,11 +71,8 @@ function followedJobsOn(
   });
 }
 
-/** Jobs that somebody follows. They share one statement, and nothing is sent for none. */
-export interface FollowedJobs {
-  /** @returns A function that ends it. */
-  follow(follower: Follower): () => void;
-}
+/** Adds a job to those that share one statement. Nothing is sent for no job. @returns A function that takes the job out. */
+type Follow = (follower: Follower) => () => void;
 
 interface FollowedJobsOptions {
   /** False if there is only ever one job. It is looked at less often then. */
@@ -94,7 +85,7 @@ interface FollowedJobsOptions {
 const MOST = 10_000;
 
 /** Starts with no job. */
-export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOptions): FollowedJobs {
+export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOptions): Follow {
   /** The jobs that were looked at longest ago come first. */
   const jobs = new Set<FollowedJob>();
   const alarm = createAlarm();
@@ -114,7 +105,7 @@ export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOpti
     const { found, writers } = await withDeadline(timing.answerMs, "looking at jobs", answer);
     pause.succeeded();
     for (const job of asked) {
-      const seen = found.get(job.id);
+      const seen = found.get(job.follower.id);
       // Nobody may follow it any more.
       if (seen === undefined || !jobs.has(job)) continue;
       if (job.hear(seen, writers)) jobs.delete(job);
@@ -133,7 +124,7 @@ export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOpti
       await lookAt(asked);
     } catch (error) {
       if (isFinal(error)) {
-        for (const job of asked) if (jobs.delete(job)) job.fail(error);
+        for (const job of asked) if (jobs.delete(job)) job.follower.fail(error);
         return;
       }
       const retryInMs = pause.errored();
@@ -152,16 +143,14 @@ export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOpti
     isRunning = false;
   };
 
-  return {
-    follow(follower) {
-      const job = new FollowedJob(follower, isShared);
-      jobs.add(job);
-      if (isRunning) alarm.ring();
-      else void run();
-      return () => {
-        if (jobs.delete(job)) alarm.ring();
-      };
-    },
+  return (follower) => {
+    const job = new FollowedJob(follower, isShared);
+    jobs.add(job);
+    if (isRunning) alarm.ring();
+    else void run();
+    return () => {
+      if (jobs.delete(job)) alarm.ring();
+    };
   };
 }
 
@@ -196,7 +185,7 @@ class FollowedJob {
   /** When to look at it next, on the local clock. */
   dueMs = monotonicMs();
   readonly #sinceMs = this.dueMs;
-  readonly #follower: Follower;
+  readonly follower: Follower;
   readonly #part: number;
   #seen: SeenJob | undefined;
   /** The transactions that may still bring its row, since the first look at which it was missing. */
@@ -204,16 +193,12 @@ class FollowedJob {
 
   constructor(follower: Follower, isShared: boolean) {
     this.#part = isShared ? PART : PART_ALONE;
-    this.#follower = follower;
-  }
-
-  get id(): number {
-    return this.#follower.id;
+    this.follower = follower;
   }
 
   get question(): AskedJob {
-    const { id, wantsAll } = this.#follower;
-    const { name, key } = this.#seen ?? this.#follower;
+    const { id, wantsAll } = this.follower;
+    const { name, key } = this.#seen ?? this.follower;
     // The first answer is needed in any case: it tells which job this is.
     return { id, name, key, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
   }
@@ -235,14 +220,10 @@ class FollowedJob {
   hear(found: SeenJob | "missing", writers: Look["writers"]): boolean {
     if (found === "missing" && !this.#isGone(writers)) return false;
     const job = found !== "missing" && this.#isAnother(found) ? "missing" : found;
-    this.#follower.hear(job);
+    this.follower.hear(job);
     if (job === "missing") return true;
     this.#seen = job;
     return job.status !== "queued" && job.status !== "running";
-  }
-
-  fail(error: unknown): void {
-    this.#follower.fail(error);
   }
 
   /** After a restore or a failover, the id of a lost job is given to a new one. */

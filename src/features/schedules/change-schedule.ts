@@ -8,9 +8,13 @@ import { allNamesOf, firstNameOf } from "../../define/earlier-names.js";
 import { messageKeyOf } from "../../enqueue/options.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
-import type { Scheduled, UserScheduleOptions, UserScheduleParts } from "./define.js";
+import type {
+  Scheduled,
+  TransactionMark,
+  UserScheduleOptions,
+  UserScheduleParts,
+} from "./define.js";
 import { checkRules, ENQUEUE_OPTIONS, NOT_HERE, RULES } from "./define.js";
-import type { TransactionMark } from "./enqueue.js";
 import { type JobPattern, payloadAt, tryOccurrence } from "./occurrence-job.js";
 import { occurrencesOf } from "./occurrences.js";
 import { instantOf } from "./sql.js";

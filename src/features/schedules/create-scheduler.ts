@@ -136,7 +136,11 @@ export function createScheduler<const M extends JobMap>(
 ): Scheduler {
   refuseUnknownOptions("createScheduler()", options, OPTIONS);
   const { queue, db } = options;
-  checkRequired(options);
+  if (!isObject(queue) || !isObject(queue.jobs) || typeof queue.enqueue !== "function")
+    throw invalidOption("createScheduler(): queue", "made by createQueue()", queue);
+  if (!isObject(db) || typeof (db as { transaction?: unknown }).transaction !== "function")
+    throw invalidOption("createScheduler(): db", "a Drizzle database, such as drizzle(pool)", db);
+  checkListeners("createScheduler()", options.instrumentation);
   const instrumentation = options.instrumentation ?? queue.instrumentation ?? consoleWarnings;
   const userSchedulesOf = checkUserSchedules(options);
   const inCreatorsContext = captureContext();
@@ -227,16 +231,4 @@ function checkUserSchedules({
   if (enqueueMany === undefined)
     throw invalidOption("createScheduler(): queue", "made by createQueue()", queue);
   return { ...queue, enqueueMany };
-}
-
-function checkRequired({
-  queue,
-  db,
-  instrumentation,
-}: Pick<SchedulerOptions<JobMap>, "queue" | "db" | "instrumentation">): void {
-  if (!isObject(queue) || !isObject(queue.jobs) || typeof queue.enqueue !== "function")
-    throw invalidOption("createScheduler(): queue", "made by createQueue()", queue);
-  if (!isObject(db) || typeof (db as { transaction?: unknown }).transaction !== "function")
-    throw invalidOption("createScheduler(): db", "a Drizzle database, such as drizzle(pool)", db);
-  checkListeners("createScheduler()", instrumentation);
 }

@@ -379,3 +379,10 @@ export interface UserSchedules<M extends JobMap> {
 export interface UserScheduleParts extends Admission {
   readonly tables: TableNames;
 }
+
+/** Which transaction a call belongs to, and when it was made. */
+export interface TransactionMark {
+  readonly transactionId: string;
+  /** Milliseconds since 1970 on the server's clock. */
+  readonly nowMs: number;
+}

@@ -51,24 +51,16 @@ export function dueOccurrences(
     .lastOnes(state.lastDueMs, state.nowMs, rules.mostDue)
     .slice(0, MOST_AT_ONCE);
   const lastDueMs = times.at(-1) ?? state.lastDueMs;
+  const overlap = state.isUnfinished && rules.skipsOverlap ? "overlap" : undefined;
   return {
     due: times.map((dueMs, index) => ({
       dueMs,
       missed: index === 0 ? occurrences.countBetween(state.lastDueMs, dueMs) : 0,
-      skipped: reasonToSkip(rules, state, dueMs),
+      skipped: state.nowMs - dueMs > rules.maxLateMs ? "late" : overlap,
     })),
     lastDueMs,
     nextDueMs: occurrences.nextAfter(lastDueMs) ?? null,
   };
-}
-
-function reasonToSkip(
-  { maxLateMs, skipsOverlap }: CheckedRules,
-  { nowMs, isUnfinished }: ScheduleState,
-  dueMs: number,
-): DueOccurrence["skipped"] {
-  if (nowMs - dueMs > maxLateMs) return "late";
-  return isUnfinished && skipsOverlap ? "overlap" : undefined;
 }
 
 /** The job of an occurrence. */

@@ -6,7 +6,7 @@ import {
 } from "../../db/executor.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { QueueError } from "../../errors.js";
-import type { UserScheduleParts, UserSchedules } from "./define.js";
+import type { TransactionMark, UserScheduleParts, UserSchedules } from "./define.js";
 
 /**
  * Creates `schedule` and `unschedule`. Their code is loaded at the first call, so an app that only
@@ -32,13 +32,6 @@ export function createUserSchedules<M extends JobMap>(parts: UserScheduleParts):
     schedule: onDemand("schedule"),
     unschedule: onDemand("unschedule"),
   } as unknown as UserSchedules<M>;
-}
-
-/** Which transaction a call belongs to, and when it was made. */
-export interface TransactionMark {
-  readonly transactionId: string;
-  /** Milliseconds since 1970 on the server's clock. */
-  readonly nowMs: number;
 }
 
 /** Reads the mark of the open transaction. The statement is sent before this function returns. */

@@ -22,7 +22,7 @@ let asked: (readonly AskedJob[])[];
 /** What the next looks throw. */
 let errors: Error[];
 let retries: number;
-let jobs: ReturnType<typeof createFollowedJobs>;
+let join: ReturnType<typeof createFollowedJobs>;
 
 beforeEach(() => {
   vi.useFakeTimers();
@@ -31,7 +31,7 @@ beforeEach(() => {
   asked = [];
   errors = [];
   retries = 0;
-  jobs = createFollowedJobs({
+  join = createFollowedJobs({
     isShared: true,
     async look(questions) {
       asked.push(questions);
@@ -61,7 +61,7 @@ const follow = (id: number) => {
     hear: (job) => heard.push(job === "missing" ? job : job.status),
     fail: (error) => heard.push(error as Error),
   };
-  return { heard, stop: jobs.follow(follower) };
+  return { heard, stop: join(follower) };
 };
 const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms);
 

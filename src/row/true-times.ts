@@ -9,17 +9,27 @@
  * | 2510 - 2639 | 5 centuries | that have a limit key, and are due     |
  *
  * When it changes a due time, it goes by the year alone. So it may shift any row, and any year may also be a true `runAt`.
- * `job` is the name of the table with its dot.
+ * `features/old-rows` converts such rows. `job` is the name of the table with its dot.
  */
 
-const year = (number: number): string => `'${number}-01-01 00:00+00'`;
+const year = (number: number | string): string => `'${number}-01-01 00:00+00'`;
 
 /** A century of 0.2.0 is counted in hours, so no time zone changes it. */
 const centuries = (count: number): string => `interval '${count * 876_576} hours'`;
 
-/** The due time lies in the years above, and this release has not marked it as true. */
+/** The years above. There, `unshifted_at` marks a due time as true. */
+export const SHIFTED_YEARS = { from: "2110", before: "2640" } as const;
+
+const isInShiftedYears = (at: string): string =>
+  `${at} >= ${year(SHIFTED_YEARS.from)} and ${at} < ${year(SHIFTED_YEARS.before)}`;
+
+/** The value of `unshifted_at` for a job that is due at this time. */
+export const unshiftedAt = (at: string): string =>
+  `case when ${isInShiftedYears(at)} then ${at} end`;
+
+/** The due time lies in those years, and this release has not marked it as true. */
 const mayBeShifted = (job: string): string =>
-  `(${job}available_at >= ${year(2110)} and ${job}available_at < ${year(2640)} and ${job}available_at is distinct from ${job}unshifted_at)`;
+  `(${isInShiftedYears(`${job}available_at`)} and ${job}available_at is distinct from ${job}unshifted_at)`;
 
 /** The row has to be converted. These are the words of the index `old_rows_idx`. */
 export const isOldRow = (): string => `(length(limit_key) > 0 or ${mayBeShifted("")})`;
