@@ -16,6 +16,10 @@ import { hasStatus, isDueLater, isOpen, NEVER } from "./states.js";
  */
 export type StepKind = "step" | "sleep" | "message" | "jobs" | "retry" | "error" | "start";
 
+/** Whether rows of this kind are waits. */
+export const isWait = (kind: unknown): boolean =>
+  kind === "sleep" || kind === "message" || kind === "jobs" || kind === "retry";
+
 /** SQL for the name of the step to which a row belongs. The name of an error begins with its number. */
 export const STEP_NAME =
   "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";

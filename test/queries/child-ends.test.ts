@@ -3,9 +3,8 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { loadSteps } from "../../src/features/steps/sql.js";
+import { endWaits, loadSteps } from "../../src/features/steps/sql.js";
 import { jsonbBytes } from "../../src/features/steps/testing/stored-step.js";
-import { endWaits } from "../../src/features/steps/waits-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();
@@ -39,8 +38,8 @@ async function createParent() {
         { name: "page", ...children },
         stepId,
       ),
-    ends: async () => (await endWaits(tables)(executor, attempt, 1))?.[0]?.value,
-    stored: async () => (await loadSteps(tables)(executor, attempt))?.ended[0]?.value,
+    ends: async () => (await endWaits(executor, tables, attempt, 1))?.[0]?.value,
+    stored: async () => (await loadSteps(executor, tables, attempt))?.ended[0]?.value,
     /** How many pages it takes to end the wait. */
     async pagesRead() {
       let pages = Number.NaN;
@@ -51,7 +50,7 @@ async function createParent() {
         pages = plan["Shared Hit Blocks"] + plan["Shared Read Blocks"];
         return [{ held: 0 }];
       };
-      await endWaits(tables)({ ...executor, run }, attempt, 1);
+      await endWaits({ ...executor, run }, tables, attempt, 1);
       return pages;
     },
   };

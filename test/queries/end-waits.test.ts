@@ -2,8 +2,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { writeStep } from "../../src/features/steps/sql.js";
-import { endWaits } from "../../src/features/steps/waits-sql.js";
+import { endWaits, writeStep } from "../../src/features/steps/sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();
@@ -22,15 +21,23 @@ test("a look at the waits of a job tells the same when it is sent again, as afte
      values ('default', 'note', '{}', 'running', 1, 1, now() + interval '1 minute', 'epoch') returning id`,
   );
   const attempt = { id: Number(rows[0]?.id), leaseVersion: 1, claimedUs: 0 };
-  const write = writeStep(tables);
-  await write(executor, attempt, { kind: "step", name: "before", position: 1 });
-  await write(executor, attempt, { kind: "sleep", name: "nap", position: null, dueInMs: 0 });
-  await write(executor, attempt, { kind: "sleep", name: "night", position: null, dueInMs: 60_000 });
+  await writeStep(executor, tables, attempt, { kind: "step", name: "before", position: 1 });
+  await writeStep(executor, tables, attempt, {
+    kind: "sleep",
+    name: "nap",
+    position: null,
+    dueInMs: 0,
+  });
+  await writeStep(executor, tables, attempt, {
+    kind: "sleep",
+    name: "night",
+    position: null,
+    dueInMs: 60_000,
+  });
 
-  const look = endWaits(tables);
-  const first = await look(executor, attempt, 2);
+  const first = await endWaits(executor, tables, attempt, 2);
   expect(first).toEqual([{ kind: "sleep", name: "nap", position: 2 }]);
-  expect(await look(executor, attempt, 2)).toEqual(first);
+  expect(await endWaits(executor, tables, attempt, 2)).toEqual(first);
   // A later look has a position of its own.
-  expect(await look(executor, attempt, 3)).toEqual([]);
+  expect(await endWaits(executor, tables, attempt, 3)).toEqual([]);
 });

@@ -3,15 +3,12 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { writeStep } from "../../src/features/steps/sql.js";
-import { endWaits, POSITIONS_OF_LOOK } from "../../src/features/steps/waits-sql.js";
+import { endWaits, POSITIONS_OF_LOOK, writeStep } from "../../src/features/steps/sql.js";
 import type { Attempt } from "../../src/row/fence.js";
 import { FEATURE_SQL } from "../../src/worker/start.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();
-const write = writeStep(tables);
-const look = endWaits(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
 const SEND =
   "insert into queue_messages (name, key, value) values ('mail', $1, to_jsonb($2::text))";
@@ -51,8 +48,14 @@ async function hear(key = "ada"): Promise<unknown> {
   const nth = Object.keys(waits).length;
   const name = `wait ${nth}`;
   waits[name] = true;
-  await write(executor, attempt, { kind: "message", name, position: null, message: "mail", key });
-  return (await look(executor, attempt, 1 + nth * POSITIONS_OF_LOOK))?.[0]?.value;
+  await writeStep(executor, tables, attempt, {
+    kind: "message",
+    name,
+    position: null,
+    message: "mail",
+    key,
+  });
+  return (await endWaits(executor, tables, attempt, 1 + nth * POSITIONS_OF_LOOK))?.[0]?.value;
 }
 
 async function restart(received = waits, payload = "1", of = attempt) {
@@ -76,7 +79,7 @@ const untilListed = (count: number) =>
     .toBe(count);
 
 test("a restart changes payload and steps at once, and nothing when it is sent again", async () => {
-  await write(executor, attempt, { kind: "step", name: "done", position: 1 });
+  await writeStep(executor, tables, attempt, { kind: "step", name: "done", position: 1 });
   await hear();
   expect(await restart({}, '{"round":2}')).toBeUndefined();
   const all = () =>
@@ -88,7 +91,7 @@ test("a restart changes payload and steps at once, and nothing when it is sent a
 
   expect(await restart({}, '{"round":2}')).toBe("settled");
   expect(
-    await write(executor, attempt, { kind: "step", name: "late", position: 2 }),
+    await writeStep(executor, tables, attempt, { kind: "step", name: "late", position: 2 }),
   ).toBeUndefined();
   expect(await all()).toEqual(after);
 });
@@ -125,8 +128,8 @@ test("of the waits that the last run has skipped, those count as heard after whi
   expect([await hear(), await hear()]).toEqual(["a", undefined]);
   await send("b");
   await claim();
-  expect(await look(executor, attempt, 10_000)).toMatchObject([{ value: "b" }]);
-  await write(executor, attempt, { kind: "step", name: "last", position: 20_000 });
+  expect(await endWaits(executor, tables, attempt, 10_000)).toMatchObject([{ value: "b" }]);
+  await writeStep(executor, tables, attempt, { kind: "step", name: "last", position: 20_000 });
   await nextRound({});
   expect([await hear(), await hear()]).toEqual(["b", undefined]);
 });

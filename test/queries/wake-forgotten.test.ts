@@ -13,7 +13,7 @@ afterAll(() => database.drop());
 async function woken(): Promise<string[]> {
   const run = async ({ text, values }: { text: string; values: readonly unknown[] }) =>
     (await database.pool.query(text, [...values])).rows;
-  await wakeForgotten(tableNames())({ run }, 0);
+  await wakeForgotten({ run }, tableNames(), 0);
   const { rows } = await database.pool.query<{ id: string }>(
     "select id from queue_jobs where available_at <= now() order by id",
   );

@@ -186,9 +186,9 @@ describe("a job with the id of a deleted one", () => {
     const before = await room.job(id);
     await room.db.transaction((tx) => queue.send(tx, "approved", "old", "yes"));
     const executor = drizzleExecutor(room.db);
-    await deliverMessages(tableNames())(executor, 0);
+    await deliverMessages(executor, tableNames(), 0);
     expect(await room.job(id)).toEqual(before);
-    expect(await pruneSteps(tableNames())(executor, 0)).toMatchObject({ deleted: 2 });
+    expect(await pruneSteps(executor, tableNames(), 0)).toMatchObject({ deleted: 2 });
   });
 
   test("but a job goes on with its own steps of 0.2.0", async () => {

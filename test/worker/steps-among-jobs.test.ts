@@ -66,7 +66,7 @@ describe("a job that waits", () => {
     await worker.stop();
     const backlog = [await app.add("one", "child"), await app.add("two", "child")];
     await app.approve();
-    await deliverMessages(tableNames())(drizzleExecutor(app.room.db), 0);
+    await deliverMessages(drizzleExecutor(app.room.db), tableNames(), 0);
     const due = await app.room.rows(
       `select id::int from queue_jobs where available_at <= now() order by available_at`,
     );

@@ -1,3 +1,4 @@
+/** Calls the function of a step, with its tries and its time-out. */
 import { followed } from "../../base/instrumentation.js";
 import {
   checkFunction,
@@ -19,11 +20,13 @@ import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
 import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import { copyError } from "./error-copy.js";
-import { idOf, type WriteEnd } from "./known-steps.js";
+import type { StepsParts } from "./known-steps.js";
+import { type WriteEnd } from "./known-steps.js";
 import type { EndedStep, NewStep } from "./sql.js";
 import type { StoredFailure } from "./step-errors.js";
 import type { Interest } from "./step-promises.js";
-import type { StepRun, StepRunParts } from "./step-run.js";
+import { idOf } from "./step-rules.js";
+import type { StepRun } from "./step-run.js";
 import { noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
 
 /** A step with a function: `step` or `step.commit`. */
@@ -103,17 +106,17 @@ export class Try {
  */
 export function callStep(
   run: StepRun,
-  parts: StepRunParts,
+  parts: StepsParts,
   held: HeldJob,
   { name, options, interest, once }: StepCall,
 ): Promise<unknown> {
-  const { steps, errors } = run;
+  const { steps, waits, errors } = run;
   const { emit, errorClasses } = parts;
   const takenAfter = errors.count;
   const pauseId = idOf("retry", name);
 
   const tryOnce = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
-    const earlier = steps.ended(pauseId)?.value as StoredFailure | undefined;
+    const earlier = waits.ended(pauseId)?.value as StoredFailure | undefined;
     const attempt = (earlier?.attempts ?? 0) + 1;
     let startedAtMs: number | undefined;
     try {
@@ -148,7 +151,7 @@ export function callStep(
     emit?.({ type: "step.errored", ...eventAttempt(held), ...told });
     if (retryInMs !== null)
       return pause({ error: copyError(error, errorClasses), attempts: attempt }, retryInMs);
-    if (tries !== undefined) steps.drop(pauseId);
+    if (tries !== undefined) waits.drop(pauseId);
     return errors.add(
       name,
       error,
@@ -156,9 +159,6 @@ export function callStep(
       interest,
     );
   };
-
-  /** After an error, the next run looks again. */
-  const look = (position: number): Promise<void> => run.waits.look(position).catch(() => undefined);
 
   const record = async (inTry: Try | undefined): Promise<EndedStep> => {
     const startedAtMs = monotonicMs();
@@ -170,7 +170,7 @@ export function callStep(
     held.stepsAtWork += 1;
     const ended = await followed(
       parts.follow,
-      () => steps.end(name, work, look),
+      () => steps.end(name, work),
       (begin) => ({ type: "step", ...eventAttempt(held), step: name, run: begin }),
     ).finally(() => {
       held.stepsAtWork -= 1;
@@ -218,7 +218,7 @@ export function callStep(
     return undefined;
   };
 
-  /** Gives the step's end in its turn, or nothing if it pauses. */
+  /** Gives the step's end after all earlier ones, or nothing if it pauses. */
   const goOn = async (
     tries: Tries | undefined,
     hasPaused: boolean,
@@ -226,10 +226,10 @@ export function callStep(
     await run.load();
     const replayed = errors.replay(name, takenAfter, interest);
     if (replayed !== undefined) return replayed;
-    // The end of a pause takes its turn too: the step may have lost a race before.
-    const pauses = steps.hasWait(pauseId) && !hasPaused;
+    // The end of a pause has a position too: the step may have lost a race before.
+    const pauses = waits.isWritten(pauseId) && !hasPaused;
     const ended = steps.ended(idOf("step", name)) ?? (pauses ? undefined : await tryOnce(tries));
-    if (ended !== undefined) await run.order.turn(ended.position);
+    if (ended !== undefined) await run.order.given(ended.position);
     interest.position = ended?.position;
     return ended;
   };
@@ -243,7 +243,7 @@ export function callStep(
     for (let hasPaused = false; ; hasPaused = true) {
       const ended = await run.work.add(() => goOn(tries, hasPaused), failsLateReturn);
       if (ended !== undefined) return ended.value;
-      await run.waits.until(pauseId, interest);
+      await waits.until(pauseId, interest);
       interest.position = undefined;
     }
   });

@@ -1,5 +1,7 @@
+/** Reads the steps of cancelled jobs, so that their follow-ups can undo them. */
+
 import type { Executor } from "../../db/executor.js";
-import { integerList, template } from "../../db/statement.js";
+import { integerList, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { childIds, isOwnStep } from "../../row/steps.js";
@@ -25,7 +27,10 @@ export const MAX_VALUES_BYTES = 1_024 * 1_024;
 const fits = (bytes: string): string =>
   `sum(${bytes}) over (partition by job_id order by ${bytes}, id) <= ${MAX_VALUES_BYTES}`;
 
-const text = `
+const READ_CANCELLED_STEPS = statement(
+  "read_cancelled_steps",
+  withoutJit(
+    `
   with stored as materialized (
     select own.* from unnest($ids::text::bigint[]) as given (id)
     cross join lateral (select * from {steps} where job_id = given.id and kind in ('step', 'jobs') offset 0) as own
@@ -50,19 +55,18 @@ const text = `
     'jobId', job_id, 'kind', kind, 'name', name, 'isDone', is_done, 'text', text, 'hasValue', value is not null,
     'children', case when not is_done then ${childIds("step")} end
   ) order by position, id), '[]')::text as steps
-  from step left join kept using (id)`;
+  from step left join kept using (id)`,
+    "steps",
+  ),
+);
 
 /** Reads the steps of cancelled jobs for their follow-ups, in the order of their ends. */
-export function readCancelledSteps(
-  tables: TableNames,
-): (
+export async function readCancelledSteps(
   executor: Executor,
+  tables: TableNames,
   ids: readonly number[],
-) => Promise<readonly (StepOfCancelled & { readonly jobId: number })[]> {
-  const prepared = template("read_cancelled_steps", withoutJit(text, "steps"), tables);
-  return async (executor, ids) => {
-    if (ids.length === 0) return [];
-    const [row] = await executor.run(prepared.bind({ ids: integerList(ids) }));
-    return JSON.parse(String(row?.["steps"]));
-  };
+): Promise<readonly (StepOfCancelled & { readonly jobId: number })[]> {
+  if (ids.length === 0) return [];
+  const [row] = await executor.run(READ_CANCELLED_STEPS(tables, { ids: integerList(ids) }));
+  return JSON.parse(String(row?.["steps"]));
 }

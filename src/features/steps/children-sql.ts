@@ -1,18 +1,6 @@
-import type { Executor } from "../../db/executor.js";
-import { integerList, readIntegers, template } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
 import type { JobsToPrune } from "../../engine/prune/sql.js";
 import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
-import {
-  childCount,
-  childEnds,
-  childIds,
-  childKeys,
-  isListedChild,
-  isOwnStep,
-  openChildrenOf,
-} from "../../row/steps.js";
+import { childCount, childEnds, childIds, childKeys, isListedChild } from "../../row/steps.js";
 
 /**
  * A step that has waited for jobs keeps how they ended: an array of {@link ChildEnd}, stored as one JSON string.
@@ -116,32 +104,6 @@ const checked = (readsJournal: boolean): string => `
  */
 export const gatherChildEnds = (readsJournal: boolean): string =>
   `${gathered(inRange)} union all ${gathered(checked(readsJournal))} limit 1`;
-
-const text = `
-  with recursive family (id) as (
-    select unnest($ids::text::bigint[])
-    union
-    select child.id from family cross join lateral (
-      select open.id from {steps} as step cross join lateral (${openChildrenOf("step")}) as open
-      where step.job_id = family.id and step.children is not null and ${isOwnStep("step")}
-    ) as child
-  )
-  select string_agg(id::text, ',' order by id) as ids
-  from (select id from family except select unnest($ids::text::bigint[])) as child`;
-
-/**
- * Finds the open jobs that steps of these jobs have enqueued, and the open jobs of theirs, the oldest
- * first. Locks nothing.
- */
-export function listOpenChildren(
-  tables: TableNames,
-): (executor: Executor, ids: readonly number[]) => Promise<readonly number[]> {
-  const prepared = template("list_open_children", withoutJit(text, "ids"), tables);
-  return async (executor, ids) => {
-    const [row] = await executor.run(prepared.bind({ ids: integerList(ids) }));
-    return readIntegers(row?.["ids"]);
-  };
-}
 
 /**
  * The jobs that a step has enqueued are pruned once the step has stored how they ended.

@@ -1,20 +1,20 @@
-import { drizzleExecutor, type Executor } from "../../db/executor.js";
-import { integerList, template } from "../../db/statement.js";
+/** Enqueues the children of a step, and refuses those for which it could never wait. */
+
+import { drizzleExecutor, type Executor, type Row } from "../../db/executor.js";
+import { integerList, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import type { JobMap } from "../../define/job-definition.js";
-import type { QueueLimits } from "../../define/queue-limits.js";
-import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
+import type { WorkerContext } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import { type BatchParts, insertBatch } from "../../enqueue/enqueue.js";
+import { insertBatch } from "../../enqueue/enqueue.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import type { Enqueued } from "../../enqueue/types.js";
 import { wakeFor } from "../../enqueue/wake.js";
 import { firstOf } from "../../row/heads.js";
 import type { NewJob } from "../../row/insert.js";
 import { isOpen, isUnblocked } from "../../row/states.js";
+import { childIds, isOwnStep, type StepChildren } from "../../row/steps.js";
 import type { ChildOptions } from "./define.js";
-import { childIds, isOwnStep, type StepChildren } from "./kinds.js";
 import type { WrittenStep } from "./sql.js";
 import { misused, resend } from "./step-rules.js";
 
@@ -45,15 +45,6 @@ export type EnqueueChildren = (
   write: (executor: Executor) => Promise<WrittenStep>,
 ) => Promise<StepOfChildren>;
 
-export interface ChildrenParts extends Pick<BatchParts, "emit" | "follow" | "maxPayloadBytes"> {
-  readonly jobs: JobMap;
-  readonly limits: QueueLimits;
-  readonly tables: TableNames;
-  /** The worker's own connection. */
-  readonly connection: Executor;
-  readonly transact: GuardedTransaction;
-}
-
 /** So many jobs one step may enqueue. */
 const MOST_CHILDREN = 10_000;
 
@@ -76,29 +67,34 @@ export function prepareChildren(
   return jobs;
 }
 
-/** Creates the way in which steps enqueue jobs. */
-export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
-  const { tables, emit, follow, maxPayloadBytes, transact } = parts;
-  const adopt = adoptChildren(tables);
-  const deadlock = findDeadlock(tables);
+/**
+ * Creates the way in which the steps of a worker enqueue jobs.
+ *
+ * The step also becomes the parent of an earlier job that has the idempotency key of one of them, unless another step
+ * waits for that: whoever ends a job wakes one parent. The second one is woken by `wakeWatched`.
+ */
+export function createEnqueueChildren(context: WorkerContext): EnqueueChildren {
+  const { tables, transact, connections } = context;
+  const parts = { ...context, maxPayloadBytes: context.maxResultBytes };
   /** Gives the same check for after the commit. */
   const refuseCircle = async (
     executor: Executor,
     parent: HeldJob,
     children: readonly Enqueued[],
   ): Promise<() => Promise<void>> => {
-    const ids = children.map(({ id }) => id);
-    const refuseIf = (isCircle: boolean): void => {
-      if (isCircle)
+    const find = FIND_DEADLOCK(tables, {
+      id: parent.job.id,
+      children: integerList(children.map(({ id }) => id)),
+    });
+    const refuseIfFound = (found: readonly Row[]): void => {
+      if (found.length > 0)
         throw misused(
           `Job "${children[0]?.name}" waits for a job that would wait for it, so neither could ever go on. Give it another idempotency key or ordering key.`,
         );
     };
-    refuseIf(await deadlock(executor, parent.job.id, ids));
-    return () =>
-      resend(parent, () => deadlock(parts.connection, parent.job.id, ids)).then(refuseIf);
+    refuseIfFound(await executor.run(find));
+    return () => resend(parent, () => connections.main.run(find)).then(refuseIfFound);
   };
-  const batchParts: BatchParts = { maxPayloadBytes, emit, follow, tables };
 
   return async (parent, children, write) => {
     const jobs = prepareChildren(parts, parent, children);
@@ -107,19 +103,24 @@ export function createEnqueueChildren(parts: ChildrenParts): EnqueueChildren {
         const executor = drizzleExecutor(tx);
         const step = await write(executor);
         const ofStep = jobs.map((job) => ({ ...job, parentId: step.id }));
-        const inserted = await insertBatch(batchParts, tx, ofStep);
+        const inserted = await insertBatch(parts, tx, ofStep);
         const created = inserted.filter((job) => job.created).length;
         // The id of a job that is done may be known by its processed key alone, and be another job's by now.
         const awaited = inserted.filter(({ status }) => status !== "done");
         const earlier = awaited.filter((job) => !job.created).map(({ id }) => id);
         const mayWait = earlier.length > 0 || jobs.some(({ orderingKey }) => orderingKey !== null);
         const checkAgain = mayWait ? await refuseCircle(executor, parent, awaited) : undefined;
-        await adopt(executor, step.id, {
-          children: recordOf(children.name, jobs, inserted),
-          queue: jobs[0]?.queue ?? "",
-          created,
-          earlier,
-        });
+        const record = recordOf(children.name, jobs, inserted);
+        await executor.run(
+          ADOPT_CHILDREN(tables, {
+            id: step.id,
+            children: JSON.stringify(record),
+            name: record.name,
+            queue: jobs[0]?.queue ?? "",
+            created,
+            earlier: integerList(earlier),
+          }),
+        );
         return { step, hadSome: created < jobs.length, checkAgain };
       },
     });
@@ -138,8 +139,7 @@ function recordOf(
   const keyed = jobs.find((job) => job.idempotencyKey !== null);
   // An earlier job may lie anywhere in the table, so only new ones have a range.
   const isInOrder =
-    ids.length > 0 &&
-    inserted.every(({ id, created }, place) => created && id > (ids[place - 1] ?? 0));
+    ids.length > 0 && inserted.every(({ id, created }, nth) => created && id > (ids[nth - 1] ?? 0));
   return {
     // The name under which their processed keys are found, also after a rename.
     name: keyed?.name ?? name,
@@ -165,18 +165,15 @@ function refuseDeadlock({ job: parent }: HeldJob, child: NewJob): void {
     );
 }
 
-/** The jobs that a step has enqueued, in one queue. */
-export interface EnqueuedChildren {
-  readonly children: StepChildren;
-  readonly queue: string;
-  /** How many of them are new. */
-  readonly created: number;
-  /** Those that were there before, since they have the idempotency keys of the others, and are not done. */
-  readonly earlier: readonly number[];
-}
-
-// There may be 10,000 new jobs. Their ids stand in a subquery, which is hashed: a list would be searched for each row.
-const adoptChildrenText = `
+/**
+ * Notes which jobs a step waits for, and wakes workers for the `$created` new ones. The `$earlier` ones were there before,
+ * and are not done.
+ *
+ * There may be 10,000 new jobs. Their ids stand in a subquery, which is hashed: a list would be searched for each row.
+ */
+const ADOPT_CHILDREN = statement(
+  "adopt_children",
+  `
   with step as (
     update {steps} set children = $children::text::jsonb where id = $id::bigint
   ),
@@ -204,23 +201,8 @@ const adoptChildrenText = `
   )
   select ${wakeFor(`
     select $queue::text as queue, $name::text as name, $created::bigint as jobs where $created::bigint > 0
-  `)} as told`;
-
-/**
- * Notes which jobs a step waits for, and wakes workers for the new ones.
- *
- * The step also becomes the parent of an earlier job that has the idempotency key of one of them, unless another step
- * waits for that: whoever ends a job wakes one parent. The second one is woken by `wakeWatched`.
- */
-function adoptChildren(
-  tables: TableNames,
-): (executor: Executor, stepId: number, enqueued: EnqueuedChildren) => Promise<void> {
-  const prepared = template("adopt_children", adoptChildrenText, tables);
-  return async (executor, id, { children, queue, created, earlier }) => {
-    const values = { id, children: JSON.stringify(children), earlier: integerList(earlier) };
-    await executor.run(prepared.bind({ ...values, queue, name: children.name, created }));
-  };
-}
+  `)} as told`,
+);
 
 /** The children that the open steps of a job wait for, each with the name of its step. */
 const awaitedChildren = (jobId: string): string => `
@@ -233,7 +215,7 @@ const awaitedChildren = (jobId: string): string => `
  *
  * @param children A query that gives the `name` of a step and the `id` of each of its children.
  */
-const findDeadlockText = (children: string): string => `
+const circles = (children: string): string => `
   with recursive awaited (name, id) as (
     ${children}
     union
@@ -250,30 +232,23 @@ const findDeadlockText = (children: string): string => `
   )
   select name from awaited where id = $id::bigint`;
 
-/**
- * Looks whether a job would wait for itself, by way of these children. Locks nothing.
- *
- * @returns A function that answers whether neither could ever go on.
- */
-function findDeadlock(
-  tables: TableNames,
-): (executor: Executor, id: number, children: readonly number[]) => Promise<boolean> {
-  const given = "select ''::text, unnest($children::text::bigint[])";
-  const prepared = template("find_deadlock", withoutJit(findDeadlockText(given), "name"), tables);
-  return async (executor, id, children) =>
-    (await executor.run(prepared.bind({ id, children: integerList(children) }))).length > 0;
-}
+const FIND_DEADLOCK = statement(
+  "find_deadlock",
+  withoutJit(circles("select ''::text, unnest($children::text::bigint[])"), "name"),
+);
 
-/**
- * Looks whether a job waits for itself, by way of the children of its open steps. Locks nothing.
- *
- * @returns A function that answers the names of these steps.
- */
-export function findDeadlockedSteps(
+const FIND_DEADLOCKED_STEPS = statement(
+  "find_deadlocked_steps",
+  withoutJit(circles(awaitedChildren("$id::bigint")), "name"),
+);
+
+/** Gives the names of the open steps by whose children a job waits for itself. Locks nothing. */
+export async function findDeadlockedSteps(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, id: number) => Promise<readonly string[]> {
-  const query = findDeadlockText(awaitedChildren("$id::bigint"));
-  const prepared = template("find_deadlocked_steps", withoutJit(query, "name"), tables);
-  return async (executor, id) =>
-    (await executor.run(prepared.bind({ id }))).map(({ name }) => String(name));
+  id: number,
+): Promise<readonly string[]> {
+  return (await executor.run(FIND_DEADLOCKED_STEPS(tables, { id }))).map(({ name }) =>
+    String(name),
+  );
 }

@@ -1,3 +1,4 @@
+/** The `step` that a handler is given: each of its functions checks its arguments, and takes a step of the run. */
 import { createHash } from "node:crypto";
 import { type Duration, invalidOption, timeLeftMs } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
@@ -6,7 +7,6 @@ import { firstNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.js";
 import { hasNoValue, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parsePayload, readResult, readStored } from "../../define/parse-payload.js";
-import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
 import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
@@ -14,7 +14,6 @@ import { databaseTime, messageKeyOf } from "../../enqueue/options.js";
 import { isQueueError, JobFailedError, MAX_DELAY_MS, QueueError } from "../../errors.js";
 import { failureOf } from "../../row/how-it-ended.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
-import type { EnqueueChildren } from "./children.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "./children-sql.js";
 import {
   type ChildOptions,
@@ -26,22 +25,11 @@ import {
   type StepTry,
   type WaitTime,
 } from "./define.js";
-import { idOf } from "./known-steps.js";
+import type { StepsParts } from "./known-steps.js";
 import type { NewStep, WrittenStep } from "./sql.js";
 import type { Interest } from "./step-promises.js";
-import { inside, misused, stepValueText } from "./step-rules.js";
-import { StepRun, type StepRunParts } from "./step-run.js";
-
-export interface StepsParts extends StepRunParts {
-  readonly jobs: JobMap;
-  readonly messages: MessageMap;
-  /** How large a value may be as JSON, in bytes. */
-  readonly maxValueBytes: number;
-  /** How large a payload or a result may be as JSON, in bytes. */
-  readonly maxResultBytes: number;
-  readonly transact: GuardedTransaction;
-  readonly enqueue: EnqueueChildren;
-}
+import { idOf, inside, misused, stepValueText } from "./step-rules.js";
+import { StepRun } from "./step-run.js";
 
 /** The steps of one run of a handler. */
 export interface RunSteps {
@@ -55,11 +43,11 @@ type Call<First> = (first: First, given?: StepTry) => unknown;
 
 /** Creates the steps of one run. */
 export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings): RunSteps {
-  const { jobs, messages, maxValueBytes } = parts;
+  const { jobs, messages, maxStepBytes } = parts;
   const run = new StepRun(held, parts, holdings);
 
   const textOf = (name: string, value: unknown): string | null => {
-    const text = stepValueText(name, value, maxValueBytes);
+    const text = stepValueText(name, value, maxStepBytes);
     run.steps.countValue(name, text);
     return text;
   };
@@ -156,7 +144,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     const enqueue = async (): Promise<void> => {
       const enqueued = await parts.enqueue(held, { name, payloads, options }, write).catch(refused);
       await run.open(wait, enqueued.step, enqueued.hadSome || payloads.length === 0);
-      if (run.steps.ended(idOf("jobs", as)) === undefined)
+      if (run.waits.ended(idOf("jobs", as)) === undefined)
         await enqueued.checkAgain?.().catch(refused);
     };
     const ends = (await run.wait(wait, interest, enqueue)).value as readonly ChildEnd[];

@@ -1,3 +1,4 @@
+/** The types of `step`, and of the values that steps give back. */
 import { type Duration, isObject } from "../../base/options.js";
 import type { JsonCheck, NotJson } from "../../define/define-job.js";
 import type {

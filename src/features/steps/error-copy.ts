@@ -1,3 +1,4 @@
+/** Stores a step's error as JSON, and makes an error of that in later runs (ADR 0047). */
 import { clean, type ReadError, readError, tried } from "../../base/read-error.js";
 import { DRIZZLE_ERROR_CLASSES } from "../../db/statement-error.js";
 import type { ErrorClasses } from "../../define/messages.js";

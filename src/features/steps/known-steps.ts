@@ -1,21 +1,17 @@
 import { createOneAtATime } from "../../base/one-at-a-time.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
+import type { WorkerContext } from "../../engine/context.js";
 import { attemptError, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Attempt } from "../../row/fence.js";
 import type { StepKind } from "../../row/steps.js";
-import type {
-  EndedStep,
-  JobSteps,
-  NewStep,
-  RacedWait,
-  StepChanges,
-  WriteHints,
-  WrittenStep,
-} from "./sql.js";
-import type { Interest, ValueOrder } from "./step-promises.js";
-import { misused, resend, type UntilMendedParts, untilMended } from "./step-rules.js";
-import { POSITIONS_OF_LOOK } from "./waits-sql.js";
+import { isWait } from "../../row/steps.js";
+import type { EnqueueChildren } from "./children.js";
+import type { RunWaits } from "./run-waits.js";
+import type { EndedStep, JobSteps, NewStep, StepChanges, WriteHints, WrittenStep } from "./sql.js";
+import { POSITIONS_OF_LOOK } from "./sql.js";
+import type { ValueOrder } from "./step-promises.js";
+import { idOf, misused, mostValueBytes, resend, untilMended } from "./step-rules.js";
 
 /** The statements on steps, for one set of tables. */
 export interface StepStatements {
@@ -35,97 +31,70 @@ export interface StepStatements {
   ): Promise<readonly EndedStep[] | undefined>;
 }
 
-export interface KnownStepsParts extends UntilMendedParts {
+/** What the steps of all runs share, in a worker or in a test. */
+export interface StepsParts
+  extends Pick<
+    WorkerContext,
+    | "jobs"
+    | "messages"
+    | "errorClasses"
+    | "maxStepBytes"
+    | "maxResultBytes"
+    | "transact"
+    | "deadline"
+    | "emit"
+  > {
   /** The worker's own connection. */
   readonly connection: Executor;
   readonly statements: StepStatements;
-  /** How large the values of a job's steps may be together, as JSON, in bytes. */
-  readonly maxBytesOfJob: number;
+  readonly enqueue: EnqueueChildren;
+  /** The names of classes that are not among `errorClasses`, as far as this worker has warned of them. */
+  readonly unlistedClasses: Set<string>;
+  /** May refuse a step by throwing. */
+  readonly beforeStep?: () => void;
+  readonly follow?: WorkerContext["follow"];
 }
 
 /** Writes the end of a step: its value as JSON text, null for undefined. Without an executor over the worker's own connection. */
 export type WriteEnd = (value: string | null, executor?: Executor) => Promise<void>;
 
-/** A wait that is written, whether it is open, over or lost. */
-interface Wait extends RacedWait {
-  /** When it is due, on the local clock. */
-  readonly dueMs: number;
-}
-
-/** Steps are known by kind and name. */
-export const idOf = (kind: StepKind, name: string): string => `${kind} ${name}`;
-
 /** Whether a row counts towards the limit of steps. */
 const isCounted = ({ kind }: { readonly kind: StepKind }): boolean =>
   kind !== "error" && kind !== "retry";
 
-const dueMsOf = (dueInMs: number | null): number =>
-  dueInMs === null ? Number.POSITIVE_INFINITY : monotonicMs() + dueInMs;
-
-/** What a run knows of its job's steps: all that is written, by earlier runs and by itself. */
+/** What a run knows of its job's steps and their errors. All reading and writing of the run is here, also that of its waits. */
 export class KnownSteps {
-  /** Whether a look has errored. It may have ended a wait, for which nobody would wake the job any more. */
-  mayHaveMissed = false;
   /** How many steps and waits the job has, with those that have begun and are not written yet. */
   count = 0;
   /** How long the longest recorded step took, in any run, in milliseconds. */
   longestMs = 0;
   /** Whether this run has recorded the function of a step. */
   hasRecorded = false;
+  /** Which start anew of the job this is; 0: none. */
+  startId = 0;
   readonly #held: HeldJob;
-  readonly #parts: KnownStepsParts;
+  readonly #parts: StepsParts;
   readonly #order: ValueOrder;
+  readonly #waits: RunWaits;
   readonly #ended = new Map<string, EndedStep>();
-  readonly #waits = new Map<string, Wait>();
-  /** The waits that are neither over nor lost. */
-  readonly #open = new Map<string, Wait>();
-  /** The waits that have lost a race or count again, until that is written. */
-  readonly #raced = new Map<string, Wait>();
-  /** The names of the waits for children that wait for this job, by the ids of these waits. */
-  readonly #deadlocked = new Map<string, string>();
   /** The highest position that the function had got when it took each step. */
   readonly #afterPositions = new Map<string, number>();
   /** A run sends one statement at a time, so that 1,000 steps at once hold up no claim and no renewal. */
-  readonly #inTurn = createOneAtATime();
+  readonly #oneAtATime = createOneAtATime();
   /** The look at the waits that has not begun yet. */
   #nextLook: Promise<readonly string[]> | undefined;
-  #isLooking = false;
   #loading: Promise<void> | undefined;
   /** Whether a step of this run is committed. */
   #hasWritten = false;
-  #startId = 0;
   /** The bytes of the values that are written or on their way, by the names of their steps. */
   readonly #bytes = new Map<string, number>();
   #totalBytes = 0;
 
-  constructor(held: HeldJob, parts: KnownStepsParts, order: ValueOrder) {
+  constructor(held: HeldJob, parts: StepsParts, order: ValueOrder, waits: RunWaits) {
     this.#held = held;
     this.#parts = parts;
     this.#order = order;
-  }
-
-  /** Which start anew of the job this is; 0: none. */
-  get startId(): number {
-    return this.#startId;
-  }
-
-  /** When the first wait is due, on the local clock. */
-  get dueMs(): number {
-    return Math.min(...[...this.#open.values()].map(({ dueMs }) => dueMs));
-  }
-
-  /** Whether the time of a wait is over, and no look is under way. */
-  get needsLook(): boolean {
-    return !this.#isLooking && this.dueMs <= monotonicMs();
-  }
-
-  get awaitsMessage(): boolean {
-    return [...this.#open.values()].some(({ kind }) => kind === "message");
-  }
-
-  /** Whether `change` has something to write by itself. */
-  get hasRaced(): boolean {
-    return this.#raced.size > 0;
+    this.#waits = waits;
   }
 
   /** Reads what is written, once. */
@@ -148,30 +117,13 @@ export class KnownSteps {
     return this.#afterPositions.get(idOf(isCounted({ kind }) ? kind : "step", name));
   }
 
-  hasWait(id: string): boolean {
-    return this.#waits.has(id);
-  }
-
-  isLost(id: string): boolean {
-    return this.#waits.get(id)?.isLost === true;
-  }
-
-  /** @throws {QueueError} `STEP_MISUSED` when this open wait could never end. */
-  refuseDeadlock(id: string): void {
-    const name = this.#deadlocked.get(id);
-    if (name !== undefined)
-      throw misused(
-        `Step "${name}" waits for a job that waits for this one, so neither could ever go on. That happens after a requeue of jobs with crossed ordering keys. Requeue this job again once its children have run.`,
-      );
-  }
-
   /**
    * Counts a value that is about to be written towards those of the job.
    *
    * @throws {QueueError} `STEP_MISUSED` when they would be too large together.
    */
   countValue(name: string, text: string | null): void {
-    const { maxBytesOfJob } = this.#parts;
+    const maxBytesOfJob = mostValueBytes(this.#parts.maxResultBytes);
     const bytes = Buffer.byteLength(text ?? "");
     if (bytes > 0 && this.#totalBytes + bytes > maxBytesOfJob)
       throw misused(
@@ -183,14 +135,10 @@ export class KnownSteps {
   /**
    * Does the work of a step, which writes the step's end. That counts once `work` has resolved.
    *
-   * @param look Called if the record shows that a wait has ended meanwhile. Such waits get the positions before the
-   * step's, so the handler hears of them before it takes its next step.
+   * The record may show that a wait has ended meanwhile. Such waits get the positions before the step's, so the handler
+   * hears of them before it takes its next step.
    */
-  async end(
-    name: string,
-    work: (write: WriteEnd) => Promise<unknown>,
-    look: (position: number) => Promise<void>,
-  ): Promise<EndedStep> {
+  async end(name: string, work: (write: WriteEnd) => Promise<unknown>): Promise<EndedStep> {
     const kind = "step";
     const startedAtMs = monotonicMs();
     let position: number | undefined;
@@ -199,7 +147,7 @@ export class KnownSteps {
     let ended: EndedStep | undefined;
     try {
       await work(async (value, executor) => {
-        if (this.#open.size > 0) ofWaits ??= this.#order.reserve(POSITIONS_OF_LOOK);
+        if (this.#waits.hasOpen()) ofWaits ??= this.#order.reserve(POSITIONS_OF_LOOK);
         position ??= this.#order.reserve(1);
         const step: NewStep = { kind, name, position, value, tookMs: monotonicMs() - startedAtMs };
         // The value as it is stored: jsonb orders the keys of objects, and each run is to get the same.
@@ -212,7 +160,8 @@ export class KnownSteps {
       this.#noteProgress();
       this.hasRecorded = true;
       this.longestMs = Math.max(this.longestMs, monotonicMs() - startedAtMs);
-      if (hasNews && ofWaits !== undefined) await look(ofWaits);
+      // After an error, the next run looks again.
+      if (hasNews && ofWaits !== undefined) await this.#waits.look(ofWaits).catch(() => undefined);
     } catch (error) {
       this.#setBytes(name, 0);
       throw error;
@@ -240,11 +189,11 @@ export class KnownSteps {
       sent += 1;
       return statements.write(over, this.#held.job, row, {
         isNext: this.#hasWritten && sent === 1,
-        isBesideWaits: step.position !== null && this.#open.size > 0,
+        isBesideWaits: step.position !== null && this.#waits.hasOpen(),
       });
     };
     const written = await (executor === undefined
-      ? this.#inTurn(() => resend(this.#held, () => write(connection)))
+      ? this.#oneAtATime(() => resend(this.#held, () => write(connection)))
       : write(executor));
     if (written === undefined) throw this.#lost();
     if (written.isCancelled) this.#held.abort("JOB_CANCELLED", "it was cancelled.");
@@ -252,70 +201,20 @@ export class KnownSteps {
     return written;
   }
 
-  /** The job waits for what was written from now on. The next pause of a step takes the row of its last one. */
-  wait({ kind, name }: NewStep, { dueInMs }: WrittenStep): void {
+  /** The job waits for what was written from now on. */
+  wait(step: NewStep, written: WrittenStep): void {
     this.#noteProgress();
-    const id = idOf(kind, name);
-    const racesLost = this.#waits.get(id)?.racesLost ?? 0;
-    const wait: Wait = { kind, name, dueMs: dueMsOf(dueInMs), racesLost, isLost: false };
-    if (kind === "retry") this.drop(id);
-    this.#waits.set(id, wait);
-    // The look of another wait may have ended this one meanwhile.
-    if (!this.#ended.has(id)) this.#open.set(id, wait);
-  }
-
-  /** Forgets a row that is deleted or written anew. */
-  drop(id: string): void {
-    for (const rows of [this.#ended, this.#waits, this.#open, this.#raced]) rows.delete(id);
-  }
-
-  /**
-   * Notes that a wait has lost a race, or counts again. Each run decides the races of earlier runs once more, and these
-   * must change nothing: the wait may have taken a message since. So its row counts the races that it has lost.
-   *
-   * @returns Whether that is news.
-   */
-  noteRaces(id: string, interest: Interest): boolean {
-    const wait = this.#waits.get(id);
-    if (wait === undefined) return false;
-    const isNews =
-      interest.losses > wait.racesLost ||
-      (interest.losses === wait.racesLost && wait.isLost && !interest.isLost);
-    if (isNews) this.setRaces(id, interest);
-    return isNews;
-  }
-
-  /** Ends a wait as lost, or opens it again. It gives back what it had got. The next `change` or look writes that. */
-  setRaces(id: string, { losses, isLost }: Pick<Interest, "losses" | "isLost">): void {
-    const wait: Wait = { ...(this.#waits.get(id) as Wait), racesLost: losses, isLost };
-    this.drop(id);
-    this.#waits.set(id, wait);
-    this.#raced.set(id, wait);
-    if (!isLost) this.#open.set(id, wait);
-  }
-
-  /**
-   * Closes the open sleeps and waits for messages that the handler is not in, since they are gone from its code.
-   * Otherwise operators would be told that the job waits for them. Like the losers of a race, they open again if a later
-   * run reaches them.
-   *
-   * A wait for children stays open, because that keeps their rows until their results are stored.
-   */
-  closeUnreached(reached: readonly string[]): void {
-    const isReached = new Set(reached);
-    for (const [id, { kind, racesLost }] of this.#open)
-      if ((kind === "sleep" || kind === "message") && !isReached.has(id))
-        this.setRaces(id, { losses: racesLost, isLost: true });
+    this.#waits.noteWritten(step, written);
   }
 
   /**
    * Writes what became of raced waits, and further changes.
    *
-   * @param more Asked when it is this statement's turn, since an earlier one may write the same. Its `onWritten` is
-   * called before the next turn.
+   * @param more Asked right before this statement is sent, since an earlier one may write the same. Its `onWritten` is
+   * called before the next statement.
    */
   change(more: () => Omit<StepChanges, "raced"> & { onWritten?(): void }): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#oneAtATime(async () => {
       const { onWritten, ...changes } = more();
       await this.#change(changes);
       onWritten?.();
@@ -328,58 +227,45 @@ export class KnownSteps {
    * @param position The first of the positions that are reserved for them. Calls without one share a look that has not begun.
    */
   endWaits(position?: number): Promise<readonly string[]> {
-    if (position !== undefined) return this.#inTurn(() => this.#look(position));
+    if (position !== undefined) return this.#oneAtATime(() => this.#look(position));
     const look = (): Promise<readonly string[]> => {
       this.#nextLook = undefined;
       // Also for waits that are committed while the statement is on its way.
       return this.#look(this.#order.reserve(POSITIONS_OF_LOOK));
     };
-    this.#nextLook ??= Promise.resolve().then(() => this.#inTurn(look));
+    this.#nextLook ??= Promise.resolve().then(() => this.#oneAtATime(look));
     return this.#nextLook;
   }
 
   async #change({ errors, forgotten }: Omit<StepChanges, "raced">): Promise<void> {
     const { connection, statements } = this.#parts;
-    const raced = [...this.#raced];
+    const raced = this.#waits.raced();
     if (raced.length + errors.length + forgotten.length === 0) return;
-    const changes: StepChanges = { errors, forgotten, raced: raced.map(([, wait]) => wait) };
+    const changes: StepChanges = { errors, forgotten, raced };
     if (!(await resend(this.#held, () => statements.change(connection, this.#held.job, changes))))
       throw this.#lost();
-    for (const [id, wait] of raced) if (this.#raced.get(id) === wait) this.#raced.delete(id);
+    this.#waits.noteRacedWritten(raced);
   }
 
   async #look(position: number): Promise<readonly string[]> {
     const { connection, statements } = this.#parts;
-    this.#isLooking = true;
+    this.#waits.isLooking = true;
     let ended: readonly EndedStep[] | undefined;
     try {
-      if (this.hasRaced) await this.#change({ errors: [], forgotten: [] });
+      if (this.#waits.hasRaced) await this.#change({ errors: [], forgotten: [] });
       ended = await resend(this.#held, () =>
         statements.endWaits(connection, this.#held.job, position),
       );
     } catch (error) {
-      this.mayHaveMissed = true;
+      this.#waits.mayHaveMissed = true;
       throw error;
     } finally {
-      this.#isLooking = false;
+      this.#waits.isLooking = false;
       this.#order.written(position);
     }
     if (ended === undefined) throw this.#lost();
     if (ended.length > 0) this.#noteProgress();
-    // A wait that has lost meanwhile is about to give back its end.
-    const over = ended.filter(({ kind, name }) => !this.#raced.has(idOf(kind, name)));
-    return over.map((step) => {
-      const id = idOf(step.kind, step.name);
-      this.#open.delete(id);
-      this.#ended.set(id, step);
-      return id;
-    });
-  }
-
-  /** They are measured at the load, since the handler may change the values that it gets. */
-  #countStored(ended: readonly EndedStep[]): void {
-    for (const { kind, name, value } of ended)
-      if (kind === "step") this.#setBytes(name, Buffer.byteLength(JSON.stringify(value) ?? ""));
+    return this.#waits.noteEnded(ended);
   }
 
   #setBytes(name: string, bytes: number): void {
@@ -399,39 +285,26 @@ export class KnownSteps {
     const steps = await resend(this.#held, () => statements.load(connection, this.#held.job));
     if (steps === undefined) throw this.#lost();
     const { ended, waits, startId } = steps;
-    for (const step of ended) this.#ended.set(idOf(step.kind, step.name), step);
-    this.#countStored(ended);
-    for (const { kind, name, dueInMs, racesLost, state } of waits) {
-      const wait: Wait = {
-        kind,
-        name,
-        racesLost,
-        dueMs: dueMsOf(dueInMs),
-        isLost: state === "lost",
-      };
-      this.#waits.set(idOf(kind, name), wait);
-      if (state === "open") this.#open.set(idOf(kind, name), wait);
-    }
+    for (const step of ended)
+      if (!isWait(step.kind)) this.#ended.set(idOf(step.kind, step.name), step);
+    // Values are measured now, since the handler may change those that it gets.
+    for (const { kind, name, value } of ended)
+      if (kind === "step") this.#setBytes(name, Buffer.byteLength(JSON.stringify(value) ?? ""));
+    this.#waits.noteEnded(ended.filter(({ kind }) => isWait(kind)));
+    this.#waits.noteLoaded(waits);
     this.count = [...ended, ...waits.filter(({ state }) => state !== "over")].filter(
       isCounted,
     ).length;
-    this.#startId = startId;
+    this.startId = startId;
     this.longestMs = steps.longestMs;
     this.#order.beginAfter(ended.at(-1)?.position ?? 0);
-    if (this.#open.size > 0) await this.endWaits();
-    if ([...this.#open.values()].some(({ kind }) => kind === "jobs")) await this.#findDeadlocks();
-  }
-
-  /**
-   * The enqueue of a step has checked that its children do not wait for its job. A requeue may have changed that, and so
-   * may the job's turn in its ordering key. After both the job runs, and comes here.
-   */
-  async #findDeadlocks(): Promise<void> {
-    const { connection, statements } = this.#parts;
-    const names = await resend(this.#held, () =>
-      statements.findDeadlocked(connection, this.#held.job.id),
+    if (this.#waits.hasOpen()) await this.endWaits();
+    if (!this.#waits.hasOpen("jobs")) return;
+    // The enqueue of a step has checked that its children do not wait for its job. That may have changed by a requeue, or
+    // when the job became the head of its ordering key. After both the job runs, and comes here.
+    this.#waits.noteDeadlocked(
+      await resend(this.#held, () => statements.findDeadlocked(connection, this.#held.job.id)),
     );
-    for (const name of names) this.#deadlocked.set(idOf("jobs", name), name);
   }
 
   #lost(): Error {

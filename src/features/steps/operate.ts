@@ -1,6 +1,8 @@
+/** What operators read of steps and children, and the sentences in which they are told. */
+
 import { timeText } from "../../admin/report/texts.js";
 import type { Executor } from "../../db/executor.js";
-import { template, textList } from "../../db/statement.js";
+import { integerList, readIntegers, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { instant, instantOrNull } from "../../row/read.js";
@@ -13,6 +15,7 @@ import {
   isListedChild,
   isOwnStep,
   listedChildren,
+  openChildrenOf,
   openJobsOf,
   STEP_NAME,
   type StepKind,
@@ -135,7 +138,9 @@ const listed = `
   where job_id = $job_id::bigint and ${isOwnStep("step")} and (ended_at is null or not $only_open::boolean)
     and case kind when 'start' then false when 'retry' then position is null when 'error' then ended_at is not null else true end`;
 
-const listStepsText = `
+const LIST_STEPS = statement(
+  "list_steps",
+  `
   select json_build_object(
     'steps', (select coalesce(json_agg(json_build_object(
       'kind', case kind when 'error' then 'step' when 'retry' then 'sleep' else kind end, 'name', ${STEP_NAME},
@@ -160,7 +165,8 @@ const listStepsText = `
       from {jobs} as job join {steps} as step on step.id = job.parent_id join {jobs} as parent on parent.id = step.job_id
       where job.id = $job_id::bigint and ${isOwnStep("step")} and (job.id = any(${childIds("step")})) is not false
     )
-  )::text as found`;
+  )::text as found`,
+);
 
 type StepJson = Omit<StoredStep, "startedAt" | "dueAt" | "endedAt" | "value"> & {
   readonly startedAt: number;
@@ -183,18 +189,17 @@ export interface StepsRequest {
 }
 
 /** Reads the steps of a job. Locks nothing. */
-export function listSteps(
+export async function listSteps(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, jobId: number, request: StepsRequest) => Promise<StoredSteps> {
-  const prepared = template("list_steps", listStepsText, tables);
-  return async (executor, jobId, { onlyOpen, maxValueBytes }) => {
-    const [row] = await executor.run(
-      prepared.bind({ job_id: jobId, only_open: onlyOpen, value_bytes: maxValueBytes }),
-    );
-    const found: { readonly steps: readonly StepJson[]; readonly parent: StoredSteps["parent"] } =
-      JSON.parse(String(row?.["found"]));
-    return { steps: found.steps.map(stepOf), parent: found.parent };
-  };
+  jobId: number,
+  { onlyOpen, maxValueBytes }: StepsRequest,
+): Promise<StoredSteps> {
+  const values = { job_id: jobId, only_open: onlyOpen, value_bytes: maxValueBytes };
+  const [row] = await executor.run(LIST_STEPS(tables, values));
+  const found: { readonly steps: readonly StepJson[]; readonly parent: StoredSteps["parent"] } =
+    JSON.parse(String(row?.["found"]));
+  return { steps: found.steps.map(stepOf), parent: found.parent };
 }
 
 function stepOf({ startedAt, dueAt, endedAt, given, extras: more, ...told }: StepJson): StoredStep {
@@ -216,7 +221,10 @@ export interface MessageWaits {
   readonly ids: readonly number[];
 }
 
-const listMessageWaitsText = `
+const LIST_MESSAGE_WAITS = statement(
+  "list_message_waits",
+  withoutJit(
+    `
   select json_build_object('name', job.name, 'message', message, 'ids', array_agg(distinct job_id order by job_id))::text as waits
   from {steps} as step
   cross join lateral (
@@ -225,7 +233,10 @@ const listMessageWaitsText = `
   ) as job
   where message is not null and ended_at is null and ${isOwnStep("step")}
     and ($queues::text is null or job.queue = any($queues::text::text[]))
-  group by job.name, message order by job.name, message`;
+  group by job.name, message order by job.name, message`,
+    "waits",
+  ),
+);
 
 /**
  * Lists the jobs that wait for a message without a time. Locks nothing.
@@ -237,13 +248,41 @@ export async function listMessageWaits(
   tables: TableNames,
   queues: readonly string[] | undefined,
 ): Promise<readonly MessageWaits[]> {
-  const statement = template(
-    "list_message_waits",
-    withoutJit(listMessageWaitsText, "waits"),
-    tables,
+  const rows = await executor.run(
+    LIST_MESSAGE_WAITS(tables, { queues: queues ? textList(queues) : null }),
   );
-  const rows = await executor.run(statement.bind({ queues: queues ? textList(queues) : null }));
   return rows.map(({ waits }): MessageWaits => JSON.parse(String(waits)));
+}
+
+const LIST_OPEN_CHILDREN = statement(
+  "list_open_children",
+  withoutJit(
+    `
+  with recursive family (id) as (
+    select unnest($ids::text::bigint[])
+    union
+    select child.id from family cross join lateral (
+      select open.id from {steps} as step cross join lateral (${openChildrenOf("step")}) as open
+      where step.job_id = family.id and step.children is not null and ${isOwnStep("step")}
+    ) as child
+  )
+  select string_agg(id::text, ',' order by id) as ids
+  from (select id from family except select unnest($ids::text::bigint[])) as child`,
+    "ids",
+  ),
+);
+
+/**
+ * Finds the open jobs that steps of these jobs have enqueued, and the open jobs of theirs, the oldest
+ * first. Locks nothing.
+ */
+export async function listOpenChildren(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+): Promise<readonly number[]> {
+  const [row] = await executor.run(LIST_OPEN_CHILDREN(tables, { ids: integerList(ids) }));
+  return readIntegers(row?.["ids"]);
 }
 
 /** So many of the children that a step waits for are named. */

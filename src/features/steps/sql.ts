@@ -1,17 +1,30 @@
-import type { Executor, Row, Value } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+/** The statements of a run: it loads its steps, writes and changes them, and ends its waits. Each is under the fence. */
+
+import type { Executor, Row } from "../../db/executor.js";
+import { statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
-import { isLeftOver, isOwnStep, openChildOf, type StepKind } from "../../row/steps.js";
-import { valueText } from "./children-sql.js";
+import {
+  childCount,
+  firstWaitEnds,
+  firstWaitIsFor,
+  isLeftOver,
+  isOwnStep,
+  isWait,
+  openChildOf,
+  type StepKind,
+} from "../../row/steps.js";
+import { toWaiting } from "../../row/transitions.js";
+import { gatherChildEnds, valueText } from "./children-sql.js";
 import { UNHEARD_MESSAGES } from "./messages-sql.js";
 
 /** What is written of a step: that it has ended, or that the job waits for it. */
 export interface NewStep {
   readonly kind: StepKind;
   readonly name: string;
-  /** Its place in the order in which the steps of the job have ended; null: the job waits for it. */
+  /** Its number in the order in which the steps of the job have ended; null: the job waits for it. */
   readonly position: number | null;
   /** The highest position that the function had got when it took the step. */
   readonly afterPosition?: number | undefined;
@@ -59,7 +72,7 @@ const held = (columns: string): string => `
  *
  * Each step gives the job all its attempts again, since they count what fails without any progress.
  */
-export const heldForStep = (isProgress = "true"): string => `
+const heldForStep = (isProgress = "true"): string => `
   held as materialized (
     ${held("id, created_at, attempts > 1 or expired_leases > 0 as has_failures")}
   ),
@@ -96,65 +109,64 @@ const general = (isBesideWaits: boolean): string => `
   returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
     (select is_cancelled from held) as cancelled${isBesideWaits ? `, ${hasNews} as news` : ""}`;
 
+const WRITE_STEP = statement("write_step", general(false));
+const WRITE_STEP_BESIDE_WAITS = statement("write_step_beside_waits", general(true));
+
 /** The commonest case: a function has ended. It gives back no attempts and expects no conflict, which makes it cheaper. */
-const next = `
+const WRITE_NEXT_STEP = statement(
+  "write_next_step",
+  `
   with held as materialized (${held("id, created_at")})
   insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
   select id, created_at, $kind::text, $name::text, $position::int, $after_position::int, $value::text::jsonb, ${startedAt}, statement_timestamp()
   from held
-  returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled`;
+  returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled`,
+);
 
 /**
  * Writes a step.
  *
- * @returns A function that answers undefined where the attempt does not hold the job any more: then nothing was written.
+ * @returns Undefined where the attempt does not hold the job any more: then nothing was written.
  */
-export function writeStep(
-  tables: TableNames,
-): (
+export async function writeStep(
   executor: Executor,
+  tables: TableNames,
   attempt: Attempt,
   step: NewStep,
-  hints?: WriteHints,
-) => Promise<WrittenStep | undefined> {
-  const anyStep = template("write_step", general(false), tables);
-  const besideWaits = template("write_step_beside_waits", general(true), tables);
-  const nextStep = template("write_next_step", next, tables);
-  return async (executor, attempt, step, { isNext, isBesideWaits } = {}) => {
-    const alone = isNext && step.position !== null ? nextStep : anyStep;
-    const prepared = isBesideWaits ? besideWaits : alone;
-    const values = { ...fenceValues(attempt), ...valuesOf(step) };
-    const [row] = await executor.run(prepared.bind(values));
-    return row && readWritten(row);
+  { isNext, isBesideWaits }: WriteHints = {},
+): Promise<WrittenStep | undefined> {
+  const alone = isNext && step.position !== null ? WRITE_NEXT_STEP : WRITE_STEP;
+  const [row] = await executor.run(
+    (isBesideWaits ? WRITE_STEP_BESIDE_WAITS : alone)(tables, {
+      ...fenceValues(attempt),
+      kind: step.kind,
+      name: step.name,
+      position: step.position,
+      after_position: step.afterPosition ?? null,
+      value: step.value ?? null,
+      took_ms: step.tookMs ?? 0,
+      due_in_ms: step.dueInMs ?? null,
+      due_at: step.dueAt ?? null,
+      message: step.message ?? null,
+      key: step.key ?? null,
+    }),
+  );
+  if (row === undefined) return undefined;
+  const { id, value, due = null, cancelled, news } = row;
+  return {
+    id: Number(id),
+    value: value as string | null,
+    dueInMs: due === null ? null : Number(due),
+    isCancelled: cancelled === true,
+    hasNews: news === true,
   };
 }
-
-const valuesOf = (step: NewStep): Record<string, Value> => ({
-  kind: step.kind,
-  name: step.name,
-  position: step.position,
-  after_position: step.afterPosition ?? null,
-  value: step.value ?? null,
-  took_ms: step.tookMs ?? 0,
-  due_in_ms: step.dueInMs ?? null,
-  due_at: step.dueAt ?? null,
-  message: step.message ?? null,
-  key: step.key ?? null,
-});
-
-const readWritten = ({ id, value, due = null, cancelled, news }: Row): WrittenStep => ({
-  id: Number(id),
-  value: value as string | null,
-  dueInMs: due === null ? null : Number(due),
-  isCancelled: cancelled === true,
-  hasNews: news === true,
-});
 
 /** A step that has ended. */
 export interface EndedStep {
   readonly kind: StepKind;
   readonly name: string;
-  /** Its place in the order in which the steps of the job have ended. */
+  /** Its number in the order in which the steps of the job have ended. */
   readonly position: number;
   /** What it gave, as JSON; undefined where that was undefined. */
   readonly value?: unknown;
@@ -183,7 +195,7 @@ export interface JobSteps {
 }
 
 /** Reads the rows of the steps that have ended, in the order of their ends. Sorted here, since the values may be large. */
-export const readEndedSteps = (rows: readonly Row[]): readonly EndedStep[] =>
+const readEndedSteps = (rows: readonly Row[]): readonly EndedStep[] =>
   rows
     .filter(({ position }) => position !== null)
     .map(({ kind, name, position, value }) => ({
@@ -194,8 +206,6 @@ export const readEndedSteps = (rows: readonly Row[]): readonly EndedStep[] =>
     }))
     .sort((a, b) => a.position - b.position);
 
-const WAITS: readonly unknown[] = ["sleep", "message", "jobs", "retry"] satisfies StepKind[];
-
 const readWait = ({ kind, name, due, open, position, races_lost }: Row): StoredWait => ({
   kind: kind as StepKind,
   name: String(name),
@@ -204,7 +214,9 @@ const readWait = ({ kind, name, due, open, position, races_lost }: Row): StoredW
   racesLost: Number(races_lost ?? 0),
 });
 
-const loadStepsText = `
+const LOAD_STEPS = statement(
+  "load_steps",
+  `
   -- They would take the names of this job's steps.
   with left_over as (delete from {steps} as step where job_id = $id::bigint and ${isLeftOver("step")})
   select step.id::text as id, kind, name, position, races_lost, ended_at is null as open,
@@ -212,29 +224,29 @@ const loadStepsText = `
     date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
     case when kind = 'step' then date_part('epoch', step.ended_at - step.started_at) * 1000 end as took
   from (select from {jobs} where id = $id::bigint and ${FENCE} limit 1) as job
-  left join {steps} as step on job_id = $id::bigint and ${isOwnStep("step")}`;
+  left join {steps} as step on job_id = $id::bigint and ${isOwnStep("step")}`,
+);
 
 /**
  * Reads the steps of a job, and deletes those that an earlier job of its id has left over. Every run does
  * that before its first step, so the other statements of a run need not look for such rows.
  *
- * @returns A function that answers undefined where the attempt does not hold the job any more.
+ * @returns Undefined where the attempt does not hold the job any more.
  */
-export function loadSteps(
+export async function loadSteps(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, attempt: Attempt) => Promise<JobSteps | undefined> {
-  const prepared = template("load_steps", loadStepsText, tables);
-  return async (executor, attempt) => {
-    const found = await executor.run(prepared.bind(fenceValues(attempt)));
-    if (found.length === 0) return undefined;
-    const rows = found.filter(({ id }) => id !== null);
-    const starts = rows.filter(({ kind }) => kind === "start");
-    return {
-      ended: readEndedSteps(rows),
-      waits: rows.filter(({ kind }) => WAITS.includes(kind)).map(readWait),
-      startId: Math.max(0, ...starts.map(({ id }) => Number(id))),
-      longestMs: Math.max(0, ...rows.map(({ took }) => Number(took ?? 0))),
-    };
+  attempt: Attempt,
+): Promise<JobSteps | undefined> {
+  const found = await executor.run(LOAD_STEPS(tables, fenceValues(attempt)));
+  if (found.length === 0) return undefined;
+  const rows = found.filter(({ id }) => id !== null);
+  const starts = rows.filter(({ kind }) => kind === "start");
+  return {
+    ended: readEndedSteps(rows),
+    waits: rows.filter(({ kind }) => isWait(kind)).map(readWait),
+    startId: Math.max(0, ...starts.map(({ id }) => Number(id))),
+    longestMs: Math.max(0, ...rows.map(({ took }) => Number(took ?? 0))),
   };
 }
 
@@ -273,7 +285,9 @@ export interface StepChanges {
 
 const ago = (ms: string): string => `statement_timestamp() - "${ms}" * interval '1 millisecond'`;
 
-const changeStepsText = `
+const CHANGE_STEPS = statement(
+  "change_steps",
+  `
   with ${heldForStep("false")},
   stored as (
     insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, has_failed, started_at, ended_at)
@@ -298,24 +312,131 @@ const changeStepsText = `
     from jsonb_to_recordset($raced::text::jsonb) as wait(kind text, name text, "isLost" boolean, "racesLost" int)
     where job_id = $id::bigint and step.kind = wait.kind and step.name = wait.name and exists (select from held)
   )
-  select id::text as id from held`;
+  select id::text as id from held`,
+);
 
 /**
  * Stores and forgets errors, and ends the waits that have lost a race. It may be sent twice.
  *
- * @returns A function that answers whether the attempt still holds the job. Otherwise nothing was written.
+ * @returns Whether the attempt still holds the job. Otherwise nothing was written.
  */
-export function changeSteps(
+export async function changeSteps(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, attempt: Attempt, changes: StepChanges) => Promise<boolean> {
-  const prepared = template("change_steps", changeStepsText, tables);
-  return async (executor, attempt, { errors, forgotten, raced }) => {
+  attempt: Attempt,
+  { errors, forgotten, raced }: StepChanges,
+): Promise<boolean> {
+  const values = {
+    ...fenceValues(attempt),
+    errors: JSON.stringify(errors),
+    forgotten: JSON.stringify(forgotten),
+    raced: JSON.stringify(raced),
+  };
+  return (await executor.run(CHANGE_STEPS(tables, values))).length > 0;
+}
+
+/** The first message that each wait may take. If two wait for the same, the earlier wait takes the earlier message. */
+const heard = `
+  heard as materialized (
+    select wait.id, message.id as message_id, message.value, message.sent_at as at
+    from (
+      select id, message, key, row_number() over (partition by message, key order by id) as nth
+      from open where message is not null
+    ) as wait
+    cross join lateral (${UNHEARD_MESSAGES} order by message.id offset wait.nth - 1 limit 1) as message
+  )`;
+
+/** A look takes so many positions, one for each wait that a job may have. */
+export const POSITIONS_OF_LOOK = 1_000;
+
+/** A step with more children is *large*. A statement gathers one large step, so that it ends in time however many there are. */
+const FEW_CHILDREN = 100;
+
+/** The waits for jobs that have all ended. */
+const answered = (readsJournal: boolean): string => `
+  ready as materialized (
+    select id, children, value, ${childCount("open")} > ${FEW_CHILDREN} as is_large
+    from open where children is not null and (${openChildOf("open")}) is null
+  ),
+  large as materialized (
+    select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > $after::bigint
+  ),
+  answered as materialized (
+    select wait.id, ends.value, ends.has_failed, ends.at
+    from (select * from ready where not is_large or id = (select id from large)) as wait
+    cross join lateral (${gatherChildEnds(readsJournal)}) as ends
+  )`;
+
+const END_WAITS = statementByShape(
+  (readsJournal: boolean) => (readsJournal ? "end_waits_by_journal" : "end_waits"),
+  (readsJournal) => `
+  with open as materialized (
+    select * from {steps} where job_id = $id::bigint and ended_at is null and kind <> 'start'
+  ),
+  ${heard}, ${answered(readsJournal)},
+  over as materialized (
+    select id, message_id, value, false as has_failed, at from heard
+    union all select id, null, value, has_failed, at from answered
+    -- A message weighs more than a time-out that nobody has seen. So do the large steps before the last one.
+    union all select id, null, case when kind = 'retry' then value end, kind = 'message', due_at from open
+      where due_at <= statement_timestamp() and id not in (select id from heard) and not (select has_more from large)
+  ),
+  -- What this statement has ended when it was sent before, and its answer was lost: nobody else had these positions then.
+  earlier as materialized (
+    select kind, name, position, value from {steps}
+    where job_id = $id::bigint and ended_at is not null and kind not in ('step', 'error')
+      and position >= $position::int and position < $until::int
+  ),
+  ${heldForStep("exists (select from over)")},
+  ended as (
+    update {steps} as step
+    set ended_at = statement_timestamp(), position = $position::int + (select count(*) from earlier) + nth, value = over.value,
+      message_id = over.message_id, has_failed = over.has_failed
+    from (select *, row_number() over (order by at, id) - 1 as nth from over) as over
+    where step.id = over.id and exists (select from held)
+    returning step.kind, step.name, step.position, over.value
+  )
+  select (select count(*) from held)::int as held, case when has_more then large.id::text end as next,
+    kind, name, position, ${valueText} as value
+  from large left join (select * from earlier union all select * from ended) as told on true`,
+);
+
+/**
+ * Looks at the waits of a job, and writes the ends of those that are over.
+ *
+ * A wait has to be committed before anybody looks for what it waits for: so what comes later finds the wait, and what
+ * came before is found here.
+ *
+ * It may be sent again where its answer was lost, with the same position.
+ *
+ * @param readsJournal Whether to look in the journal for children that are gone.
+ * @returns These waits in the order of their ends; undefined where the attempt does not hold the job any more.
+ */
+export async function endWaits(
+  executor: Executor,
+  tables: TableNames,
+  attempt: Attempt,
+  position: number,
+  readsJournal = false,
+): Promise<readonly EndedStep[] | undefined> {
+  const ended: EndedStep[] = [];
+  for (let after = 0; ; ) {
     const values = {
       ...fenceValues(attempt),
-      errors: JSON.stringify(errors),
-      forgotten: JSON.stringify(forgotten),
-      raced: JSON.stringify(raced),
+      position: position + ended.length,
+      until: position + POSITIONS_OF_LOOK,
+      after,
     };
-    return (await executor.run(prepared.bind(values))).length > 0;
-  };
+    const rows = await executor.run(END_WAITS(tables, readsJournal, values));
+    const { held, next = null } = rows[0] ?? {};
+    if (Number(held) === 0) return undefined;
+    ended.push(...readEndedSteps(rows));
+    if (next === null) return ended;
+    after = Number(next);
+  }
 }
+
+/** Settles a run that only waits. The job is queued, and due when its first open wait is over: then any claim takes it again. */
+export const SETTLE_WAIT: WayOfFeature = () => ({
+  set: toWaiting(firstWaitEnds("job"), firstWaitIsFor("job")),
+});

@@ -1,6 +1,4 @@
-import type { QueueEvent } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
-import { type ErrorClasses } from "../../define/messages.js";
 import {
   eventAttempt,
   type HeldJob,
@@ -9,17 +7,11 @@ import {
 } from "../../engine/hold/held-job.js";
 import { errorKind, StepFailedError } from "../../errors.js";
 import { chainOf, copyError, type ErrorCopy, errorOf, unlistedClassOf } from "./error-copy.js";
-import { idOf, type KnownSteps } from "./known-steps.js";
+import type { StepsParts } from "./known-steps.js";
+import { type KnownSteps } from "./known-steps.js";
 import type { NewError, StepName } from "./sql.js";
 import type { Interest, ValueOrder } from "./step-promises.js";
-
-export interface StepErrorsParts {
-  /** The app's classes that the copy of an error keeps. */
-  readonly errorClasses: ErrorClasses;
-  /** The names of other classes, as far as this worker has warned of them. */
-  readonly unlistedClasses: Set<string>;
-  readonly emit: ((event: QueueEvent) => void) | undefined;
-}
+import { idOf } from "./step-rules.js";
 
 /** The value of a row of kind `error` or `retry`. */
 export interface StoredFailure {
@@ -85,7 +77,7 @@ const wentOn = ({ step, next }: Thrown): boolean =>
  */
 export class StepErrors {
   readonly #held: HeldJob;
-  readonly #parts: StepErrorsParts;
+  readonly #parts: StepsParts;
   readonly #steps: KnownSteps;
   readonly #order: ValueOrder;
   /** How many errors each step has had. */
@@ -106,7 +98,7 @@ export class StepErrors {
   /** The latest error, unless the function has tried that step again or was told of another failure since. */
   #inHand: Thrown | undefined;
 
-  constructor(held: HeldJob, parts: StepErrorsParts, steps: KnownSteps, order: ValueOrder) {
+  constructor(held: HeldJob, parts: StepsParts, steps: KnownSteps, order: ValueOrder) {
     this.#held = held;
     this.#parts = parts;
     this.#steps = steps;
@@ -165,7 +157,7 @@ export class StepErrors {
     this.#inHand = undefined;
   }
 
-  /** Rejects with the error that this step had at this place in an earlier run. Undefined if there was none. */
+  /** Rejects with the error that this step had at this point in an earlier run. Undefined if there was none. */
   replay(step: string, takenAfter: number, interest: Interest): Promise<never> | undefined {
     const row = this.#nextRow(step);
     const stored = this.#steps.ended(idOf("error", row));
@@ -344,7 +336,7 @@ export class StepErrors {
   async #give(thrown: Thrown): Promise<never> {
     const { step, position, isStored, unlistedClass } = thrown;
     this.#counts.set(step, (this.#counts.get(step) ?? 0) + 1);
-    await this.#order.turn(position, true);
+    await this.#order.given(position, true);
     thrown.interest.position = position - 0.5;
     this.#held.stepErrors = this;
     this.#thrown.push(thrown);
@@ -366,7 +358,7 @@ export class StepErrors {
     return this.#change(stays, forgotten);
   }
 
-  /** A final failure takes the place of its step's pause. */
+  /** A final failure replaces its step's pause. */
   #change(isToStore: (thrown: Thrown) => boolean, forget: readonly Thrown[]): Promise<void> {
     return this.#steps.change(() => {
       const stored = [...this.#unstored].filter(isToStore);

@@ -1,3 +1,4 @@
+/** The promises of one run: who awaits a step, races, the order in which values are given, and the work that the run waits for. */
 import { errorKind, isAttemptError } from "../../errors.js";
 import { misused } from "./step-rules.js";
 
@@ -144,13 +145,13 @@ export class StepPromises {
  * Settles as the first of these steps does, and tells the others that they have lost. They also lose while the race
  * itself has lost another one.
  *
- * @param turn Resolves once the handler has got all that ended before a position.
+ * @param upTo Resolves once the handler has got all that ended before a position.
  * @throws {QueueError} `STEP_MISUSED` when one of them is no step: nobody could end the waits inside of it.
  */
 export function raceSteps(
   own: Interest,
   given: unknown,
-  turn: (position: number) => Promise<void>,
+  upTo: (position: number) => Promise<void>,
 ): Promise<unknown> {
   const steps: readonly Promise<unknown>[] = Array.isArray(given) ? [...given] : [];
   const interests = steps.flatMap((step) => StepPromise.interestIn(step) ?? []);
@@ -183,7 +184,7 @@ export function raceSteps(
       const winner = interests[at] as Interest;
       if (ends.push({ winner, settle: () => settle(end) }) > 1) return;
       // If it was over before the race began, another one may have been over even earlier. That one has won in the first run.
-      if (wasOver[at]) void turn(winner.position ?? 0).then(decide);
+      if (wasOver[at]) void upTo(winner.position ?? 0).then(decide);
       else decide();
     };
     for (const [at, step] of steps.entries()) watch(step, note(at, resolve), note(at, reject));
@@ -207,9 +208,9 @@ export interface ValueOrder {
   written(position: number): void;
   /** Gives the position of an error: the next one. So no step begins for a value that was still being written when the error came. */
   ofError(): number;
-  /** Resolves when it is the turn of this position among those that have been asked for. An error goes before a value of its position. */
-  turn(position: number, isError?: boolean): Promise<void>;
-  /** The highest position whose turn has come in this run; 0: none. */
+  /** Resolves when this position is given: after all lower ones that have been asked for. An error goes before a value of its position. */
+  given(position: number, isError?: boolean): Promise<void>;
+  /** The highest position that was given in this run; 0: none. */
   lastGiven(): number;
 }
 
@@ -260,7 +261,7 @@ export function createValueOrder(): ValueOrder {
       return position;
     },
     written(position) {
-      // Whoever has written it asks for it first, and only then is it the turn of those behind it.
+      // Whoever has written it asks for it first, and only then are those behind it given.
       setImmediate(() => {
         beingWritten.delete(position);
         void work();
@@ -271,10 +272,68 @@ export function createValueOrder(): ValueOrder {
       passed += 1;
       return passed;
     },
-    turn: (position, isError = false) =>
+    given: (position, isError = false) =>
       new Promise((go) => {
         asked.push({ position: isError ? position - 0.5 : position, go });
         void work();
       }),
+  };
+}
+
+/** What one run of a handler has at work. The run does not end in the middle of it. */
+export interface RunWork {
+  /** @param counts Whether an error of this work is one that `ended` throws. */
+  add<T>(work: () => Promise<T>, counts?: (error: unknown) => boolean): Promise<T>;
+  /**
+   * Waits until nothing is at work.
+   *
+   * @throws the first error meanwhile, after all the other work has ended.
+   */
+  ended(): Promise<void>;
+  isIdle(): boolean;
+  /** Calls `onIdle` if nothing is at work for the next two turns of the event loop. Each end of work does that too. */
+  checkIdle(): void;
+}
+
+/** Creates the work of one run. */
+export function createRunWork(onIdle: () => void): RunWork {
+  const atWork = new Set<Promise<unknown>>();
+  const errors: unknown[] = [];
+  let checks = 0;
+
+  const checkIdle = (): void => {
+    checks += 1;
+    const check = checks;
+    const tell = (): void => {
+      if (checks === check && atWork.size === 0) onIdle();
+    };
+    if (atWork.size === 0) setImmediate(() => setImmediate(tell));
+  };
+
+  return {
+    async add(work, counts) {
+      const running = work();
+      atWork.add(running);
+      try {
+        return await running;
+      } catch (error) {
+        if (counts?.(error) !== false) errors.push(error);
+        throw error;
+      } finally {
+        atWork.delete(running);
+        checkIdle();
+      }
+    },
+    async ended() {
+      const earlier = errors.length;
+      while (atWork.size > 0) {
+        await Promise.allSettled(atWork);
+        // First the handler acts on what has just come: it may throw.
+        await new Promise(setImmediate);
+      }
+      if (errors.length > earlier) throw errors[earlier];
+    },
+    isIdle: () => atWork.size === 0,
+    checkIdle,
   };
 }

@@ -1,14 +1,17 @@
+/** The rules that a run keeps: limits, misuse, when to hand the job over, when to send a statement again, and the last attempt. */
+
 import { AsyncLocalStorage } from "node:async_hooks";
-import type { QueueEvent } from "../../base/events.js";
 import { checkText } from "../../base/options.js";
 import { eventError } from "../../base/read-error.js";
 import { after, jittered, monotonicMs } from "../../base/time.js";
 import { isAnswered, isLockTimeout, isSequenceBehind } from "../../db/sql-errors.js";
 import { storedText } from "../../define/parse-payload.js";
+import type { HandlerJob } from "../../engine/attempt/attempt-end.js";
 import type { HandOver } from "../../engine/attempt/outcome.js";
-import type { Deadline } from "../../engine/context.js";
-import { type HeldJob, leaseEndMs } from "../../engine/hold/held-job.js";
+import type { Deadline, WorkerContext } from "../../engine/context.js";
+import { type HeldJob, isLastAttempt, leaseEndMs } from "../../engine/hold/held-job.js";
 import { FailJob, isQueueError, QueueError } from "../../errors.js";
+import type { StepKind } from "../../row/steps.js";
 
 /** So many steps and waits a job may have. */
 export const MOST_STEPS = 1_000;
@@ -24,6 +27,9 @@ export const tooManySteps = (): FailJob =>
  */
 export const mostValueBytes = (maxPayloadBytes: number): number =>
   Math.max(64 * 1024 * 1024, MOST_STEPS * maxPayloadBytes);
+
+/** Steps are known by kind and name. */
+export const idOf = (kind: StepKind, name: string): string => `${kind} ${name}`;
 
 /** What the event `step.ignored` advises. */
 export const IGNORED_ADVICE =
@@ -119,11 +125,6 @@ export function handOverFor(
   return timesOutAtMs(held) - nowMs < neededMs ? "timeout" : undefined;
 }
 
-export interface UntilMendedParts {
-  readonly deadline: () => Deadline;
-  readonly emit: ((event: QueueEvent) => void) | undefined;
-}
-
 /** The pauses between tries, in milliseconds. */
 const FIRST_MS = 250;
 const MOST_MS = 4_000;
@@ -136,7 +137,7 @@ const MOST_MS = 4_000;
  */
 export async function untilMended<T>(
   held: HeldJob,
-  { deadline, emit }: UntilMendedParts,
+  { deadline, emit }: Pick<WorkerContext, "deadline" | "emit">,
   write: () => Promise<T>,
 ): Promise<T> {
   for (let retryInMs = FIRST_MS; ; retryInMs = Math.min(2 * retryInMs, MOST_MS)) {
@@ -184,5 +185,71 @@ export async function resend<T>(held: HeldJob, send: () => Promise<T>): Promise<
       if (isAnswered(error)) pauseMs = Math.min(LOCKED_MS, pauseMs * 5);
       await new Promise((resolve) => setTimeout(resolve, jittered(pauseMs)));
     }
+  }
+}
+
+type LastAttemptErrors = { isOfLastAttempt(error?: unknown): boolean };
+
+/** Node shows getters as `[Getter]`, unless an object has this function. */
+const INSPECT = Symbol.for("nodejs.util.inspect.custom");
+
+/**
+ * What `job.attempt` and `job.isLastAttempt` tell a durable function, in which each new step gives the attempts back.
+ *
+ * Invariant: a function that was told of its last attempt gets no retry for an error of that attempt. Otherwise
+ * `catch (error) { if (job.isLastAttempt) await step("refund", …); throw error }` would refund, and then ship.
+ * A function that never asks has not given up, and keeps the attempts that its steps bring.
+ */
+export class RunAttempts {
+  readonly #held: HeldJob;
+  readonly #errors: LastAttemptErrors;
+  readonly #isGivenBack: () => boolean;
+  #wasToldOfLast = false;
+  /** For each step with options: whether its present try is the last. */
+  readonly #tries = new Map<string | undefined, boolean>();
+
+  /** @param isGivenBack Whether a later run goes on from here, whatever the handler throws. */
+  constructor(held: HeldJob, errors: LastAttemptErrors, isGivenBack: () => boolean) {
+    this.#held = held;
+    this.#errors = errors;
+    this.#isGivenBack = isGivenBack;
+  }
+
+  /** Turns the two fields into getters, which copies and JSON read too. A job that the app has frozen stays as it is. */
+  showOn(job: HandlerJob): void {
+    Reflect.defineProperty(job, "attempt", { get: () => this.#attempt() });
+    Reflect.defineProperty(job, "isLastAttempt", { get: () => this.#isLast() });
+    Reflect.defineProperty(job, INSPECT, { value: () => ({ ...job }) });
+  }
+
+  /** Inside of a step with options, `isLastAttempt` is about the step's own tries. */
+  noteTry(step: string, isLast: boolean): void {
+    this.#tries.set(step, isLast);
+  }
+
+  /** Whether the job fails if the attempt ends with this error, though steps may have given the attempts back. */
+  isLastFor(error: unknown): boolean {
+    return this.#wasToldOfLast && this.#errors.isOfLastAttempt(error);
+  }
+
+  #attempt(): number {
+    const { attempts, maxAttempts } = this.#held.job;
+    if (!this.#handlesLastError()) return attempts;
+    this.#wasToldOfLast = true;
+    return Math.max(attempts, maxAttempts);
+  }
+
+  #isLast(): boolean {
+    const isLastTry = this.#tries.get(stepAtHand(this.#held));
+    if (isLastTry !== undefined) return isLastTry;
+    const isLast =
+      !this.#isGivenBack() && (isLastAttempt(this.#held.job) || this.#handlesLastError());
+    this.#wasToldOfLast ||= isLast;
+    return isLast;
+  }
+
+  /** The function of a step does not count: its own error is judged by the attempts that the job has by then. */
+  #handlesLastError(): boolean {
+    return this.#errors.isOfLastAttempt() && stepAtHand(this.#held) === undefined;
   }
 }

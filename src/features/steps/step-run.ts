@@ -1,4 +1,3 @@
-import type { QueueWork } from "../../base/instrumentation.js";
 import { inBackground, monotonicMs } from "../../base/time.js";
 import type { CommitEffect } from "../../engine/attempt/commit.js";
 import { type Outcome, outcomeOf } from "../../engine/attempt/outcome.js";
@@ -6,29 +5,32 @@ import { attemptError, eventAttempt, type HeldJob } from "../../engine/hold/held
 import type { Holdings } from "../../engine/hold/holdings.js";
 import { errorKind } from "../../errors.js";
 import type { StepKind } from "../../row/steps.js";
-import { idOf, KnownSteps, type KnownStepsParts } from "./known-steps.js";
-import { createRunWaits, createRunWork, RunAttempts, type RunWaits } from "./run-waits.js";
+import type { StepsParts } from "./known-steps.js";
+import { KnownSteps } from "./known-steps.js";
+import { RunWaits } from "./run-waits.js";
 import type { EndedStep, NewStep, WrittenStep } from "./sql.js";
-import { StepErrors, type StepErrorsParts } from "./step-errors.js";
-import { createValueOrder, type Interest, raceSteps, StepPromises } from "./step-promises.js";
+import { StepErrors } from "./step-errors.js";
+import {
+  createRunWork,
+  createValueOrder,
+  type Interest,
+  raceSteps,
+  StepPromises,
+} from "./step-promises.js";
 import {
   AFTER_RESTART_ADVICE,
   checkStepName,
   handOverFor,
   IGNORED_ADVICE,
+  idOf,
   inside,
   MOST_STEPS,
   misused,
+  RunAttempts,
   refuseInside,
   tooManySteps,
 } from "./step-rules.js";
 import { harmless } from "./watched-signal.js";
-
-export interface StepRunParts extends KnownStepsParts, StepErrorsParts {
-  /** May refuse a step by throwing. */
-  readonly beforeStep?: () => void;
-  readonly follow?: ((work: QueueWork) => void) | undefined;
-}
 
 /** A step or a wait, as a handler names it. */
 export interface NamedStep {
@@ -81,7 +83,7 @@ export class StepRun {
   readonly waits: RunWaits;
   readonly attempts: RunAttempts;
   readonly #held: HeldJob;
-  readonly #parts: StepRunParts;
+  readonly #parts: StepsParts;
   readonly #holdings: Holdings;
   /** The steps of this run, but for those that have thrown. */
   readonly #names = new Set<string>();
@@ -99,13 +101,15 @@ export class StepRun {
   /** Whether the run has ended without its handler; `waits` if that was for a wait. */
   #left: "waits" | "ended" | undefined;
 
-  constructor(held: HeldJob, parts: StepRunParts, holdings: Holdings) {
+  constructor(held: HeldJob, parts: StepsParts, holdings: Holdings) {
     this.#held = held;
     this.#parts = parts;
     this.#holdings = holdings;
-    this.steps = new KnownSteps(held, parts, this.order);
+    this.waits = new RunWaits(held, this.work, this.order, (position) =>
+      this.steps.endWaits(position),
+    );
+    this.steps = new KnownSteps(held, parts, this.order, this.waits);
     this.errors = new StepErrors(held, parts, this.steps, this.order);
-    this.waits = createRunWaits(held, this.steps, this.work, this.order);
     this.attempts = new RunAttempts(held, this.errors, () => this.#isGivenBack());
   }
 
@@ -139,8 +143,8 @@ export class StepRun {
     return this.take(step, async () => {
       await this.work.add(async () => {
         await this.load();
-        if (!this.steps.hasWait(id)) await this.first(begin, "wait");
-        this.steps.refuseDeadlock(id);
+        if (!this.waits.isWritten(id)) await this.first(begin, "wait");
+        this.waits.refuseDeadlock(id);
       });
       return this.waits.until(id, interest);
     });
@@ -148,7 +152,9 @@ export class StepRun {
 
   /** Races steps and waits. */
   race(interest: Interest, steps: unknown): Promise<unknown> {
-    return raceSteps(interest, steps, (position) => this.work.add(() => this.order.turn(position)));
+    return raceSteps(interest, steps, (position) =>
+      this.work.add(() => this.order.given(position)),
+    );
   }
 
   /** Reads what earlier runs have written. */
@@ -163,7 +169,7 @@ export class StepRun {
    */
   async first<T>(begin: () => Promise<T>, begins: "function" | "wait"): Promise<T> {
     await this.#checkWay(false);
-    if (!this.#isOver() && (this.errors.hasUnstored || this.steps.hasRaced))
+    if (!this.#isOver() && (this.errors.hasUnstored || this.waits.hasRaced))
       await this.vital(this.errors.store());
     if (begins === "function" && !this.#isOver()) this.#handOverIfLate();
     if (this.#isOver()) return this.#refuse();
@@ -435,8 +441,8 @@ export class StepRun {
     const failure = this.promises.unawaitedFailure();
     if (failure !== undefined) return void this.work.add(() => this.#endBy(failure.error));
     if (this.waits.reopen()) return;
-    this.steps.closeUnreached(this.waits.ids());
-    if (!this.errors.hasUnstored && !this.steps.hasRaced) return this.#leave("waits");
+    this.waits.closeUnreached();
+    if (!this.errors.hasUnstored && !this.waits.hasRaced) return this.#leave("waits");
     void this.work.add(() => this.vital(this.errors.store()).catch(() => undefined));
   }
 
@@ -459,7 +465,7 @@ export class StepRun {
     if (this.#held.commit === "committed") return { kind: "committed" };
     if (ending !== undefined)
       return "error" in ending ? outcomeOf(ending.error, this.#held) : ending.outcome;
-    if (this.steps.mayHaveMissed) return RELEASE;
-    return { kind: "wait", dueInMs: Math.max(0, this.steps.dueMs - monotonicMs()) };
+    if (this.waits.mayHaveMissed) return RELEASE;
+    return { kind: "wait", dueInMs: Math.max(0, this.waits.dueMs - monotonicMs()) };
   }
 }

@@ -1,5 +1,7 @@
+/** The statements of a worker's background work: they wake jobs whose waits are over, and delete old steps and messages. */
+
 import type { Executor } from "../../db/executor.js";
-import { integerList, readIntegers, template } from "../../db/statement.js";
+import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
@@ -50,32 +52,34 @@ const countWoken = `
   select (select count(*) from woken)::int as woken,
     ${wakeFor("select queue, name, count(*) as jobs from woken group by queue, name")} as told`;
 
-const text = `
+const WAKE_PARENTS = statement(
+  "wake_parents",
+  `
   with answered as materialized (
     select id, job_id from {steps} as step
     where id = any($ids::text::bigint[]) and ended_at is null and (${openChildOf("step")}) is null and ${isOwnStep("step")}
   ),
   ${wakeJobs("select job_id from answered")}
   select counted.*, (select string_agg(id::text, ',') from answered where ${isLeftOut("job_id")}) as left_out
-  from (${countWoken}) as counted`;
+  from (${countWoken}) as counted`,
+);
 
 /**
  * Wakes the jobs whose steps have waited for children, as far as these have all ended.
  *
- * @returns A function that answers the steps whose jobs could not be woken, since somebody has locked them.
+ * @returns The steps whose jobs could not be woken, since somebody has locked them.
  */
-export function wakeParents(
+export async function wakeParents(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, stepIds: readonly number[]) => Promise<readonly number[]> {
-  const prepared = template("wake_parents", text, tables);
-  return async (executor, stepIds) => {
-    const [row] = await executor.run(prepared.bind({ ids: integerList(stepIds) }));
-    return readIntegers(row?.["left_out"]);
-  };
+  stepIds: readonly number[],
+): Promise<readonly number[]> {
+  const [row] = await executor.run(WAKE_PARENTS(tables, { ids: integerList(stepIds) }));
+  return readIntegers(row?.["left_out"]);
 }
 
 /** SQL for the open steps that wait for jobs. Their index has them in the order of their ids. */
-export const WAITS_FOR_JOBS =
+const WAITS_FOR_JOBS =
   "select id, job_id, job_created_at, started_at, ended_at, children from {steps} where children is not null and ended_at is null";
 
 /**
@@ -84,7 +88,7 @@ export const WAITS_FOR_JOBS =
  * A job that waits for a retry or was snoozed keeps its time. It may not reach its steps in the next run, and would be
  * woken again and again.
  */
-export const IS_FORGOTTEN = `
+const IS_FORGOTTEN = `
   case
     when (${openChildOf("step")}) is not null then false
     when (select ${isQueuedForWaits("parent")} from {jobs} as parent where id = step.job_id limit 1) is not true then false
@@ -98,48 +102,51 @@ const wakeAmong = (which: string): string => `
   looked_at as materialized (${WAITS_FOR_JOBS} and ${which}),
   ${wakeJobs(`select job_id from looked_at as step where ${IS_FORGOTTEN}`)}`;
 
-const watchedText = `
+const WAKE_WATCHED = statement(
+  "wake_watched",
+  `
   with ${wakeAmong("id = any($ids::text::bigint[])")}
-  select (select string_agg(id::text, ',') from looked_at) as open, counted.* from (${countWoken}) as counted`;
+  select (select string_agg(id::text, ',') from looked_at) as open, counted.* from (${countWoken}) as counted`,
+);
 
 /**
  * Wakes the jobs of steps that wait for earlier jobs, as far as all have ended.
  *
- * @returns A function that answers the steps that have not ended yet.
+ * @returns The steps that have not ended yet.
  */
-export function wakeWatched(
+export async function wakeWatched(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, stepIds: readonly number[]) => Promise<readonly number[]> {
-  const prepared = template("wake_watched", watchedText, tables);
-  return async (executor, stepIds) => {
-    const [row] = await executor.run(prepared.bind({ ids: integerList(stepIds) }));
-    return readIntegers(row?.["open"]);
-  };
+  stepIds: readonly number[],
+): Promise<readonly number[]> {
+  const [row] = await executor.run(WAKE_WATCHED(tables, { ids: integerList(stepIds) }));
+  return readIntegers(row?.["open"]);
 }
 
 /** So many steps are looked at in one statement. */
-const MOST = 10_000;
+const MOST_STEPS = 10_000;
 
-const searchText = `
-  with ${wakeAmong(`id > $after::bigint order by id limit ${MOST}`)}
-  select (select max(id)::text from (select id from looked_at offset ${MOST - 1}) as last) as last, counted.*
-  from (${countWoken}) as counted`;
+const WAKE_FORGOTTEN = statement(
+  "wake_forgotten",
+  `
+  with ${wakeAmong(`id > $after::bigint order by id limit ${MOST_STEPS}`)}
+  select (select max(id)::text from (select id from looked_at offset ${MOST_STEPS - 1}) as last) as last, counted.*
+  from (${countWoken}) as counted`,
+);
 
 /**
  * Wakes the jobs that nobody has woken: their children were ended by a worker that was lost right after that or by
  * an operator, or were deleted.
  *
- * @returns A function that answers where the next call goes on; null after the last one.
+ * @returns Where the next call goes on; null after the last one.
  */
-export function wakeForgotten(
+export async function wakeForgotten(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, after: number) => Promise<number | null> {
-  const prepared = template("wake_forgotten", searchText, tables);
-  return async (executor, after) => {
-    const [row] = await executor.run(prepared.bind({ after }));
-    const last = row?.["last"] ?? null;
-    return last === null ? null : Number(last);
-  };
+  after: number,
+): Promise<number | null> {
+  const [row] = await executor.run(WAKE_FORGOTTEN(tables, { after }));
+  return readIntegers(row?.["last"])[0] ?? null;
 }
 
 /** Only where there are steps does anybody deliver messages. */
@@ -163,12 +170,14 @@ export const stepsDue = (hasMessages: boolean): DuePiece => ({
 });
 
 /** So many messages are delivered in one statement. */
-const DELIVER_MESSAGES_MOST = 1_000;
+const MOST_MESSAGES = 1_000;
 
-const deliverText = `
+const DELIVER_MESSAGES = statement(
+  "deliver_messages",
+  `
   with fresh as materialized (
     select id, name, key from {messages} where delivered_at is null and id > $after::bigint
-    order by id limit ${DELIVER_MESSAGES_MOST} for no key update skip locked
+    order by id limit ${MOST_MESSAGES} for no key update skip locked
   ),
   heard as materialized (
     select fresh.id as message_id, wait.job_id from fresh cross join lateral (
@@ -182,9 +191,10 @@ const deliverText = `
     update {messages} set delivered_at = statement_timestamp()
     where id in (select id from fresh) and id not in (select message_id from left_out)
   )
-  select (select max(id)::text from (select id from fresh offset ${DELIVER_MESSAGES_MOST - 1}) as last) as last,
+  select (select max(id)::text from (select id from fresh offset ${MOST_MESSAGES - 1}) as last) as last,
     exists (select from left_out) as has_left_out, counted.*
-  from (${countWoken}) as counted`;
+  from (${countWoken}) as counted`,
+);
 
 /** What became of messages. */
 export interface Delivery {
@@ -195,26 +205,23 @@ export interface Delivery {
 }
 
 /** Wakes the jobs that wait for what was sent. */
-export function deliverMessages(
+export async function deliverMessages(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, after: number) => Promise<Delivery> {
-  const prepared = template("deliver_messages", deliverText, tables);
-  return async (executor, after) => {
-    const [row] = await executor.run(prepared.bind({ after }));
-    const last = row?.["last"] ?? null;
-    return {
-      last: last === null ? null : Number(last),
-      hasLeftOut: row?.["has_left_out"] === true,
-    };
+  after: number,
+): Promise<Delivery> {
+  const [row] = await executor.run(DELIVER_MESSAGES(tables, { after }));
+  return {
+    last: readIntegers(row?.["last"])[0] ?? null,
+    hasLeftOut: row?.["has_left_out"] === true,
   };
 }
 
-/** So many steps are looked at in one statement. */
-const PRUNE_STEPS_MOST = 10_000;
-
-const stepsText = `
+const PRUNE_STEPS = statement(
+  "prune_steps",
+  `
   with looked_at as materialized (
-    select id, job_id, job_created_at, started_at, ended_at from {steps} where id > $after::bigint order by id limit ${PRUNE_STEPS_MOST}
+    select id, job_id, job_created_at, started_at, ended_at from {steps} where id > $after::bigint order by id limit ${MOST_STEPS}
   ),
   deleted as (
     delete from {steps} where id = any(array(
@@ -224,8 +231,9 @@ const stepsText = `
     ))
     returning id
   )
-  select (select max(id)::text from (select id from looked_at offset ${PRUNE_STEPS_MOST - 1}) as last) as last,
-    (select count(*) from deleted)::int as deleted`;
+  select (select max(id)::text from (select id from looked_at offset ${MOST_STEPS - 1}) as last) as last,
+    (select count(*) from deleted)::int as deleted`,
+);
 
 /** How far a search for steps of jobs that are gone has come. */
 export interface PrunedSteps {
@@ -235,57 +243,58 @@ export interface PrunedSteps {
 }
 
 /** Deletes the steps of jobs that are gone, as far as they are among the next 10,000 steps. */
-export function pruneSteps(
+export async function pruneSteps(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, after: number) => Promise<PrunedSteps> {
-  const prepared = template("prune_steps", stepsText, tables);
-  return async (executor, after) => {
-    const [row] = await executor.run(prepared.bind({ after }));
-    return { last: Number(row?.["last"] ?? 0), deleted: Number(row?.["deleted"]) };
-  };
+  after: number,
+): Promise<PrunedSteps> {
+  const [row] = await executor.run(PRUNE_STEPS(tables, { after }));
+  return { last: Number(row?.["last"] ?? 0), deleted: Number(row?.["deleted"]) };
 }
 
-const messagesText = `
+const PRUNE_MESSAGES = statement(
+  "prune_messages",
+  `
   delete from {messages} where id = any(array(
     -- In the order of their ids they grow old.
     select id from (select id, sent_at from {messages} order by id limit 1000) as oldest
     where sent_at < statement_timestamp() - $days::int * interval '1 day'
   ))
-  returning id`;
+  returning id`,
+);
 
 /**
  * Deletes up to a thousand messages that were sent so many days ago.
  *
- * @returns A function that answers how many there were.
+ * @returns How many there were.
  */
-export function pruneMessages(
+export async function pruneMessages(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, days: number) => Promise<number> {
-  const prepared = template("prune_messages", messagesText, tables);
-  return async (executor, days) => (await executor.run(prepared.bind({ days }))).length;
+  days: number,
+): Promise<number> {
+  return (await executor.run(PRUNE_MESSAGES(tables, { days }))).length;
 }
 
 const hasRows = (table: string): string =>
   `(select id from ${table} order by id limit 1) is not null`;
+
+const STEPS_IN_USE = statement("steps_in_use", `select ${hasRows("{steps}")} as used`);
+const STEPS_OR_MESSAGES_IN_USE = statement(
+  "steps_in_use_or_messages",
+  `select ${hasRows("{steps}")} or ${hasRows("{messages}")} as used`,
+);
 
 /**
  * Tells whether there are any steps.
  *
  * @param orMessages Whether a message counts too: it has to be pruned, though no job has ever waited for one.
  */
-export function stepsInUse(
+export async function stepsInUse(
+  executor: Executor,
   tables: TableNames,
   orMessages = false,
-): (executor: Executor) => Promise<boolean> {
-  const inUse = orMessages
-    ? template(
-        "steps_in_use_or_messages",
-        `select ${hasRows("{steps}")} or ${hasRows("{messages}")} as used`,
-        tables,
-      )
-    : template("steps_in_use", `select ${hasRows("{steps}")} as used`, tables);
-  return async (executor) => {
-    const [step] = await executor.run(inUse.bind({}));
-    return step?.["used"] === true;
-  };
+): Promise<boolean> {
+  const [row] = await executor.run((orMessages ? STEPS_OR_MESSAGES_IN_USE : STEPS_IN_USE)(tables));
+  return row?.["used"] === true;
 }

@@ -1,3 +1,4 @@
+/** How the end of a run reaches the app's code: by a signal whose use is watched, and by refusals that end no process. */
 import process from "node:process";
 import type { HeldJob, WatchedSignal } from "../../engine/hold/held-job.js";
 import { chainOf } from "./error-copy.js";

@@ -1,3 +1,5 @@
+/** What steps add to a worker: the steps of each run, the duty that wakes waiting jobs, and pruning. */
+
 import { createOneAtATime } from "../../base/one-at-a-time.js";
 import { createRetryPause, jittered, monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
@@ -9,12 +11,12 @@ import type { DueDuty } from "../../engine/next-due.js";
 import type { Pass, Pruner } from "../../engine/prune/pruning.js";
 import { createEnqueueChildren, findDeadlockedSteps } from "./children.js";
 import { CHILDREN_TO_PRUNE } from "./children-sql.js";
-import { createSteps, type RunSteps, type StepsParts } from "./create-steps.js";
+import { createSteps, type RunSteps } from "./create-steps.js";
 import { MESSAGE_SENT } from "./enqueue.js";
 import type { StepStatements } from "./known-steps.js";
-import { changeSteps, loadSteps, writeStep } from "./sql.js";
-import { mostValueBytes } from "./step-rules.js";
-import { endWaits } from "./waits-sql.js";
+import { type StepsParts } from "./known-steps.js";
+import type { WrittenStep } from "./sql.js";
+import { changeSteps, endWaits, loadSteps, writeStep } from "./sql.js";
 import {
   CHILD_CANCELLED,
   deliverMessages,
@@ -37,20 +39,14 @@ const MESSAGE_DAYS = 30;
 
 /** Creates the steps of one worker. */
 export function stepsWorker(context: WorkerContext): StepsWorker {
-  const { tables, settings, maxResultBytes } = context;
+  const { tables, settings } = context;
   const connection = context.connections.main;
   const waiting = createWaitingJobs(context);
   const statements = stepStatements(tables, settings.retention.keepsJournal, connection);
-  const enqueue = createEnqueueChildren({
-    ...context,
-    connection,
-    maxPayloadBytes: maxResultBytes,
-  });
+  const enqueue = createEnqueueChildren(context);
   const parts: StepsParts = {
     ...context,
     connection,
-    maxValueBytes: context.maxStepBytes,
-    maxBytesOfJob: mostValueBytes(maxResultBytes),
     unlistedClasses: new Set(),
     statements: {
       ...statements,
@@ -86,19 +82,17 @@ export function stepsWorker(context: WorkerContext): StepsWorker {
 /** Creates the pass that deletes old children, the steps of deleted jobs, and old messages. */
 function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass {
   const children = pruner.jobs(settings.retention.childrenMs, CHILDREN_TO_PRUNE);
-  const orphanedSteps = pruneSteps(tables);
-  const oldMessages = pruneMessages(tables);
   let lastStep = 0;
   return async () => {
     for (const pass of children) await pass();
     for (let goesOn = true; goesOn && !pruner.isStopped(); ) {
-      const { last, deleted } = await orphanedSteps(pruner.connection, lastStep);
+      const { last, deleted } = await pruneSteps(pruner.connection, tables, lastStep);
       lastStep = last;
       // Where nothing is to be deleted, the rest has time until the next minute: 100,000 jobs may sleep.
       goesOn = last > 0 && deleted > 0;
     }
     for (let goesOn = true; goesOn && !pruner.isStopped(); )
-      goesOn = (await oldMessages(pruner.connection, MESSAGE_DAYS)) > 0;
+      goesOn = (await pruneMessages(pruner.connection, tables, MESSAGE_DAYS)) > 0;
   };
 }
 
@@ -116,18 +110,19 @@ export function stepStatements(
   keepsJournal: boolean,
   connection: Executor,
 ): StepStatements {
-  const load = loadSteps(tables);
-  const write = writeStep(tables);
-  const inTurn = createOneAtATime();
+  const oneAtATime = createOneAtATime();
   return {
-    load: (executor, attempt) => inTurn(() => load(executor, attempt)),
-    findDeadlocked: findDeadlockedSteps(tables),
-    write: (executor, attempt, step, hints) =>
-      executor === connection && (step.value?.length ?? 0) > LARGE_VALUE
-        ? inTurn(() => write(executor, attempt, step, hints))
-        : write(executor, attempt, step, hints),
-    change: changeSteps(tables),
-    endWaits: endWaits(tables, keepsJournal),
+    load: (executor, attempt) => oneAtATime(() => loadSteps(executor, tables, attempt)),
+    findDeadlocked: (executor, id) => findDeadlockedSteps(executor, tables, id),
+    write(executor, attempt, step, hints) {
+      const write = (): Promise<WrittenStep | undefined> =>
+        writeStep(executor, tables, attempt, step, hints);
+      const isLarge = (step.value?.length ?? 0) > LARGE_VALUE;
+      return executor === connection && isLarge ? oneAtATime(write) : write();
+    },
+    change: (executor, attempt, changes) => changeSteps(executor, tables, attempt, changes),
+    endWaits: (executor, attempt, position) =>
+      endWaits(executor, tables, attempt, position, keepsJournal),
   };
 }
 
@@ -159,30 +154,32 @@ const POLLS_PER_ASK = 60;
 /** A search that somebody asks for rests for so many times as long as the last one took. */
 const REST = 9;
 
-const declaresMessages = ({ messages }: WorkerContext): boolean => Object.keys(messages).length > 0;
-
-const waitingStatements = (context: WorkerContext) => ({
-  inUse: stepsInUse(context.tables, declaresMessages(context)),
-  wakeParents: wakeParents(context.tables),
-  wakeWatched: wakeWatched(context.tables),
-  deliver: deliverMessages(context.tables),
-  search: wakeForgotten(context.tables),
-});
+const WAITING_STATEMENTS = {
+  inUse: stepsInUse,
+  wakeParents,
+  wakeWatched,
+  deliver: deliverMessages,
+  search: wakeForgotten,
+};
 
 /** Adds the duty for one worker. */
 export function createWaitingJobs(
   context: WorkerContext,
-  statements = waitingStatements(context),
+  statements = WAITING_STATEMENTS,
 ): WaitingJobs {
-  const { over } = context;
+  const { over, tables } = context;
+  const declaresMessages = Object.keys(context.messages).length > 0;
   const { pollIntervalMs } = context.settings;
   /** How often to look for messages: not every worker hears notifications. */
-  const messagePollMs = declaresMessages(context) ? pollIntervalMs : NEVER;
+  const messagePollMs = declaresMessages ? pollIntervalMs : NEVER;
   const askEveryMs = Math.min(messagePollMs, POLLS_PER_ASK * pollIntervalMs, MINUTE_MS);
   const lockedPause = createRetryPause();
-  const watched = createWatchedSteps(pollIntervalMs, (ids) =>
-    statements.wakeWatched(over("aside"), ids),
-  );
+  /**
+   * Steps that wait for an earlier job, which had the idempotency key of their own, and until when each is polled. Whoever
+   * ends that job may not know of the step: the job was running already, or another step is its parent.
+   */
+  const watched = new Map<number, number>();
+  let nextWatchMs = 0;
   let ended = new Set<number>();
   let nextAskMs = 0;
   let isInUse = false;
@@ -208,10 +205,22 @@ export function createWaitingJobs(
     let ids: readonly number[] = [...ended].filter((id) => !inHand.has(id));
     ended = new Set();
     try {
-      if (ids.length > 0) ids = await statements.wakeParents(over("aside"), ids);
+      if (ids.length > 0) ids = await statements.wakeParents(over("aside"), tables, ids);
     } finally {
       for (const id of ids) ended.add(id);
     }
+  };
+
+  const watchDueMs = (): number => (watched.size > 0 ? nextWatchMs : NEVER);
+
+  const pollWatched = async (): Promise<void> => {
+    const nowMs = monotonicMs();
+    for (const [id, untilMs] of watched) if (untilMs < nowMs) watched.delete(id);
+    if (watched.size === 0) return;
+    nextWatchMs = nowMs + jittered(pollIntervalMs);
+    const ids = [...watched.keys()];
+    const open = new Set(await statements.wakeWatched(over("aside"), tables, ids));
+    for (const id of ids) if (!open.has(id)) watched.delete(id);
   };
 
   const deliver = async (): Promise<void> => {
@@ -219,7 +228,7 @@ export function createWaitingJobs(
     hasMessages = false;
     nextPollMs = monotonicMs() + jittered(messagePollMs);
     for (let after: number | null = 0; after !== null && !isStopped; ) {
-      const { last, hasLeftOut } = await statements.deliver(over("aside"), after);
+      const { last, hasLeftOut } = await statements.deliver(over("aside"), tables, after);
       after = last;
       hasMessages ||= hasLeftOut;
     }
@@ -230,13 +239,13 @@ export function createWaitingJobs(
     if (beganMs < nextSearchMs) return;
     nextSearchMs = beganMs + jittered(MINUTE_MS);
     for (let after: number | null = 0; after !== null && !isStopped; )
-      after = await statements.search(over("aside"), after);
+      after = await statements.search(over("aside"), tables, after);
     restedAtMs = monotonicMs() + (monotonicMs() - beganMs) * REST;
   };
 
   const ask = async (): Promise<void> => {
     if (isInUse || monotonicMs() < nextAskMs) return;
-    if (await statements.inUse(over("aside"))) use();
+    if (await statements.inUse(over("aside"), tables, declaresMessages)) use();
     nextAskMs = monotonicMs() + jittered(askEveryMs);
   };
 
@@ -244,7 +253,7 @@ export function createWaitingJobs(
     isAtNews = hasNews;
     hasNews = false;
     await wakeEnded();
-    if (monotonicMs() >= watched.dueMs()) await watched.look();
+    if (monotonicMs() >= watchDueMs()) await pollWatched();
     await ask();
     if (isInUse) {
       await deliver();
@@ -255,7 +264,7 @@ export function createWaitingJobs(
     // Somebody has locked a job that is to be woken.
     if (ended.size > 0 || hasMessages) return lockedPause.errored();
     lockedPause.succeeded();
-    const dueMs = isInUse ? Math.min(nextPollMs, nextSearchMs, watched.dueMs()) : nextAskMs;
+    const dueMs = isInUse ? Math.min(nextPollMs, nextSearchMs, watchDueMs()) : nextAskMs;
     return dueMs - monotonicMs();
   };
 
@@ -272,7 +281,7 @@ export function createWaitingJobs(
     },
     async flush() {
       await wakeEnded();
-      await watched.look();
+      await pollWatched();
     },
   });
 
@@ -290,7 +299,8 @@ export function createWaitingJobs(
       tell();
     },
     watch(stepId) {
-      watched.add(stepId);
+      // After that time, the search for forgotten jobs takes over.
+      watched.set(stepId, monotonicMs() + MINUTE_MS);
       ring();
     },
     messageSent() {
@@ -308,45 +318,3 @@ export function createWaitingJobs(
 /** After a commit or an abort, a job may have ended while its handler goes on. */
 const isOpen = ({ commit, abortReason }: HeldJob): boolean =>
   commit === "none" && abortReason === undefined;
-
-/**
- * Steps that wait for an earlier job, which had the idempotency key of their own. Whoever ends that job may not know of
- * the step: the job was running already, or another step is its parent. So the step's worker polls for it, until the
- * search for forgotten jobs takes over.
- */
-export interface WatchedSteps {
-  add(stepId: number): void;
-  /** When to look next; Infinity if no step is watched. */
-  dueMs(): number;
-  look(): Promise<void>;
-}
-
-/** How long a step is watched, in milliseconds. */
-const WATCH_MS = 60_000;
-
-/**
- * Creates them for one worker.
- *
- * @param wake Wakes the jobs of these steps as far as their waits are over. Answers the steps that have not ended.
- */
-function createWatchedSteps(
-  pollMs: number,
-  wake: (stepIds: readonly number[]) => Promise<readonly number[]>,
-): WatchedSteps {
-  /** Until when each step is watched. */
-  const watched = new Map<number, number>();
-  let nextMs = 0;
-  return {
-    add: (stepId) => void watched.set(stepId, monotonicMs() + WATCH_MS),
-    dueMs: () => (watched.size > 0 ? nextMs : Number.POSITIVE_INFINITY),
-    async look() {
-      const nowMs = monotonicMs();
-      for (const [id, untilMs] of watched) if (untilMs < nowMs) watched.delete(id);
-      if (watched.size === 0) return;
-      nextMs = nowMs + jittered(pollMs);
-      const ids = [...watched.keys()];
-      const open = new Set(await wake(ids));
-      for (const id of ids) if (!open.has(id)) watched.delete(id);
-    },
-  };
-}

@@ -2,8 +2,7 @@ import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
 import { SEND_MESSAGE } from "../../../src/features/steps/enqueue.js";
-import { loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
-import { endWaits } from "../../../src/features/steps/waits-sql.js";
+import { endWaits, loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
 import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
 import { FEATURE_SQL } from "../../../src/worker/start.js";
 import {
@@ -18,12 +17,7 @@ import {
 import { idle } from "./scenario.js";
 
 const tables = tableNames();
-const write = writeStep(tables);
-const load = loadSteps(tables);
-const endOf = endWaits(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
-const wake = wakeParents(tables);
-const deliver = deliverMessages(tables);
 
 /** One job that takes steps, in the hands of an actor. */
 export interface StepHold extends Hold {
@@ -63,7 +57,7 @@ const writes =
   (session: Session, hold: StepHold, step: NewStep): Step =>
   async () => {
     await session.client.query("begin");
-    const written = await write(executorOf(session), attemptOf(hold), step);
+    const written = await writeStep(executorOf(session), tables, attemptOf(hold), step);
     if (written !== undefined && step.position === null) hold.open += 1;
   };
 
@@ -71,7 +65,7 @@ const writes =
 export const looks =
   (session: Session, hold: StepHold): Step =>
   async () => {
-    const ended = await endOf(executorOf(session), attemptOf(hold), 1);
+    const ended = await endWaits(executorOf(session), tables, attemptOf(hold), 1);
     if (ended === undefined) return;
     hold.open -= ended.length;
     hold.hasHeard ||= ended.some(({ value }) => value !== undefined);
@@ -116,7 +110,8 @@ export const goesOn =
   };
 
 async function readsSteps(session: Session, hold: StepHold): Promise<void> {
-  const { waits = [], ended = [] } = (await load(executorOf(session), attemptOf(hold))) ?? {};
+  const { waits = [], ended = [] } =
+    (await loadSteps(executorOf(session), tables, attemptOf(hold))) ?? {};
   hold.open = waits.filter(({ state }) => state === "open").length;
   hold.hasHeard = ended.some(({ kind, value }) => kind === "message" && value !== undefined);
   if (hold.open > 0) await looks(session, hold)();
@@ -147,7 +142,10 @@ async function wakesAll(session: Session, wakeOnce: () => Promise<boolean>): Pro
 export const delivers =
   (session: Session): Step =>
   () =>
-    wakesAll(session, async () => !(await deliver(executorOf(session), 0)).hasLeftOut);
+    wakesAll(
+      session,
+      async () => !(await deliverMessages(executorOf(session), tables, 0)).hasLeftOut,
+    );
 
 /** A worker that has a child in hand, ends it, and wakes its parent after that is committed. */
 export function childSteps(session: Session, parent: Hold): Step[] {
@@ -168,7 +166,10 @@ export const wakesParentOf =
       [jobId],
     );
     const steps = rows.map(({ id }) => Number(id));
-    await wakesAll(session, async () => (await wake(executorOf(session), steps)).length === 0);
+    await wakesAll(
+      session,
+      async () => (await wakeParents(executorOf(session), tables, steps)).length === 0,
+    );
   };
 
 /** Enqueues so many children of a step, in the transaction that writes it. */
@@ -196,7 +197,7 @@ export function effectSteps(session: Session, hold: StepHold): Step[] {
   let isOver = false;
   return [
     async () => {
-      const steps = await load(executorOf(session), attemptOf(hold));
+      const steps = await loadSteps(executorOf(session), tables, attemptOf(hold));
       isOver = steps === undefined || steps.ended.length > 0;
       if (isOver) return;
       await session.client.query("begin");
@@ -208,7 +209,7 @@ export function effectSteps(session: Session, hold: StepHold): Step[] {
     async () => {
       if (isOver) return;
       const step: NewStep = { kind: "step", name: "write", position: 1 };
-      const written = await write(executorOf(session), attemptOf(hold), step);
+      const written = await writeStep(executorOf(session), tables, attemptOf(hold), step);
       isOver = written === undefined;
       if (isOver) await session.client.query("rollback");
     },

@@ -1,3 +1,4 @@
+/** The steps, children and messages of one job in memory, for handlers that run in a test without tables. */
 import type { Executor } from "../../../db/executor.js";
 import type { GuardedTransaction } from "../../../engine/attempt/guarded-transaction.js";
 import type { Restart } from "../../../engine/settle/sql.js";
@@ -22,11 +23,11 @@ export interface StoredChild {
   readonly dueAtMs: number;
   readonly end: ChildEnd | undefined;
   readonly endedAtMs: number;
-  readonly turn: End["turn"];
+  readonly event: End["event"];
 }
 
 interface StoredMessage {
-  /** It is also its turn. */
+  /** Messages and ends of jobs are numbered together, so this is also its `event`. */
   readonly id: number;
   readonly name: string;
   readonly key: string;
@@ -38,7 +39,7 @@ interface StoredMessage {
 interface End extends Pick<StoredStep, "value"> {
   readonly atMs: number;
   /** Orders what happens in one millisecond. Messages and ends of jobs are counted together, from 1. */
-  readonly turn: number;
+  readonly event: number;
   readonly messageId?: number;
 }
 
@@ -80,7 +81,7 @@ export const dueAtMsOf = ({ runAt, delayMs }: NewJob, nowMs: number): number =>
 /** There is nothing to send a statement to. */
 export const NOWHERE: Executor = { run: () => Promise.resolve([]) };
 
-/** Creates a store for a job that has taken no step yet. It does what the statements of `src/queries/steps` do. */
+/** Creates a store for a job that has taken no step yet. It does what the statements of `../sql.ts` do. */
 export function createStepStore(admission: Admission): StepStore {
   let steps: readonly StoredStep[] = [];
   let children: readonly StoredChild[] = [];
@@ -89,7 +90,7 @@ export function createStepStore(admission: Admission): StepStore {
   let lastId = 0;
   let lastIdBeforeRun = 0;
   let startId = 0;
-  let lastTurn = 0;
+  let lastEvent = 0;
   /** The messages that earlier rounds have taken. */
   const takenBefore = new Set<number | null>();
   const clock = createTestClock();
@@ -125,7 +126,7 @@ export function createStepStore(admission: Admission): StepStore {
     );
     // A worker would have ended the wait at its time-out, before that message came.
     if (first && first.atMs > openedAtMs && first.atMs >= (dueAtMs ?? Infinity)) return undefined;
-    return first && { value: first.value, atMs: first.atMs, turn: first.id, messageId: first.id };
+    return first && { value: first.value, atMs: first.atMs, event: first.id, messageId: first.id };
   };
 
   const answered = ({ jobs }: StoredStep): End | undefined => {
@@ -134,28 +135,28 @@ export function createStepStore(admission: Admission): StepStore {
     return {
       value: JSON.stringify(withinLimit(awaited.flatMap(({ end }) => end ?? []))),
       atMs: Math.max(...awaited.map(({ endedAtMs }) => endedAtMs)),
-      turn: Math.max(0, ...awaited.map(({ turn }) => turn)),
+      event: Math.max(0, ...awaited.map(({ event }) => event)),
     };
   };
 
   const timedOut = ({ kind, value, openedAtMs, dueAtMs }: StoredStep): End | undefined => {
     if (dueAtMs === null || dueAtMs > nowMs()) return undefined;
     // A wait that is over at once comes after what was there already.
-    const turn = dueAtMs > openedAtMs ? 0 : lastTurn + 1;
-    return { value: kind === "retry" ? value : null, atMs: dueAtMs, turn };
+    const event = dueAtMs > openedAtMs ? 0 : lastEvent + 1;
+    return { value: kind === "retry" ? value : null, atMs: dueAtMs, event };
   };
 
   /** The waits that are over, in the order of their ends; each message is taken by one of them. */
   const endOpen = (): readonly StoredStep[] => {
-    const over: { readonly id: number; readonly atMs: number; readonly turn: number }[] = [];
+    const over: { readonly id: number; readonly atMs: number; readonly event: number }[] = [];
     for (const step of steps.filter(isOpen)) {
       const end = heard(step) ?? answered(step) ?? timedOut(step);
       if (end === undefined) continue;
-      const { atMs, turn, ...to } = end;
+      const { atMs, event, ...to } = end;
       change(step.id, to);
-      over.push({ id: step.id, atMs, turn });
+      over.push({ id: step.id, atMs, event });
     }
-    over.sort((a, b) => a.atMs - b.atMs || a.turn - b.turn || a.id - b.id);
+    over.sort((a, b) => a.atMs - b.atMs || a.event - b.event || a.id - b.id);
     return over.flatMap(({ id }) => steps.find((step) => step.id === id) ?? []);
   };
 
@@ -273,7 +274,7 @@ export function createStepStore(admission: Admission): StepStore {
             dueAtMs: dueAtMsOf(job, nowMs()),
             end: undefined,
             endedAtMs: 0,
-            turn: 0,
+            event: 0,
           },
       );
       const places = uniqueIndexes.slice(before);
@@ -315,17 +316,17 @@ export function createStepStore(admission: Admission): StepStore {
     children: () => children,
     endChild(id, end) {
       clock.passUntil(children[id - firstChild()]?.dueAtMs ?? 0);
-      lastTurn += 1;
+      lastEvent += 1;
       children = children.map((child) =>
         child.id === id
-          ? { ...child, end: { ...end, id }, endedAtMs: nowMs(), turn: lastTurn }
+          ? { ...child, end: { ...end, id }, endedAtMs: nowMs(), event: lastEvent }
           : child,
       );
     },
     send(name, key, value) {
-      lastTurn += 1;
+      lastEvent += 1;
       const sent = {
-        id: lastTurn,
+        id: lastEvent,
         name,
         key,
         value: inJsonbOrder(value),

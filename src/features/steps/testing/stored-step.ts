@@ -1,3 +1,4 @@
+/** A row of the step store, and what SQL would make of such rows. */
 import type { Executor } from "../../../db/executor.js";
 import { MAX_VALUES_BYTES, type StepOfCancelled } from "../cancelled-sql.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "../children-sql.js";

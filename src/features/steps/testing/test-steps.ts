@@ -1,3 +1,4 @@
+/** `createTestSteps`, by which a test lets time pass, sends messages and ends children. */
 import {
   type Duration,
   durationMs,

@@ -9,7 +9,7 @@ test("a step that is written late comes before those that ended after it, as in 
   const end = async (position: number): Promise<void> => {
     values.written(position);
     for (const _await of [1, 2, 3]) await Promise.resolve();
-    await values.turn(position);
+    await values.given(position);
     given.push(position);
   };
   values.reserve(1);
@@ -26,7 +26,7 @@ test("a step that fails holds up nobody", async () => {
   values.reserve(1);
   values.reserve(1);
   values.written(2);
-  const second = values.turn(2);
+  const second = values.given(2);
   values.written(1);
   await expect(second).resolves.toBeUndefined();
 });
@@ -35,7 +35,7 @@ describe("the values of steps come back", () => {
   const asked = (positions: readonly number[], values = createValueOrder()) => {
     const order: number[] = [];
     const turns = positions.map(async (position) => {
-      await values.turn(position);
+      await values.given(position);
       order.push(position);
       // What follows from a value has time to follow before the next one.
       await Promise.resolve();
@@ -78,8 +78,8 @@ test("an error comes before a value that is being written, but after all that ea
   const written = values.reserve(1);
   const error = values.ofError();
   await Promise.all([
-    values.turn(error, true).then(() => given.push("error")),
-    values.turn(5).then(() => given.push("recorded")),
+    values.given(error, true).then(() => given.push("error")),
+    values.given(5).then(() => given.push("recorded")),
   ]);
   expect(given).toEqual(["recorded", "error"]);
   expect([error, written, values.reserve(1)]).toEqual([6, 6, 7]);

@@ -54,7 +54,7 @@ test("a parent is not woken while the worker holds another of its children", asy
   const woken: number[] = [];
   const { waiting, duties } = waitingWith(
     {
-      async wakeParents(_, ids) {
+      async wakeParents(_, _tables, ids) {
         woken.push(...ids);
         return [];
       },
@@ -82,14 +82,14 @@ test("a watched step is looked at until it has ended, also after an error", asyn
   duties.start();
   await expect.poll(() => wakeWatched.mock.calls.length, { timeout: 10_000 }).toBe(3);
   await duties.finish();
-  expect(wakeWatched.mock.calls.map(([, ids]) => ids)).toEqual([[1, 2], [1, 2], [2]]);
+  expect(wakeWatched.mock.calls.map(([, , ids]) => ids)).toEqual([[1, 2], [1, 2], [2]]);
 });
 
 test.for([
   { afterMs: 0, looks: 2 },
   { afterMs: 61_000, looks: 1 },
 ])("a worker that stops $afterMs ms after a step began has looked $looks times", async (given) => {
-  const wakeWatched = vi.fn<Statements["wakeWatched"]>(async (_, ids) => ids);
+  const wakeWatched = vi.fn<Statements["wakeWatched"]>(async (_, _tables, ids) => ids);
   const { waiting, duties } = waitingWith(
     { wakeWatched },
     { settings: { pollIntervalMs: 3_600_000 } },
@@ -104,7 +104,7 @@ test.for([
 });
 
 test("a parent that somebody has locked is tried again, and is no work meanwhile", async () => {
-  const wakeParents = vi.fn<Statements["wakeParents"]>(async (_, ids) => ids);
+  const wakeParents = vi.fn<Statements["wakeParents"]>(async (_, _tables, ids) => ids);
   const { waiting, duties } = waitingWith({ wakeParents });
   waiting.childEnded(1);
   expect(duties.hasWork()).toBe(true);
