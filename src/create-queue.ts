@@ -3,6 +3,13 @@ import { checkInteger, checkListeners, refuseUnknownOptions } from "./base/optio
 import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
 import { defineJobs } from "./define/define-jobs.js";
 import type { JobMap } from "./define/job-definition.js";
+import {
+  checkErrorClasses,
+  checkMessages,
+  type ErrorClasses,
+  type MessageMap,
+  type NoMessages,
+} from "./define/messages.js";
 import type { QueueLimits } from "./define/queue-limits.js";
 import { createEnqueue } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
@@ -14,16 +21,7 @@ import type { Answers } from "./features/results/define.js";
 import { createAnswers } from "./features/results/enqueue.js";
 import type { UserSchedules } from "./features/schedules/define.js";
 import { createUserSchedules } from "./features/schedules/enqueue.js";
-import {
-  checkErrorClasses,
-  checkMessages,
-  createSend,
-  type ErrorClasses,
-  type MessageMap,
-  type NoMessages,
-  type SendMessage,
-  sendMessageTemplate,
-} from "./features/steps/messages.js";
+import { createSend, type SendMessage } from "./features/steps/enqueue.js";
 
 /** The options of {@link createQueue}. */
 export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessages> {
@@ -141,7 +139,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     emit,
     follow,
   });
-  const send = createSend({ messages, maxPayloadBytes, statement: sendMessageTemplate(tables) });
+  const send = createSend(tables, messages, maxPayloadBytes);
   const answers = createAnswers<M>({ jobs, tables, emit, follow });
   const parts = { jobs, tables, maxPayloadBytes, limits, messages, instrumentation };
   return Object.freeze({

@@ -2,7 +2,6 @@ import type { PgExecutor } from "../db/executor.js";
 import type { Backlog } from "../features/backlog/operate.js";
 import type { FullKey } from "../features/limits/operate.js";
 import type { HeldUpKey, SkipAnswer } from "../features/ordering/operate.js";
-import type { StoredSteps } from "../features/steps/operate.js";
 import type { StoredJobDetails } from "../row/read.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "./arguments.js";
 import type { JobAnswer } from "./change-jobs.js";
@@ -165,37 +164,6 @@ export interface JobInspector {
    * console.log(reasons?.map(({ text }) => text).join(" "));
    */
   readonly explainJob: (db: PgExecutor, id: number) => Promise<readonly JobReason[] | undefined>;
-
-  /**
-   * Lists the steps of a job: those that have ended, and those that it waits for. Also tells which
-   * job waits for this one.
-   *
-   * Empty for a job without steps.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `id` is no id, or an option is unknown or out of its range.
-   * @example
-   * const { steps } = await admin.listSteps(db, jobId);
-   * const open = steps.filter(({ endedAt }) => endedAt === null);
-   */
-  readonly listSteps: (
-    db: PgExecutor,
-    id: number,
-    options?: {
-      /** Values that take more bytes in the table are left out: 0 to 2,147,483,647. @default all are read */
-      readonly maxValueBytes?: number | undefined;
-    },
-  ) => Promise<StoredSteps>;
-
-  /**
-   * Finds the jobs that steps of these jobs have enqueued and that have not ended, and those of
-   * their steps, the oldest first.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when an id is none. Errors of the database pass through.
-   * @example
-   * await admin.cancel(db, jobId);
-   * await admin.cancelMany(db, await admin.listOpenChildren(db, [jobId]));
-   */
-  readonly listOpenChildren: (db: PgExecutor, ids: readonly number[]) => Promise<readonly number[]>;
 }
 
 /** The functions of `Admin` that find what goes wrong. */

@@ -3,7 +3,6 @@ import {
   checkText,
   invalidOption,
   isObject,
-  MAX_INT32,
   refuseUnknownOptions,
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
@@ -11,10 +10,8 @@ import { allNamesOf } from "../define/earlier-names.js";
 import { listBacklogs } from "../features/backlog/operate.js";
 import { listFullKeys } from "../features/limits/operate.js";
 import { listHeldUpKeys, skipJobs } from "../features/ordering/operate.js";
-import { listOpenChildren } from "../features/steps/children-sql.js";
-import { listSteps } from "../features/steps/operate.js";
 import type { Admin } from "./admin.js";
-import { type AnyJobs, checkId, checkIds, executorOf } from "./arguments.js";
+import { type AnyJobs, checkId, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
 import { featureAdmin } from "./features.js";
 import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from "./job-pages.js";
@@ -58,8 +55,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
     debounce ? allNamesOf(jobs, name) : [],
   );
   const circumstances = jobCircumstances(tables);
-  const steps = listSteps(tables);
-  const openChildren = listOpenChildren(tables);
   const backlogs = listBacklogs(tables);
   const heldUpKeys = listHeldUpKeys(tables);
   const fullKeys = listFullKeys(tables);
@@ -79,17 +74,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
       const executor = executorOf("explainJob", db);
       const found = await circumstances(executor, id);
       return found && explainJob(found, await againstRequeue(executor, found));
-    },
-    async listSteps(db, id, options = {}) {
-      checkId("listSteps(): id", id);
-      refuseUnknownOptions("listSteps()", options, ["maxValueBytes"]);
-      const { maxValueBytes = MAX_INT32 } = options;
-      checkInteger("listSteps(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
-      return steps(executorOf("listSteps", db), id, { onlyOpen: false, maxValueBytes });
-    },
-    async listOpenChildren(db, ids) {
-      checkIds("listOpenChildren(): ids", ids);
-      return openChildren(executorOf("listOpenChildren", db), ids);
     },
     async listJobs(db, filter) {
       const request = checkFilter(filter);

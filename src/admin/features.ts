@@ -9,15 +9,17 @@ import {
   type SchedulesAdmin,
   schedulesAdmin,
 } from "../features/schedules/operate.js";
+import { type StepsAdmin, stepsAdmin } from "../features/steps/operate.js";
 import type { AdminQueue } from "./arguments.js";
 import type { Check } from "./doctor/finding.js";
 
 /** The functions of `Admin` that belong to a feature. */
-export interface FeatureAdmin extends ActivityAdmin, JournalAdmin, SchedulesAdmin {}
+export interface FeatureAdmin extends ActivityAdmin, JournalAdmin, SchedulesAdmin, StepsAdmin {}
 
 export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
   ...activityAdmin(queue),
   ...journalAdmin(queue),
+  ...stepsAdmin(queue),
   ...schedulesAdmin(queue),
 });
 

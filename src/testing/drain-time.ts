@@ -9,7 +9,6 @@ import type { TableNames } from "../db/table-names.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import { PAUSED } from "../engine/claim/request.js";
 import type { Workload } from "../engine/workload.js";
-import { stepsInUse } from "../features/steps/wake-sql.js";
 import { hasStatus, isDueLater, isOpen, shownWaitsFor } from "../row/states.js";
 import { isOwnStep } from "../row/steps.js";
 import { dueAt } from "../row/transitions.js";
@@ -166,8 +165,7 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
         due.passedMs += ms;
       }
       const begun = jobs.filter(({ leaseVersion }) => leaseVersion > 0).map(({ id }) => id);
-      if (await stepsInUse(tables)(executor))
-        await executor.run(PASS_TIME(tables, { ids: integerList(begun), ms }));
+      await executor.run(PASS_TIME(tables, { ids: integerList(begun), ms }));
       for (const stop of stops) madeDue.add(versionOf(stop));
       await makeDue(executor, tables, stops);
       return true;

@@ -22,8 +22,8 @@ import type { QueueError } from "../errors.js";
 import { type CommitBatch, createCommitBatch } from "../features/batches/worker.js";
 import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
-import { createSteps, type StepsParts } from "../features/steps/create-steps.js";
-import { mostValueBytes } from "../features/steps/step-rules.js";
+import { createSteps } from "../features/steps/create-steps.js";
+import { type StepsParts } from "../features/steps/known-steps.js";
 import { NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
@@ -94,9 +94,8 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   const stepsParts: StepsParts = {
     jobs: queue.jobs,
     messages: queue.messages,
-    maxValueBytes: queue.maxStepBytes,
+    maxStepBytes: queue.maxStepBytes,
     maxResultBytes,
-    maxBytesOfJob: mostValueBytes(maxResultBytes),
     errorClasses: queue.errorClasses,
     unlistedClasses: new Set(),
     connection: NOWHERE,

@@ -40,7 +40,7 @@ import { orderingWorker } from "../features/ordering/worker.js";
 import { progressWorker } from "../features/progress/worker.js";
 import { type RestWorker, restWorker } from "../features/rest/worker.js";
 import { SETTLE_RESTART } from "../features/steps/messages-sql.js";
-import { SETTLE_WAIT } from "../features/steps/waits-sql.js";
+import { SETTLE_WAIT } from "../features/steps/sql.js";
 import { stepsWorker } from "../features/steps/worker.js";
 import { SETTLE_LEAVE } from "../features/unreadable/sql.js";
 import { unreadableWorker } from "../features/unreadable/worker.js";

@@ -38,7 +38,7 @@ async function createParent() {
         { name: "page", ...children },
         stepId,
       ),
-    ends: async () => (await endWaits(executor, tables, attempt, 1))?.[0]?.value,
+    ends: async () => (await endWaits(executor, tables, attempt, { position: 1 }))?.[0]?.value,
     stored: async () => (await loadSteps(executor, tables, attempt))?.ended[0]?.value,
     /** How many pages it takes to end the wait. */
     async pagesRead() {
@@ -50,7 +50,7 @@ async function createParent() {
         pages = plan["Shared Hit Blocks"] + plan["Shared Read Blocks"];
         return [{ held: 0 }];
       };
-      await endWaits({ ...executor, run }, tables, attempt, 1);
+      await endWaits({ ...executor, run }, tables, attempt, { position: 1 });
       return pages;
     },
   };

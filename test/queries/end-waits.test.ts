@@ -35,9 +35,9 @@ test("a look at the waits of a job tells the same when it is sent again, as afte
     dueInMs: 60_000,
   });
 
-  const first = await endWaits(executor, tables, attempt, 2);
+  const first = await endWaits(executor, tables, attempt, { position: 2 });
   expect(first).toEqual([{ kind: "sleep", name: "nap", position: 2 }]);
-  expect(await endWaits(executor, tables, attempt, 2)).toEqual(first);
+  expect(await endWaits(executor, tables, attempt, { position: 2 })).toEqual(first);
   // A later look has a position of its own.
-  expect(await endWaits(executor, tables, attempt, 3)).toEqual([]);
+  expect(await endWaits(executor, tables, attempt, { position: 3 })).toEqual([]);
 });

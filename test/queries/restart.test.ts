@@ -55,7 +55,8 @@ async function hear(key = "ada"): Promise<unknown> {
     message: "mail",
     key,
   });
-  return (await endWaits(executor, tables, attempt, 1 + nth * POSITIONS_OF_LOOK))?.[0]?.value;
+  return (await endWaits(executor, tables, attempt, { position: 1 + nth * POSITIONS_OF_LOOK }))?.[0]
+    ?.value;
 }
 
 async function restart(received = waits, payload = "1", of = attempt) {
@@ -128,7 +129,9 @@ test("of the waits that the last run has skipped, those count as heard after whi
   expect([await hear(), await hear()]).toEqual(["a", undefined]);
   await send("b");
   await claim();
-  expect(await endWaits(executor, tables, attempt, 10_000)).toMatchObject([{ value: "b" }]);
+  expect(await endWaits(executor, tables, attempt, { position: 10_000 })).toMatchObject([
+    { value: "b" },
+  ]);
   await writeStep(executor, tables, attempt, { kind: "step", name: "last", position: 20_000 });
   await nextRound({});
   expect([await hear(), await hear()]).toEqual(["b", undefined]);

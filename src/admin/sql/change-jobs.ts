@@ -4,10 +4,10 @@ import type { TableNames } from "../../db/table-names.js";
 import { IS_ALIVE, wakeFor } from "../../enqueue/new-job.js";
 import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
 import { wakeForKeysOf } from "../../features/ordering/sql.js";
-import { IS_SLEEP, isQueuedForWaits, sleepsEnded } from "../../features/steps/kinds.js";
 import { CHILD_CANCELLED, wakeParents } from "../../features/steps/wake-sql.js";
 import { isUnreadable } from "../../features/unreadable/sql.js";
 import { hasEnded, hasStatus, isHolder, isOpen, isUnblocked } from "../../row/states.js";
+import { IS_SLEEP, isQueuedForWaits, sleepsEnded } from "../../row/steps.js";
 import { dueAt, TO_CANCELLED } from "../../row/transitions.js";
 
 /** Jobs that an operator wants to change. */
@@ -147,12 +147,11 @@ const cancelJobsText = `
  */
 export function cancelJobs(tables: TableNames): JobChange<CancelAnswer> {
   const cancel = jobChange<CancelAnswer>("cancel_jobs", cancelJobsText, tables);
-  const wake = wakeParents(tables);
   return async (executor, request) => {
     const told = await cancel(executor, request);
     if (!request.isInTransaction && told.parents.length > 0)
       // The jobs are cancelled, whatever becomes of this: a worker looks once a minute.
-      await wake(executor, told.parents).catch(() => undefined);
+      await wakeParents(executor, tables, told.parents).catch(() => undefined);
     return told;
   };
 }

@@ -141,7 +141,6 @@ export function jobCircumstances(
   tables: TableNames,
 ): (executor: Executor, id: number) => Promise<JobCircumstances | undefined> {
   const prepared = template("job_circumstances", withoutJit(text, "job"), tables);
-  const steps = listSteps(tables);
   const stateOfKey = keyState(tables);
   return async (executor, id) => {
     const [row] = await executor.run(prepared.bind({ id }));
@@ -162,7 +161,7 @@ export function jobCircumstances(
         since: instant(json.unreadable.since),
       },
       ahead: json.ahead,
-      waits: json.has_steps ? await steps(executor, id, ONLY_WAITS) : NO_STEPS,
+      waits: json.has_steps ? await listSteps(executor, tables, id, ONLY_WAITS) : NO_STEPS,
     };
   };
 }

@@ -191,7 +191,7 @@ function followUpCancelledJobs(
 
   const withFollowUps = async (jobs: readonly AwaitingJob[]): Promise<readonly Followed[]> => {
     const ids = jobs.filter(({ hasStarted }) => hasStarted).map(({ id }) => id);
-    const steps = await readCancelledSteps(tables)(connection(), ids);
+    const steps = await readCancelledSteps(connection(), tables, ids);
     return jobs.flatMap((job) => {
       const own = steps.filter(({ jobId }) => jobId === job.id);
       const followUp = cancelFollowUpOf(context, job, own);

@@ -21,8 +21,8 @@ import { wakeFor } from "../../enqueue/new-job.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import { firstOf, headLock, holderOf, openOf } from "../../row/heads.js";
 import { BLOCKED, hasNoLease, hasStatus, isBlocked, isDue, isReady } from "../../row/states.js";
+import { isOwnStep } from "../../row/steps.js";
 import { block, TO_QUEUED, unblock } from "../../row/transitions.js";
-import { isOwnStep } from "../steps/kinds.js";
 
 /** An ordering key of a queue. */
 export interface OrderingKey {

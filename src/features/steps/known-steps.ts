@@ -20,8 +20,7 @@ export interface StepStatements {
   write(
     executor: Executor,
     attempt: Attempt,
-    step: NewStep,
-    hints?: WriteHints,
+    step: NewStep & WriteHints,
   ): Promise<WrittenStep | undefined>;
   change(executor: Executor, attempt: Attempt, changes: StepChanges): Promise<boolean>;
   endWaits(
@@ -183,11 +182,13 @@ export class KnownSteps {
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
     const { connection, statements } = this.#parts;
-    const row = { ...step, afterPosition: this.afterPositionOf(step.kind, step.name) };
+    const afterPosition = this.afterPositionOf(step.kind, step.name);
     let sent = 0;
     const write = (over: Executor): Promise<WrittenStep | undefined> => {
       sent += 1;
-      return statements.write(over, this.#held.job, row, {
+      return statements.write(over, this.#held.job, {
+        ...step,
+        afterPosition,
         isNext: this.#hasWritten && sent === 1,
         isBesideWaits: step.position !== null && this.#waits.hasOpen(),
       });
@@ -268,6 +269,13 @@ export class KnownSteps {
     return this.#waits.noteEnded(ended);
   }
 
+  /** A value is measured at once, since the handler may change what it gets. */
+  #noteLoaded(step: EndedStep): void {
+    const { kind, name, value } = step;
+    this.#ended.set(idOf(kind, name), step);
+    if (kind === "step") this.#setBytes(name, Buffer.byteLength(JSON.stringify(value) ?? ""));
+  }
+
   #setBytes(name: string, bytes: number): void {
     this.#totalBytes += bytes - (this.#bytes.get(name) ?? 0);
     this.#bytes.set(name, bytes);
@@ -285,11 +293,7 @@ export class KnownSteps {
     const steps = await resend(this.#held, () => statements.load(connection, this.#held.job));
     if (steps === undefined) throw this.#lost();
     const { ended, waits, startId } = steps;
-    for (const step of ended)
-      if (!isWait(step.kind)) this.#ended.set(idOf(step.kind, step.name), step);
-    // Values are measured now, since the handler may change those that it gets.
-    for (const { kind, name, value } of ended)
-      if (kind === "step") this.#setBytes(name, Buffer.byteLength(JSON.stringify(value) ?? ""));
+    for (const step of ended.filter(({ kind }) => !isWait(kind))) this.#noteLoaded(step);
     this.#waits.noteEnded(ended.filter(({ kind }) => isWait(kind)));
     this.#waits.noteLoaded(waits);
     this.count = [...ended, ...waits.filter(({ state }) => state !== "over")].filter(

@@ -1,7 +1,9 @@
 /** What operators read of steps and children, and the sentences in which they are told. */
 
+import { type AdminQueue, checkId, checkIds, executorOf } from "../../admin/arguments.js";
 import { timeText } from "../../admin/report/texts.js";
-import type { Executor } from "../../db/executor.js";
+import { checkInteger, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
+import type { Executor, PgExecutor } from "../../db/executor.js";
 import { integerList, readIntegers, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
@@ -91,6 +93,56 @@ export interface StoredSteps {
     readonly isWaiting: boolean;
   } | null;
 }
+
+/** The part of `Admin` that reads steps. */
+export interface StepsAdmin {
+  /**
+   * Lists the steps of a job: those that have ended, and those that it waits for. Also tells which
+   * job waits for this one.
+   *
+   * Empty for a job without steps.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `id` is no id, or an option is unknown or out of its range.
+   * @example
+   * const { steps } = await admin.listSteps(db, jobId);
+   * const open = steps.filter(({ endedAt }) => endedAt === null);
+   */
+  readonly listSteps: (
+    db: PgExecutor,
+    id: number,
+    options?: {
+      /** Values that take more bytes in the table are left out: 0 to 2,147,483,647. @default all are read */
+      readonly maxValueBytes?: number | undefined;
+    },
+  ) => Promise<StoredSteps>;
+
+  /**
+   * Finds the jobs that steps of these jobs have enqueued and that have not ended, and those of
+   * their steps, the oldest first.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when an id is none. Errors of the database pass through.
+   * @example
+   * await admin.cancel(db, jobId);
+   * await admin.cancelMany(db, await admin.listOpenChildren(db, [jobId]));
+   */
+  readonly listOpenChildren: (db: PgExecutor, ids: readonly number[]) => Promise<readonly number[]>;
+}
+
+export const stepsAdmin = ({ tables }: AdminQueue): StepsAdmin => ({
+  async listSteps(db, id, options = {}) {
+    checkId("listSteps(): id", id);
+    refuseUnknownOptions("listSteps()", options, ["maxValueBytes"]);
+    const { maxValueBytes = MAX_INT32 } = options;
+    checkInteger("listSteps(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
+    return listSteps(executorOf("listSteps", db), tables, id, { onlyOpen: false, maxValueBytes });
+  },
+  async listOpenChildren(db, ids) {
+    checkIds("listOpenChildren(): ids", ids);
+    const executor = executorOf("listOpenChildren", db);
+    const [row] = await executor.run(LIST_OPEN_CHILDREN(tables, { ids: integerList(ids) }));
+    return readIntegers(row?.["ids"]);
+  },
+});
 
 /** So many children of a step are listed. */
 const CHILDREN_LISTED = 20;
@@ -271,19 +323,6 @@ const LIST_OPEN_CHILDREN = statement(
     "ids",
   ),
 );
-
-/**
- * Finds the open jobs that steps of these jobs have enqueued, and the open jobs of theirs, the oldest
- * first. Locks nothing.
- */
-export async function listOpenChildren(
-  executor: Executor,
-  tables: TableNames,
-  ids: readonly number[],
-): Promise<readonly number[]> {
-  const [row] = await executor.run(LIST_OPEN_CHILDREN(tables, { ids: integerList(ids) }));
-  return readIntegers(row?.["ids"]);
-}
 
 /** So many of the children that a step waits for are named. */
 const NAMED = 5;

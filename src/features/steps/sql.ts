@@ -1,6 +1,7 @@
 /** The statements of a run: it loads its steps, writes and changes them, and ends its waits. Each is under the fence. */
 
 import type { Executor, Row } from "../../db/executor.js";
+import type { Values } from "../../db/statement.js";
 import { statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { WayOfFeature } from "../../engine/settle/sql.js";
@@ -132,35 +133,34 @@ export async function writeStep(
   executor: Executor,
   tables: TableNames,
   attempt: Attempt,
-  step: NewStep,
-  { isNext, isBesideWaits }: WriteHints = {},
+  step: NewStep & WriteHints,
 ): Promise<WrittenStep | undefined> {
-  const alone = isNext && step.position !== null ? WRITE_NEXT_STEP : WRITE_STEP;
-  const [row] = await executor.run(
-    (isBesideWaits ? WRITE_STEP_BESIDE_WAITS : alone)(tables, {
-      ...fenceValues(attempt),
-      kind: step.kind,
-      name: step.name,
-      position: step.position,
-      after_position: step.afterPosition ?? null,
-      value: step.value ?? null,
-      took_ms: step.tookMs ?? 0,
-      due_in_ms: step.dueInMs ?? null,
-      due_at: step.dueAt ?? null,
-      message: step.message ?? null,
-      key: step.key ?? null,
-    }),
-  );
-  if (row === undefined) return undefined;
-  const { id, value, due = null, cancelled, news } = row;
-  return {
-    id: Number(id),
-    value: value as string | null,
-    dueInMs: due === null ? null : Number(due),
-    isCancelled: cancelled === true,
-    hasNews: news === true,
-  };
+  const alone = step.isNext && step.position !== null ? WRITE_NEXT_STEP : WRITE_STEP;
+  const write = step.isBesideWaits ? WRITE_STEP_BESIDE_WAITS : alone;
+  const [row] = await executor.run(write(tables, { ...fenceValues(attempt), ...valuesOf(step) }));
+  return row && readWritten(row);
 }
+
+const valuesOf = (step: NewStep): Values => ({
+  kind: step.kind,
+  name: step.name,
+  position: step.position,
+  after_position: step.afterPosition ?? null,
+  value: step.value ?? null,
+  took_ms: step.tookMs ?? 0,
+  due_in_ms: step.dueInMs ?? null,
+  due_at: step.dueAt ?? null,
+  message: step.message ?? null,
+  key: step.key ?? null,
+});
+
+const readWritten = ({ id, value, due = null, cancelled, news }: Row): WrittenStep => ({
+  id: Number(id),
+  value: value as string | null,
+  dueInMs: due === null ? null : Number(due),
+  isCancelled: cancelled === true,
+  hasNews: news === true,
+});
 
 /** A step that has ended. */
 export interface EndedStep {
@@ -401,6 +401,13 @@ const END_WAITS = statementByShape(
   from large left join (select * from earlier union all select * from ended) as told on true`,
 );
 
+interface Look {
+  /** The first of the positions that the ends get. */
+  readonly position: number;
+  /** Whether to look in the journal for children that are gone. */
+  readonly readsJournal?: boolean;
+}
+
 /**
  * Looks at the waits of a job, and writes the ends of those that are over.
  *
@@ -409,15 +416,13 @@ const END_WAITS = statementByShape(
  *
  * It may be sent again where its answer was lost, with the same position.
  *
- * @param readsJournal Whether to look in the journal for children that are gone.
  * @returns These waits in the order of their ends; undefined where the attempt does not hold the job any more.
  */
 export async function endWaits(
   executor: Executor,
   tables: TableNames,
   attempt: Attempt,
-  position: number,
-  readsJournal = false,
+  { position, readsJournal = false }: Look,
 ): Promise<readonly EndedStep[] | undefined> {
   const ended: EndedStep[] = [];
   for (let after = 0; ; ) {

@@ -114,15 +114,15 @@ export function stepStatements(
   return {
     load: (executor, attempt) => oneAtATime(() => loadSteps(executor, tables, attempt)),
     findDeadlocked: (executor, id) => findDeadlockedSteps(executor, tables, id),
-    write(executor, attempt, step, hints) {
+    write(executor, attempt, step) {
       const write = (): Promise<WrittenStep | undefined> =>
-        writeStep(executor, tables, attempt, step, hints);
+        writeStep(executor, tables, attempt, step);
       const isLarge = (step.value?.length ?? 0) > LARGE_VALUE;
       return executor === connection && isLarge ? oneAtATime(write) : write();
     },
     change: (executor, attempt, changes) => changeSteps(executor, tables, attempt, changes),
     endWaits: (executor, attempt, position) =>
-      endWaits(executor, tables, attempt, position, keepsJournal),
+      endWaits(executor, tables, attempt, { position, readsJournal: keepsJournal }),
   };
 }
 

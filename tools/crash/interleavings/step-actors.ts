@@ -65,7 +65,7 @@ const writes =
 export const looks =
   (session: Session, hold: StepHold): Step =>
   async () => {
-    const ended = await endWaits(executorOf(session), tables, attemptOf(hold), 1);
+    const ended = await endWaits(executorOf(session), tables, attemptOf(hold), { position: 1 });
     if (ended === undefined) return;
     hold.open -= ended.length;
     hold.hasHeard ||= ended.some(({ value }) => value !== undefined);

@@ -102,7 +102,7 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
 export const STEP_POINT_MUTANTS: readonly Mutant[] = [
   {
     name: "a caught error is stored only when the function waits",
-    changes: [["(this.errors.hasUnstored || this.steps.hasRaced))", "this.steps.hasRaced)"]],
+    changes: [["(this.errors.hasUnstored || this.waits.hasRaced))", "this.steps.hasRaced)"]],
     expects: ["D6"],
   },
   {
