@@ -1,7 +1,7 @@
 /** The first page. */
 import type { FullKey, StoredWorker } from "../admin/index.js";
 import { fullKeyText } from "../admin/report/features.js";
-import { type Stuck, type StuckCase, stuckWork } from "../admin/report/stuck-work.js";
+import { type Stuck, stuckWork } from "../admin/report/stuck-work.js";
 import { lengthText } from "../admin/report/texts.js";
 import { activityList, periodLinks, periodOf } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
@@ -114,23 +114,22 @@ ${left > 0 && html`<p class="none">And ${left} more.</p>`}`;
 }
 
 /** Lists what is stuck, and what a click would do about it. */
-function stuckList(request: PageRequest, stuck: readonly Stuck[]): Markup {
-  const all = stuck.flatMap(({ cases }) => cases);
+function stuckList(request: PageRequest, all: readonly Stuck[]): Markup {
   const left = all.length - STUCK_SHOWN;
   return html`<h2 id="stuck">Stuck</h2>
 ${all.length === 0 ? html`<p class="fine">Nothing is stuck.</p>` : html`<ul class="stuck" aria-labelledby="stuck">${all.slice(0, STUCK_SHOWN).map((each) => stuckItem(request, each))}</ul>`}
 ${left > 0 && html`<p class="none">And ${left} more: <code>npx drizzle-queue doctor</code> lists them.</p>`}`;
 }
 
-function stuckItem(request: PageRequest, { isBad, why, remedy, offer }: StuckCase): Markup {
+function stuckItem(request: PageRequest, { level, why, remedy, offer }: Stuck): Markup {
   const { mayAct } = request;
   const [whyText, remedyText] = [why, remedy].map((all) =>
     all.map((word) => wordMarkup(request, word)),
   );
-  return html`<li${isBad && html` class="bad"`}><div><p>${whyText}</p>${(offer === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>${mayAct && offer && offerForm(offer)}</li>`;
+  return html`<li${level !== "hint" && html` class="bad"`}><div><p>${whyText}</p>${(offer === undefined || mayAct) && html`<small>${remedyText}</small>`}</div>${mayAct && offer && offerForm(offer)}</li>`;
 }
 
-function offerForm({ field, value, actions }: NonNullable<StuckCase["offer"]>): Markup {
+function offerForm({ field, value, actions }: NonNullable<Stuck["offer"]>): Markup {
   const buttons = actions.map(
     ([action, text, label], nth) => html`${nth > 0 && " "}${button(action, text, label)}`,
   );

@@ -96,7 +96,7 @@ test("finds what was done to the tables, and what nobody works on", async () => 
       "warning indexes",
     ],
   });
-  expect(text).toContain('"report" in queue "default"');
+  expect(text).toContain("No worker runs. 2 jobs wait");
   expect(text).toContain("queue_jobs lacks queue_jobs_name_key_unique");
   expect(text).toContain("The index app_status reads status,");
   // Its remedies are SQL that runs, and with them all is well but for what nobody works on.

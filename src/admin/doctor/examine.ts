@@ -54,6 +54,7 @@ export async function examine(db: PgExecutor, options: ExamineOptions): Promise<
     ...checkWork({
       now: server.now,
       counts: await admin.countJobs(db),
+      pausedQueues: await admin.listPausedQueues(db),
       workers: await admin.listWorkers(db),
       schedules: await admin.listSchedules(db),
       heldUpKeys: await admin.listHeldUpKeys(db),

@@ -1,5 +1,6 @@
+/** What does not run, or not in time, in the same words for the dashboard and for `doctor`. */
 import type { HeldUpKey } from "../../features/ordering/operate.js";
-import { type Finding, listText } from "../doctor/finding.js";
+import { type CheckName, type Finding, type FindingLevel, listText } from "../doctor/finding.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import type { PausedQueue, StoredWorker } from "../sql/queue-controls.js";
 import { isOverdue, type StoredSchedule } from "./features.js";
@@ -19,28 +20,20 @@ export interface Work {
   readonly counts: readonly JobCounts[];
   readonly workers: readonly StoredWorker[];
   readonly schedules: readonly StoredSchedule[];
-  /** @default none */
-  readonly pausedQueues?: readonly PausedQueue[];
-  /** @default none */
-  readonly heldUpKeys?: readonly HeldUpKey[];
-}
-
-/** Jobs that do not run, or run late, for one reason. */
-export interface Stuck {
-  /** All of them in one sentence, for `doctor`. Undefined if that is no fault. */
-  readonly finding?: Finding;
-  /** The same one by one, for the dashboard. */
-  readonly cases: readonly StuckCase[];
+  readonly pausedQueues: readonly PausedQueue[];
+  readonly heldUpKeys: readonly HeldUpKey[];
 }
 
 /** Something that does not run, why, and what can be done. */
-export interface StuckCase {
-  /** Whether nothing goes on by itself. */
-  readonly isBad: boolean;
+export interface Stuck {
+  /** With a `hint`, the jobs go on by themselves, or it is meant so. */
+  readonly level: FindingLevel;
+  /** The check by which `doctor` reports it. Left out if it is no fault. */
+  readonly check?: CheckName;
   readonly why: readonly Word[];
   /** What the offered actions do. Without an offer, what to do elsewhere. */
   readonly remedy: readonly Word[];
-  /** Actions of the dashboard that help, and the job or the queue that they take. */
+  /** Actions that help, named as commands are, and the job or the queue that they take. */
   readonly offer?: {
     readonly field: "job" | "name";
     readonly value: string | number;
@@ -55,56 +48,76 @@ const LATE_MS = 600_000;
 
 /** Finds what does not run, or not in time. */
 export function stuckWork(work: Work): readonly Stuck[] {
-  const { now, counts, workers, schedules, heldUpKeys = [] } = work;
+  const { now, counts, workers, schedules, pausedQueues, heldUpKeys } = work;
   const unserved = unservedJobs(counts, workers);
   const served = counts.filter((count) => !unserved.includes(count) && !count.isPaused);
   const isOlder = (at: Date | null, ms: number): boolean =>
     at !== null && Number(now) - Number(at) > ms;
-  const ifAny = <T>(
-    found: readonly T[],
-    report: (found: readonly T[], work: Work) => Stuck,
-  ): readonly Stuck[] => (found.length === 0 ? [] : [report(found, work)]);
+  const late = served.filter(({ oldestDueAt }) => isOlder(oldestDueAt, LATE_MS));
   return [
-    ...ifAny(unserved, nobodyServes),
-    ...ifAny(
-      counts.filter(({ isPaused, due, lost }) => isPaused && due + lost > 0),
-      inPausedQueues,
+    // The pause tells of the jobs of a paused queue, and jobs that are due later are in no hurry.
+    ...nobodyServes(
+      unserved.filter((count) => isWaiting(count) && !count.isPaused),
+      work,
     ),
+    ...pausedQueues.flatMap((paused) => pausedQueue(paused, work)),
     ...heldUpKeys.map((key) => (key.head.status === "failed" ? heldKey(key) : heldUpKey(key, now))),
-    ...ifAny(
-      served.filter(({ oldestLostAt }) => isOlder(oldestLostAt, LOST_MS)),
-      lostJobs,
-    ),
-    ...ifAny(
-      served.filter(({ unreadable }) => unreadable > 0),
-      unreadableJobs,
-    ),
-    ...ifAny(
-      served.filter(({ oldestDueAt }) => isOlder(oldestDueAt, LATE_MS)),
-      lateJobs,
-    ),
-    ...ifAny(
-      schedules.filter((schedule) => isOverdue(schedule, now)),
-      overdueSchedules,
-    ),
+    ...served
+      .filter(({ oldestLostAt }) => isOlder(oldestLostAt, LOST_MS))
+      .map((count) => lostJobs(count, now)),
+    ...served.filter(({ unreadable }) => unreadable > 0).map(unreadableJobs),
+    ...[...new Set(late.map(({ queue }) => queue))].map((queue) => lateQueue(queue, late, work)),
+    ...schedules
+      .filter((schedule) => isOverdue(schedule, now))
+      .map((schedule) => overdueSchedule(schedule, now)),
   ];
 }
 
-/** The findings of `doctor` about whether workers run the jobs, and in time. */
-export const checkWork = (work: Work): readonly Finding[] =>
-  stuckWork(work).flatMap(({ finding }) => finding ?? []);
+/** The findings of `doctor`: what is stuck, and the jobs that will be once they are due or their queue is resumed. */
+export function checkWork(work: Work): readonly Finding[] {
+  const findings = stuckWork(work).flatMap(findingOf);
+  const unserved = unservedJobs(work.counts, work.workers);
+  if (unserved.length === 0 || findings.some(({ check }) => check === "workers")) return findings;
+  const names = listText(unserved.map((count) => plainText(nameOf(count))));
+  const fact = `Jobs are to run later, and no worker serves them: ${names}.`;
+  const remedy =
+    "Start a worker that has handlers for them. If they are no longer needed, cancel them.";
+  return [
+    { level: unserved.some(isWaiting) ? "error" : "warning", check: "workers", fact, remedy },
+    ...findings,
+  ];
+}
+
+/** Gives a command for each button of the dashboard. */
+function findingOf({ level, check, why, remedy, offer }: Stuck): readonly Finding[] {
+  if (check === undefined) return [];
+  const commands = offer?.actions.map(
+    ([action]) => `drizzle-queue ${action} ${shellWord(String(offer.value))}`,
+  );
+  const run = commands === undefined ? "" : ` Run: ${commands.join(" or ")}`;
+  return [{ level, check, fact: plainText(why), remedy: plainText(remedy) + run }];
+}
+
+/** Writes words for a terminal: a name in quotes, and a command where the dashboard has a link. */
+const plainText = (all: readonly Word[]): string => all.map(plainWord).join("");
+
+function plainWord(word: Word): string {
+  if (typeof word === "string") return word;
+  if (word.kind === "job") return `Job ${word.id} ("${word.name}")`;
+  if (word.kind === "schedules") return "see drizzle-queue schedules";
+  if (word.kind !== "jobs") return "text" in word ? `"${word.text}"` : "";
+  const options = Object.entries(word.filter).map(([option, value]) =>
+    value === undefined ? "" : ` --${option} ${shellWord(value)}`,
+  );
+  return `${word.text} (drizzle-queue jobs${options.join("")})`;
+}
 
 const named = (text: string): Word => ({ kind: "name", text });
 const nameOf = ({ queue, name }: JobCounts): readonly Word[] =>
   words`${named(name)} in ${named(queue)}`;
 const lookAt = (filter: JobsFilter): Word => ({ kind: "jobs", text: "Look at them", filter });
 
-const namesText = (counts: readonly JobCounts[]): string =>
-  listText(counts.map(({ queue, name }) => `"${name}" in queue "${queue}"`));
-
-const queuesOf = (counts: readonly JobCounts[]): readonly string[] => [
-  ...new Set(counts.map(({ queue }) => queue)),
-];
+const isWaiting = ({ due, lost }: JobCounts): boolean => due + lost > 0;
 
 const sum = (counts: readonly JobCounts[], what: "due" | "lost" | "running"): number =>
   counts.reduce((total, count) => total + count[what], 0);
@@ -114,191 +127,125 @@ const jobsText = (count: number, isMore = false): string =>
 
 const wait = (count: number): string => (count === 1 ? "waits" : "wait");
 
-/** How long the oldest of these jobs has been due, in milliseconds. Undefined if none is due. */
-function longestMs(counts: readonly JobCounts[], now: Date): number | undefined {
-  const times = counts.flatMap(({ oldestDueAt }) => (oldestDueAt ? [Number(oldestDueAt)] : []));
-  return times.length === 0 ? undefined : Number(now) - Math.min(...times);
-}
-
 /** "37 jobs wait, the oldest for 7 min". */
 function waitingText(counts: readonly JobCounts[], now: Date): string {
   const jobs = sum(counts, "due") + sum(counts, "lost");
   const isMore = counts.some(({ isAtLeast }) => isAtLeast);
-  const ms = longestMs(counts, now);
-  return `${jobsText(jobs, isMore)} ${wait(jobs)}${ms === undefined ? "" : `, the oldest for ${lengthText(ms)}`}`;
+  const times = counts.flatMap(({ oldestDueAt }) => (oldestDueAt ? [Number(oldestDueAt)] : []));
+  const oldest =
+    times.length === 0 ? "" : `, the oldest for ${lengthText(Number(now) - Math.min(...times))}`;
+  return `${jobsText(jobs, isMore)} ${wait(jobs)}${oldest}`;
 }
 
-function nobodyServes(unserved: readonly JobCounts[], { workers, now }: Work): Stuck {
-  const alive = workers.filter(({ isAlive }) => isAlive).length;
-  const isLate = unserved.some(({ due, lost }) => due + lost > 0);
-  // The pause tells of the jobs of a paused queue, and jobs that are due later are in no hurry.
-  const late = unserved.filter(({ due, lost, isPaused }) => due + lost > 0 && !isPaused);
-  const ofAll: StuckCase = {
-    isBad: true,
-    why: words`No worker runs. ${waitingText(late, now)}.`,
-    remedy: words`Start one. Drains, and workers behind a pooler, cannot be seen.`,
-  };
-  const ofName = (count: JobCounts): StuckCase => ({
-    isBad: true,
-    why: words`No worker serves ${nameOf(count)}. ${waitingText([count], now)}.`,
-    remedy: words`Start a worker that has a handler for it.`,
+function nobodyServes(counts: readonly JobCounts[], { workers, now }: Work): readonly Stuck[] {
+  const stuck = (why: Stuck["why"], remedy: string): Stuck => ({
+    level: "error",
+    check: "workers",
+    why,
+    remedy: [remedy],
   });
-  return {
-    finding: {
-      level: isLate ? "error" : "warning",
-      check: "workers",
-      fact: `${isLate ? "Jobs wait" : "Jobs are to run later"}, and no worker that is alive serves them: ${namesText(unserved)}.`,
-      remedy:
-        alive === 0
-          ? "Start a worker. (Drains, and workers behind a pooler, cannot be seen here.)"
-          : `Workers that are alive: ${alive}. One of them must have these names in its registry and serve these queues. If the jobs are no longer needed, cancel them.`,
-    },
-    cases: late.length > 0 && alive === 0 ? [ofAll] : late.map(ofName),
-  };
+  if (counts.length > 0 && !workers.some(({ isAlive }) => isAlive))
+    return [
+      stuck(
+        words`No worker runs. ${waitingText(counts, now)}.`,
+        "Start one. Drains, and workers behind a pooler, cannot be seen.",
+      ),
+    ];
+  return counts.map((count) =>
+    stuck(
+      words`No worker serves ${nameOf(count)}. ${waitingText([count], now)}.`,
+      "Start a worker that has a handler for it.",
+    ),
+  );
 }
 
-function inPausedQueues(paused: readonly JobCounts[], { pausedQueues = [], now }: Work): Stuck {
-  const queues = queuesOf(paused);
-  const caseOf = ({ queue, pausedAt }: PausedQueue): StuckCase => {
-    const counts = paused.filter((count) => count.queue === queue);
-    return {
-      isBad: false,
-      why: words`Queue ${named(queue)} was paused ${distanceText(pausedAt, now)}. ${waitingText(counts, now)}.`,
-      remedy: words`Resume starts them at once.`,
-      offer: {
-        field: "name",
-        value: queue,
-        actions: [["resume-queue", "Resume", `Resume ${queue}`]],
-      },
-    };
-  };
+function pausedQueue({ queue, pausedAt }: PausedQueue, { counts, now }: Work): Stuck | readonly [] {
+  const waiting = counts.filter((count) => count.queue === queue && isWaiting(count));
+  if (waiting.length === 0) return [];
   return {
-    finding: {
-      level: "hint",
-      check: "paused_queues",
-      fact: `Jobs wait in queues that are paused: ${listText(queues)}.`,
-      remedy: `Once the reason is gone: drizzle-queue resume-queue ${shellWord(queues[0] ?? "")}`,
+    level: "hint",
+    check: "paused_queues",
+    why: words`Queue ${named(queue)} was paused ${distanceText(pausedAt, now)}. ${waitingText(waiting, now)}.`,
+    remedy: words`Resume starts them at once.`,
+    offer: {
+      field: "name",
+      value: queue,
+      actions: [["resume-queue", "Resume", `Resume ${queue}`]],
     },
-    cases: pausedQueues.filter(({ queue }) => queues.includes(queue)).map(caseOf),
   };
 }
 
 /** An ordering key that a failed job holds never goes on by itself. */
-function heldKey({ queue, orderingKey, waiting, head: { id, name, lastError } }: HeldUpKey): Stuck {
-  const isMore = waiting >= 1_000;
-  return {
-    finding: {
-      level: "warning",
-      check: "held_keys",
-      fact: `Job ${id} ("${name}") has failed and holds ordering key "${orderingKey}" in queue "${queue}". Jobs that wait for it: ${waiting}${isMore ? " or more" : ""}.`,
-      remedy: `See drizzle-queue job ${id}. To run it again: drizzle-queue requeue ${id}. To go on without it: drizzle-queue skip ${id}`,
-    },
-    cases: [
-      {
-        isBad: true,
-        why: words`${{ kind: "job", id, name }} has failed${lastError === null ? "" : ` (${lastError})`} and holds key ${named(orderingKey)} in ${named(queue)}. ${jobsText(waiting, isMore)} ${wait(waiting)} for it.`,
-        remedy: words`Requeue runs it again. Skip lets the others go on without it.`,
-        offer: {
-          field: "job",
-          value: id,
-          actions: [
-            ["requeue", "Requeue", `Requeue job ${id}`],
-            ["skip", "Skip", `Skip job ${id}`],
-          ],
-        },
-      },
+const heldKey = ({
+  queue,
+  orderingKey,
+  waiting,
+  head: { id, name, lastError },
+}: HeldUpKey): Stuck => ({
+  level: "warning",
+  check: "held_keys",
+  why: words`${{ kind: "job", id, name }} has failed${lastError === null ? "" : ` (${lastError})`} and holds key ${named(orderingKey)} in ${named(queue)}. ${jobsText(waiting, waiting >= 1_000)} ${wait(waiting)} for it.`,
+  remedy: words`Requeue runs it again. Skip lets the others go on without it.`,
+  offer: {
+    field: "job",
+    value: id,
+    actions: [
+      ["requeue", "Requeue", `Requeue job ${id}`],
+      ["skip", "Skip", `Skip job ${id}`],
     ],
-  };
-}
+  },
+});
 
 function heldUpKey({ queue, orderingKey, waiting, head }: HeldUpKey, now: Date): Stuck {
   const { id, name, status, attempts, availableAt, startedAt, lastError } = head;
-  const which = (state: string, more?: Partial<StuckCase>): Stuck => ({
-    cases: [
-      {
-        isBad: false,
-        why: words`${jobsText(waiting, waiting >= 1_000)} with key ${named(orderingKey)} in ${named(queue)} ${wait(waiting)} for ${{ kind: "job", id, name }}, which ${state}.`,
-        remedy: words`They go on when it has ended.`,
-        ...more,
-      },
-    ],
+  const which = (state: string): Stuck => ({
+    level: "hint",
+    why: words`${jobsText(waiting, waiting >= 1_000)} with key ${named(orderingKey)} in ${named(queue)} ${wait(waiting)} for ${{ kind: "job", id, name }}, which ${state}.`,
+    remedy: words`They go on when it has ended.`,
   });
   if (status === "running")
     return which(`has run for ${lengthText(Number(now) - Number(startedAt ?? now))}`);
   if (isNever(availableAt)) return which("waits in a step");
   const errored = attempts > 0 && lastError !== null ? `errored (${lastError}) and ` : "";
-  return which(`${errored}is due ${distanceText(availableAt, now)}`, {
+  return {
+    ...which(`${errored}is due ${distanceText(availableAt, now)}`),
     remedy: words`Run now tries it at once. The others follow when it has ended.`,
     offer: { field: "job", value: id, actions: [["run-now", "Run now", `Run job ${id} now`]] },
-  });
+  };
 }
 
-const lostJobs = (counts: readonly JobCounts[], { now }: Work): Stuck => ({
-  finding: {
-    level: "warning",
-    check: "lost_jobs",
-    fact: `The leases of jobs ran out more than a minute ago, and no worker has taken them over: ${namesText(counts)}.`,
-    remedy:
-      "Either no worker has a free slot, or these jobs kill their workers. Look at one: drizzle-queue jobs --status running",
-  },
-  cases: counts.map((count) => ({
-    isBad: true,
-    why: words`${jobsText(count.lost)} ${nameOf(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${distanceText(count.oldestLostAt ?? now, now)}.`,
-    remedy: words`No other worker has a free slot, or they kill their workers. ${lookAt({ status: "running", queue: count.queue, name: count.name })}.`,
-  })),
+const lostJobs = (count: JobCounts, now: Date): Stuck => ({
+  level: "warning",
+  check: "lost_jobs",
+  why: words`${jobsText(count.lost)} ${nameOf(count)} lost ${count.lost === 1 ? "its" : "their"} worker ${distanceText(count.oldestLostAt ?? now, now)}.`,
+  remedy: words`No other worker has a free slot, or they kill their workers. ${lookAt({ status: "running", queue: count.queue, name: count.name })}.`,
 });
 
-const unreadableJobs = (counts: readonly JobCounts[]): Stuck => ({
-  finding: {
-    level: "warning",
-    check: "payloads",
-    fact: `Jobs have a payload that does not fit the schema of the workers that have tried them: ${namesText(counts)}.`,
-    remedy:
-      "If a deploy is under way, finish it. Otherwise run workers whose schema accepts these payloads, or correct the rows. After a day the jobs fail. List them: drizzle-queue jobs --status queued",
-  },
-  cases: counts.map((count) => ({
-    isBad: true,
-    why: words`No worker can read the payload of ${jobsText(count.unreadable)} ${nameOf(count)}.`,
-    remedy: words`A worker of another version may. After a day they fail. ${lookAt({ status: "queued", queue: count.queue, name: count.name })}.`,
-  })),
+const unreadableJobs = (count: JobCounts): Stuck => ({
+  level: "warning",
+  check: "payloads",
+  why: words`No worker can read the payload of ${jobsText(count.unreadable)} ${nameOf(count)}.`,
+  remedy: words`A worker of another version may. After a day they fail. ${lookAt({ status: "queued", queue: count.queue, name: count.name })}.`,
 });
 
-/** Makes one case of each queue, since a backlog makes all its names late. */
-function lateJobs(late: readonly JobCounts[], { counts: all, now }: Work): Stuck {
-  const caseOf = (queue: string): StuckCase => {
-    const counts = late.filter((count) => count.queue === queue);
-    const only = counts.length === 1 ? counts[0] : undefined;
-    const running = sum(only ? counts : all.filter((count) => count.queue === queue), "running");
-    return {
-      isBad: false,
-      why: words`${only ? nameOf(only) : words`Queue ${named(queue)}`} is behind. ${waitingText(counts, now)}, and ${running.toLocaleString("en")} ${running === 1 ? "runs" : "run"}.`,
-      remedy: words`Add workers, or raise their concurrency or the limit of the queue. ${lookAt({ status: "running", queue, name: only?.name })}.`,
-    };
-  };
+/** A queue is reported once, since a backlog makes all its names late. */
+function lateQueue(queue: string, late: readonly JobCounts[], { counts: all, now }: Work): Stuck {
+  const counts = late.filter((count) => count.queue === queue);
+  const only = counts.length === 1 ? counts[0] : undefined;
+  const running = sum(only ? counts : all.filter((count) => count.queue === queue), "running");
   return {
-    finding: {
-      level: "hint",
-      check: "backlog",
-      fact: `Jobs have been due for up to ${lengthText(longestMs(late, now) ?? 0)}: ${namesText(late)}.`,
-      remedy:
-        "Add workers, or raise their concurrency, or the limit of the queue if it has one. What occupies them: drizzle-queue jobs --status running",
-    },
-    cases: queuesOf(late).map(caseOf),
+    level: "hint",
+    check: "backlog",
+    why: words`${only ? nameOf(only) : words`Queue ${named(queue)}`} is behind. ${waitingText(counts, now)}, and ${running.toLocaleString("en")} ${running === 1 ? "runs" : "run"}.`,
+    remedy: words`Add workers, or raise their concurrency or the limit of the queue. ${lookAt({ status: "running", queue, name: only?.name })}.`,
   };
 }
 
-const overdueSchedules = (overdue: readonly StoredSchedule[], { now }: Work): Stuck => ({
-  finding: {
-    level: "warning",
-    check: "schedules",
-    fact: `Schedules were due, and no job was enqueued for them: ${listText(overdue.map(({ name }) => name))}.`,
-    remedy: "Start a scheduler. If they are no longer in the code, delete their rows.",
-  },
-  cases: overdue.map(({ name, nextDueAt }) => ({
-    isBad: true,
-    why: words`Schedule ${named(name)} was due ${distanceText(nextDueAt ?? now, now)}, and nothing was enqueued.`,
-    remedy: words`Start a scheduler, or delete the row if it is no longer in the code: ${{ kind: "schedules", text: "schedules" }}.`,
-  })),
+const overdueSchedule = ({ name, nextDueAt }: StoredSchedule, now: Date): Stuck => ({
+  level: "warning",
+  check: "schedules",
+  why: words`Schedule ${named(name)} was due ${distanceText(nextDueAt ?? now, now)}, and nothing was enqueued.`,
+  remedy: words`Start a scheduler, or delete the row if it is no longer in the code: ${{ kind: "schedules", text: "schedules" }}.`,
 });
 
 /**

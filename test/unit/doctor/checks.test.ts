@@ -1,8 +1,6 @@
 import { describe, expect, test } from "vitest";
-import type { ServerFacts } from "../../../src/admin/doctor/check-server.js";
-import { checkServer } from "../../../src/admin/doctor/check-server.js";
-import type { TableFacts } from "../../../src/admin/doctor/check-vacuum.js";
-import { checkVacuum } from "../../../src/admin/doctor/check-vacuum.js";
+import { checkServer, type ServerFacts } from "../../../src/admin/doctor/check-server.js";
+import { checkVacuum, type TableFacts } from "../../../src/admin/doctor/check-vacuum.js";
 import type { Finding } from "../../../src/admin/doctor/finding.js";
 import { checkWork, type Work } from "../../../src/admin/report/stuck-work.js";
 import type { JobCounts } from "../../../src/admin/sql/count-jobs.js";
@@ -140,7 +138,11 @@ describe("the work", () => {
     [
       // A worker takes a paused queue out of its row.
       "a pause",
-      { counts: [{ ...due, isPaused: true }], workers: [{ ...worker, queues: [] }] },
+      {
+        counts: [{ ...due, isPaused: true }],
+        pausedQueues: [{ queue: "default", pausedAt: ago(9) }],
+        workers: [{ ...worker, queues: [] }],
+      },
       ["hint paused_queues"],
     ],
     [
@@ -150,7 +152,15 @@ describe("the work", () => {
     ],
     ["a paused one", { schedules: [{ ...schedule, nextDueAt: ago(11), pausedAt: ago(20) }] }, []],
   ])("%s", (_, work, expected) => {
-    const found = checkWork({ now, counts: [], workers: [worker], schedules: [], ...work });
+    const found = checkWork({
+      now,
+      counts: [],
+      workers: [worker],
+      schedules: [],
+      pausedQueues: [],
+      heldUpKeys: [],
+      ...work,
+    });
     expect(told(found)).toEqual(expected);
   });
 });
