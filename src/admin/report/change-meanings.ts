@@ -1,3 +1,4 @@
+/** What each answer of a change means, in the words of the command line and the dashboard. */
 import type { SkipAnswer } from "../../features/ordering/operate.js";
 import type { RequeueAnswer } from "../requeue/sql.js";
 import type { CancelAnswer, RunNowAnswer } from "../sql/change-jobs.js";

@@ -1,3 +1,4 @@
+/** Fills a page of jobs by as many calls of `listJobs` as that takes. */
 import type { PgExecutor } from "../../db/executor.js";
 import type { StoredJob } from "../../row/read.js";
 import type { Admin } from "../admin.js";
@@ -48,16 +49,16 @@ async function fillAny(
   untilMs: number,
 ): Promise<FilledPage> {
   const jobs: StoredJob[] = [];
-  let place = after;
+  let cursor = after;
   let calls = 0;
   do {
-    const page = await admin.listJobs(db, { ...filter, limit: limit - jobs.length, after: place });
+    const page = await admin.listJobs(db, { ...filter, limit: limit - jobs.length, after: cursor });
     jobs.push(...page.jobs);
-    place = page.next ?? undefined;
+    cursor = page.next ?? undefined;
     calls += 1;
-  } while (place !== undefined && jobs.length < limit && performance.now() < untilMs);
-  const isCutShort = place !== undefined && jobs.length < limit;
-  return { jobs, next: place ?? null, searched: isCutShort ? calls * REACH : 0 };
+  } while (cursor !== undefined && jobs.length < limit && performance.now() < untilMs);
+  const isCutShort = cursor !== undefined && jobs.length < limit;
+  return { jobs, next: cursor ?? null, searched: isCutShort ? calls * REACH : 0 };
 }
 
 /** How many jobs of each queue and priority are searched for running ones. */

@@ -1,3 +1,4 @@
+/** Words for operators: times, lengths, and names that are safe to show. */
 import { MAX_DATE_MS } from "../../row/states.js";
 import type { JobState, Progress } from "../../row/types.js";
 

@@ -1,5 +1,6 @@
+/** Reads jobs with their parents and children, for the rule of a requeue. */
 import type { Executor, Row } from "../../db/executor.js";
-import { integerList, type Template, template } from "../../db/statement.js";
+import { integerList, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { mayRead } from "../../row/installed.js";
@@ -82,7 +83,7 @@ export interface FamilyWait {
 }
 
 /** The children of a wait. */
-export interface WaitChildren {
+interface WaitChildren {
   readonly name: string;
   /** Those that are failed or cancelled. To begin anew, also open ones, and done ones that have children. */
   readonly ids: readonly number[];
@@ -199,7 +200,7 @@ const parents = `
     select listed.id, step.id
     from (${stepsWithKeys("ended_at is null")} union all ${stepsWithKeys("has_failed")}) as step
     cross join lateral ${listedChildren("step")}
-    -- With "is true" the plan is always a hash lookup, whatever the estimates are.
+    -- With "is true" the query plan is always a hash lookup, whatever the estimates are.
     where exists (select from sharable) and ((listed.id, listed.key) in (select * from sharable)) is true
   ),
   parents as materialized (
@@ -213,7 +214,7 @@ const parents = `
     ) as linked
   )`;
 
-const text = (readsJournal: boolean): string => `
+const familiesText = (readsJournal: boolean): string => `
   with job as materialized (
     select found.* from unnest($ids::text::bigint[]) as given(id) cross join lateral (
       select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, ordering_key,
@@ -233,8 +234,13 @@ const text = (readsJournal: boolean): string => `
   )), '[]')::text as jobs, (select coalesce(by_job, '{}') from parents)::text as parents, ${ownTransaction}
   from job`;
 
+const READ_FAMILIES = statementByShape<boolean>(
+  (readsJournal) => (readsJournal ? "read_families_by_journal" : "read_families"),
+  (readsJournal) => withoutJit(familiesText(readsJournal), "jobs", "parents", "transaction"),
+);
+
 /** The jobs whose families are to be read. */
-export interface FamiliesRequest {
+interface FamiliesRequest {
   readonly ids: readonly number[];
   /** Whether they are to begin anew. */
   readonly anew: boolean;
@@ -245,7 +251,7 @@ export interface FamiliesRequest {
 }
 
 /** What was read, and in which transaction of the caller the first statement ran. */
-export interface ReadFamilies {
+interface ReadFamilies {
   readonly families: Families;
   readonly transaction: string | null;
 }
@@ -265,49 +271,45 @@ const parentsOf = (job: FamilyJob): readonly number[] =>
  *
  * It sends one statement for each generation, so jobs without a family take one.
  */
-export function readFamilies(
+export async function readFamilies(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, request: FamiliesRequest) => Promise<ReadFamilies> {
-  const prepare = (name: string, readsJournal: boolean): Template =>
-    template(name, withoutJit(text(readsJournal), "jobs", "parents", "transaction"), tables);
-  const withoutJournal = prepare("read_families", false);
-  const withJournal = prepare("read_families_by_journal", true);
-  return async (executor, { ids, anew, from, isInTransaction }) => {
-    const families = new Map<number, FamilyJob>();
-    // The children of forgotten steps are read as for a job that begins anew.
-    const forgetsSteps = anew || from !== undefined;
-    let transaction: string | null = null;
+  { ids, anew, from, isInTransaction }: FamiliesRequest,
+): Promise<ReadFamilies> {
+  const families = new Map<number, FamilyJob>();
+  // The children of forgotten steps are read as for a job that begins anew.
+  const forgetsSteps = anew || from !== undefined;
+  let transaction: string | null = null;
 
-    const read = async (
-      wanted: readonly number[],
-      withChildren: boolean,
-      step: string | null,
-    ): Promise<readonly FamilyJob[]> => {
-      const unread = [...new Set(wanted)].filter((id) => !families.has(id));
-      if (unread.length === 0) return [];
-      const values = {
-        ids: integerList(unread),
-        anew: forgetsSteps,
-        from: step,
-        with_children: withChildren,
-        in_transaction: isInTransaction,
-      };
-      const [row] = await executor.run(withoutJournal.bind(values));
-      transaction ??= (row?.["transaction"] as string | null | undefined) ?? null;
-      let jobs = readJobs(row);
-      // The first statement does not name the journal: a role that may requeue need not have a grant on it.
-      if (!anew && jobs.some(missesChildren) && (await mayRead(executor, tables, "journal")))
-        jobs = readJobs((await executor.run(withJournal.bind(values)))[0]);
-      for (const job of jobs) families.set(job.id, job);
-      return jobs;
+  const read = async (
+    wanted: readonly number[],
+    withChildren: boolean,
+    step: string | null,
+  ): Promise<readonly FamilyJob[]> => {
+    const unread = [...new Set(wanted)].filter((id) => !families.has(id));
+    if (unread.length === 0) return [];
+    const values = {
+      ids: integerList(unread),
+      anew: forgetsSteps,
+      from: step,
+      with_children: withChildren,
+      in_transaction: isInTransaction,
     };
-
-    for (let jobs = await read(ids, true, from ?? null); jobs.length > 0; )
-      jobs = await read(jobs.flatMap(childrenOf), true, null);
-    for (let jobs: readonly FamilyJob[] = [...families.values()]; jobs.length > 0; )
-      jobs = await read(jobs.flatMap(parentsOf), false, null);
-    return { families, transaction };
+    const [row] = await executor.run(READ_FAMILIES(tables, false, values));
+    transaction ??= (row?.["transaction"] as string | null | undefined) ?? null;
+    let jobs = readJobs(row);
+    // The first statement does not name the journal: a role that may requeue need not have a grant on it.
+    if (!anew && jobs.some(missesChildren) && (await mayRead(executor, tables, "journal")))
+      jobs = readJobs((await executor.run(READ_FAMILIES(tables, true, values)))[0]);
+    for (const job of jobs) families.set(job.id, job);
+    return jobs;
   };
+
+  for (let jobs = await read(ids, true, from ?? null); jobs.length > 0; )
+    jobs = await read(jobs.flatMap(childrenOf), true, null);
+  for (let jobs: readonly FamilyJob[] = [...families.values()]; jobs.length > 0; )
+    jobs = await read(jobs.flatMap(parentsOf), false, null);
+  return { families, transaction };
 }
 
 const missesChildren = ({ waits: ofJob }: FamilyJob): boolean =>

@@ -1,3 +1,4 @@
+/** Requeues jobs: reads their families, asks the rule, writes the changes, and words the answers. */
 import {
   checkBoolean,
   checkText,
@@ -20,7 +21,7 @@ import {
   type RequeueMode,
   stepNames,
 } from "./rule.js";
-import { type JobAction, type RequeueAnswer, type RequeuePlan, requeueJobs } from "./sql.js";
+import { type ChangeSet, type JobAction, type RequeueAnswer, writeChanges } from "./sql.js";
 
 /**
  * Reads the options of a requeue. A list of ids mostly comes from a filter, so `requeueMany` skips what is handled.
@@ -53,7 +54,7 @@ function checkTogether(who: string, mode: RequeueMode): void {
 const MAX_STEP_NAME_BYTES = 1_024;
 
 /**
- * Prepares the requeue of jobs: it reads their families, asks {@link decideRequeue} for each job, and writes the plans
+ * Prepares the requeue of jobs: it reads their families, asks {@link decideRequeue} for each job, and writes the change sets
  * whose jobs have not changed meanwhile. The other jobs are `busy`.
  *
  * @param debounced The names of debounced jobs, as far as they are known.
@@ -62,25 +63,28 @@ export function createRequeue(
   tables: TableNames,
   debounced: readonly string[] = [],
 ): (mode: RequeueMode) => JobChange<RequeueAnswer> {
-  const read = readFamilies(tables);
-  const write = requeueJobs(tables, debounced);
   return (mode) => async (executor, request) => {
     const answers = new Map<number, RequeueAnswer>();
     const remarks = new Map<number, Remark<RequeueAnswer>>();
     let { ids, transaction } = request;
     while (ids.length > 0) {
-      const found = await read(executor, { ...request, ids, anew: mode.anew, from: mode.from });
+      const found = await readFamilies(executor, tables, {
+        ...request,
+        ids,
+        anew: mode.anew,
+        from: mode.from,
+      });
       transaction ??= found.transaction;
       const awaiting = await findAwaiting(executor, tables, mayAwait(found.families, ids, mode));
-      const { plans, verdicts } = decideFirst(found.families, ids, mode, awaiting);
-      const written = await write(executor, plans, transaction);
+      const { changeSets, verdicts } = decideFirst(found.families, ids, mode, awaiting);
+      const written = await writeChanges(executor, tables, changeSets, { debounced, transaction });
       for (const id of ids) {
         const verdict = found.families.has(id) ? verdicts.get(id) : MISSING;
         if (verdict === undefined) continue;
-        const { answer, planId, ...remark } = verdict;
-        const ofPlan = planId === undefined ? "requeued" : (written.get(planId) ?? "busy");
-        answers.set(id, ofPlan === "requeued" ? answer : ofPlan);
-        if (ofPlan === "requeued") remarks.set(id, remark);
+        const { answer, setId, ...remark } = verdict;
+        const ofSet = setId === undefined ? "requeued" : (written.get(setId) ?? "busy");
+        answers.set(id, ofSet === "requeued" ? answer : ofSet);
+        if (ofSet === "requeued") remarks.set(id, remark);
       }
       ids = ids.filter((id) => !answers.has(id));
     }
@@ -91,8 +95,8 @@ export function createRequeue(
 /** The answer for a job, before anything is written. */
 interface Verdict extends Remark<RequeueAnswer> {
   readonly answer: RequeueAnswer;
-  /** The answer holds only if this plan is written. */
-  readonly planId?: number;
+  /** The answer holds only if this change set is written. */
+  readonly setId?: number;
 }
 
 const MISSING: Verdict = { answer: "missing" };
@@ -113,45 +117,45 @@ const mayAwait = (
   });
 
 /**
- * How many jobs the plans of one statement may name before further plans have to wait. The plan of each parent of a
- * shared child names all other parents. Once the child is queued, the later plans are small.
+ * How many jobs the change sets of one statement may name before further change sets have to wait. The change set of each parent of a
+ * shared child names all other parents. Once the child is queued, the later change sets are small.
  */
-const MOST_PLANNED = 10_000;
+const MOST_IN_SETS = 10_000;
 
 /**
- * Decides for the jobs in their order, until their plans fill a statement. Mostly that is for all of them.
+ * Decides for the jobs in their order, until their change sets fill a statement. Mostly that is for all of them.
  *
- * A job that the plan of an earlier one changes needs no decision of its own. Parents are mostly the earlier ones.
+ * A job that the change set of an earlier one changes needs no decision of its own. Parents are mostly the earlier ones.
  */
 function decideFirst(
   families: Families,
   ids: readonly number[],
   mode: RequeueMode,
   awaiting: readonly number[],
-): { readonly plans: readonly RequeuePlan[]; readonly verdicts: ReadonlyMap<number, Verdict> } {
-  const plans: RequeuePlan[] = [];
+): { readonly changeSets: readonly ChangeSet[]; readonly verdicts: ReadonlyMap<number, Verdict> } {
+  const changeSets: ChangeSet[] = [];
   const verdicts = new Map(awaiting.map((id) => [id, AWAITS_FOLLOW_UP]));
   const forgetting = new Set<number>();
-  const isPlanned = (id: number): boolean => verdicts.get(id)?.planId !== undefined;
-  let planned = 0;
+  const isInSet = (id: number): boolean => verdicts.get(id)?.setId !== undefined;
+  let named = 0;
   for (const id of ids.filter((each) => !verdicts.has(each))) {
-    if (planned > MOST_PLANNED) break;
+    if (named > MOST_IN_SETS) break;
     const job = families.get(id);
-    if (job === undefined || isPlanned(id)) continue;
+    if (job === undefined || isInSet(id)) continue;
     const decision = decideRequeue(families, job, mode, forgetting);
     verdicts.set(id, verdictOf(job, decision, mode));
     if (decision.answer !== "requeued") continue;
-    plans.push(decision.plan);
+    changeSets.push(decision.changeSet);
     // A job without a family does not count: the jobs of an ordering key are written together, however many they are.
-    planned += decision.plan.jobs.length - 1;
+    named += decision.changeSet.jobs.length - 1;
     if (forgetsSteps(mode)) forgetting.add(id);
-    for (const member of decision.plan.jobs) {
+    for (const member of decision.changeSet.jobs) {
       const answer = ANSWERS[member.action];
-      if (answer !== undefined && !isPlanned(member.id))
-        verdicts.set(member.id, { answer, planId: id });
+      if (answer !== undefined && !isInSet(member.id))
+        verdicts.set(member.id, { answer, setId: id });
     }
   }
-  return { plans, verdicts };
+  return { changeSets, verdicts };
 }
 
 const forgetsSteps = ({ anew, from }: RequeueMode): boolean => anew || from !== undefined;
@@ -172,7 +176,7 @@ function verdictOf(job: FamilyJob, decision: Decision, { from }: RequeueMode): V
     ...objections.map((objection) => objectionText(job, objection)),
   ].join(" ");
   const despite = objections[0] && { despite: objections[0].answer };
-  return { answer: "requeued", planId: job.id, ...despite, ...(note !== "" && { note }) };
+  return { answer: "requeued", setId: job.id, ...despite, ...(note !== "" && { note }) };
 }
 
 const REPLACED: JobReason = {
@@ -189,10 +193,13 @@ const ADVICE = {
 export function requeueReasons(
   tables: TableNames,
 ): (executor: Executor, circumstances: JobCircumstances) => Promise<readonly JobReason[]> {
-  const read = readFamilies(tables);
   return async (executor, { job: { id, status } }) => {
     if (status !== "failed" && status !== "cancelled") return [];
-    const { families } = await read(executor, { ids: [id], anew: false, isInTransaction: false });
+    const { families } = await readFamilies(executor, tables, {
+      ids: [id],
+      anew: false,
+      isInTransaction: false,
+    });
     const job = families.get(id);
     if (job === undefined) return [];
     const decision = decideRequeue(families, job, modeOf("requeueMany"));

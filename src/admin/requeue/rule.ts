@@ -1,10 +1,9 @@
-import { type Families, type FamilyJob, type FamilyWait, isOver, type Parent } from "./families.js";
-import type { JobAction, PlannedJob, RequeuePlan, WaitAction } from "./sql.js";
-
 /**
  * The rule of every requeue: a job runs again only while its parents can use its result, and goes on only from steps that
  * still hold (ADR 0044). Nothing here reads or writes the database.
  */
+import { type Families, type FamilyJob, type FamilyWait, isOver, type Parent } from "./families.js";
+import type { ChangeSet, JobAction, JobInSet, WaitAction } from "./sql.js";
 
 /** How jobs are requeued. See `RequeueOptions`. */
 export interface RequeueMode {
@@ -41,7 +40,7 @@ export type Decision =
   | { readonly answer: "refused"; readonly objection: Objection }
   | {
       readonly answer: "requeued";
-      readonly plan: RequeuePlan;
+      readonly changeSet: ChangeSet;
       /** What the mode has overruled. */
       readonly objections: readonly Objection[];
     };
@@ -70,8 +69,10 @@ export function decideRequeue(
     each.answer === "keys_taken" ? each.mayBeUndone && !mode.reuseResults : !mode.evenIfHandled,
   );
   if (objection !== undefined) return { answer: "refused", objection };
-  const plan = planOf(families, root, members, mode);
-  return plan === undefined ? { answer: "busy" } : { answer: "requeued", plan, objections };
+  const changeSet = changeSetOf(families, root, members, mode);
+  return changeSet === undefined
+    ? { answer: "busy" }
+    : { answer: "requeued", changeSet, objections };
 }
 
 /** The steps to which a job can go back: those that have a row, and those that its last error names. */
@@ -291,12 +292,12 @@ interface OtherParent {
 }
 
 /** Undefined if a parent that waits is running: it may be reading the failure of its child just now. */
-function planOf(
+function changeSetOf(
   families: Families,
   root: FamilyJob,
   members: Members,
   mode: RequeueMode,
-): RequeuePlan | undefined {
+): ChangeSet | undefined {
   const others = otherParents(families, members);
   const waiting = others.filter(({ parent, wait }) => isOpen(parent) && wait.isOpen);
   if (waiting.some(({ parent }) => parent.isHeld)) return undefined;
@@ -320,7 +321,7 @@ function planOf(
     ...woken.map(({ parent }) => [parent.id, "wake"] as const),
     ...members,
   ]);
-  const jobs = [...actions].flatMap(([id, action]): readonly PlannedJob[] => {
+  const jobs = [...actions].flatMap(([id, action]): readonly JobInSet[] => {
     const job = families.get(id);
     if (job === undefined || action === "repeat") return [];
     const parentStepId = parentStepOf(families, job, members, waits);
@@ -363,7 +364,7 @@ function whenResumed(
 }
 
 /**
- * A job that goes on forgets what has failed, or it would fail at the same place again. It also forgets the pauses of
+ * A job that goes on forgets what has failed, or it would fail at the same step again. It also forgets the pauses of
  * steps, since these count the tries. A pause that has lost a race stays, since nothing else keeps its step from running.
  */
 function actionOfWait(
@@ -380,13 +381,13 @@ function actionOfWait(
 }
 
 function endedAncestors(families: Families, job: FamilyJob): readonly FamilyJob[] {
-  const line = new Set([job]);
-  for (const { parents } of line)
+  const lineage = new Set([job]);
+  for (const { parents } of lineage)
     for (const link of parents) {
       const parent = parentOf(families, link);
-      if (parent !== undefined && isOver(parent)) line.add(parent);
+      if (parent !== undefined && isOver(parent)) lineage.add(parent);
     }
-  return [...line].slice(1);
+  return [...lineage].slice(1);
 }
 
 /** The step that a job's end is to wake: one that waits for it, and none that is lost. */

@@ -1,5 +1,6 @@
+/** The statement that writes a requeue. */
 import type { Executor, Value } from "../../db/executor.js";
-import { integerList, type Template, template, textList } from "../../db/statement.js";
+import { integerList, statementByShape, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { outdatedParts } from "../../features/debounce/sql.js";
@@ -60,12 +61,12 @@ export type RequeueAnswer =
  * - `resume`: queues it again, with its steps.
  * - `anew`: queues it again, without its steps. The new ones get other keys. They hear no earlier message, unless the
  *   function has restarted: then they hear all that earlier rounds have not taken.
- * - `rewind`: queues it again, with the steps that the plan does not forget. The new ones get other keys.
+ * - `rewind`: queues it again, with the steps that the change set does not forget. The new ones get other keys.
  * - `replace`: cancels it for good, and takes its idempotency key. A new step would find it by that, and fail again.
  * - `keep`: takes it from its parent, whose new step finds it by its idempotency key.
  * - `repeat`: nothing. It is done, and a new step enqueues it again.
  * - `wake`: makes it due.
- * - `check`: nothing, but the plan holds only if the job has not changed.
+ * - `check`: nothing, but the change set holds only if the job has not changed.
  */
 export type JobAction =
   | "resume"
@@ -86,8 +87,8 @@ export type JobAction =
  */
 export type WaitAction = "begin" | "reopen" | "forget";
 
-/** A job that a plan concerns. */
-export interface PlannedJob {
+/** A job that a change set concerns. */
+export interface JobInSet {
   readonly id: number;
   /** The version of its row that was read. */
   readonly version: string;
@@ -97,9 +98,9 @@ export interface PlannedJob {
 }
 
 /** All that the requeue of one job changes. It is written whole, or not at all. */
-export interface RequeuePlan {
+export interface ChangeSet {
   readonly id: number;
-  readonly jobs: readonly PlannedJob[];
+  readonly jobs: readonly JobInSet[];
   readonly waits: ReadonlyMap<number, WaitAction>;
   /** Jobs above it. If one of them is debounced and outdated, the job is outdated too. */
   readonly dataFrom: readonly number[];
@@ -108,8 +109,8 @@ export interface RequeuePlan {
 /** The actions that queue a job again. */
 const RUN_AGAIN = "'resume', 'anew', 'rewind'";
 
-/** The jobs of the plans, and those of them that are locked and `unchanged`. */
-const planned = `
+/** The jobs of the change sets, and those of them that are locked and `unchanged`. */
+const wanted = `
   planned as materialized (
     select * from jsonb_to_recordset($jobs::text::jsonb)
       as planned(root bigint, id bigint, version text, action text, parent_id bigint)
@@ -124,12 +125,12 @@ const planned = `
   )`;
 
 /**
- * A requeued job takes its old place among the jobs of its ordering key. So a later job that has become the head
+ * A requeued job takes its old position among the jobs of its ordering key. So a later job that has become the head
  * meanwhile is blocked again, unless it has started.
  *
  * `out_of_place` has the jobs for which that is not possible now. A locked head that is due is about to start anyway.
  */
-const places = `
+const orderKept = `
   ordered as materialized (
     select * from unchanged
     where ordering_key is not null and (id in (select id from planned where action in (${RUN_AGAIN}))) is true
@@ -152,7 +153,7 @@ const places = `
     select id from ordered where case when holds_key then not ${keepsOutNewHeads("queue", "ordering_key")} end
   )`;
 
-/** The plans that are `possible`, and what they want of each job. */
+/** The change sets that are `possible`, and what they want of each job. */
 const chosen = `
   possible as materialized (
     select root from planned
@@ -244,74 +245,76 @@ const stepChanges = `
     from forgetting
   )`;
 
-const changedLines = `
+const changedByName = `
   select queue, name, count(*) as jobs from (
     select * from requeued union all select * from moved
     union all select queue, name from replaced where ordering_key is not null
   ) as changed group by queue, name`;
 
-const text = (readsJournal: boolean): string => `
+const REQUEUE_JOBS = statementByShape<boolean>(
+  (readsJournal) => (readsJournal ? "requeue_jobs_by_journal" : "requeue_jobs"),
+  (readsJournal) => `
   with ${lockedItems(`${hasEnded()} and ${hasEndedBadly()}`)},
   ${outdatedParts(readsJournal)},
   sources as materialized (
     select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint)
   ),
-  ${planned}, ${places}, ${chosen}, ${jobChanges}, ${stepChanges}
+  ${wanted}, ${orderKept}, ${chosen}, ${jobChanges}, ${stepChanges}
   select id::text as id, case
     when id in (select root from possible) then 'requeued'
     when id in (select root from sources where id in (select id from refused where answer = 'outdated')) then 'outdated'
     when id in (select root from sources where id in (select id from refused)) then 'unknown'
     else 'busy'
-  end as answer, ${wakeFor(changedLines)} as woken, ${tellOfCancels("select distinct name from replaced")} as told
-  from item`;
+  end as answer, ${wakeFor(changedByName)} as woken, ${tellOfCancels("select distinct name from replaced")} as told
+  from item`,
+);
+
+interface WriteRequest {
+  /** The names of debounced jobs, as far as they are known. */
+  readonly debounced: readonly string[];
+  readonly transaction: string | null;
+}
 
 /**
- * Writes the plans of a requeue, and wakes idle workers. Waits for no lock: a plan is left out if one of its jobs is
+ * Writes the change sets of a requeue, and wakes idle workers. Waits for no lock: a change set is left out if one of its jobs is
  * locked, or has changed since it was read.
  *
  * It does not raise the lease version. A worker that got no answer writes its outcome again, and
  * with another version it would think that it had lost the job.
  *
- * @param debounced The names of debounced jobs, as far as they are known.
- * @returns A function that answers by the ids of the plans. It gives no answers if the caller's transaction is over.
+ * @returns The answers by the ids of the change sets. There are none if the caller's transaction is over.
  */
-export function requeueJobs(
-  tables: TableNames,
-  debounced: readonly string[],
-): (
+export async function writeChanges(
   executor: Executor,
-  plans: readonly RequeuePlan[],
-  transaction: string | null,
-) => Promise<ReadonlyMap<number, RequeueAnswer>> {
-  const withoutJournal = template("requeue_jobs", text(false), tables);
-  const withJournal = template("requeue_jobs_by_journal", text(true), tables);
-  return async (executor, plans, transaction) => {
-    if (plans.length === 0) return new Map();
-    const write = async (prepared: Template, some: readonly RequeuePlan[]) => {
-      const values = { ...valuesOf(some), debounced: textList(debounced), transaction };
-      const rows = await executor.run(prepared.bind(values));
-      const roots = new Set(some.map(({ id }) => id));
-      return rows
-        .map((row) => [Number(row["id"]), row["answer"] as RequeueAnswer] as const)
-        .filter(([id]) => roots.has(id));
-    };
-    // The first statement does not name the journal: a role that may requeue need not have a grant on it.
-    const answers = new Map(await write(withoutJournal, plans));
-    const unknown = plans.filter(({ id }) => answers.get(id) === "unknown");
-    if (unknown.length === 0 || !(await mayRead(executor, tables, "journal"))) return answers;
-    return new Map([...answers, ...(await write(withJournal, unknown))]);
+  tables: TableNames,
+  changeSets: readonly ChangeSet[],
+  request: WriteRequest,
+): Promise<ReadonlyMap<number, RequeueAnswer>> {
+  if (changeSets.length === 0) return new Map();
+  const write = async (readsJournal: boolean, some: readonly ChangeSet[]) => {
+    const values = { ...valuesOf(some), ...request, debounced: textList(request.debounced) };
+    const rows = await executor.run(REQUEUE_JOBS(tables, readsJournal, values));
+    const roots = new Set(some.map(({ id }) => id));
+    return rows
+      .map((row) => [Number(row["id"]), row["answer"] as RequeueAnswer] as const)
+      .filter(([id]) => roots.has(id));
   };
+  // The first statement does not name the journal: a role that may requeue need not have a grant on it.
+  const answers = new Map(await write(false, changeSets));
+  const unknown = changeSets.filter(({ id }) => answers.get(id) === "unknown");
+  if (unknown.length === 0 || !(await mayRead(executor, tables, "journal"))) return answers;
+  return new Map([...answers, ...(await write(true, unknown))]);
 }
 
-function valuesOf(plans: readonly RequeuePlan[]): Record<string, Value> {
-  const sources = plans.flatMap(({ id: root, dataFrom }) =>
+function valuesOf(changeSets: readonly ChangeSet[]): Record<string, Value> {
+  const sources = changeSets.flatMap(({ id: root, dataFrom }) =>
     [root, ...dataFrom].map((id) => ({ root, id })),
   );
-  const jobs = plans.flatMap(({ id: root, jobs: ofPlan }) =>
-    ofPlan.map(({ parentStepId, ...job }) => ({ root, ...job, parent_id: parentStepId })),
+  const jobs = changeSets.flatMap(({ id: root, jobs: ofSet }) =>
+    ofSet.map(({ parentStepId, ...job }) => ({ root, ...job, parent_id: parentStepId })),
   );
-  const waits = plans.flatMap(({ id: root, waits: ofPlan }) =>
-    [...ofPlan].map(([id, action]) => ({ root, id, action })),
+  const waits = changeSets.flatMap(({ id: root, waits: ofSet }) =>
+    [...ofSet].map(([id, action]) => ({ root, id, action })),
   );
   return {
     ids: integerList([...new Set(sources.map(({ id }) => id))]),
