@@ -1,7 +1,7 @@
 import { emitter, follower, type Listeners } from "./base/instrumentation.js";
 import { checkInteger, checkListeners, refuseUnknownOptions } from "./base/options.js";
 import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
-import { defineJobs } from "./define/define-jobs.js";
+import { defineJobs, type WithFollowUps } from "./define/define-jobs.js";
 import type { JobMap } from "./define/job-definition.js";
 import {
   checkErrorClasses,
@@ -15,7 +15,6 @@ import { createEnqueue } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
 import type { Enqueue } from "./enqueue/types.js";
 import type { createBacklogGuard } from "./features/backlog/enqueue.js";
-import type { WithFollowUps } from "./features/follow-ups/define.js";
 import { checkLimits } from "./features/limits/define.js";
 import type { Answers } from "./features/results/define.js";
 import { createAnswers } from "./features/results/enqueue.js";

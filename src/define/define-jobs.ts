@@ -4,6 +4,9 @@ import type { WithFollowUps } from "../features/follow-ups/define.js";
 import { refuseSharedNames } from "./earlier-names.js";
 import { DEFINITION, type JobDefinition, type JobMap } from "./job-definition.js";
 
+/** `createQueue` takes its jobs with the same check, since it may be given a plain object. */
+export type { WithFollowUps };
+
 /**
  * Lists the jobs of an app: each key is the name of a job.
  *
