@@ -1,36 +1,21 @@
 import { monotonicMs } from "../base/time.js";
-import { runPieces } from "../db/compose.js";
-import type { Connection } from "../db/connection.js";
-import { isAnswered } from "../db/sql-errors.js";
-import type { TableNames } from "../db/table-names.js";
 import type { ClaimAnswer } from "./claim/answer.js";
-import { readClaim } from "./claim/answer.js";
-import { type ClaimLoop, createClaimLoop } from "./claim/loop.js";
+import { type ClaimLoop, createClaimLoop, sendClaims } from "./claim/loop.js";
 import type { ClaimPlans } from "./claim/plan.js";
 import type { ClaimRequest } from "./claim/request.js";
-import { claimJobs, claimPiece } from "./claim/sql.js";
 import { findUnansweredJobs } from "./claim/unanswered.js";
-import type { Work } from "./connections.js";
 import type { LoopAlarms, RefusedJobs, WorkerContext, WorkerFeature } from "./context.js";
 import type { Holdings } from "./hold/holdings.js";
 import type { LeaseKeeper } from "./hold/leases.js";
 import type { PausedQueues } from "./listen/arrivals.js";
 import { dueAgainInMs, GIVEN_BACK, isGivenBack } from "./settle/endings.js";
 import { createSettleLoop } from "./settle/outcomes.js";
-import type { SettleItem } from "./settle/sql.js";
-import {
-  type FeatureSql,
-  readSettled,
-  type Settle,
-  type Settled,
-  settleJobs,
-  settlePiece,
-} from "./settle/sql.js";
+import { type FeatureSql, settleJobs } from "./settle/sql.js";
 
 /** The two loops of a worker: one claims jobs, the other settles them. Neither waits for the other. */
 export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld"> {
   start(): void;
-  /** Learns which queues are paused. Gives back their jobs that have not started, and claims from those that go on. */
+  /** Learns which queues are paused. Gives back their jobs that have not started, and claims from the queues that go on. */
   learnPauses(...told: Parameters<PausedQueues["learn"]>): void;
   /** Claims no more. Resolves when every outcome is written. */
   finish(): Promise<unknown>;
@@ -46,7 +31,7 @@ interface LoopParts {
   readonly featureSql: FeatureSql;
 }
 
-/** Creates the loops of one worker. */
+/** Connects the two loops with the holdings and the hooks of the features. */
 export function createJobLoops(
   context: WorkerContext,
   features: readonly WorkerFeature[],
@@ -55,7 +40,6 @@ export function createJobLoops(
   const { workerId, tables, over, held, loops } = context;
   const { processedKeysMs } = context.settings.retention;
   const settle = settleJobs(tables, featureSql, processedKeysMs);
-  const find = findUnansweredJobs(tables);
   let running: Promise<unknown> = Promise.resolve();
   let isOver = false;
   // After the end nobody waits for an outcome, and `worker.stopped` is to be the last event.
@@ -78,7 +62,7 @@ export function createJobLoops(
       for (const feature of features) feature.afterSettle?.(settled);
       const settlements = items.map(({ settlement }) => settlement);
       if (settlements.some(isGivenBack)) plan.scanFully();
-      // So a job that sleeps or is retried comes back on time. Any other worker learns that time from its claims.
+      // A job that sleeps or is retried is due later, and the claim loop wakes for it then. Other workers learn that time from their claims.
       loops.expect(monotonicMs() + dueAgainInMs(settlements));
     },
     onError: (error, retryInMs) => onError("settle", error, retryInMs),
@@ -118,7 +102,7 @@ export function createJobLoops(
       const answer = refused ? holdings.leaveOut(whole, refused) : whole;
       const claim = { request, answer, sentAtMs };
       if (answer.paused !== undefined) learnPauses(answer.paused, sentAtMs, plan.queuesOf(request));
-      // Before any handler starts: one that blocks the event loop at once is to be noticed too.
+      // Before any handler starts, so that the keeper also notices a handler that blocks the event loop at once.
       if (answer.jobs.length + answer.ended.length > 0) keeper.watch();
       context.arrivals.observe(answer.jobs.length);
       for (const feature of features) feature.afterClaim?.(claim);
@@ -129,7 +113,13 @@ export function createJobLoops(
     unanswered: {
       duties: context.duties,
       find: (pairs, asked, kind) =>
-        find(over("slow"), { workerId, pairs, asked, held: held.ids(), kind }),
+        findUnansweredJobs(over("slow"), tables, {
+          workerId,
+          pairs,
+          asked,
+          held: held.ids(),
+          kind,
+        }),
       isHeld: held.has,
       async giveBack(attempts) {
         const given = { settlement: GIVEN_BACK, recordsKey: false };
@@ -145,7 +135,7 @@ export function createJobLoops(
 
   return {
     start() {
-      // What the last claim has brought is given back.
+      // The settle loop ends last, since it gives back the jobs of the last claim.
       running = Promise.all([claiming.run().then(settling.finish), settling.run()]);
     },
     learnPauses,
@@ -164,91 +154,3 @@ export function createJobLoops(
     },
   };
 }
-
-export interface SendClaimsOptions {
-  readonly tables: TableNames;
-  readonly featureSql: FeatureSql;
-  readonly processedKeysMs: number | null;
-  readonly settle: Settle;
-  /** Chooses the connection for a statement. */
-  readonly over: (work: Work) => Connection;
-  /** Has outcomes that wait leave by `send`, if there are any. */
-  readonly sendAlong: (send: (items: readonly SettleItem[]) => Promise<Settled>) => void;
-  readonly onError: (statement: string, error: unknown, retryInMs: number) => void;
-}
-
-/** Sends a claim; its answer is read when that is asked for. */
-export type SendClaim = (request: ClaimRequest) => Promise<() => ClaimAnswer>;
-
-/**
- * Creates the function that sends a worker's claims, and outcomes with them. The number of statements is what costs:
- * about 130 µs of the server's time for each, against 7 µs for a job (ADR 0011).
- *
- * If the server refuses both together, each goes by itself, and errors for itself.
- */
-export function sendClaims(options: SendClaimsOptions): SendClaim {
-  const { tables, featureSql, processedKeysMs, settle, over, sendAlong } = options;
-  const claim = claimJobs(tables);
-  /** Whether the last claim was answered: else outcomes do not share what the next one meets. */
-  let claimsWork = true;
-
-  const together = async (
-    connection: Connection,
-    items: readonly SettleItem[],
-    request: ClaimRequest,
-  ) => {
-    try {
-      const pieces = [settlePiece(items, featureSql, processedKeysMs), claimPiece(request, tables)];
-      const said = await runPieces(connection, tables, pieces);
-      return {
-        settled: readLater(() => readSettled(said())),
-        claimed: () => readClaim(said(), request),
-      };
-    } catch (error) {
-      if (!isAnswered(error)) throw error;
-      const settled = settle(connection, items).then((answer) => {
-        // Nobody else tells of it. The outcomes do not wait for the claim, which may take long.
-        options.onError("settle", error, 0);
-        return answer;
-      });
-      return { settled, claimed: claim(connection, request) };
-    }
-  };
-
-  return async (request) => {
-    const connection = over(workOf(request));
-    let claimed: Promise<() => ClaimAnswer> | undefined;
-    if (claimsWork && mayTakeOutcomes(request))
-      sendAlong((items) => {
-        const answer = together(connection, items, request);
-        claimed = answer.then((parts) => parts.claimed);
-        return answer.then((parts) => parts.settled);
-      });
-    try {
-      const read = await (claimed ?? claim(connection, request));
-      claimsWork = true;
-      return read;
-    } catch (error) {
-      claimsWork = false;
-      throw error;
-    }
-  };
-}
-
-/** The next claim leaves before the answer is read. */
-async function readLater(settled: () => Settled): Promise<Settled> {
-  await new Promise((resolve) => void setImmediate(resolve));
-  return settled();
-}
-
-function workOf({ scan, ids }: ClaimRequest): Work {
-  if (scan?.isSlow === true) return "slow";
-  return ids.length > 0 ? "aside" : "short";
-}
-
-/**
- * Whether outcomes may leave with a claim. Not with a full scan, which may turn out slow. Nor with a claim
- * that goes alone.
- */
-const mayTakeOutcomes = ({ scan, ids, goesAlone }: ClaimRequest): boolean =>
-  scan?.reachMs !== null && ids.length === 0 && goesAlone !== true;

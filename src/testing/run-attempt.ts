@@ -1,4 +1,5 @@
 /** Runs an attempt with the worker's own code, on jobs that have no row. */
+
 import { captureContext } from "../base/async-context.js";
 import type { QueueEvent } from "../base/events.js";
 import type { EventError } from "../base/read-error.js";
@@ -6,12 +7,11 @@ import { after, monotonicMs } from "../base/time.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
 import type { MessageMap } from "../define/messages.js";
-import { resultText } from "../engine/attempt/attempt-end.js";
 import { type CommitJob, createCommit } from "../engine/attempt/commit.js";
 import type { GuardedTransaction } from "../engine/attempt/guarded-transaction.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import type { Outcome } from "../engine/attempt/outcome.js";
-import { runEither } from "../engine/attempt/run-job.js";
+import { createRunJob, type RunJobOptions, resultText } from "../engine/attempt/run-job.js";
 import type { ClaimAnswer, ClaimedJob } from "../engine/claim/answer.js";
 import type { WorkerFeature } from "../engine/context.js";
 import { createCapacity } from "../engine/hold/capacity.js";
@@ -19,7 +19,12 @@ import { createHeldJobs, type HeldJob } from "../engine/hold/held-job.js";
 import { createHoldings, type Holdings, type HoldingsContext } from "../engine/hold/holdings.js";
 import type { Settling } from "../engine/settle/refused-outcomes.js";
 import type { QueueError } from "../errors.js";
-import { type CommitBatch, createCommitBatch } from "../features/batches/worker.js";
+import {
+  type CommitBatch,
+  createCommitBatch,
+  createRunBatch,
+  type RunBatchOptions,
+} from "../features/batches/worker.js";
 import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps } from "../features/steps/create-steps.js";
@@ -109,7 +114,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     },
     emit,
   };
-  const runJob = runEither({
+  const options: RunJobOptions & RunBatchOptions = {
     isReadOnly: () => Promise.resolve(false),
     handlers,
     ...commits,
@@ -121,7 +126,8 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     onUnreadable: undefined,
     emit,
     hearsEachJob: true,
-  });
+  };
+  const runJob = createRunJob(options, createRunBatch(options));
   const context = contextOf(attempt, emit);
   const followUps: WorkerFeature = {
     settleRules: {

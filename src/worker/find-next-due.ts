@@ -1,5 +1,5 @@
 import type { Executor } from "../db/executor.js";
-import { template, textList } from "../db/statement.js";
+import { statement, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transaction-settings.js";
 import type { WorkerContext, WorkerSetup } from "../engine/context.js";
@@ -92,12 +92,13 @@ export function findNextDue(
   options: NextDueOptions,
 ): (executor: Executor, look: Look) => Promise<NextDue> {
   const pieces = duePieces(options);
-  const prepared = template("find_next_due", withoutJit(nextDueText(pieces), "found"), tables);
+  // The text depends on the worker.
+  const find = statement("find_next_due", withoutJit(nextDueText(pieces), "found"));
   const served = { queues: textList(options.queues), names: textList(options.names) };
   const values = Object.assign(served, ...pieces.map((piece) => piece.values));
   return async (executor, look) => {
     const most = look === "quick" ? FEW : null;
-    const [row] = await executor.run(prepared.bind({ ...values, most }));
+    const [row] = await executor.run(find(tables, { ...values, most }));
     return JSON.parse(String(row?.["found"]));
   };
 }

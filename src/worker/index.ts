@@ -2,7 +2,6 @@
 
 export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";
 export type { Duration } from "../base/options.js";
-export type { HandlerJob } from "../engine/attempt/attempt-end.js";
 export {
   type AnyHandlers,
   type Commit,
@@ -13,6 +12,7 @@ export {
   type HandlerFor,
   type Handlers,
 } from "../engine/attempt/handlers.js";
+export type { HandlerJob } from "../engine/hold/held-job.js";
 export type { Days, Retention } from "../engine/prune/retention.js";
 export type {
   BatchCommit,

@@ -4,9 +4,12 @@ import type { Executor } from "../db/executor.js";
 import { isFatal } from "../db/own-connections.js";
 import { refuseHidden } from "../db/row-security.js";
 import { writingTransact } from "../db/writing-transact.js";
+import type { JobMap } from "../define/job-definition.js";
+import { createCommit } from "../engine/attempt/commit.js";
+import { guardJob } from "../engine/attempt/commit-sql.js";
 import { createGuardedTransaction } from "../engine/attempt/guarded-transaction.js";
 import { followAttempts, watchFunctions } from "../engine/attempt/instrument.js";
-import { createJobRunner } from "../engine/attempt/run-job.js";
+import { createRunJob, type RunJobOptions, resultText } from "../engine/attempt/run-job.js";
 import { createClaimPlans } from "../engine/claim/plan.js";
 import { createWorkerConnections } from "../engine/connections.js";
 import {
@@ -19,6 +22,7 @@ import {
 import { createDuties } from "../engine/duties.js";
 import { createCapacity } from "../engine/hold/capacity.js";
 import { createHeldJobs } from "../engine/hold/held-job.js";
+import type { RunJob } from "../engine/hold/holdings.js";
 import { createHoldings } from "../engine/hold/holdings.js";
 import { createLeaseKeeper } from "../engine/hold/leases.js";
 import { createJobLoops } from "../engine/job-loops.js";
@@ -29,6 +33,8 @@ import { createMaintenance } from "../engine/prune/maintenance.js";
 import type { FeatureSql } from "../engine/settle/sql.js";
 import { createWorkload, type Workload } from "../engine/workload.js";
 import { activityWorker } from "../features/activity/worker.js";
+import { completeBatch, holdBatch } from "../features/batches/sql.js";
+import { createCommitBatch, createRunBatch } from "../features/batches/worker.js";
 import { awaitsFollowUp } from "../features/follow-ups/cancelled-sql.js";
 import { followUpsOfItems } from "../features/follow-ups/sql.js";
 import { followUpsWorker } from "../features/follow-ups/worker.js";
@@ -46,7 +52,6 @@ import { SETTLE_LEAVE } from "../features/unreadable/sql.js";
 import { unreadableWorker } from "../features/unreadable/worker.js";
 import { requireInstalled } from "../row/installed.js";
 import { restQuestions } from "./find-next-due.js";
-import { servedJobs } from "./served-jobs.js";
 import { type StopReport, stopRun } from "./stop.js";
 
 /** A worker between its start and its stop. */
@@ -79,6 +84,9 @@ const isStopping = ({ graceEndsAtMs }: Lifetime): boolean => graceEndsAtMs !== I
 /**
  * Puts a worker together: first the context, then the features, then the engine that calls their hooks.
  * Each part knows only the parts above it.
+ *
+ * The way of a job: the claim loop of `loops` brings it, and `holdings` gives it a slot and calls `runJob`. The settle loop
+ * writes the outcome. Then `holdings` calls the `afterEnd` hook of each feature.
  */
 export function createRun(given: WorkerSetup): Run {
   // What happens within a run of a handler is told in the async context of that run, all else in the worker's.
@@ -158,12 +166,12 @@ export function createRun(given: WorkerSetup): Run {
 /** Makes what all parts share, and the plan and the alarms of the job loops. None of these calls a feature. */
 function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime) {
   const { workerId, db, driver, jobs, settings, emit } = setup;
-  const served = servedJobs(jobs, setup.names);
+  const leases = leasesOf(jobs, setup.names);
   const alarms = { claim: rest.createAlarm(), settle: rest.createAlarm() };
   const connections = createWorkerConnections({
     ...setup,
     throughPooler: settings.throughPooler,
-    shortestLeaseMs: served.shortestLeaseMs,
+    shortestLeaseMs: leases.shortestLeaseMs,
     onWritable: () => ringLoops(alarms),
     isResting: rest.isResting,
   });
@@ -174,7 +182,8 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
   const pauses = createPausedQueues({ workerId, queues: settings.queues, emit });
   const arrivals = createArrivals();
   const planOptions = {
-    ...served,
+    ...leases,
+    names: setup.names,
     ...settings,
     workerId,
     hasOtherConnection: connections.hasTwo,
@@ -199,7 +208,7 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
     held,
     capacity: createCapacity(setup.handlers, {
       concurrency: settings.concurrency,
-      shortestLeaseMs: served.shortestLeaseMs,
+      shortestLeaseMs: leases.shortestLeaseMs,
       maxPayloadBytes: setup.maxResultBytes,
     }),
     pauses,
@@ -212,6 +221,28 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
   return { context, plan, planOptions, alarms };
 }
 
+/** Creates the way of a worker's jobs through their handlers, `commit` included. */
+function createJobRunner(
+  context: WorkerContext,
+  ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "onUnreadable">,
+): RunJob {
+  const { tables, transact, maxResultBytes } = context;
+  const { processedKeysMs } = context.settings.retention;
+  const options = { ...context, ...ofFeatures, isReadOnly: context.connections.access.ask };
+  const commit = createCommit({
+    transact,
+    guard: guardJob(tables, processedKeysMs),
+    resultText: (held, result) => resultText(held, result, maxResultBytes),
+  });
+  const commitBatch = createCommitBatch({
+    transact,
+    hold: (executor, items) => holdBatch(executor, tables, items),
+    complete: (executor, items) => completeBatch(executor, tables, items, processedKeysMs),
+    maxResultBytes,
+  });
+  return createRunJob({ ...options, commit }, createRunBatch({ ...options, commitBatch }));
+}
+
 /**
  * Errors if the migration has not run, if the worker's role lacks a grant, or if row-level security
  * hides all jobs from that role.
@@ -220,4 +251,16 @@ async function checkDatabase({ tables, settings }: WorkerSetup, executor: Execut
   const ofJournal = settings.retention.keepsJournal ? (["write the journal"] as const) : [];
   await requireInstalled(executor, tables, ["run jobs", ...ofJournal]);
   await refuseHidden(executor, tables, "jobs");
+}
+
+/** The leases of the served jobs, in milliseconds: that of the first, those that differ from it, and the shortest. */
+function leasesOf(jobs: JobMap, names: readonly string[]) {
+  // In whole milliseconds, as the server takes them; never shorter than what the worker goes by.
+  const leases = names.map((name) => [name, Math.ceil(jobs[name]?.leaseMs ?? 0)] as const);
+  const common = leases[0]?.[1] ?? 0;
+  return {
+    leaseMs: common,
+    leaseMsByName: Object.fromEntries(leases.filter(([, leaseMs]) => leaseMs !== common)),
+    shortestLeaseMs: Math.min(...leases.map(([, leaseMs]) => leaseMs)),
+  };
 }

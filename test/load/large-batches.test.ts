@@ -57,9 +57,9 @@ function expectLinearCost(rows: number): void {
 }
 
 test("three thousand leases are renewed at a fixed cost for each", async () => {
-  const renew = renewLeases(tables);
-  const answers = await renew(
+  const answers = await renewLeases(
     executor,
+    tables,
     ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0, leaseMs: 3_600_000 + id })),
   );
   expectLinearCost(LEASES);

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
 import type { LimitedAnswer, LimitedRequest } from "../../src/features/limits/sql.js";
 import { FIRST_PAGE, type PageStart } from "../../src/features/limits/turns-sql.js";
 import { claimRequest } from "../support/claims.js";
@@ -316,11 +316,12 @@ async function pagesOfClaim(change: Partial<LimitedRequest> = {}): Promise<numbe
   const limit = { queue: "default", running: 10, starts: null, perMs: null, perKey: 2 };
   const pairs = createScanPositions(["default"]).nextPairs();
   const send = () =>
-    claimJobs(tableNames())(
+    claimJobs(
       {
         run: async ({ name, text, values }) =>
           (await client.query({ name, text, values: [...values] })).rows,
       },
+      tableNames(),
       claimRequest({ pairs, scan: far, limit, ...change }),
     );
   try {

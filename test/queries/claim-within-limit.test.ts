@@ -2,8 +2,8 @@ import type pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import type { Row, Statement } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import type { ClaimRequest } from "../../src/engine/claim/request.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
 import type { ClaimLimit } from "../../src/features/limits/sql.js";
 import { confirmStarts } from "../../src/features/limits/sql.js";
 import { claimRequest } from "../support/claims.js";
@@ -49,7 +49,7 @@ async function claimOn(client: pg.PoolClient): Promise<Answer | undefined> {
   };
   const limit = { queue: "default", running: 1, starts: null, perMs: null };
   const request = claimRequest({ workerId: "worker-2", limit });
-  return (await claimJobs(tableNames())(executor, request))();
+  return (await claimJobs(executor, tableNames(), request))();
 }
 
 const run = (text: string) => database.pool.query(text);

@@ -1,7 +1,7 @@
 import type { Row } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
 import type { LimitedAnswer, LimitedRequest } from "../../src/features/limits/sql.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
@@ -16,7 +16,6 @@ export interface ClaimsFixture {
 /** Opens one. */
 export async function openClaimsFixture(): Promise<ClaimsFixture> {
   const database = await createDatabase();
-  const run = claimJobs(tableNames());
   const executor = {
     run: async ({ text, values }: { readonly text: string; readonly values: readonly unknown[] }) =>
       (await database.pool.query<Row>(text, [...values])).rows,
@@ -26,7 +25,7 @@ export async function openClaimsFixture(): Promise<ClaimsFixture> {
     async claim(change = {}) {
       const pairs = createScanPositions(["default"]).nextPairs();
       const request = claimRequest({ workerId: "worker-1", pairs, ...change });
-      return (await run(executor, request))();
+      return (await claimJobs(executor, tableNames(), request))();
     },
   };
 }

@@ -1,8 +1,8 @@
 import type pg from "pg";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import type { Scan } from "../../src/engine/claim/request.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
@@ -35,8 +35,9 @@ async function entriesReadBy(scan: Scan | undefined): Promise<number> {
   };
   const before = await read();
   const position = { atUs: (Date.now() - 60_000) * 1_000, id: 0 };
-  await claimJobs(tableNames())(
+  await claimJobs(
     { run: async ({ text, values }) => (await client.query(text, [...values])).rows },
+    tableNames(),
     claimRequest({ pairs: [{ queue: "default", priority: 5, position }], scan, hasBacklog: false }),
   );
   return (await read()) - before;

@@ -58,7 +58,7 @@ test.for([1, 2, 3])(
     expect(sorted(await holdBatch(executor, tables, attempts))).toEqual(passing);
     expect(sorted((await checkOrder(executor, tables, attempts)).mayStart)).toEqual(passing);
     const leases = attempts.map((attempt) => ({ ...attempt, leaseMs: 60_000 }));
-    expect(await renewLeases(tables)(executor, leases)).toEqual(lost);
+    expect(await renewLeases(executor, tables, leases)).toEqual(lost);
     const { unsettled } = await settleJobs(tables, FEATURE_SQL)(
       executor,
       attempts.map((attempt) => ({ ...attempt, settlement: { way: "remove" }, recordsKey: false })),

@@ -5,7 +5,6 @@ import { findUnansweredJobs } from "../../src/engine/claim/unanswered.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;
-const find = findUnansweredJobs(tableNames());
 
 beforeAll(async () => {
   database = await createDatabase();
@@ -25,10 +24,11 @@ async function claimedBy(worker: string): Promise<number> {
 }
 
 const unansweredBeside = (held: readonly number[], asked = 10) =>
-  find(
+  findUnansweredJobs(
     {
       run: async ({ text, values }) => (await database.pool.query(text, [...values])).rows,
     },
+    tableNames(),
     { workerId: "w", pairs: createScanPositions(["default"]).nextPairs(), asked, held },
   );
 

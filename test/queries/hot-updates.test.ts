@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 import type { Executor, Row } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import type { ClaimedJob } from "../../src/engine/claim/answer.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";
@@ -50,8 +50,6 @@ test("at least 95 % of claims and renewals touch no index, with the optional set
     run: async ({ text, values }): Promise<readonly Row[]> =>
       (await database.pool.query<Row>(text, [...values])).rows,
   };
-  const run = claimJobs(tableNames());
-  const renew = renewLeases(tableNames());
   const held: ClaimedJob[] = [];
   for (let taken = 0; taken < JOBS; taken += BATCH) {
     const request = claimRequest({
@@ -60,7 +58,7 @@ test("at least 95 % of claims and renewals touch no index, with the optional set
       free: BATCH,
       hasBacklog: true,
     });
-    held.push(...(await run(executor, request))().jobs);
+    held.push(...(await claimJobs(executor, tableNames(), request))().jobs);
   }
   expect(held).toHaveLength(JOBS);
   for (let renewal = 1; renewal <= RENEWALS; renewal += 1) {
@@ -71,7 +69,7 @@ test("at least 95 % of claims and renewals touch no index, with the optional set
         claimedUs,
         leaseMs: 30_000,
       }));
-      expect((await renew(executor, leases)).size).toBe(0);
+      expect((await renewLeases(executor, tableNames(), leases)).size).toBe(0);
     }
   }
   const expected = JOBS * (1 + RENEWALS);

@@ -2,7 +2,7 @@ import type pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import type { Executor, Row } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
@@ -13,9 +13,7 @@ import { createDatabase, type TestDatabase } from "../support/database.js";
 /** A hundred running jobs, one of them locked by a transaction that stays open. */
 const JOBS = 100;
 const tables = tableNames();
-const claim = claimJobs(tables);
 const settleAll = settleJobs(tables, FEATURE_SQL);
-const renew = renewLeases(tables);
 
 let database: TestDatabase;
 let executor: Executor;
@@ -84,8 +82,9 @@ const ended = {
 describe("no batched statement waits for a row lock:", () => {
   test("the 99 neighbours of a locked job are renewed, and it is answered busy", async () => {
     await lock();
-    const answers = await renew(
+    const answers = await renewLeases(
       executor,
+      tables,
       ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0, leaseMs: 3_600_000 })),
     );
     expect([...answers]).toEqual([[locked(), "busy"]]);
@@ -133,7 +132,7 @@ describe("no batched statement waits for a row lock:", () => {
     await database.pool.query(`update queue_jobs set ${state}`);
     await lock("no key update");
     const request = claimRequest({ workerId: "other", names: ["note"], free: JOBS, ...kind() });
-    const { jobs } = (await claim(executor, request))();
+    const { jobs } = (await claimJobs(executor, tables, request))();
     expect(jobs).toHaveLength(99);
     expect(jobs.some(({ id }) => id === locked())).toBe(false);
   });

@@ -1,8 +1,8 @@
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { guardJob } from "../../src/engine/attempt/commit-sql.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
 import { type ClaimRequest, extended } from "../../src/engine/claim/request.js";
-import { claimJobs } from "../../src/engine/claim/sql.js";
 import { findUnansweredJobs } from "../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
@@ -43,42 +43,55 @@ export const STATEMENTS: readonly (readonly [
   string,
   (executor: Executor, ids: readonly number[]) => Promise<unknown>,
 ])[] = [
-  ["claim", (executor) => claim(executor, request())],
-  ["claim under backlog", (executor) => claim(executor, { ...request(), hasBacklog: true })],
+  ["claim", (executor) => claimJobs(executor, tables, request())],
+  [
+    "claim under backlog",
+    (executor) => claimJobs(executor, tables, { ...request(), hasBacklog: true }),
+  ],
   [
     "claim after a scan position",
-    (executor) => claim(executor, request({ positionAgoMs: 60_000 })),
+    (executor) => claimJobs(executor, tables, request({ positionAgoMs: 60_000 })),
   ],
-  ["claim by ids", (executor) => claim(executor, requestById())],
-  ["near scan", (executor) => claim(executor, request({ positionAgoMs: 1_000, reachMs: 10_000 }))],
-  ["scan from the beginning", (executor) => claim(executor, request({ reachMs: null }))],
+  ["claim by ids", (executor) => claimJobs(executor, tables, requestById())],
+  [
+    "near scan",
+    (executor) => claimJobs(executor, tables, request({ positionAgoMs: 1_000, reachMs: 10_000 })),
+  ],
+  [
+    "scan from the beginning",
+    (executor) => claimJobs(executor, tables, request({ reachMs: null })),
+  ],
   ...[undefined, null].map(
     (reachMs) =>
       [
         reachMs === null ? "scan within a limit" : "claim within a limit",
         (executor: Executor) =>
-          claim(
+          claimJobs(
             executor,
+            tables,
             withinLimit({ ...request(reachMs === null ? { reachMs } : {}), prefetch: 0 }, limit),
           ),
       ] as const,
   ),
-  ["claim in turns", (executor) => claim(executor, requestInTurns())],
+  ["claim in turns", (executor) => claimJobs(executor, tables, requestInTurns())],
   [
     "claim in turns with a page of unchecked jobs",
     (executor) => {
       const page = { priority: 3, at: new Date(Date.now() - 600_000).toISOString(), id: 0 };
-      return claim(executor, requestInTurns({ newestMs: 60_000, page }));
+      return claimJobs(executor, tables, requestInTurns({ newestMs: 60_000, page }));
     },
   ],
   [
     "claim for batches",
-    (executor) => claim(executor, { ...request(), batchSizes: new Map([["note", 5]]) }),
+    (executor) => claimJobs(executor, tables, { ...request(), batchSizes: new Map([["note", 5]]) }),
   ],
-  ["claim what was not tried", (executor) => claim(executor, extended(request(), AVOIDING))],
+  [
+    "claim what was not tried",
+    (executor) => claimJobs(executor, tables, extended(request(), AVOIDING)),
+  ],
   [
     "scan for lost jobs that have a follow-up",
-    (executor) => claim(executor, failLostJobs(["note"])(request({ reachMs: null }))),
+    (executor) => claimJobs(executor, tables, failLostJobs(["note"])(request({ reachMs: null }))),
   ],
   ...SETTLEMENTS.map(
     (settlement) =>
@@ -149,8 +162,9 @@ export const STATEMENTS: readonly (readonly [
   [
     "renew",
     (executor, ids) =>
-      renewLeases(tables)(
+      renewLeases(
         executor,
+        tables,
         ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0, leaseMs: 30_000 })),
       ),
   ],
@@ -216,7 +230,7 @@ export const STATEMENTS: readonly (readonly [
   [
     "find unanswered jobs",
     (executor, ids) =>
-      findUnansweredJobs(tables)(executor, {
+      findUnansweredJobs(executor, tables, {
         workerId: "w",
         pairs: request().pairs,
         asked: 100,
@@ -225,7 +239,6 @@ export const STATEMENTS: readonly (readonly [
   ],
 ];
 
-const claim = claimJobs(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
 
 const item = (id: number, settlement: Settlement) => ({

@@ -12,7 +12,7 @@ import { QueueError } from "../../errors.js";
 import type { BatchHandler, KeepLiterals } from "../../features/batches/define.js";
 import type { Step } from "../../features/steps/define.js";
 import type { Progress } from "../../row/types.js";
-import type { HandlerJob } from "./attempt-end.js";
+import type { HandlerJob } from "../hold/held-job.js";
 
 /**
  * Runs `effect` in a transaction that also completes the job.

@@ -6,7 +6,7 @@ import { delayOf } from "../../define/backoff.js";
 import type { JobDefinition, JobMap, RetryContext } from "../../define/job-definition.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
 import type { RunJob } from "../hold/holdings.js";
-import type { Batch } from "../hold/slots.js";
+import type { HandlerBatch } from "../hold/slots.js";
 import { isAttemptEnd } from "../settle/endings.js";
 import { decisionOf, type Outcome } from "./outcome.js";
 
@@ -27,10 +27,10 @@ export interface FollowedAttempts {
 const keyOf = ({ jobId, leaseVersion }: EventAttempt): string => `${jobId}:${leaseVersion}`;
 
 type BatchContexts = readonly (TraceContext | undefined)[];
-const contexts = new WeakMap<Batch, BatchContexts>();
+const contexts = new WeakMap<HandlerBatch, BatchContexts>();
 
 /** One list for all attempts of a batch: by it, listeners know that these belong together. */
-function contextsOf(batch: Batch): BatchContexts {
+function contextsOf(batch: HandlerBatch): BatchContexts {
   const list = contexts.get(batch) ?? batch.jobs.map(({ job }) => job.traceContext ?? undefined);
   contexts.set(batch, list);
   return list;

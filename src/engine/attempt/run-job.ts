@@ -1,34 +1,40 @@
+/** Runs one attempt: calls the handler with its context, and decides the outcome from how the handler ends. */
+import type { QueueEvent } from "../../base/events.js";
+import { attemptEventError } from "../../base/read-error.js";
 import { monotonicMs } from "../../base/time.js";
-import { completeBatch, holdBatch } from "../../features/batches/sql.js";
-import {
-  createCommitBatch,
-  createRunBatch,
-  type RunBatchOptions,
-} from "../../features/batches/worker.js";
+import { isCausedByReadOnly } from "../../db/read-only.js";
+import { parseResult, parseStored } from "../../define/parse-payload.js";
+import { isAttemptError, isQueueError } from "../../errors.js";
 import type { RunSteps } from "../../features/steps/create-steps.js";
 import { takeSignal } from "../../features/steps/watched-signal.js";
 import type { Progress } from "../../row/types.js";
-import type { WorkerContext } from "../context.js";
 import { defer, refuseInDeferred } from "../hold/forced-ends.js";
-import type { HeldJob } from "../hold/held-job.js";
-import type { Holdings, RunJob } from "../hold/holdings.js";
-import type { Batch } from "../hold/slots.js";
 import {
-  type AttemptOptions,
+  attemptError,
   describeJob,
-  endOfReturn,
-  endOfThrown,
+  eventAttempt,
   type HandlerJob,
-  isCommitted,
-  readPayload,
-  resultText,
-  tellStart,
-  trackCommit,
-} from "./attempt-end.js";
-import { type CommitEffect, type CommitJob, createCommit } from "./commit.js";
-import { guardJob } from "./commit-sql.js";
+  type HeldJob,
+  refuseWhenAborted,
+} from "../hold/held-job.js";
+import type { Holdings, RunJob } from "../hold/holdings.js";
+import type { CommitEffect, CommitJob } from "./commit.js";
 import type { CheckedHandlers } from "./handlers.js";
-import type { Outcome } from "./outcome.js";
+import { type Outcome, outcomeOf } from "./outcome.js";
+
+export interface AttemptOptions {
+  /** The largest result of a handler, in bytes. */
+  readonly maxResultBytes: number;
+  /** Whether the server takes no writes at all. Undefined if that is unknown. */
+  readonly isReadOnly: () => Promise<boolean | undefined>;
+  /**
+   * Called when this worker cannot read a job's payload, and leaves the job to other workers.
+   * Undefined in tests, which have no other workers: there the job fails.
+   */
+  readonly onUnreadable: ((held: HeldJob, error: unknown) => void) | undefined;
+  readonly emit: ((event: QueueEvent) => void) | undefined;
+  readonly hearsEachJob: boolean;
+}
 
 export interface RunJobOptions extends AttemptOptions {
   readonly handlers: CheckedHandlers;
@@ -40,12 +46,30 @@ export interface RunJobOptions extends AttemptOptions {
 }
 
 /**
- * Creates the function that runs the handler of a job.
+ * Creates the function that runs a job: by itself, or as a part of its handler batch.
  *
- * Steps that most jobs do not need are functions of their own. An async function allocates memory
+ * @param runBatch Calls a batch handler, and tells how each of its jobs ends.
+ */
+export function createRunJob(
+  options: RunJobOptions,
+  runBatch: (jobs: readonly HeldJob[]) => Promise<ReadonlyMap<HeldJob, Outcome>>,
+): RunJob {
+  const runAlone = createRunAlone(options);
+  // Not "async": that would keep a frame for each job, and these are many.
+  return (held, batch, holdings) => {
+    if (batch === undefined) return runAlone(held, batch, holdings);
+    batch.ends ??= runBatch(batch.jobs);
+    return batch.ends.then((ends) => ends.get(held) as Outcome);
+  };
+}
+
+/**
+ * Creates the function that runs the handler of one job.
+ *
+ * The parts that most jobs do not need are functions of their own. An async function allocates memory
  * for each of its variables, which was a third of what a worker allocated for a short job.
  */
-function createRunJob(options: RunJobOptions): RunJob {
+function createRunAlone(options: RunJobOptions): RunJob {
   return async (held, _, holdings) => {
     held.start(monotonicMs());
     tellStart(options, held);
@@ -139,40 +163,128 @@ async function endsByCommit(options: RunJobOptions, held: HeldJob, used: Used): 
   return isCommitted(options, [held], used.commits);
 }
 
-/** Creates the way of a worker's jobs through their handlers, `commit` included. */
-export function createJobRunner(
-  context: WorkerContext,
-  ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "onUnreadable">,
-): RunJob {
-  const { tables, transact, maxResultBytes } = context;
-  const { processedKeysMs } = context.settings.retention;
-  return runEither({
-    ...context,
-    ...ofFeatures,
-    isReadOnly: context.connections.access.ask,
-    commit: createCommit({
-      transact,
-      guard: guardJob(tables, processedKeysMs),
-      resultText: (held, result) => resultText(held, result, maxResultBytes),
-    }),
-    commitBatch: createCommitBatch({
-      transact,
-      hold: (executor, items) => holdBatch(executor, tables, items),
-      complete: (executor, items) => completeBatch(executor, tables, items, processedKeysMs),
-      maxResultBytes,
-    }),
+/** Tells that a handler starts. */
+export function tellStart({ emit, hearsEachJob }: AttemptOptions, held: HeldJob): void {
+  if (hearsEachJob) emit?.({ type: "job.started", ...eventAttempt(held) });
+}
+
+/**
+ * Decides how an attempt ends whose handler has returned.
+ *
+ * @throws what ends it in another way: the reason of its abort, or a result that does not fit.
+ */
+export function endOfReturn(
+  { maxResultBytes }: AttemptOptions,
+  held: HeldJob,
+  returned: unknown,
+): Outcome {
+  // If the lease seems lost, the outcome is sent all the same: the server decides whether another
+  // worker has the job.
+  if (held.abortReason?.code !== "LEASE_LOST") refuseWhenAborted(held);
+  return { kind: "done", result: resultText(held, returned, maxResultBytes), by: "handler" };
+}
+
+/** Decides how an attempt ends whose handler threw. */
+export async function endOfThrown(
+  options: AttemptOptions,
+  held: HeldJob,
+  thrown: unknown,
+): Promise<Outcome> {
+  if (held.commit === "committed") reportLate(options, held, thrown);
+  else if (await isFaultOfServer(options, thrown, held)) return { kind: "release" };
+  return judge(options, thrown, held);
+}
+
+/**
+ * If the server takes no writes at all, the attempt does not count. If only the handler cannot
+ * write, since it uses a replica by mistake, it does.
+ */
+const isFaultOfServer = async (
+  { isReadOnly }: AttemptOptions,
+  thrown: unknown,
+  { abortReason }: HeldJob,
+): Promise<boolean> =>
+  abortReason === undefined && isCausedByReadOnly(thrown) && (await isReadOnly()) !== false;
+
+function judge({ onUnreadable }: AttemptOptions, thrown: unknown, held: HeldJob): Outcome {
+  const outcome = outcomeOf(thrown, held);
+  if (outcome.kind !== "release" || outcome.error === undefined) return outcome;
+  if (onUnreadable === undefined) return { kind: "fail", error: outcome.error };
+  onUnreadable(held, outcome.error);
+  return outcome;
+}
+
+/** Notes a call of `commit` among those of its handler. */
+export function trackCommit(
+  commits: Promise<unknown>[],
+  running: Promise<unknown>,
+): Promise<unknown> {
+  commits.push(running);
+  // `isCommitted` handles the error. Until then it must not count as unhandled, which would end the process.
+  running.catch(() => undefined);
+  return running;
+}
+
+/**
+ * Tells whether one of a handler's commits has completed any of its jobs. A commit that it did not await counts too.
+ *
+ * @throws what ended the last commit, if none has.
+ */
+export async function isCommitted(
+  options: AttemptOptions,
+  jobs: readonly HeldJob[],
+  commits: readonly Promise<unknown>[],
+): Promise<boolean> {
+  const results = await Promise.allSettled(commits);
+  const errors: unknown[] = results.flatMap((result) =>
+    result.status === "rejected" ? [result.reason] : [],
+  );
+  const committed = jobs.find(({ commit }) => commit === "committed");
+  if (committed !== undefined)
+    for (const error of errors.filter(isSecondCommit)) reportLate(options, committed, error);
+  else if (errors.length > 0) throw errors.findLast((error) => !isSecondCommit(error)) ?? errors[0];
+  return committed !== undefined;
+}
+
+const isSecondCommit = (error: unknown): boolean => isAttemptError(error, "COMMITTED_TWICE");
+
+/** Tells of an error that came after the job was done. */
+export function reportLate({ emit }: AttemptOptions, held: HeldJob, error: unknown): void {
+  emit?.({
+    type: "handler.errored_after_commit",
+    ...eventAttempt(held),
+    error: attemptEventError(error),
   });
 }
 
-/** Creates the function that runs jobs one by one, or as a part of their batch. */
-export function runEither(options: RunJobOptions & RunBatchOptions): RunJob {
-  const runAlone = createRunJob(options);
-  const runBatch = createRunBatch(options);
-  const runTogether = (held: HeldJob, batch: Batch): Promise<Outcome> => {
-    batch.ends ??= runBatch(batch.jobs);
-    return batch.ends.then((ends) => ends.get(held) as Outcome);
-  };
-  // Not "async": that would keep a frame for each job, and these are many.
-  return (held, batch, holdings) =>
-    batch === undefined ? runAlone(held, batch, holdings) : runTogether(held, batch);
+/**
+ * Checks a handler's result against its schema, and gives the JSON to store.
+ *
+ * @throws {AttemptError} `RESULT_INVALID` when it does not fit. Then the attempt errors.
+ */
+export function resultText(held: HeldJob, result: unknown, maxBytes: number): string | null {
+  try {
+    return parseResult(held.job.name, held.definition, result, maxBytes);
+  } catch (error) {
+    if (!isQueueError(error)) throw error;
+    throw attemptError(held, "RESULT_INVALID", error.message, error);
+  }
+}
+
+/**
+ * Reads the payload that a handler gets.
+ *
+ * @throws {AttemptError} `STORED_PAYLOAD_INVALID` when it does not fit the schema.
+ */
+export function readPayload(held: HeldJob): unknown {
+  const stored = parseStored(held.definition, held.job.payload);
+  if (stored.ok) return stored.output;
+  const issues = stored.issues
+    .map(({ path, message }) => `${path.join(".") || "payload"}: ${message}`)
+    .join("; ");
+  throw attemptError(
+    held,
+    "STORED_PAYLOAD_INVALID",
+    `the stored payload does not fit the schema of this worker (${issues.slice(0, 1_000)}). Run workers whose schema takes it, or mend the row.`,
+  );
 }

@@ -200,7 +200,7 @@ function readJob(said: Said, words: readonly string[], claimedUs: number): Claim
 const wordAt = (said: string | number, words: readonly string[]): string =>
   typeof said === "number" ? (words[said] ?? "") : said;
 
-/** What a claim says of itself (`clock` in `sql-parts.ts`). */
+/** What a claim says of itself (`clock` in `sql.ts`). */
 interface Clock extends Omit<ClaimAnswer, "jobs" | "ended" | "passedOver" | "paused"> {
   readonly passedOver: PassedOver | null;
   readonly pausedPairs: readonly number[] | null;

@@ -1,8 +1,36 @@
+/** Sends the claims that the plan asks for, each by the statement that fits, and with waiting outcomes if it can. */
+
 import { type Alarm, createRetryPause, monotonicMs } from "../../base/time.js";
+import { type Piece, runPieces } from "../../db/compose.js";
+import type { Connection } from "../../db/connection.js";
+import type { Executor } from "../../db/executor.js";
+import { isAnswered } from "../../db/sql-errors.js";
+import type { TableNames } from "../../db/table-names.js";
+import { TO_FILL_BATCHES } from "../../features/batches/sql.js";
+import type { Work } from "../connections.js";
 import type { NamedJob } from "../listen/arrivals.js";
-import type { ClaimAnswer } from "./answer.js";
+import {
+  type FeatureSql,
+  readSettled,
+  type Settle,
+  type Settled,
+  type SettleItem,
+  settlePiece,
+} from "../settle/sql.js";
+import { type ClaimAnswer, readClaim } from "./answer.js";
 import type { ClaimPlan } from "./plan.js";
-import { type ClaimRequest, type ClaimRoom, claimError, isAnswerLost } from "./request.js";
+import {
+  ANY_UNTRIED,
+  type ClaimKind,
+  type ClaimRequest,
+  type ClaimRoom,
+  type ClaimShape,
+  claimError,
+  isAnswerLost,
+  REQUESTED_ROOM,
+} from "./request.js";
+import { SCAN } from "./scan-sql.js";
+import { CLAIM_OF_MANY, claimById, claimValues, PLAIN_CLAIM } from "./sql.js";
 import { createUnansweredClaims, type UnansweredSearch } from "./unanswered.js";
 
 /**
@@ -30,8 +58,7 @@ export interface ClaimLoopOptions {
   /** Rings when there may be room for jobs, or a reason to claim. */
   readonly alarm: Alarm;
   readonly plan: ClaimPlan;
-  /** Sends a claim. Its answer is parsed when it is asked for, since that takes time with many jobs. */
-  readonly send: (request: ClaimRequest) => Promise<() => ClaimAnswer>;
+  readonly send: SendClaim;
   /** There is no room while the worker stops. */
   readonly room: () => ClaimRoom;
   /** Reserves room for so many jobs. The function that it returns ends the reservation. */
@@ -42,7 +69,6 @@ export interface ClaimLoopOptions {
   readonly onError: (statement: string, error: unknown, retryInMs: number) => void;
 }
 
-/** Creates the loop that claims. */
 export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
   const { alarm, plan } = options;
   const pause = createRetryPause();
@@ -181,3 +207,133 @@ const nextImmediate = (): Promise<void> => new Promise((resolve) => void setImme
 /** Whether the next claim leaves before the answer of this claim is read, whatever that answer brings. */
 const leavesUnread = ({ hasBacklog, scan, goesAlone }: ClaimRequest): boolean =>
   hasBacklog && scan === undefined && goesAlone !== true;
+
+interface SendClaimsOptions {
+  readonly tables: TableNames;
+  readonly featureSql: FeatureSql;
+  readonly processedKeysMs: number | null;
+  readonly settle: Settle;
+  /** Chooses the connection for a statement. */
+  readonly over: (work: Work) => Connection;
+  /** Has the waiting outcomes leave by `send`, if there are any. */
+  readonly sendAlong: (send: (items: readonly SettleItem[]) => Promise<Settled>) => void;
+  readonly onError: (statement: string, error: unknown, retryInMs: number) => void;
+}
+
+/** Sends a claim. Its answer is parsed when it is asked for, since that takes time with many jobs. */
+export type SendClaim = (request: ClaimRequest) => Promise<() => ClaimAnswer>;
+
+/**
+ * Creates the function that sends a worker's claims, and outcomes with them. The number of statements is what costs:
+ * about 130 µs of the server's time for each, against 7 µs for a job (ADR 0011).
+ *
+ * If the server refuses the joint statement, claim and outcomes are sent apart, and each errors for itself.
+ */
+export function sendClaims(options: SendClaimsOptions): SendClaim {
+  const { tables, featureSql, processedKeysMs, settle, over, sendAlong } = options;
+  /** Whether the last claim was answered. If not, no outcomes leave with the next claim, which may error too. */
+  let claimsWork = true;
+
+  const together = async (
+    connection: Connection,
+    items: readonly SettleItem[],
+    request: ClaimRequest,
+  ) => {
+    try {
+      const pieces = [settlePiece(items, featureSql, processedKeysMs), claimPiece(request, tables)];
+      const said = await runPieces(connection, tables, pieces);
+      return {
+        settled: readLater(() => readSettled(said())),
+        claimed: () => readClaim(said(), request),
+      };
+    } catch (error) {
+      if (!isAnswered(error)) throw error;
+      const settled = settle(connection, items).then((answer) => {
+        // No other part reports this error. The outcomes do not wait for the claim, which may take long.
+        options.onError("settle", error, 0);
+        return answer;
+      });
+      return { settled, claimed: claimJobs(connection, tables, request) };
+    }
+  };
+
+  return async (request) => {
+    const connection = over(workOf(request));
+    let claimed: Promise<() => ClaimAnswer> | undefined;
+    if (claimsWork && mayTakeOutcomes(request))
+      sendAlong((items) => {
+        const answer = together(connection, items, request);
+        claimed = answer.then((parts) => parts.claimed);
+        return answer.then((parts) => parts.settled);
+      });
+    try {
+      const read = await (claimed ?? claimJobs(connection, tables, request));
+      claimsWork = true;
+      return read;
+    } catch (error) {
+      claimsWork = false;
+      throw error;
+    }
+  };
+}
+
+/** The next claim leaves before the answer is read. */
+async function readLater(settled: () => Settled): Promise<Settled> {
+  await nextImmediate();
+  return settled();
+}
+
+function workOf({ scan, ids }: ClaimRequest): Work {
+  if (scan?.isSlow === true) return "slow";
+  return ids.length > 0 ? "aside" : "short";
+}
+
+/**
+ * Whether outcomes may leave with a claim. Not with a full scan, which may be slow. Nor with a claim
+ * that goes alone.
+ */
+const mayTakeOutcomes = ({ scan, ids, goesAlone }: ClaimRequest): boolean =>
+  scan?.reachMs !== null && ids.length === 0 && goesAlone !== true;
+
+/** Sends a claim by the statement that fits the request. */
+export async function claimJobs(
+  executor: Executor,
+  tables: TableNames,
+  request: ClaimRequest,
+): Promise<() => ClaimAnswer> {
+  if (request.ids.length > 0) return claimById(executor, tables, request);
+  const said = await runPieces(executor, tables, [claimPiece(request, tables)]);
+  return () => readClaim(said(), request);
+}
+
+/** The piece of a statement that claims. */
+function claimPiece(request: ClaimRequest, tables: TableNames): Piece {
+  const all = [kindOf(request), ...(request.extensions ?? [])];
+  return {
+    name: all.map(({ name }) => name).join("_") + (request.batchSizes ? "_batched" : ""),
+    text: () => all.flatMap(({ parts }) => parts?.(shapeOf(request)) ?? []).join(", "),
+    results: () => all.flatMap(({ results = [] }) => results),
+    values: Object.assign(claimValues(request, tables), ...all.map(({ values }) => values)),
+  };
+}
+
+/**
+ * From so many prefetched jobs on, a claim under a backlog is a claim of many. Smaller claims do without
+ * `splitsAtOnce`: in claims of 24 it gained nothing, and the indexes grew to 6.2 MB in place of 3.7.
+ */
+const MANY = 100;
+
+function kindOf({ kind, scan, free, prefetch, hasBacklog }: ClaimRequest): ClaimKind {
+  if (kind !== undefined) return kind;
+  if (scan !== undefined) return SCAN;
+  // A claim of many answers in one text. The size of prefetched jobs is bounded, and as many others fit in beside them.
+  return hasBacklog && prefetch >= MANY && free <= prefetch ? CLAIM_OF_MANY : PLAIN_CLAIM;
+}
+
+const shapeOf = ({ extensions = [], batchSizes }: ClaimRequest): ClaimShape => ({
+  room: REQUESTED_ROOM,
+  filter: extensions.map(({ filter = "" }) => filter).join(""),
+  recovers: extensions.map(({ recovers = "" }) => recovers).join(""),
+  prefetch: batchSizes === undefined ? ANY_UNTRIED : TO_FILL_BATCHES,
+  returns: "",
+});

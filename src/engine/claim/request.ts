@@ -1,8 +1,8 @@
+/** What a claim asks for, how features shape its SQL, and how a claim errors. */
+
 import { mayHaveBeenSent } from "../../db/connection.js";
 import type { Value } from "../../db/executor.js";
 import { isAnswered, isTooLong } from "../../db/sql-errors.js";
-import { integerList, textList } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
 
 /** One queue and priority to take jobs from. A claim goes through its pairs in their order. */
 export interface ClaimPair {
@@ -67,15 +67,6 @@ export const extended = (request: ClaimRequest, extension: ClaimExtension): Clai
   extensions: [...(request.extensions ?? []), extension],
 });
 
-const asked = `
-  select queue, priority, rank, position_id,
-    coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
-  from unnest($queues::text::text[], $priorities::text::smallint[], $positions_us::text::bigint[], $position_ids::text::bigint[])
-    with ordinality as pair(queue, priority, position_us, position_id, rank)`;
-
-/** The pairs of a request, each with its scan position. */
-export const requestedPairs = `request as materialized (${asked})`;
-
 /**
  * The queues and names of a request. A claimed job gives its queue and name as indexes into this list.
  * To write them as JSON took the server a sixteenth of a claim.
@@ -84,62 +75,8 @@ export const wordsOf = ({ pairs, names }: ClaimRequest): readonly string[] => [
   ...new Set([...pairs.map(({ queue }) => queue), ...names]),
 ];
 
-/** The words for the server, as a JSON object: each word with its index as text. */
-const indexesOf = (words: readonly string[]): string =>
-  JSON.stringify(Object.fromEntries(words.map((word, index) => [word, `${index}`])));
-
 /** The queues that somebody has paused. */
 export const PAUSED = "select queue from {controls} where paused_at is not null";
-
-/** The pairs of a request without those of paused queues, and the tables that {@link pausedPairs} reads. */
-export const unpausedPairs = `
-  asked as materialized (${asked}),
-  paused as materialized (${PAUSED}),
-  request as materialized (select * from asked where queue not in (select queue from paused))`;
-
-/** The ranks of the pairs that are left out. Null if there are none. */
-export const pausedPairs = `(select json_agg(rank) from asked where queue in (select queue from paused))`;
-
-/** The values that {@link requestedPairs} names. */
-export function pairValues(pairs: readonly ClaimPair[]): Record<string, Value> {
-  return {
-    queues: textList(pairs.map((pair) => pair.queue)),
-    priorities: integerList(pairs.map((pair) => pair.priority)),
-    positions_us: integerList(pairs.map((pair) => pair.position?.atUs ?? null)),
-    position_ids: integerList(pairs.map((pair) => pair.position?.id ?? 0)),
-  };
-}
-
-/** The values that the parts of every claim name. */
-export function claimValues(request: ClaimRequest, tables: TableNames): Record<string, Value> {
-  return {
-    ...pairValues(request.pairs),
-    ...scanValues(request, tables),
-    names: textList(request.names),
-    ...(request.batchSizes !== undefined && {
-      batch_sizes: JSON.stringify(Object.fromEntries(request.batchSizes)),
-    }),
-    worker: request.workerId,
-    lease_ms: request.leaseMs,
-    leases: JSON.stringify(request.leaseMsByName),
-    words: indexesOf(wordsOf(request)),
-    wanted: request.free + request.prefetch,
-    seen: request.free + request.prefetch + (request.peeks ? 1 : 0),
-    free: request.free,
-    has_backlog: request.hasBacklog,
-  };
-}
-
-function scanValues(request: ClaimRequest, tables: TableNames): Record<string, Value> {
-  const { scan } = request;
-  return {
-    exclusive: scan?.exclusive ?? false,
-    suspected_crashers: scan?.suspectedCrashers ?? 0,
-    reach_ms: scan?.reachMs ?? null,
-    held: integerList(request.held()),
-    scan_lock: tables.sweepLock,
-  };
-}
 
 /** The text of a claim is a function of its shape. All values are SQL. */
 export interface ClaimShape {

@@ -1,7 +1,7 @@
 import { hasLease, hasLostLease, hasNoLease } from "../../row/states.js";
 import { attemptFacts, boundedHistory, MAY_RUN_AGAIN, toRecovered } from "../../row/transitions.js";
 import { claimedRow, recoveredRow } from "./answer.js";
-import { type ClaimKind, type ClaimShape, unpausedPairs } from "./request.js";
+import { type ClaimKind, type ClaimShape } from "./request.js";
 import {
   accountParts,
   claimable,
@@ -9,8 +9,9 @@ import {
   given,
   leaseEnd,
   started,
+  unpausedPairs,
   wordIndexes,
-} from "./sql-parts.js";
+} from "./sql.js";
 
 /** The job's lease has run out. A job that this worker still holds is not lost all the same: the worker will write its outcome. */
 export const IS_LOST = `${hasLostLease()} and (locked_by <> $worker or id <> all($held::text::bigint[]))`;

@@ -1,81 +1,177 @@
-import { type Piece, readSaid, runPieces, together } from "../../db/compose.js";
-import type { Executor } from "../../db/executor.js";
-import { integerList, template, textList } from "../../db/statement.js";
+/**
+ * The SQL of claims: the parts that all kinds share, the plain claim, and the claim by ids.
+ *
+ * Invariant: at most one worker holds a job at a given lease version. The row lock lasts for the claim's statement only.
+ * From then on the lease decides who may run the job, and the lease version decides who may settle it.
+ *
+ * A claim changes no indexed value of a job that it starts (ADR 0009). So it leaves no dead index entries where rows find
+ * room in their pages. A plain claim does not look before its scan positions, so it does not walk again over the dead entries
+ * that settling leaves (ADR 0010).
+ */
+import { readSaid, together } from "../../db/compose.js";
+import type { Executor, Value } from "../../db/executor.js";
+import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { TO_FILL_BATCHES } from "../../features/batches/sql.js";
 import { microsecondsOf } from "../../row/fence.js";
-import { hasNoLease, hasStatus, isDue, isUnblocked } from "../../row/states.js";
-import { toRunning } from "../../row/transitions.js";
-import { type ClaimAnswer, claimedRow, readClaim, readClaimedJobs } from "./answer.js";
 import {
-  ANY_UNTRIED,
+  hasNoLease,
+  hasStatus,
+  isDue,
+  isDueLater,
+  isReady,
+  isUnblocked,
+} from "../../row/states.js";
+import { toRunning } from "../../row/transitions.js";
+import { availableUs, type ClaimAnswer, claimedRow, readClaimedJobs } from "./answer.js";
+import {
   type ClaimKind,
+  type ClaimPair,
   type ClaimRequest,
   type ClaimShape,
-  claimValues,
   PAUSED,
-  REQUESTED_ROOM,
-  unpausedPairs,
+  wordsOf,
 } from "./request.js";
-import { SCAN } from "./scan-sql.js";
-import {
-  accountParts,
-  claimable,
-  clock,
-  given,
-  HAS_NO_LIMIT_KEY,
-  leaseEndFrom,
-  started,
-  wordIndexes,
-} from "./sql-parts.js";
 
-/**
- * Claims jobs by the statement that fits the request.
- *
- * @returns A function bound to a set of tables. The answer of a claim is parsed when it is asked for.
- */
-export function claimJobs(
-  tables: TableNames,
-): (executor: Executor, request: ClaimRequest) => Promise<() => ClaimAnswer> {
-  const claimThese = claimById(tables);
-  return async (executor, request) => {
-    if (request.ids.length > 0) return claimThese(executor, request);
-    const said = await runPieces(executor, tables, [claimPiece(request, tables)]);
-    return () => readClaim(said(), request);
-  };
-}
+const asked = `
+  select queue, priority, rank, position_id,
+    coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest($queues::text::text[], $priorities::text::smallint[], $positions_us::text::bigint[], $position_ids::text::bigint[])
+    with ordinality as pair(queue, priority, position_us, position_id, rank)`;
 
-function kindOf({ kind, scan, free, prefetch, hasBacklog }: ClaimRequest): ClaimKind {
-  if (kind !== undefined) return kind;
-  if (scan !== undefined) return SCAN;
-  // A claim of many answers in one text. The size of prefetched jobs is bounded, and as many others fit in beside them.
-  return hasBacklog && prefetch >= MANY && free <= prefetch ? CLAIM_OF_MANY : PLAIN_CLAIM;
-}
+/** The pairs of a request, each with its scan position. */
+export const requestedPairs = `request as materialized (${asked})`;
 
-const shapeOf = ({ extensions = [], batchSizes }: ClaimRequest): ClaimShape => ({
-  room: REQUESTED_ROOM,
-  filter: extensions.map(({ filter = "" }) => filter).join(""),
-  recovers: extensions.map(({ recovers = "" }) => recovers).join(""),
-  prefetch: batchSizes === undefined ? ANY_UNTRIED : TO_FILL_BATCHES,
-  returns: "",
-});
+/** The pairs of a request without those of paused queues, and the tables that {@link pausedPairs} reads. */
+export const unpausedPairs = `
+  asked as materialized (${asked}),
+  paused as materialized (${PAUSED}),
+  request as materialized (select * from asked where queue not in (select queue from paused))`;
 
-/** The piece of a statement that claims. */
-export function claimPiece(request: ClaimRequest, tables: TableNames): Piece {
-  const all = [kindOf(request), ...(request.extensions ?? [])];
+/** The ranks of the pairs that are left out. Null if there are none. */
+const pausedPairs = `(select json_agg(rank) from asked where queue in (select queue from paused))`;
+
+/** The words for the server, as a JSON object: each word with its index as text. */
+const indexesOf = (words: readonly string[]): string =>
+  JSON.stringify(Object.fromEntries(words.map((word, index) => [word, `${index}`])));
+
+/** The values that {@link requestedPairs} names. */
+export function pairValues(pairs: readonly ClaimPair[]): Record<string, Value> {
   return {
-    name: all.map(({ name }) => name).join("_") + (request.batchSizes ? "_batched" : ""),
-    text: () => all.flatMap(({ parts }) => parts?.(shapeOf(request)) ?? []).join(", "),
-    results: () => all.flatMap(({ results = [] }) => results),
-    values: Object.assign(claimValues(request, tables), ...all.map(({ values }) => values)),
+    queues: textList(pairs.map((pair) => pair.queue)),
+    priorities: integerList(pairs.map((pair) => pair.priority)),
+    positions_us: integerList(pairs.map((pair) => pair.position?.atUs ?? null)),
+    position_ids: integerList(pairs.map((pair) => pair.position?.id ?? 0)),
   };
 }
 
+/** The values that the parts of every claim name. */
+export function claimValues(request: ClaimRequest, tables: TableNames): Record<string, Value> {
+  return {
+    ...pairValues(request.pairs),
+    exclusive: request.scan?.exclusive ?? false,
+    suspected_crashers: request.scan?.suspectedCrashers ?? 0,
+    reach_ms: request.scan?.reachMs ?? null,
+    held: integerList(request.held()),
+    scan_lock: tables.sweepLock,
+    names: textList(request.names),
+    ...(request.batchSizes !== undefined && {
+      batch_sizes: JSON.stringify(Object.fromEntries(request.batchSizes)),
+    }),
+    worker: request.workerId,
+    lease_ms: request.leaseMs,
+    leases: JSON.stringify(request.leaseMsByName),
+    words: indexesOf(wordsOf(request)),
+    wanted: request.free + request.prefetch,
+    seen: request.free + request.prefetch + (request.peeks ? 1 : 0),
+    free: request.free,
+    has_backlog: request.hasBacklog,
+  };
+}
+
+/** The jobs of one pair in the index of ready jobs. */
+export const readyIn = (pair: string): string =>
+  `queue = ${pair}.queue and priority = ${pair}.priority and ${isReady()}`;
+
+/** Whether this worker takes the job at hand. */
+const isServed = ({ filter }: ClaimShape): string =>
+  `(name in (select unnest($names::text::text[]))) is true${filter}`;
+
+/** Only claims in turns take a job with a limit key. `limit_key` holds the key of an old row until its conversion. */
+export const HAS_NO_LIMIT_KEY = "fair_key is null and limit_key is null";
+
+/** The jobs of one pair that a plain claim or a scan may take. */
+export const claimable = (pair: string, shape: ClaimShape): string =>
+  `${readyIn(pair)} and ${isServed(shape)} and ${HAS_NO_LIMIT_KEY}`;
+
+/** @param byName The leases of single names, as jsonb. */
+const leaseEndFrom = (byName: string): string => `
+  statement_timestamp() + interval '1 millisecond' * coalesce((${byName} ->> name)::bigint, $lease_ms::bigint)`;
+
+/** The parameters that are looked up for each job. Here they are parsed only once. */
+export const given = `given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words)`;
+export const wordIndexes = "(select words from given)";
+export const leaseEnd = leaseEndFrom("(select leases from given)");
+export const started = toRunning(leaseEnd);
+
+/** A claim looks at so many jobs that are due later, for one that this worker serves. */
+const LATER = 100;
+
+const later = (shape: ClaimShape): string => `
+  select available_at, ${isServed(shape)} as is_served from {jobs}
+  where ${readyIn("request")} and ${isDueLater()}
+    -- No worker sleeps for longer, and 'infinity' has no number.
+    and available_at < statement_timestamp() + interval '1 day'
+  order by available_at`;
+
+const nextDue = (shape: ClaimShape): string => `
+  -- Under a backlog the next claim follows at once, unless this claim has reached the end of the backlog.
+  case when not $has_backlog::boolean or (select number from found) < ${shape.room.wanted} then (
+    select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+    from request cross join lateral (
+      select available_at
+      from (select *, row_number() over (rows unbounded preceding) as nth from (${later(shape)} limit ${LATER}) as later) as later
+      -- If this worker serves none of these jobs, it looks behind them when the last one is due.
+      where is_served or nth = ${LATER}
+      limit 1
+    ) as next
+  ) end`;
+
+/** A job that needs a free slot is reported as passed over once it has been due for this long. */
+const patience = "interval '500 milliseconds'";
+
 /**
- * From so many prefetched jobs on, a claim under a backlog is a claim of many. Smaller claims do without
- * {@link splitsAtOnce}: in claims of 24 it gained nothing, and the indexes grew to 6.2 MB in place of 3.7.
+ * The tables from which {@link clock} reports. Each look at `ranked` reads that table whole.
+ *
+ * @param leftOver A query for the jobs that need a free slot and got none. The jobs that only a scan sees come first.
  */
-const MANY = 100;
+export const accountParts = (leftOver: string): string => `
+  found as materialized (select count(*) as number from ranked),
+  left_over as materialized (${leftOver}),
+  -- The first job that was passed over.
+  passed as materialized (
+    select available_at, id, priority, needs_scan from left_over
+    where available_at < statement_timestamp() - ${patience}
+    limit 1
+  )`;
+
+/** The row in which a claim reports on itself, as `answer.ts` reads it. */
+export const clock = (shape: ClaimShape, hasScanned: string): string => `
+  select concat_ws(',', '"clock"', json_build_object(
+    -- This is also the started_at of the claimed jobs, which the fence compares.
+    'nowUs', ${microsecondsOf("statement_timestamp()")},
+    'nextDueUs', ${nextDue(shape)},
+    'hasScanned', ${hasScanned},
+    -- By the server's clock, since the network's share is no work of the server.
+    'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+    'isFull', (select number from found) >= ${shape.room.wanted},
+    'passedOver', (
+      select json_build_object('priority', priority, 'needsScan', needs_scan, 'place', json_build_object(
+        'atUs', ${availableUs}, 'id', id
+      )) from passed
+    ),
+    'leavesDue', exists (select from left_over where not needs_scan),
+    'pausedPairs', ${pausedPairs}
+  )) as said`;
 
 /**
  * Changes no value, and spares PostgreSQL a futile clean-up of the ready index. Before PostgreSQL splits a full page of that
@@ -142,14 +238,16 @@ export const PLAIN_CLAIM: ClaimKind = {
 };
 
 /** A plain claim that answers with all its jobs in one row. */
-const CLAIM_OF_MANY: ClaimKind = {
+export const CLAIM_OF_MANY: ClaimKind = {
   name: "claim_many",
   parts: (shape) => plainParts(shape, true),
   results: ["gathered", "clock"],
 };
 
 /** This statement looks up only the jobs themselves. On an idle server nothing is in a cache, and each further part costs time (ADR 0007). */
-const text = `
+const CLAIM_BY_ID = statement(
+  "claim_by_id",
+  `
 update only {jobs} as job
 set ${toRunning(leaseEndFrom("$leases::text::jsonb"))}
 -- A row that somebody has changed meanwhile has another ctid, and is left to the next claim.
@@ -163,7 +261,8 @@ where ctid = any(array(
     and queue not in (${PAUSED})
   for no key update skip locked
 ))
-returning ${claimedRow("null::jsonb")}, ${microsecondsOf("started_at")}::text as claimed_us`;
+returning ${claimedRow("null::jsonb")}, ${microsecondsOf("started_at")}::text as claimed_us`,
+);
 
 /** The parts of an answer that a claim by ids does not look for. */
 const UNKNOWN: Omit<ClaimAnswer, "jobs"> = {
@@ -182,23 +281,23 @@ const UNKNOWN: Omit<ClaimAnswer, "jobs"> = {
  * Claims the jobs that a notification has named, as fast as possible. The answer tells neither
  * the time nor of other jobs, so another claim has to follow.
  */
-function claimById(
+export async function claimById(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, request: ClaimRequest) => Promise<() => ClaimAnswer> {
-  const prepared = template("claim_by_id", text, tables);
-  return async (executor, { ids, pairs, names, workerId, leaseMs, leaseMsByName }) => {
-    const statement = prepared.bind({
+  { ids, pairs, names, workerId, leaseMs, leaseMsByName }: ClaimRequest,
+): Promise<() => ClaimAnswer> {
+  const rows = await executor.run(
+    CLAIM_BY_ID(tables, {
       ids: integerList(ids),
       queues: textList([...new Set(pairs.map(({ queue }) => queue))]),
       names: textList(names),
       worker: workerId,
       lease_ms: leaseMs,
       leases: JSON.stringify(leaseMsByName),
-    });
-    const rows = await executor.run(statement);
-    return () => ({
-      ...UNKNOWN,
-      jobs: readClaimedJobs(readSaid(rows), Number(rows[0]?.["claimed_us"])),
-    });
-  };
+    }),
+  );
+  return () => ({
+    ...UNKNOWN,
+    jobs: readClaimedJobs(readSaid(rows), Number(rows[0]?.["claimed_us"])),
+  });
 }

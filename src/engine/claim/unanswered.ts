@@ -1,19 +1,12 @@
 import { createRetryPause, monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
-import { integerList, template } from "../../db/statement.js";
+import { integerList, statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, microsecondsOf } from "../../row/fence.js";
 import { hasStatus } from "../../row/states.js";
 import type { Duties } from "../duties.js";
-import {
-  type ClaimKind,
-  type ClaimPair,
-  type ClaimRequest,
-  gaveUpAfterMs,
-  pairValues,
-  requestedPairs,
-} from "./request.js";
-import { readyIn } from "./sql-parts.js";
+import { type ClaimKind, type ClaimPair, type ClaimRequest, gaveUpAfterMs } from "./request.js";
+import { pairValues, readyIn, requestedPairs } from "./sql.js";
 
 /**
  * Claims whose answers were lost. The server holds their jobs for this worker, which has never heard of
@@ -108,7 +101,9 @@ const REACH = 20_000;
 
 const claimedUs = `${microsecondsOf("started_at")}::text as claimed_us`;
 
-const text = `
+const AFTER_POSITIONS = statement(
+  "find_unanswered_jobs",
+  `
   with ${requestedPairs}
   select job.id, job.lease_version as version, ${claimedUs}
   from request cross join lateral (
@@ -117,15 +112,19 @@ const text = `
       and (available_at, id) > (request.position_at, request.position_id)
     order by available_at, id limit $reach::int
   ) as job
-  where ${hasStatus("running", "job.")} and job.locked_by = $worker and job.id not in (select unnest($held::text::bigint[]))`;
+  where ${hasStatus("running", "job.")} and job.locked_by = $worker and job.id not in (select unnest($held::text::bigint[]))`,
+);
 
-const textAmong = (ids: string): string => `
+const OF_KIND = statementByShape<ClaimKind>(
+  ({ name }) => `find_unanswered_${name}`,
+  ({ startedIds }) => `
   select id, lease_version as version, ${claimedUs} from {jobs}
-  where id = any(array(${ids}))
-    and ${hasStatus("running")} and locked_by = $worker and id not in (select unnest($held::text::bigint[]))`;
+  where id = any(array(${startedIds}))
+    and ${hasStatus("running")} and locked_by = $worker and id not in (select unnest($held::text::bigint[]))`,
+);
 
 /** Where to look for the jobs of a claim whose answer was lost. */
-export interface FindUnansweredJobsUnansweredSearch {
+export interface UnansweredClaim {
   readonly workerId: string;
   readonly pairs: readonly ClaimPair[];
   /** How many jobs the claim asked for. */
@@ -137,28 +136,26 @@ export interface FindUnansweredJobsUnansweredSearch {
 }
 
 /** Finds the jobs that run in a worker's name, and that the worker does not hold. The answer of their claim was lost, or is on its way. */
-export function findUnansweredJobs(
+export async function findUnansweredJobs(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, search: FindUnansweredJobsUnansweredSearch) => Promise<readonly Attempt[]> {
-  const afterPositions = template("find_unanswered_jobs", text, tables);
-  return async (executor, { workerId, pairs, asked, held, kind }) => {
-    const prepared =
-      kind?.startedIds === undefined
-        ? afterPositions
-        : template(`find_unanswered_${kind.name}`, textAmong(kind.startedIds), tables);
-    const rows = await executor.run(
-      prepared.bind({
-        ...kind?.values,
-        ...pairValues(pairs),
-        worker: workerId,
-        held: integerList(held),
-        reach: REACH + asked + held.length,
-      }),
-    );
-    return rows.map((row) => ({
-      id: Number(row["id"]),
-      leaseVersion: Number(row["version"]),
-      claimedUs: Number(row["claimed_us"]),
-    }));
+  { workerId, pairs, asked, held, kind }: UnansweredClaim,
+): Promise<readonly Attempt[]> {
+  const values = {
+    ...kind?.values,
+    ...pairValues(pairs),
+    worker: workerId,
+    held: integerList(held),
+    reach: REACH + asked + held.length,
   };
+  const rows = await executor.run(
+    kind?.startedIds === undefined
+      ? AFTER_POSITIONS(tables, values)
+      : OF_KIND(tables, kind, values),
+  );
+  return rows.map((row) => ({
+    id: Number(row["id"]),
+    leaseVersion: Number(row["version"]),
+    claimedUs: Number(row["claimed_us"]),
+  }));
 }

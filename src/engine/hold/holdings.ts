@@ -8,7 +8,7 @@ import { type DoneRetention, ENDINGS, type SettleRules, settledEvent } from "../
 import { createOutcomes, type Outcomes } from "../settle/outcomes.js";
 import { createForcedEnds, type ForcedEnds, runDeferred } from "./forced-ends.js";
 import { eventAttempt, type HeldJob } from "./held-job.js";
-import { type Batch, createSlots, type Slots } from "./slots.js";
+import { createSlots, type HandlerBatch, type Slots } from "./slots.js";
 
 /**
  * The way of a job through a worker: `hold`, a slot, `run`, `end`. Its outcome then waits in `outcomes` for the settle loop.
@@ -57,7 +57,7 @@ export interface Holdings
  */
 export type RunJob = (
   held: HeldJob,
-  batch: Batch | undefined,
+  batch: HandlerBatch | undefined,
   holdings: Holdings,
 ) => Promise<Outcome>;
 
@@ -173,13 +173,13 @@ export function createHoldings(
   };
 
   // Not "async": that would keep a frame for each job, and these are many.
-  const run = (held: HeldJob, batch?: Batch): Promise<void> =>
+  const run = (held: HeldJob, batch?: HandlerBatch): Promise<void> =>
     inContext(() => runJob(held, batch, holdings)).then((outcome) => {
       prefetch.observe(held.returned(monotonicMs()), held.job.length, batch?.jobs.length);
       return endRun(held, outcome);
     });
 
-  const runBatch = async (batch: Batch): Promise<void> => {
+  const runBatch = async (batch: HandlerBatch): Promise<void> => {
     await Promise.all(batch.jobs.map((held) => run(held, batch)));
   };
 

@@ -1,13 +1,3 @@
-import { after, createRetryPause, createSuspensionCheck, monotonicMs } from "../../base/time.js";
-import type { Executor } from "../../db/executor.js";
-import { integerList, template } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { type Attempt, fenceOf } from "../../row/fence.js";
-import { hasLiveLease, hasStatus } from "../../row/states.js";
-import type { WorkerContext } from "../context.js";
-import type { HeldJob } from "./held-job.js";
-import type { Holdings } from "./holdings.js";
-
 /**
  * Invariant: a handler runs under a lease that the server, too, holds valid;
  * where that cannot be known any more, it is told to end before anybody else may start.
@@ -21,20 +11,29 @@ import type { Holdings } from "./holdings.js";
  * While a machine is suspended, its monotonic clock stands still and the server's
  * goes on. The date tells afterwards: if it has jumped ahead, the server is asked at once.
  */
+import { after, createRetryPause, createSuspensionCheck, monotonicMs } from "../../base/time.js";
+import type { Executor } from "../../db/executor.js";
+import { integerList, statement } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { type Attempt, fenceOf } from "../../row/fence.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
+import type { WorkerContext } from "../context.js";
+import type { HeldJob } from "./held-job.js";
+import type { Holdings } from "./holdings.js";
 
 /** How often held jobs are looked at, in milliseconds. */
 const TICK_MS = 50;
 /** A lease is renewed once this share of it has passed. */
 const RENEW_SHARE = 1 / 3;
-/** What is renewed anyhow takes along what has passed this share. */
+/** A renewal takes along the leases of which this share has passed. */
 const JOIN_SHARE = 1 / 6;
-/** After renewals that errored. */
+/** The pause after renewals that errored. */
 const PAUSE = { firstMs: 2 * TICK_MS, maxMs: 1_000 };
 /** The most leases in one statement; those that are nearest to their end go first. */
 const MAX_RENEWALS = 1_000;
 /** The date may jump ahead of the monotonic clock by so much, in milliseconds: less is no risk to any lease. */
 const HARMLESS_JUMP_MS = 500;
-/** A turn of the event loop that is this late is worth an event. */
+/** A timer that is so many milliseconds late is worth an event. */
 const BLOCKED_MS = 1_000;
 
 export interface LeaseKeeper {
@@ -47,7 +46,7 @@ export interface LeaseKeeper {
 export function createLeaseKeeper(
   context: WorkerContext,
   holdings: Pick<Holdings, "isEmpty" | "expire" | "timeOut" | "cancel" | "freeUp">,
-  sendRenewal = renewLeases(context.tables),
+  sendRenewal = renewLeases,
 ): LeaseKeeper {
   const { emit } = context;
   const { renewal } = context.connections;
@@ -70,7 +69,7 @@ export function createLeaseKeeper(
   const isInDoubt = ({ phase, leasedAtMs }: HeldJob): boolean =>
     phase !== "ending" && leasedAtMs < jumpedAtMs;
 
-  /** Ends what has run out of time; tells how much of its lease is used up. */
+  /** Ends a job that has run out of time. Tells how much of its lease is used up. */
   const inspect = (held: HeldJob, nowMs: number): number => {
     const { leaseMs, timeoutMs } = held.definition;
     const ageMs = nowMs - held.leasedAtMs;
@@ -102,7 +101,7 @@ export function createLeaseKeeper(
     const nowMs = monotonicMs();
     const checked = [...context.held.all()].map((held) => ({ held, share: inspect(held, nowMs) }));
     holdings.freeUp(nowMs);
-    // No renewal brings back what has run out.
+    // No renewal brings back a lease that has run out.
     const used = checked.filter(
       ({ held, share }) => needsLease(held) && !held.hasLostLease && share < 1,
     );
@@ -122,6 +121,7 @@ export function createLeaseKeeper(
     try {
       const answers = await sendRenewal(
         renewal,
+        context.tables,
         ageing.map(({ job, definition }) => ({
           id: job.id,
           leaseVersion: job.leaseVersion,
@@ -155,7 +155,7 @@ export function createLeaseKeeper(
       case "busy":
         return;
       case "lost":
-        // What is being settled, or has just been committed, ends its own lease.
+        // A job that is being settled, or has just been committed, ends its own lease.
         if (held.phase !== "ending" && held.commit === "none") holdings.expire(held, "renewal");
         return;
     }
@@ -164,7 +164,7 @@ export function createLeaseKeeper(
   return {
     watch() {
       if (callOff !== undefined || isStopped) return;
-      // What was claimed before a jump may come in after it.
+      // Jobs that were claimed before a jump may come in after it.
       compareClocks();
       arm();
     },
@@ -196,7 +196,9 @@ export interface LeaseToRenew extends Attempt {
  */
 export type RenewAnswer = "busy" | "lost" | "cancelled";
 
-const text = `
+const RENEW = statement(
+  "renew",
+  `
   -- Read once: as a parameter the text would be parsed again for each row, 53 s for 10,000 of them.
   with list as materialized (select $ids::text::bigint[] as ids, $lease_ms::text::bigint[] as lease_ms),
   lease as materialized (
@@ -225,25 +227,22 @@ const text = `
       and ${hasLiveLease("job.")}
     limit 1
   ), 'lost')
-  from lease where job_id is null`;
+  from lease where job_id is null`,
+);
 
 /** Renews leases in one statement. The answer names only the jobs whose leases were not simply renewed. */
-export function renewLeases(
-  tables: TableNames,
-): (
+export async function renewLeases(
   executor: Executor,
+  tables: TableNames,
   leases: readonly LeaseToRenew[],
-) => Promise<ReadonlyMap<number, RenewAnswer>> {
-  const prepared = template("renew", text, tables);
-  return async (executor, leases) => {
-    const rows = await executor.run(
-      prepared.bind({
-        ids: integerList(leases.map((lease) => lease.id)),
-        versions: integerList(leases.map((lease) => lease.leaseVersion)),
-        claimed_us: integerList(leases.map((lease) => lease.claimedUs)),
-        lease_ms: integerList(leases.map((lease) => Math.ceil(lease.leaseMs))),
-      }),
-    );
-    return new Map(rows.map((row) => [Number(row["id"]), row["answer"] as RenewAnswer]));
-  };
+): Promise<ReadonlyMap<number, RenewAnswer>> {
+  const rows = await executor.run(
+    RENEW(tables, {
+      ids: integerList(leases.map((lease) => lease.id)),
+      versions: integerList(leases.map((lease) => lease.leaseVersion)),
+      claimed_us: integerList(leases.map((lease) => lease.claimedUs)),
+      lease_ms: integerList(leases.map((lease) => Math.ceil(lease.leaseMs))),
+    }),
+  );
+  return new Map(rows.map((row) => [Number(row["id"]), row["answer"] as RenewAnswer]));
 }

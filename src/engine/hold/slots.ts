@@ -45,7 +45,7 @@ export interface Slots {
 export interface SlotsOptions {
   readonly concurrency: number;
   /** Runs a handler to its end, for one job or all jobs of a handler batch. Never rejects. */
-  readonly run: (held: HeldJob, batch?: Batch) => Promise<void>;
+  readonly run: (held: HeldJob, batch?: HandlerBatch) => Promise<void>;
   /** How many jobs the handler of this job may take at once. Undefined if it takes single jobs. */
   readonly mostTogether?: ((held: HeldJob) => number | undefined) | undefined;
   /** The priority of a job that was passed over, if any. Prefetched jobs that are not more urgent leave free slots to that job. */
@@ -64,7 +64,7 @@ export function createSlots(options: SlotsOptions): Slots {
   /** The jobs in slots. The first job of a handler batch stands for all. */
   const running = new Set<HeldJob>();
   /** The handler batches that run, by their first jobs. */
-  const batches = new Map<HeldJob, Batch>();
+  const batches = new Map<HeldJob, HandlerBatch>();
   /** Handlers that still run but no longer count. */
   const stuck = new Set<HeldJob>();
   const abortedAtMs = new WeakMap<HeldJob, number>();
@@ -110,7 +110,7 @@ export function createSlots(options: SlotsOptions): Slots {
   };
 
   /** Takes along the waiting jobs that may run with this one. It does not wait for more to come. */
-  const batchOf = (held: HeldJob): Batch | undefined => {
+  const batchOf = (held: HeldJob): HandlerBatch | undefined => {
     const most = options.mostTogether?.(held);
     if (most === undefined) return undefined;
     const { name } = held.job;
@@ -233,7 +233,7 @@ function createWaitingList() {
 }
 
 /** Jobs that one call of a handler runs. They take one slot. */
-export interface Batch {
+export interface HandlerBatch {
   readonly jobs: readonly HeldJob[];
   /** How each of them ends; set when the handler is called. */
   ends?: Promise<ReadonlyMap<HeldJob, Outcome>>;

@@ -1,4 +1,5 @@
 /** The types of a handler that takes many jobs at once: a *handler batch*. */
+
 import type { TxOf } from "../../db/executor.js";
 import type {
   JobDefinition,
@@ -6,7 +7,7 @@ import type {
   PayloadOutput,
   ResultInput,
 } from "../../define/job-definition.js";
-import type { HandlerJob } from "../../engine/attempt/attempt-end.js";
+import type { HandlerJob } from "../../engine/hold/held-job.js";
 import type { Progress } from "../../row/types.js";
 
 /** One job of a batch. */

@@ -1,24 +1,29 @@
 /** Runs a handler batch: one call of the handler for many jobs, its `commit`, and the end of each job. */
+
 import { monotonicMs } from "../../base/time.js";
 import { drizzleExecutor, type Executor } from "../../db/executor.js";
+import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
+import type { CheckedBatch, CheckedHandlers } from "../../engine/attempt/handlers.js";
+import type { Outcome } from "../../engine/attempt/outcome.js";
 import {
   type AttemptOptions,
-  describeJob,
   endOfReturn,
   endOfThrown,
-  type HandlerJob,
   isCommitted,
   readPayload,
   reportLate,
   resultText,
   tellStart,
   trackCommit,
-} from "../../engine/attempt/attempt-end.js";
-import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
-import type { CheckedBatch, CheckedHandlers } from "../../engine/attempt/handlers.js";
-import type { Outcome } from "../../engine/attempt/outcome.js";
+} from "../../engine/attempt/run-job.js";
 import { defer, refuseInDeferred } from "../../engine/hold/forced-ends.js";
-import { attemptError, type HeldJob, type Leased } from "../../engine/hold/held-job.js";
+import type { HandlerJob } from "../../engine/hold/held-job.js";
+import {
+  attemptError,
+  describeJob,
+  type HeldJob,
+  type Leased,
+} from "../../engine/hold/held-job.js";
 import { type AttemptError, isAttemptError, QueueError } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import type { Progress } from "../../row/types.js";

@@ -12,7 +12,7 @@ import { textList } from "../../db/statement.js";
 import { rowAbout } from "../../engine/claim/answer.js";
 import { type ClaimExtension, type ClaimRequest, extended } from "../../engine/claim/request.js";
 import { IS_CHOSEN_AS_LOST, leaseError } from "../../engine/claim/scan-sql.js";
-import { leaseEnd, wordIndexes } from "../../engine/claim/sql-parts.js";
+import { leaseEnd, wordIndexes } from "../../engine/claim/sql.js";
 import type { FollowUpsSql, SettleItem } from "../../engine/settle/sql.js";
 import { insertRowsParts } from "../../enqueue/insert-rows.js";
 import { milliseconds } from "../../enqueue/new-job.js";

@@ -18,10 +18,11 @@
  * Any limit of a single limit key has three parts here: the part `per_key` counts its use, {@link roomOf} applies it, and
  * {@link CLAIM_IN_TURNS} notes it in the queue's row and tells the worker. `fullKeys` in `sql.ts` says when it lets a job start.
  */
+
 import type { Value } from "../../db/executor.js";
-import { type ClaimKind, type ClaimShape, unpausedPairs } from "../../engine/claim/request.js";
+import { type ClaimKind, type ClaimShape } from "../../engine/claim/request.js";
 import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
-import { clock, given, readyIn } from "../../engine/claim/sql-parts.js";
+import { clock, given, readyIn, unpausedPairs } from "../../engine/claim/sql.js";
 import { hasNoLease, isBeforeLine, isDue, isInLine } from "../../row/states.js";
 import { CHECK_LINE, MAY_RUN_AGAIN } from "../../row/transitions.js";
 

@@ -6,6 +6,7 @@
  * - `holds_key`: if it fails, no other job of the ordering key starts. It is then the *holder*.
  * - `sequence_number`: of the jobs that have a number, the smallest comes first.
  */
+
 import type { Executor } from "../../db/executor.js";
 import {
   readIntegers,
@@ -15,7 +16,8 @@ import {
   type Values,
 } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { type ClaimPair, pairValues, requestedPairs } from "../../engine/claim/request.js";
+import { type ClaimPair } from "../../engine/claim/request.js";
+import { pairValues, requestedPairs } from "../../engine/claim/sql.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";

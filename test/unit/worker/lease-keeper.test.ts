@@ -121,7 +121,7 @@ function createKeeper(count: number) {
   const answers: (() => void)[] = [];
   const keeper = keeperWith({
     held: () => holds,
-    renew(_, leases) {
+    renew(_, __, leases) {
       renewed.push(leases.length);
       return new Promise((resolve) => answers.push(() => resolve(new Map())));
     },

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import type { Connection } from "../../../src/db/connection.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { sendClaims } from "../../../src/engine/job-loops.js";
+import { sendClaims } from "../../../src/engine/claim/loop.js";
 import type { SettleItem } from "../../../src/engine/settle/sql.js";
 import { withinLimit } from "../../../src/features/limits/sql.js";
 import { FEATURE_SQL } from "../../../src/worker/start.js";

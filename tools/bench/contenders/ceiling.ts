@@ -2,7 +2,7 @@ import { hostname } from "node:os";
 import pg from "pg";
 import type { Executor, Row, Statement } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { claimJobs } from "../../../src/engine/claim/sql.js";
+import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
 import { FEATURE_SQL } from "../../../src/worker/start.js";
 import type { Contender, ContenderOptions } from "../contender.js";
@@ -27,7 +27,6 @@ export function open(options: ContenderOptions): Contender {
   let loop: Promise<void> | undefined;
   const run = async (handler: (number: number) => Promise<void> | void): Promise<void> => {
     const isRemoving = options.settings["done"] === 0;
-    const claim = claimJobs(tableNames());
     const settle = settleJobs(tableNames(), FEATURE_SQL);
     const executor: Executor = {
       async run(statement: Statement): Promise<readonly Row[]> {
@@ -43,7 +42,7 @@ export function open(options: ContenderOptions): Contender {
           executor,
           held.map((job) => ({ ...job, settlement, recordsKey: false })),
         );
-      const read = await claim(executor, {
+      const read = await claimJobs(executor, tableNames(), {
         workerId: `${hostname()}:${process.pid}:0`,
         pairs: [{ queue: "default", priority: 5, position }],
         names: ["bench"],

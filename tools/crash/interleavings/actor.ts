@@ -4,8 +4,8 @@ import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { guardJob } from "../../../src/engine/attempt/commit-sql.js";
+import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../../src/engine/claim/scan-positions.js";
-import { claimJobs } from "../../../src/engine/claim/sql.js";
 import { findUnansweredJobs } from "../../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../../src/engine/hold/leases.js";
 import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
@@ -49,11 +49,8 @@ export const attemptOf = ({ jobId, version, claimedUs }: Hold): Attempt => ({
 });
 
 const tables = tableNames();
-const claim = claimJobs(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
-const renew = renewLeases(tables);
 const guard = guardJob(tables);
-const unanswered = findUnansweredJobs(tables);
 const cancel = cancelJobs(tables);
 const requeue = createRequeue(tables)(modeOf("requeue"));
 const heads = unblockHeads(tables);
@@ -86,7 +83,7 @@ const claimsNow = () => ({
 export const claims =
   (session: Session, hold: Hold, names: readonly string[]): Step =>
   async () => {
-    const read = await claim(executorOf(session), {
+    const read = await claimJobs(executorOf(session), tables, {
       workerId: session.who,
       pairs: pairsNow(),
       names,
@@ -121,7 +118,7 @@ export const renews =
   async () => {
     if (hold.version === 0) return;
     const lease = { ...attemptOf(hold), leaseMs: LEASE_MS };
-    await renew(executorOf(session), [lease]);
+    await renewLeases(executorOf(session), tables, [lease]);
   };
 
 /** Settles the attempt that the actor believes to hold. */
@@ -137,10 +134,10 @@ export const settles =
 
 /** Finds what carries the actor's name and what it does not know of, and gives it back. */
 export function releaseSteps(session: Session): Step[] {
-  let found: Awaited<ReturnType<typeof unanswered>> = [];
+  let found: Awaited<ReturnType<typeof findUnansweredJobs>> = [];
   return [
     async () => {
-      found = await unanswered(executorOf(session), {
+      found = await findUnansweredJobs(executorOf(session), tables, {
         workerId: session.who,
         pairs: createScanPositions(["default"]).nextPairs(),
         asked: 10,

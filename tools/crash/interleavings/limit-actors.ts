@@ -1,11 +1,10 @@
 import { tableNames } from "../../../src/db/table-names.js";
-import { claimJobs } from "../../../src/engine/claim/sql.js";
+import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { withinLimit } from "../../../src/features/limits/sql.js";
 import { PLACES } from "../plan/orders.js";
 import { executorOf, type Hold, LEASE_MS, type Session, type Step } from "./actor.js";
 
 const tables = tableNames();
-const claim = claimJobs(tables);
 
 const PAIRS = Array.from({ length: 10 }, (_, priority) => ({
   queue: "default",
@@ -28,8 +27,9 @@ export const enqueuesLimited =
 export const claimsInTurn =
   (session: Session, held: Hold, free = 1): Step =>
   async () => {
-    const read = await claim(
+    const read = await claimJobs(
       executorOf(session),
+      tables,
       withinLimit(
         {
           workerId: session.who,

@@ -8,8 +8,8 @@ import { plainText } from "../../../src/db/statement.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { type GuardAnswer, guardJob, refusedBy } from "../../../src/engine/attempt/commit-sql.js";
 import type { ClaimAnswer } from "../../../src/engine/claim/answer.js";
+import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../../src/engine/claim/scan-positions.js";
-import { claimJobs } from "../../../src/engine/claim/sql.js";
 import { type RenewAnswer, renewLeases } from "../../../src/engine/hold/leases.js";
 import type { SettleAnswer, SettleItem, Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
@@ -23,9 +23,7 @@ const queue = createQueue({
 });
 const admin = createAdmin({ queue });
 const tables = tableNames();
-const claimAll = claimJobs(tables);
 const settle = settleJobs(tables, FEATURE_SQL);
-const renewAll = renewLeases(tables);
 const guard = guardJob(tables);
 
 const ended = (
@@ -114,7 +112,11 @@ export function createRealQueue(client: pg.Client): RealQueue {
         ),
       ),
     async claim(claim, { held, ids }) {
-      const read = await claimAll(executor, { ...claimRequest(claim), held: () => held, ids });
+      const read = await claimJobs(executor, tables, {
+        ...claimRequest(claim),
+        held: () => held,
+        ids,
+      });
       const answer = read();
       for (const job of [...answer.jobs, ...answer.ended])
         claimTimes.set(`${job.id} ${job.leaseVersion}`, job.claimedUs);
@@ -125,7 +127,7 @@ export function createRealQueue(client: pg.Client): RealQueue {
     },
     async renew(hold) {
       const lease = { ...attemptOf(hold), leaseMs: LEASE_MS };
-      const answers = await renewAll(executor, [lease]);
+      const answers = await renewLeases(executor, tables, [lease]);
       return answers.get(hold.jobId) ?? "renewed";
     },
     async commit(hold) {
