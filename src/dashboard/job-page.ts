@@ -8,9 +8,8 @@ import type {
   StoredStep,
   StoredSteps,
 } from "../admin/index.js";
-import { stepErrorText, stepStateText } from "../admin/report/explain-job.js";
-import { journalText } from "../admin/report/features.js";
-import { type Fact, jobFacts, stepsOfJob } from "../admin/report/job-facts.js";
+import { journalText, stepErrorText, stepStateText, stepsOfJob } from "../admin/report/features.js";
+import { type Fact, jobFacts } from "../admin/report/job-facts.js";
 import { distanceText, harmlessJson, isNever, lengthText, utcText } from "../admin/report/texts.js";
 import { causesOf, errorTitle } from "../errors.js";
 import type { JobState } from "../row/types.js";

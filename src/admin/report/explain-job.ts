@@ -278,5 +278,3 @@ function waitsOf({ job, waits, now }: JobCircumstances): readonly StoredStep[] {
       : job.availableAt > now && Number(job.availableAt) === Math.min(...due);
   return isWaiting ? waits.steps : [];
 }
-
-export { stepErrorText, stepStateText } from "../../features/steps/operate.js";

@@ -9,3 +9,4 @@ export {
   noneWithoutGrant,
   type StoredSchedule,
 } from "../../features/schedules/operate.js";
+export { stepErrorText, stepStateText, stepsOfJob } from "../../features/steps/operate.js";

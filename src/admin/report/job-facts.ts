@@ -1,7 +1,4 @@
-import type { PgExecutor } from "../../db/executor.js";
-import { NO_STEPS, type StoredSteps } from "../../features/steps/operate.js";
 import type { StoredJobDetails } from "../../row/read.js";
-import type { Admin } from "../admin.js";
 import { WAITS_FOR_TEXTS } from "./explain-job.js";
 import { progressText } from "./features.js";
 import { isNever, timeText, type Word } from "./texts.js";
@@ -26,7 +23,7 @@ const code = (name: string, text: string | null): Fact | null =>
 /** The facts of a job, for the command line and the dashboard. A new column of the stored job gets its line here. */
 export function jobFacts(
   job: StoredJobDetails,
-  parent: StoredSteps["parent"],
+  parent: Pick<StoredJobDetails, "id" | "name" | "status"> | null,
   now: Date,
 ): readonly Fact[] {
   const { queue, name, status, progress, availableAt, waitsFor } = job;
@@ -65,11 +62,3 @@ export function jobFacts(
   ];
   return facts.filter((fact) => fact !== null);
 }
-
-/** Lists the steps of a job that was just read, and sends no statement if it has none. */
-export const stepsOfJob = async (
-  admin: Admin,
-  db: PgExecutor,
-  { id, hasSteps }: StoredJobDetails,
-  maxValueBytes?: number,
-): Promise<StoredSteps> => (hasSteps ? admin.listSteps(db, id, { maxValueBytes }) : NO_STEPS);

@@ -6,9 +6,14 @@ import type {
   StoredStep,
   StoredSteps,
 } from "../../admin/index.js";
-import { type JobReason, stepErrorText, stepStateText } from "../../admin/report/explain-job.js";
-import { journalText } from "../../admin/report/features.js";
-import { type Fact, jobFacts, stepsOfJob } from "../../admin/report/job-facts.js";
+import { type JobReason } from "../../admin/report/explain-job.js";
+import {
+  journalText,
+  stepErrorText,
+  stepStateText,
+  stepsOfJob,
+} from "../../admin/report/features.js";
+import { type Fact, jobFacts } from "../../admin/report/job-facts.js";
 import { preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredCause, StoredError } from "../../row/types.js";

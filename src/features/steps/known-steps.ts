@@ -108,7 +108,7 @@ export class KnownSteps {
 
   /** Notes that the function takes a step. A requeue has to tell the steps that follow another from those beside it (ADR 0044). */
   noteTaken(id: string): void {
-    this.#afterPositions.set(id, this.#order.lastGiven());
+    this.#afterPositions.set(id, this.#order.lastGiven);
   }
 
   /** What `noteTaken` has noted. Pauses and errors belong to their step. */

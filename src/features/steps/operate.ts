@@ -144,6 +144,14 @@ export const stepsAdmin = ({ tables }: AdminQueue): StepsAdmin => ({
   },
 });
 
+/** Lists the steps of a job that was just read, and sends no statement if it has none. */
+export const stepsOfJob = async (
+  admin: StepsAdmin,
+  db: PgExecutor,
+  { id, hasSteps }: { readonly id: number; readonly hasSteps: boolean },
+  maxValueBytes?: number,
+): Promise<StoredSteps> => (hasSteps ? admin.listSteps(db, id, { maxValueBytes }) : NO_STEPS);
+
 /** So many children of a step are listed. */
 const CHILDREN_LISTED = 20;
 

@@ -200,140 +200,129 @@ interface Asked {
  * Gives a handler the values and errors of its steps in the order in which the steps have ended, in the first run as in
  * all later ones: so a race has one winner for ever.
  */
-export interface ValueOrder {
-  /** All that ends in this run comes behind this position, the last one of earlier runs. */
-  beginAfter(position: number): void;
-  /** Gives the first of so many positions for ends that are about to be written. Those behind it wait until that is `written`. */
-  reserve(count: number): number;
-  written(position: number): void;
-  /** Gives the position of an error: the next one. So no step begins for a value that was still being written when the error came. */
-  ofError(): number;
-  /** Resolves when this position is given: after all lower ones that have been asked for. An error goes before a value of its position. */
-  given(position: number, isError?: boolean): Promise<void>;
+export class ValueOrder {
   /** The highest position that was given in this run; 0: none. */
-  lastGiven(): number;
-}
-
-/** Creates the order of one run. */
-export function createValueOrder(): ValueOrder {
-  const beingWritten = new Set<number>();
-  let asked: Asked[] = [];
-  let isAtWork = false;
+  lastGiven = 0;
+  readonly #beingWritten = new Set<number>();
+  readonly #asked: Asked[] = [];
+  #isGiving = false;
   /** The highest position that was reserved, and the highest that no error may come before. */
-  let reserved = 0;
-  let passed = 0;
-  let lastGiven = 0;
+  #reserved = 0;
+  #passed = 0;
 
-  const next = (): Asked | undefined => {
-    const first = asked.reduce<Asked | undefined>(
+  /** All that ends in this run comes behind this position, the last one of earlier runs. */
+  beginAfter(position: number): void {
+    this.#passed = position;
+  }
+
+  /** Gives the first of so many positions for ends that are about to be written. Those behind it wait until that is `written`. */
+  reserve(count: number): number {
+    const position = Math.max(this.#reserved, this.#passed) + 1;
+    this.#reserved = position + count - 1;
+    this.#beingWritten.add(position);
+    return position;
+  }
+
+  written(position: number): void {
+    // Whoever has written it asks for it first, and only then are those behind it given.
+    setImmediate(() => {
+      this.#beingWritten.delete(position);
+      void this.#give();
+    });
+  }
+
+  /** Gives the position of an error: the next one. So no step begins for a value that was still being written when the error came. */
+  ofError(): number {
+    this.#passed += 1;
+    return this.#passed;
+  }
+
+  /** Resolves when this position is given: after all lower ones that have been asked for. An error goes before a value of its position. */
+  given(position: number, isError = false): Promise<void> {
+    return new Promise((go) => {
+      this.#asked.push({ position: isError ? position - 0.5 : position, go });
+      void this.#give();
+    });
+  }
+
+  #next(): Asked | undefined {
+    const first = this.#asked.reduce<Asked | undefined>(
       (lowest, each) => (lowest === undefined || each.position < lowest.position ? each : lowest),
       undefined,
     );
-    const isHeldUp = first !== undefined && [...beingWritten].some((at) => at < first.position);
+    const isHeldUp = first && [...this.#beingWritten].some((at) => at < first.position);
     return isHeldUp ? undefined : first;
-  };
+  }
 
-  const work = async (): Promise<void> => {
-    if (isAtWork) return;
-    isAtWork = true;
+  async #give(): Promise<void> {
+    if (this.#isGiving) return;
+    this.#isGiving = true;
     // Whatever the handler asks for at the same time is there by then, however deep its async functions are.
     await new Promise(setImmediate);
-    for (let first = next(); first !== undefined; first = next()) {
-      const given = first;
-      asked = asked.filter((each) => each !== given);
-      lastGiven = Math.max(lastGiven, Math.ceil(given.position));
-      passed = Math.max(passed, lastGiven);
-      given.go();
+    for (let first = this.#next(); first !== undefined; first = this.#next()) {
+      this.#asked.splice(this.#asked.indexOf(first), 1);
+      this.lastGiven = Math.max(this.lastGiven, Math.ceil(first.position));
+      this.#passed = Math.max(this.#passed, this.lastGiven);
+      first.go();
       // What follows from one value comes before the next value. Where there is no other, nobody has to wait.
-      if (asked.length > 0) await new Promise(setImmediate);
+      if (this.#asked.length > 0) await new Promise(setImmediate);
     }
-    isAtWork = false;
-  };
-
-  return {
-    beginAfter(position) {
-      passed = position;
-    },
-    reserve(count) {
-      const position = Math.max(reserved, passed) + 1;
-      reserved = position + count - 1;
-      beingWritten.add(position);
-      return position;
-    },
-    written(position) {
-      // Whoever has written it asks for it first, and only then are those behind it given.
-      setImmediate(() => {
-        beingWritten.delete(position);
-        void work();
-      });
-    },
-    lastGiven: () => lastGiven,
-    ofError() {
-      passed += 1;
-      return passed;
-    },
-    given: (position, isError = false) =>
-      new Promise((go) => {
-        asked.push({ position: isError ? position - 0.5 : position, go });
-        void work();
-      }),
-  };
+    this.#isGiving = false;
+  }
 }
 
 /** What one run of a handler has at work. The run does not end in the middle of it. */
-export interface RunWork {
+export class RunWork {
+  readonly #onIdle: () => void;
+  readonly #atWork = new Set<Promise<unknown>>();
+  readonly #errors: unknown[] = [];
+  #checks = 0;
+
+  constructor(onIdle: () => void) {
+    this.#onIdle = onIdle;
+  }
+
   /** @param counts Whether an error of this work is one that `ended` throws. */
-  add<T>(work: () => Promise<T>, counts?: (error: unknown) => boolean): Promise<T>;
+  async add<T>(work: () => Promise<T>, counts?: (error: unknown) => boolean): Promise<T> {
+    const running = work();
+    this.#atWork.add(running);
+    try {
+      return await running;
+    } catch (error) {
+      if (counts?.(error) !== false) this.#errors.push(error);
+      throw error;
+    } finally {
+      this.#atWork.delete(running);
+      this.checkIdle();
+    }
+  }
+
   /**
    * Waits until nothing is at work.
    *
    * @throws the first error meanwhile, after all the other work has ended.
    */
-  ended(): Promise<void>;
-  isIdle(): boolean;
+  async ended(): Promise<void> {
+    const earlier = this.#errors.length;
+    while (!this.isIdle()) {
+      await Promise.allSettled(this.#atWork);
+      // First the handler acts on what has just come: it may throw.
+      await new Promise(setImmediate);
+    }
+    if (this.#errors.length > earlier) throw this.#errors[earlier];
+  }
+
+  isIdle(): boolean {
+    return this.#atWork.size === 0;
+  }
+
   /** Calls `onIdle` if nothing is at work for the next two turns of the event loop. Each end of work does that too. */
-  checkIdle(): void;
-}
-
-/** Creates the work of one run. */
-export function createRunWork(onIdle: () => void): RunWork {
-  const atWork = new Set<Promise<unknown>>();
-  const errors: unknown[] = [];
-  let checks = 0;
-
-  const checkIdle = (): void => {
-    checks += 1;
-    const check = checks;
+  checkIdle(): void {
+    this.#checks += 1;
+    const check = this.#checks;
     const tell = (): void => {
-      if (checks === check && atWork.size === 0) onIdle();
+      if (this.#checks === check && this.isIdle()) this.#onIdle();
     };
-    if (atWork.size === 0) setImmediate(() => setImmediate(tell));
-  };
-
-  return {
-    async add(work, counts) {
-      const running = work();
-      atWork.add(running);
-      try {
-        return await running;
-      } catch (error) {
-        if (counts?.(error) !== false) errors.push(error);
-        throw error;
-      } finally {
-        atWork.delete(running);
-        checkIdle();
-      }
-    },
-    async ended() {
-      const earlier = errors.length;
-      while (atWork.size > 0) {
-        await Promise.allSettled(atWork);
-        // First the handler acts on what has just come: it may throw.
-        await new Promise(setImmediate);
-      }
-      if (errors.length > earlier) throw errors[earlier];
-    },
-    isIdle: () => atWork.size === 0,
-    checkIdle,
-  };
+    if (this.isIdle()) setImmediate(() => setImmediate(tell));
+  }
 }

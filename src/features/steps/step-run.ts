@@ -10,13 +10,7 @@ import { KnownSteps } from "./known-steps.js";
 import { RunWaits } from "./run-waits.js";
 import type { EndedStep, NewStep, WrittenStep } from "./sql.js";
 import { StepErrors } from "./step-errors.js";
-import {
-  createRunWork,
-  createValueOrder,
-  type Interest,
-  raceSteps,
-  StepPromises,
-} from "./step-promises.js";
+import { type Interest, RunWork, raceSteps, StepPromises, ValueOrder } from "./step-promises.js";
 import {
   AFTER_RESTART_ADVICE,
   checkStepName,
@@ -75,8 +69,8 @@ const succeeds = (statement: Promise<void>): Promise<boolean> =>
  * from a `catch`, which might take the step for failed and undo the earlier ones.
  */
 export class StepRun {
-  readonly order = createValueOrder();
-  readonly work = createRunWork(() => this.#leaveIfWaiting());
+  readonly order: ValueOrder = new ValueOrder();
+  readonly work: RunWork = new RunWork(() => this.#leaveIfWaiting());
   readonly promises = new StepPromises((failure) => this.errors.noteEnd(failure));
   readonly steps: KnownSteps;
   readonly errors: StepErrors;
@@ -288,7 +282,7 @@ export class StepRun {
       this.#tellIgnored("return");
     if (end === "returned") this.#beginRestart?.();
     this.#handlerEnd = end;
-    this.#lastGivenAtEnd ??= this.order.lastGiven();
+    this.#lastGivenAtEnd ??= this.order.lastGiven;
     this.waits.stop();
     clearInterval(this.#unwinding);
     if (this.#restart !== undefined) await this.#restart;
@@ -330,7 +324,7 @@ export class StepRun {
    * retried as it is. Only if the function throws again are its handled errors to blame.
    */
   async #endOfHandlerError(error: unknown, judge: Judge): Promise<Outcome> {
-    const blame = this.errors.blame(error, this.#lastGivenAtEnd ?? this.order.lastGiven());
+    const blame = this.errors.blame(error, this.#lastGivenAtEnd ?? this.order.lastGiven);
     const isFirst = this.#held.job.attempts === 1;
     const isLast = this.attempts.isLastFor(error);
     if (isLast) this.#held.useUpAttempts();

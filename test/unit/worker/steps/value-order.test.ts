@@ -1,9 +1,9 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { describe, expect, test } from "vitest";
-import { createValueOrder } from "../../../../src/features/steps/step-promises.js";
+import { ValueOrder } from "../../../../src/features/steps/step-promises.js";
 
 test("a step that is written late comes before those that ended after it, as in every later run", async () => {
-  const values = createValueOrder();
+  const values = new ValueOrder();
   const given: number[] = [];
   /** Its end is written, and then the step asks for its turn. */
   const end = async (position: number): Promise<void> => {
@@ -22,7 +22,7 @@ test("a step that is written late comes before those that ended after it, as in 
 });
 
 test("a step that fails holds up nobody", async () => {
-  const values = createValueOrder();
+  const values = new ValueOrder();
   values.reserve(1);
   values.reserve(1);
   values.written(2);
@@ -32,7 +32,7 @@ test("a step that fails holds up nobody", async () => {
 });
 
 describe("the values of steps come back", () => {
-  const asked = (positions: readonly number[], values = createValueOrder()) => {
+  const asked = (positions: readonly number[], values = new ValueOrder()) => {
     const order: number[] = [];
     const turns = positions.map(async (position) => {
       await values.given(position);
@@ -51,7 +51,7 @@ describe("the values of steps come back", () => {
   });
 
   test("behind an earlier one that is being written", async () => {
-    const values = createValueOrder();
+    const values = new ValueOrder();
     values.reserve(1);
     const { order, all } = asked([2], values);
     await new Promise(setImmediate);
@@ -62,7 +62,7 @@ describe("the values of steps come back", () => {
   });
 
   test("beside a later one that is being written", async () => {
-    const values = createValueOrder();
+    const values = new ValueOrder();
     values.beginAfter(2);
     values.reserve(1);
     const { order, all } = asked([2], values);
@@ -72,7 +72,7 @@ describe("the values of steps come back", () => {
 });
 
 test("an error comes before a value that is being written, but after all that earlier runs have recorded", async () => {
-  const values = createValueOrder();
+  const values = new ValueOrder();
   const given: string[] = [];
   values.beginAfter(5);
   const written = values.reserve(1);
