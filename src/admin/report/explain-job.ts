@@ -1,6 +1,6 @@
 import type { StoredStep } from "../../features/steps/operate.js";
 import { waitText } from "../../features/steps/operate.js";
-import { UNREADABLE_FOR_MS } from "../../features/unreadable/sql.js";
+import { unreadableText } from "../../features/unreadable/operate.js";
 import type { WaitsFor } from "../../row/types.js";
 import { type JobCircumstances, MOST_AHEAD } from "../sql/job-circumstances.js";
 import { isNever, timeText } from "./texts.js";
@@ -211,10 +211,7 @@ function unserved({ job, isServed }: JobCircumstances): JobReason | undefined {
 
 function unreadable({ job, unreadable: tried, now }: JobCircumstances): JobReason | undefined {
   if (tried === null || job.status !== "queued") return undefined;
-  const since = timeText(tried.since, now);
-  const end = timeText(new Date(Number(tried.since) + UNREADABLE_FOR_MS), now);
-  const text = `Its payload does not fit the schema of the workers that have tried it (${tried.workers} since ${since}). It waits for one of another version, and fails after ${end}.`;
-  return { reason: "unreadable", text };
+  return { reason: "unreadable", text: unreadableText(tried, now) };
 }
 
 function limited({ job, limit, now }: JobCircumstances): JobReason | undefined {

@@ -1,4 +1,4 @@
-/** How the progress of a job is written, read and shown. */
+/** How the progress of a job is written and read. */
 import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -97,14 +97,6 @@ export async function countChildren(
       { done: Number(total) - Number(open), of: Number(total), ...notes.get(Number(id)) },
     ]),
   );
-}
-
-/** Writes what a handler has reported: "3 of 12, Reading page 4". */
-export function progressText({ done = 0, of, note }: Progress): string {
-  const count = done.toLocaleString("en");
-  const numbers = of === undefined ? count : `${count} of ${of.toLocaleString("en")}`;
-  if (note === undefined) return numbers;
-  return done === 0 && of === undefined ? note : `${numbers}, ${note}`;
 }
 
 /** What a handler has reported of its job. */

@@ -1,0 +1,10 @@
+/** How operators are shown the progress of a job. */
+import type { Progress } from "../../row/types.js";
+
+/** Writes what a handler has reported: "3 of 12, Reading page 4". */
+export function progressText({ done = 0, of, note }: Progress): string {
+  const count = done.toLocaleString("en");
+  const numbers = of === undefined ? count : `${count} of ${of.toLocaleString("en")}`;
+  if (note === undefined) return numbers;
+  return done === 0 && of === undefined ? note : `${numbers}, ${note}`;
+}

@@ -1,0 +1,13 @@
+/** What operators are told of a job whose payload is unreadable. */
+import { timeText } from "../../admin/report/texts.js";
+import { UNREADABLE_FOR_MS } from "./sql.js";
+
+/** Says how many workers have tried to read the payload since when, and when the job fails. */
+export function unreadableText(
+  tried: { readonly since: Date; readonly workers: number },
+  now: Date,
+): string {
+  const since = timeText(tried.since, now);
+  const end = timeText(new Date(Number(tried.since) + UNREADABLE_FOR_MS), now);
+  return `Its payload does not fit the schema of the workers that have tried it (${tried.workers} since ${since}). It waits for one of another version, and fails after ${end}.`;
+}
