@@ -1,3 +1,5 @@
+/** The type `Admin`. The functions of the features are described in their `operate.ts`. */
+
 import type { PgExecutor } from "../db/executor.js";
 import type { Backlog } from "../features/backlog/operate.js";
 import type { FullKey } from "../features/limits/operate.js";
@@ -9,6 +11,7 @@ import type { FeatureAdmin } from "./features.js";
 import type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
 import type { KeyLookup } from "./key-lookup.js";
 import type { JobReason } from "./report/explain-job.js";
+import type { RequeueOptions } from "./requeue/requeue.js";
 import type { RequeueAnswer } from "./requeue/sql.js";
 import type { CancelAnswer, RunNowAnswer } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
@@ -200,31 +203,6 @@ export interface TroubleFinder<N extends string> {
       readonly limit?: number | undefined;
     },
   ) => Promise<readonly HeldUpKey[]>;
-}
-
-/** What `requeue` takes beside the job. */
-export interface RequeueOptions {
-  /**
-   * Whether the job begins anew: all its steps run again, with other keys. Without it, what has
-   * succeeded stays. @default false
-   */
-  readonly anew?: boolean | undefined;
-  /**
-   * The name of a step, as `listSteps` gives it. This step and all that began after its end run again, with
-   * other keys. Earlier steps stay, and so do those that ran beside it. Not with `anew`. @default the job
-   * resumes where it has failed
-   */
-  readonly from?: string | undefined;
-  /**
-   * Whether the job also runs if the answer would be `handled` or `gave_up`. That may be a second
-   * effect. @default true for `requeue`, false for `requeueMany`
-   */
-  readonly evenIfHandled?: boolean | undefined;
-  /**
-   * With `anew` or `from`: whether the job also runs if the answer would be `keys_taken`. Its new steps get
-   * the old results of the children that are done under an idempotency key. @default false
-   */
-  readonly reuseResults?: boolean | undefined;
 }
 
 /**

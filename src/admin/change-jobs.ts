@@ -1,9 +1,10 @@
+/** Changes any number of jobs, by ids or by a key: in chunks, and with further tries for rows that are locked. */
 import { type Executor, isTransaction, type PgExecutor } from "../db/executor.js";
 import { isSerializationFailure } from "../db/sql-errors.js";
 import type { TableNames } from "../db/table-names.js";
-import type { JobNames } from "../define/earlier-names.js";
 import { findKeyMates } from "../features/ordering/operate.js";
 import {
+  type AdminQueue,
   type ByIdempotencyKey,
   type ByOrderingKey,
   byIdempotencyKey,
@@ -25,7 +26,7 @@ export interface JobAnswer<A> extends Remark<A> {
 }
 
 /** The two functions of a change: for one job, and for any number. */
-export interface Changes<A> {
+interface Changes<A> {
   readonly one: (db: PgExecutor, job: number | ByIdempotencyKey) => Promise<A>;
   /** Answers in the order of the ids. */
   readonly many: (
@@ -34,67 +35,52 @@ export interface Changes<A> {
   ) => Promise<readonly JobAnswer<A>[]>;
 }
 
-/** What the functions need to change jobs. */
-interface JobChanger<A> {
-  readonly change: JobChange<A>;
-  readonly keyMatesOf: ReturnType<typeof findKeyMates>;
-  readonly tables: TableNames;
-}
-
-/** The database or transaction of a call. */
-interface Place {
+/** Where the statements of a call run. */
+interface Call {
   readonly executor: Executor;
+  readonly tables: TableNames;
   readonly isInTransaction: boolean;
   /** The number of the transaction, if an earlier statement of the call has told it. */
   readonly transaction?: string | null;
 }
 
-/** Prepares what all changes of a queue's jobs share. The function that it gives makes the two functions of a change. */
-export function changesOf(queue: {
-  readonly tables: TableNames;
-  readonly jobs: JobNames;
-}): <A>(who: keyof typeof USUAL_STATES, change: JobChange<A>) => Changes<A | "busy" | "missing"> {
-  const lookups = { keyMatesOf: findKeyMates(queue.tables), tables: queue.tables };
-  return (who, change) => functionsOf(who, { ...lookups, change }, queue.jobs);
-}
-
 /** Makes the two functions of a change, such as `cancel` and `cancelMany`. */
-function functionsOf<A>(
+export function changesOf<A>(
+  { tables, jobs: names }: AdminQueue,
   who: keyof typeof USUAL_STATES,
-  changer: JobChanger<A>,
-  names: JobNames,
+  change: JobChange<A>,
 ): Changes<A | "busy" | "missing"> {
-  const { tables } = changer;
-  const placeOf = (caller: string, db: PgExecutor): Place => ({
+  const callOf = (caller: string, db: PgExecutor): Call => ({
     executor: executorOf(caller, db),
+    tables,
     isInTransaction: isTransaction(db),
   });
   const changeByKey = async (
-    place: Place,
+    call: Call,
     key: KeyRequest,
   ): Promise<readonly JobAnswer<A | "busy">[]> => {
-    const { ids, transaction } = await findIds(place.executor, tables, key, place.isInTransaction);
-    return changeJobs(changer, { ...place, transaction }, ids);
+    const { ids, transaction } = await findIds(call.executor, tables, key, call.isInTransaction);
+    return changeJobs(change, { ...call, transaction }, ids);
   };
   return {
     async one(db, job) {
       if (isByKey(job)) {
         const key = byIdempotencyKey(`${who}()`, job, names);
-        const [found] = await changeByKey(placeOf(who, db), key);
+        const [found] = await changeByKey(callOf(who, db), key);
         return found?.answer ?? "missing";
       }
       checkId(`${who}(): id`, job);
-      const [first] = await changeJobs(changer, placeOf(who, db), [job]);
+      const [first] = await changeJobs(change, callOf(who, db), [job]);
       if (first === undefined) throw new TypeError("A statement gave no answer for its job.");
       return first.answer;
     },
     async many(db, jobs) {
       if (isByKey(jobs)) {
         const key = byOrderingKey(`${who}Many()`, jobs, USUAL_STATES[who]);
-        return changeByKey(placeOf(`${who}Many`, db), key);
+        return changeByKey(callOf(`${who}Many`, db), key);
       }
       checkIds(`${who}Many(): ids`, jobs);
-      return changeJobs(changer, placeOf(`${who}Many`, db), jobs);
+      return changeJobs(change, callOf(`${who}Many`, db), jobs);
     },
   };
 }
@@ -112,27 +98,30 @@ const PAUSES_MS = [5, 20, 50, 100];
  * again a few times, and then answers `busy`.
  */
 async function changeJobs<A>(
-  { change, keyMatesOf }: JobChanger<A>,
-  { executor, isInTransaction, transaction: known = null }: Place,
+  change: JobChange<A>,
+  { executor, tables, isInTransaction, transaction: known = null }: Call,
   ids: readonly number[],
 ): Promise<readonly JobAnswer<A | "busy">[]> {
   const answers = new Map<number, JobAnswer<A | "busy">>();
   let left: readonly number[] = [...new Set(ids)].toSorted((a, b) => a - b);
-  // In a transaction, jobs with the same ordering key need no common batch, since all changes take
+  // In a transaction, jobs with the same ordering key need no common chunk, since all changes take
   // effect together. And nothing may be awaited before the first statement is sent, or it could
   // land in another transaction.
-  const keyMates = isInTransaction || left.length <= BATCH ? [] : await keyMatesOf(executor, left);
+  const keyMates =
+    isInTransaction || left.length <= CHUNK ? [] : await findKeyMates(tables)(executor, left);
   let transaction = known;
 
   const round = async (): Promise<void> => {
-    for (const batch of batchesOf(left, keyMates)) {
-      const request = { ids: batch, isInTransaction, transaction };
-      const found = await change(executor, request).catch((error: unknown): ChangeAnswer<A> => {
-        // This error ends the caller's transaction. Outside of a transaction, the statement can
-        // simply be sent again.
-        if (isInTransaction || !isSerializationFailure(error)) throw error;
-        return { answers: new Map(batch.map((id) => [id, "busy"])), transaction, parents: [] };
-      });
+    for (const chunk of chunksOf(left, keyMates)) {
+      const request = { ids: chunk, isInTransaction, transaction };
+      const found = await change(executor, tables, request).catch(
+        (error: unknown): ChangeAnswer<A> => {
+          // This error ends the caller's transaction. Outside of a transaction, the statement can
+          // simply be sent again.
+          if (isInTransaction || !isSerializationFailure(error)) throw error;
+          return { answers: new Map(chunk.map((id) => [id, "busy"])), transaction, parents: [] };
+        },
+      );
       transaction = found.transaction;
       for (const [id, answer] of found.answers)
         answers.set(id, { id, answer, ...found.remarks?.get(id) });
@@ -150,31 +139,31 @@ async function changeJobs<A>(
 }
 
 /** How many jobs one statement changes. It may be more if they share an ordering key. */
-const BATCH = 1_000;
+const CHUNK = 1_000;
 
 /**
- * Splits jobs into batches, one for each statement, and keeps their order.
+ * Splits jobs into chunks, one for each statement, and keeps their order.
  *
- * Jobs with the same ordering key stay in one batch. Otherwise, when a statement ends the first of
+ * Jobs with the same ordering key stay in one chunk. Otherwise, when a statement ends the first of
  * them, workers could start the next one before the next statement reaches it.
  *
  * @param keyMates Lists of jobs that share an ordering key.
  */
-function batchesOf(
+function chunksOf(
   ids: readonly number[],
   keyMates: readonly (readonly number[])[],
 ): readonly (readonly number[])[] {
   const matesOf = new Map(keyMates.flatMap((mates) => mates.map((id) => [id, mates] as const)));
   const left = new Set(ids);
-  const batches: number[][] = [[]];
+  const chunks: number[][] = [[]];
   for (const id of ids) {
     // It was added with an earlier job of its key.
     if (!left.has(id)) continue;
     const together = (matesOf.get(id) ?? [id]).filter((mate) => left.delete(mate));
-    const last = batches.at(-1) ?? [];
-    if (last.length === 0 || last.length + together.length <= BATCH)
+    const last = chunks.at(-1) ?? [];
+    if (last.length === 0 || last.length + together.length <= CHUNK)
       for (const mate of together) last.push(mate);
-    else batches.push(together);
+    else chunks.push(together);
   }
-  return batches.filter((batch) => batch.length > 0);
+  return chunks.filter((chunk) => chunk.length > 0);
 }

@@ -1,3 +1,4 @@
+/** `createAdmin`: checks the arguments of each function of `Admin`, and passes them to its statements. */
 import {
   checkInteger,
   checkText,
@@ -17,7 +18,7 @@ import { featureAdmin } from "./features.js";
 import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from "./job-pages.js";
 import { keyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
-import { createRequeue, modeOf, requeueReasons } from "./requeue/requeue.js";
+import { modeOf, requeueJobs, requeueReasons } from "./requeue/requeue.js";
 import { cancelJobs, runJobsNow } from "./sql/change-jobs.js";
 import { countJobs } from "./sql/count-jobs.js";
 import { jobCircumstances } from "./sql/job-circumstances.js";
@@ -54,16 +55,12 @@ export function createAdmin<const M extends AnyJobs>(options: {
   const debounced = Object.entries(queue.jobs).flatMap(([name, { debounce }]) =>
     debounce ? allNamesOf(jobs, name) : [],
   );
-  const circumstances = jobCircumstances(tables);
   const backlogs = listBacklogs(tables);
   const heldUpKeys = listHeldUpKeys(tables);
   const fullKeys = listFullKeys(tables);
-  const changes = changesOf(queue);
-  const cancel = changes("cancel", cancelJobs(tables));
-  const skip = changes("skip", skipJobs(tables));
-  const runNow = changes("runNow", runJobsNow(tables));
-  const requeue = createRequeue(tables, debounced);
-  const againstRequeue = requeueReasons(tables);
+  const cancel = changesOf(queue, "cancel", cancelJobs);
+  const skip = changesOf(queue, "skip", skipJobs);
+  const runNow = changesOf(queue, "runNow", runJobsNow);
   return Object.freeze<Admin<keyof M & string>>({
     async getJob(db, id) {
       checkId("getJob(): id", id);
@@ -72,8 +69,8 @@ export function createAdmin<const M extends AnyJobs>(options: {
     async explainJob(db, id) {
       checkId("explainJob(): id", id);
       const executor = executorOf("explainJob", db);
-      const found = await circumstances(executor, id);
-      return found && explainJob(found, await againstRequeue(executor, found));
+      const found = await jobCircumstances(executor, tables, id);
+      return found && explainJob(found, await requeueReasons(executor, tables, found));
     },
     async listJobs(db, filter) {
       const request = checkFilter(filter);
@@ -112,9 +109,12 @@ export function createAdmin<const M extends AnyJobs>(options: {
     cancel: cancel.one,
     cancelMany: cancel.many,
     requeue: async (db, job, options) =>
-      changes("requeue", requeue(modeOf("requeue", options))).one(db, job),
+      changesOf(queue, "requeue", requeueJobs(modeOf("requeue", options), debounced)).one(db, job),
     requeueMany: async (db, which, options) =>
-      changes("requeue", requeue(modeOf("requeueMany", options))).many(db, which),
+      changesOf(queue, "requeue", requeueJobs(modeOf("requeueMany", options), debounced)).many(
+        db,
+        which,
+      ),
     skip: skip.one,
     skipMany: skip.many,
     runNow: runNow.one,

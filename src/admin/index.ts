@@ -24,7 +24,7 @@ export type {
 } from "../features/steps/operate.js";
 export type { StoredJob, StoredJobDetails } from "../row/read.js";
 export type { StoredCause, StoredError, WaitsFor } from "../row/types.js";
-export type { Admin, RequeueOptions } from "./admin.js";
+export type { Admin } from "./admin.js";
 export type { ByIdempotencyKey, ByOrderingKey } from "./arguments.js";
 export type { JobAnswer } from "./change-jobs.js";
 export type { CheckedName, PayloadProblem } from "./check-jobs.js";
@@ -37,6 +37,7 @@ export {
 export { createAdmin } from "./create-admin.js";
 export type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
 export type { JobReason, JobReasonCode } from "./report/explain-job.js";
+export type { RequeueOptions } from "./requeue/requeue.js";
 export type { RequeueAnswer } from "./requeue/sql.js";
 export type { CancelAnswer, RunNowAnswer } from "./sql/change-jobs.js";
 export type { JobCounts } from "./sql/count-jobs.js";

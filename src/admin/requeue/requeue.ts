@@ -8,7 +8,6 @@ import {
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { findAwaiting } from "../../features/follow-ups/cancelled-sql.js";
-import type { RequeueOptions } from "../admin.js";
 import type { JobReason } from "../report/explain-job.js";
 import type { JobChange, Remark } from "../sql/change-jobs.js";
 import type { JobCircumstances } from "../sql/job-circumstances.js";
@@ -22,6 +21,31 @@ import {
   stepNames,
 } from "./rule.js";
 import { type ChangeSet, type JobAction, type RequeueAnswer, writeChanges } from "./sql.js";
+
+/** What `requeue` takes beside the job. */
+export interface RequeueOptions {
+  /**
+   * Whether the job begins anew: all its steps run again, with other keys. Without it, what has
+   * succeeded stays. @default false
+   */
+  readonly anew?: boolean | undefined;
+  /**
+   * The name of a step, as `listSteps` gives it. This step and all that began after its end run again, with
+   * other keys. Earlier steps stay, and so do those that ran beside it. Not with `anew`. @default the job
+   * resumes where it has failed
+   */
+  readonly from?: string | undefined;
+  /**
+   * Whether the job also runs if the answer would be `handled` or `gave_up`. That may be a second
+   * effect. @default true for `requeue`, false for `requeueMany`
+   */
+  readonly evenIfHandled?: boolean | undefined;
+  /**
+   * With `anew` or `from`: whether the job also runs if the answer would be `keys_taken`. Its new steps get
+   * the old results of the children that are done under an idempotency key. @default false
+   */
+  readonly reuseResults?: boolean | undefined;
+}
 
 /**
  * Reads the options of a requeue. A list of ids mostly comes from a filter, so `requeueMany` skips what is handled.
@@ -54,16 +78,14 @@ function checkTogether(who: string, mode: RequeueMode): void {
 const MAX_STEP_NAME_BYTES = 1_024;
 
 /**
- * Prepares the requeue of jobs: it reads their families, asks {@link decideRequeue} for each job, and writes the change sets
+ * Makes the change that requeues jobs: it reads their families, asks {@link decideRequeue} for each job, and writes the change sets
  * whose jobs have not changed meanwhile. The other jobs are `busy`.
  *
  * @param debounced The names of debounced jobs, as far as they are known.
  */
-export function createRequeue(
-  tables: TableNames,
-  debounced: readonly string[] = [],
-): (mode: RequeueMode) => JobChange<RequeueAnswer> {
-  return (mode) => async (executor, request) => {
+export const requeueJobs =
+  (mode: RequeueMode, debounced: readonly string[] = []): JobChange<RequeueAnswer> =>
+  async (executor, tables, request) => {
     const answers = new Map<number, RequeueAnswer>();
     const remarks = new Map<number, Remark<RequeueAnswer>>();
     let { ids, transaction } = request;
@@ -90,7 +112,6 @@ export function createRequeue(
     }
     return { answers, remarks, transaction, parents: [] };
   };
-}
 
 /** The answer for a job, before anything is written. */
 interface Verdict extends Remark<RequeueAnswer> {
@@ -190,25 +211,25 @@ const ADVICE = {
 } as const;
 
 /** Tells what speaks against the requeue of a failed or cancelled job. Locks nothing. */
-export function requeueReasons(
+export async function requeueReasons(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, circumstances: JobCircumstances) => Promise<readonly JobReason[]> {
-  return async (executor, { job: { id, status } }) => {
-    if (status !== "failed" && status !== "cancelled") return [];
-    const { families } = await readFamilies(executor, tables, {
-      ids: [id],
-      anew: false,
-      isInTransaction: false,
-    });
-    const job = families.get(id);
-    if (job === undefined) return [];
-    const decision = decideRequeue(families, job, modeOf("requeueMany"));
-    if (decision.answer === "replaced") return [REPLACED];
-    if (decision.answer !== "refused" || decision.objection.answer === "keys_taken") return [];
-    const { objection } = decision;
-    const text = `${objectionText(job, objection)} ${ADVICE[objection.answer]}`;
-    return [{ reason: objection.answer, text }];
-  };
+  { job: { id, status } }: JobCircumstances,
+): Promise<readonly JobReason[]> {
+  if (status !== "failed" && status !== "cancelled") return [];
+  const { families } = await readFamilies(executor, tables, {
+    ids: [id],
+    anew: false,
+    isInTransaction: false,
+  });
+  const job = families.get(id);
+  if (job === undefined) return [];
+  const decision = decideRequeue(families, job, modeOf("requeueMany"));
+  if (decision.answer === "replaced") return [REPLACED];
+  if (decision.answer !== "refused" || decision.objection.answer === "keys_taken") return [];
+  const { objection } = decision;
+  const text = `${objectionText(job, objection)} ${ADVICE[objection.answer]}`;
+  return [{ reason: objection.answer, text }];
 }
 
 /** Says in a sentence or two why the requeue of `job` may do harm. */

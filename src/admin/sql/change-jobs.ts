@@ -1,5 +1,6 @@
+/** What all statements share that change jobs for an operator, and those that cancel jobs or make them due. */
 import type { Executor } from "../../db/executor.js";
-import { integerList, readIntegers, template } from "../../db/statement.js";
+import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { IS_ALIVE, wakeFor } from "../../enqueue/new-job.js";
 import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
@@ -44,7 +45,11 @@ export interface ChangeAnswer<A> {
 }
 
 /** Changes jobs, and answers for each job. */
-export type JobChange<A> = (executor: Executor, request: ChangeRequest) => Promise<ChangeAnswer<A>>;
+export type JobChange<A> = (
+  executor: Executor,
+  tables: TableNames,
+  request: ChangeRequest,
+) => Promise<ChangeAnswer<A>>;
 
 /**
  * A CTE that locks the jobs of `ids` that fit, without waiting. An item that does not fit or could
@@ -63,8 +68,8 @@ export const lockedItems = (fits: string): string => `
   )`;
 
 /**
- * Whether the item is among the rows of `changed` that fit. This form uses a hash. A join would be
- * planned for few jobs, and take minutes for a hundred thousand.
+ * Whether the item is among the rows of `changed` that fit. This form uses a hash. A join would get
+ * a query plan for few jobs, and take minutes for a hundred thousand.
  */
 export const isChanged = (fits = "true"): string =>
   `item.id in (select id from changed where ${fits})`;
@@ -73,23 +78,14 @@ export const isChanged = (fits = "true"): string =>
 export const ownTransaction = `case when $in_transaction::boolean then pg_current_xact_id()::text end as transaction`;
 
 /**
- * Prepares a statement whose answer has the columns `id`, `answer` and `transaction`, and maybe
+ * Defines a change by a statement whose answer has the columns `id`, `answer` and `transaction`, and maybe
  * `parents`.
  */
-export function jobChange<A extends string>(
-  name: string,
-  text: string,
-  tables: TableNames,
-): JobChange<A> {
-  const prepared = template(name, text, tables);
-  return async (executor, { ids, isInTransaction, transaction }) => {
-    const rows = await executor.run(
-      prepared.bind({
-        ids: integerList(ids),
-        in_transaction: isInTransaction,
-        transaction,
-      }),
-    );
+export function jobChange<A extends string>(name: string, text: string): JobChange<A> {
+  const prepared = statement(name, text);
+  return async (executor, tables, { ids, isInTransaction, transaction }) => {
+    const values = { ids: integerList(ids), in_transaction: isInTransaction, transaction };
+    const rows = await executor.run(prepared(tables, values));
     return {
       answers: new Map(rows.map((row) => [Number(row["id"]), row["answer"] as A | "busy"])),
       transaction: (rows[0]?.["transaction"] as string | null | undefined) ?? transaction,
@@ -115,7 +111,7 @@ const tellOfChildren = `(
   where exists (select from changed where ${hasStatus("cancelled")} and parent_id is not null)
 )`;
 
-const cancelJobsText = `
+const cancelText = `
   with ${lockedItems(`(${isOpen()} or ${isHolder()})`)},
   changed as (
     update {jobs} as job
@@ -136,6 +132,8 @@ const cancelJobsText = `
     ) end as parents
   from item`;
 
+const endJobs = jobChange<CancelAnswer>("cancel_jobs", cancelText);
+
 /**
  * Cancels jobs that wait, and asks workers to end jobs that run.
  *
@@ -145,16 +143,13 @@ const cancelJobsText = `
  * If a step of another job waits for one of them, that job is woken. In a transaction of the caller
  * it cannot be woken before the commit: then the workers that are notified wake it.
  */
-export function cancelJobs(tables: TableNames): JobChange<CancelAnswer> {
-  const cancel = jobChange<CancelAnswer>("cancel_jobs", cancelJobsText, tables);
-  return async (executor, request) => {
-    const told = await cancel(executor, request);
-    if (!request.isInTransaction && told.parents.length > 0)
-      // The jobs are cancelled, whatever becomes of this: a worker looks once a minute.
-      await wakeParents(executor, tables, told.parents).catch(() => undefined);
-    return told;
-  };
-}
+export const cancelJobs: JobChange<CancelAnswer> = async (executor, tables, request) => {
+  const told = await endJobs(executor, tables, request);
+  if (!request.isInTransaction && told.parents.length > 0)
+    // The jobs are cancelled, whatever becomes of this: a worker looks once a minute.
+    await wakeParents(executor, tables, told.parents).catch(() => undefined);
+  return told;
+};
 
 /**
  * The answer to "run now":
@@ -181,7 +176,7 @@ const waiting = `
     where (select ${isQueuedForWaits("job")} from {jobs} as job where id = wait.job_id limit 1)
   )`;
 
-const runJobsNowText = `
+const runNowText = `
   with ${lockedItems(`${isOpen()} and ${hasStatus("queued")}`)},
   chosen as materialized (select job_id as id from item where job_id is not null),
   ${waiting},
@@ -204,5 +199,4 @@ const runJobsNowText = `
   from item`;
 
 /** Makes waiting jobs due now, ends their sleeps and pauses, and wakes idle workers. Waits for no lock. */
-export const runJobsNow = (tables: TableNames): JobChange<RunNowAnswer> =>
-  jobChange("run_jobs_now", runJobsNowText, tables);
+export const runJobsNow = jobChange<RunNowAnswer>("run_jobs_now", runNowText);

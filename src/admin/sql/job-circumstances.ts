@@ -1,5 +1,6 @@
+/** Reads the facts by which `explainJob` tells why a job runs or waits. */
 import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { PAUSED } from "../../engine/claim/request.js";
@@ -71,7 +72,7 @@ export interface LimitState {
 /** At most this many earlier jobs are counted. */
 export const MOST_AHEAD = 10_000;
 
-const text = `
+const circumstancesText = `
   select to_json(found)::text as job from (
     select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step,
       date_part('epoch', statement_timestamp()) * 1000 as now,
@@ -117,6 +118,8 @@ const text = `
     from {jobs} as job where id = $id::bigint
   ) as found`;
 
+const JOB_CIRCUMSTANCES = statement("job_circumstances", withoutJit(circumstancesText, "job"));
+
 /** The answer as JSON, beside the columns of the job. */
 interface CircumstancesJson {
   readonly error_step: string | null;
@@ -137,31 +140,29 @@ interface CircumstancesJson {
 const ONLY_WAITS: StepsRequest = { onlyOpen: true, maxValueBytes: 0 };
 
 /** Reads a job with everything that decides whether it runs. Locks nothing. */
-export function jobCircumstances(
+export async function jobCircumstances(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, id: number) => Promise<JobCircumstances | undefined> {
-  const prepared = template("job_circumstances", withoutJit(text, "job"), tables);
-  const stateOfKey = keyState(tables);
-  return async (executor, id) => {
-    const [row] = await executor.run(prepared.bind({ id }));
-    if (row === undefined) return undefined;
-    const json: CircumstancesJson = JSON.parse(String(row["job"]));
-    return {
-      job: readStoredJob(row),
-      errorStep: json.error_step,
-      now: instant(json.now),
-      pausedAt: instantOrNull(json.paused_at),
-      isServed: json.is_served,
-      head: json.head,
-      holderId: json.holder_id,
-      limit: json.within && { ...json.within, nextStartAt: instantOrNull(json.within.nextStartAt) },
-      key: json.has_fair_key ? await stateOfKey(executor, id) : null,
-      unreadable: json.unreadable && {
-        ...json.unreadable,
-        since: instant(json.unreadable.since),
-      },
-      ahead: json.ahead,
-      waits: json.has_steps ? await listSteps(executor, tables, id, ONLY_WAITS) : NO_STEPS,
-    };
+  id: number,
+): Promise<JobCircumstances | undefined> {
+  const [row] = await executor.run(JOB_CIRCUMSTANCES(tables, { id }));
+  if (row === undefined) return undefined;
+  const json: CircumstancesJson = JSON.parse(String(row["job"]));
+  return {
+    job: readStoredJob(row),
+    errorStep: json.error_step,
+    now: instant(json.now),
+    pausedAt: instantOrNull(json.paused_at),
+    isServed: json.is_served,
+    head: json.head,
+    holderId: json.holder_id,
+    limit: json.within && { ...json.within, nextStartAt: instantOrNull(json.within.nextStartAt) },
+    key: json.has_fair_key ? await keyState(tables)(executor, id) : null,
+    unreadable: json.unreadable && {
+      ...json.unreadable,
+      since: instant(json.unreadable.since),
+    },
+    ahead: json.ahead,
+    waits: json.has_steps ? await listSteps(executor, tables, id, ONLY_WAITS) : NO_STEPS,
   };
 }

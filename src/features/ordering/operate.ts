@@ -1,10 +1,4 @@
-import {
-  isChanged,
-  type JobChange,
-  jobChange,
-  lockedItems,
-  ownTransaction,
-} from "../../admin/sql/change-jobs.js";
+import { isChanged, jobChange, lockedItems, ownTransaction } from "../../admin/sql/change-jobs.js";
 import type { Executor } from "../../db/executor.js";
 import { integerList, template } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -177,5 +171,4 @@ const skipJobsText = `
   from item`;
 
 /** Releases the ordering keys that failed jobs hold, and wakes idle workers. Waits for no lock. */
-export const skipJobs = (tables: TableNames): JobChange<SkipAnswer> =>
-  jobChange("skip_jobs", skipJobsText, tables);
+export const skipJobs = jobChange<SkipAnswer>("skip_jobs", skipJobsText);

@@ -1,7 +1,6 @@
 import pg from "pg";
-import { createRequeue, modeOf } from "../../../src/admin/requeue/requeue.js";
+import { modeOf, requeueJobs } from "../../../src/admin/requeue/requeue.js";
 import type { JobChange } from "../../../src/admin/sql/change-jobs.js";
-import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 
@@ -40,15 +39,14 @@ export async function terminateSessions(url: string, sessions: number): Promise<
 const SPARED = ["poison", "contested", "contested-settle", "long"];
 
 const tables = tableNames();
-const cancel = cancelJobs(tables);
-const requeue = createRequeue(tables)(modeOf("requeue"));
+const requeue = requeueJobs(modeOf("requeue"));
 
 /** Cancels one job, as an operator does. */
 export const askForEnd = (
   url: string,
   { status, of }: { readonly status: string; readonly of: "any" | "unwanted" },
 ): Promise<boolean> =>
-  changeOne(url, ["cancelled", "requested"], cancel, {
+  changeOne(url, ["cancelled", "requested"], cancelJobs, {
     text: `select id from public.queue_jobs
       where status = $1 and cancel_requested_at is null and name <> all($2)
       -- Of those that are there for it the one that was renewed last: its worker is likely to be alive, and to hear.
@@ -80,7 +78,11 @@ async function changeOne(
         (await client.query<Row & pg.QueryResultRow>(text, [...values])).rows,
     };
     const ids = rows.map(({ id }) => Number(id));
-    const { answers } = await change(executor, { ids, isInTransaction: false, transaction: null });
+    const { answers } = await change(executor, tables, {
+      ids,
+      isInTransaction: false,
+      transaction: null,
+    });
     isChanged = [...answers.values()].some((answer) => wanted.includes(answer));
   });
   return isChanged;

@@ -1,6 +1,5 @@
 import type pg from "pg";
-import { createRequeue, modeOf } from "../../../src/admin/requeue/requeue.js";
-import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
+import { modeOf, requeueJobs } from "../../../src/admin/requeue/requeue.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { guardJob } from "../../../src/engine/attempt/commit-sql.js";
@@ -9,8 +8,7 @@ import { createScanPositions } from "../../../src/engine/claim/scan-positions.js
 import { findUnansweredJobs } from "../../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../../src/engine/hold/leases.js";
 import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
-import type { Settlement } from "../../../src/engine/settle/sql.js";
-import { settleJobs } from "../../../src/engine/settle/sql.js";
+import { type Settlement, settleJobs } from "../../../src/engine/settle/sql.js";
 import { unblockHeads } from "../../../src/features/ordering/sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
 import { FEATURE_SQL } from "../../../src/worker/start.js";
@@ -51,8 +49,7 @@ export const attemptOf = ({ jobId, version, claimedUs }: Hold): Attempt => ({
 const tables = tableNames();
 const settle = settleJobs(tables, FEATURE_SQL);
 const guard = guardJob(tables);
-const cancel = cancelJobs(tables);
-const requeue = createRequeue(tables)(modeOf("requeue"));
+const requeue = requeueJobs(modeOf("requeue"));
 const heads = unblockHeads(tables);
 
 /** So long that time passes by the step that moves it only. */
@@ -158,13 +155,13 @@ const alone = (id: number) => ({ ids: [id], isInTransaction: false, transaction:
 export const cancels =
   (session: Session, { jobId }: Hold): Step =>
   () =>
-    cancel(executorOf(session), alone(jobId));
+    cancelJobs(executorOf(session), tables, alone(jobId));
 
 /** Queues the job at the start again, if it has failed or was cancelled. */
 export const requeues =
   (session: Session, { jobId }: Hold): Step =>
   () =>
-    requeue(executorOf(session), alone(jobId));
+    requeue(executorOf(session), tables, alone(jobId));
 
 /** Lets the next job of an ordering key run, as a worker does when one of its jobs has ended. */
 export const frees =
