@@ -48,10 +48,12 @@ select case
     else coalesce(known_id::text, (select id::text from written), ${contended("place")})
   end as id, known_id is null as created
 from item where ${WAKE_FOR_WRITTEN} >= 0`,
+  "job_of_driver_batch",
 );
 
-const ALONE = jobStatement((shape, when) =>
-  (shape.includes("keyed") ? keyed : keyless)(shape, when),
+const ALONE = jobStatement(
+  (shape, when) => (shape.includes("keyed") ? keyed : keyless)(shape, when),
+  "job_of_driver_batch",
 );
 
 /**

@@ -129,12 +129,17 @@ known as (
 ), inserted as (${insertSql(shape, { ...fromParameters(when), from: "known where first is null" }, returning[when])}
 )`;
 
-/** Defines a statement that inserts one job, with a text for each shape and form. */
+/**
+ * Defines a statement that inserts one job, with a text for each shape and form.
+ *
+ * @param lastWords The end of its names.
+ */
 export function jobStatement(
   textOf: (shape: Shape, when: When) => string,
+  lastWords = "job",
 ): (tables: TableNames, job: NewJob, wake: Wake) => Statement {
   const bind = statementByShape<readonly [When, Shape]>(
-    ([when, shape]) => `insert_${[when, ...shape].join("_")}_job`,
+    ([when, shape]) => ["insert", when, ...shape, lastWords].join("_"),
     ([when, shape]) => textOf(shape, when),
   );
   return (tables, job, wake) => {
