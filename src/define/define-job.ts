@@ -1,12 +1,6 @@
+/** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
 import type { $ZodType, input, output } from "zod/v4/core";
-import {
-  checkFunction,
-  checkInteger,
-  checkNumber,
-  checkText,
-  MAX_INT32,
-  refuseUnknownOptions,
-} from "../base/options.js";
+import { checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
 import { checkSchema } from "./changed-shape.js";
@@ -17,10 +11,9 @@ import {
   type JobDefinition,
   type JobKey,
   type JobSettings,
+  SETTINGS,
+  settingsOf,
 } from "./job-definition.js";
-
-/** The shortest lease. With a shorter one, workers would do little but renew. */
-const MIN_LEASE_MS = 500;
 
 type JsonLeaf = string | number | boolean | null | undefined;
 
@@ -162,13 +155,7 @@ const OPTIONS = [
   "whenFailed",
   "whenCancelled",
   "earlierNames",
-  "queue",
-  "priority",
-  "maxAttempts",
-  "leaseMs",
-  "timeoutMs",
-  "backoff",
-  "retryIf",
+  ...SETTINGS,
 ] as const;
 
 /** Options that other queue libraries have here, and where they go in this one. */
@@ -245,27 +232,4 @@ function followUpsOf({ whenFailed, whenCancelled }: Partial<FollowUps>): FollowU
   if (whenFailed !== undefined) checkText("defineJob(): whenFailed", whenFailed);
   if (whenCancelled !== undefined) checkText("defineJob(): whenCancelled", whenCancelled);
   return { whenFailed, whenCancelled };
-}
-
-/**
- * Fills in defaults, but only for options that are left out. Null is a mistake, except for
- * `timeoutMs`, where it means no limit.
- */
-function settingsOf({
-  queue = "default",
-  priority = 5,
-  maxAttempts = 10,
-  leaseMs = 30_000,
-  timeoutMs = 900_000,
-  backoff,
-  retryIf = () => true,
-}: JobSettings): Pick<JobDefinition, keyof JobSettings> {
-  checkText("defineJob(): queue", queue);
-  checkInteger("defineJob(): priority", priority, 0, 9);
-  checkInteger("defineJob(): maxAttempts", maxAttempts, 1, MAX_INT32);
-  checkNumber("defineJob(): leaseMs", leaseMs, MIN_LEASE_MS, MAX_INT32);
-  if (timeoutMs !== null) checkNumber("defineJob(): timeoutMs", timeoutMs, 1, MAX_INT32);
-  if (backoff !== undefined) checkFunction("defineJob(): backoff", backoff);
-  checkFunction("defineJob(): retryIf", retryIf);
-  return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf };
 }

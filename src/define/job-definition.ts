@@ -1,4 +1,6 @@
+/** What a job definition holds. A setting is declared, given its default and checked here. */
 import type { $ZodType, input, output } from "zod/v4/core";
+import { checkFunction, checkInteger, checkNumber, checkText, MAX_INT32 } from "../base/options.js";
 
 /**
  * Gives the delay before the next attempt, in milliseconds. `attempt` is the number of the attempt
@@ -67,6 +69,43 @@ export interface JobSettings {
    * @default every error is retried
    */
   readonly retryIf?: RetryDecision | undefined;
+}
+
+/** The names of the settings. */
+export const SETTINGS = [
+  "queue",
+  "priority",
+  "maxAttempts",
+  "leaseMs",
+  "timeoutMs",
+  "backoff",
+  "retryIf",
+] as const satisfies readonly (keyof JobSettings)[];
+
+/** The shortest lease. With a shorter one, workers would do little but renew. */
+const MIN_LEASE_MS = 500;
+
+/**
+ * Fills in defaults, but only for options that are left out. Null is a mistake, except for
+ * `timeoutMs`, where it means no limit.
+ */
+export function settingsOf({
+  queue = "default",
+  priority = 5,
+  maxAttempts = 10,
+  leaseMs = 30_000,
+  timeoutMs = 900_000,
+  backoff,
+  retryIf = () => true,
+}: JobSettings): Pick<JobDefinition, keyof JobSettings> {
+  checkText("defineJob(): queue", queue);
+  checkInteger("defineJob(): priority", priority, 0, 9);
+  checkInteger("defineJob(): maxAttempts", maxAttempts, 1, MAX_INT32);
+  checkNumber("defineJob(): leaseMs", leaseMs, MIN_LEASE_MS, MAX_INT32);
+  if (timeoutMs !== null) checkNumber("defineJob(): timeoutMs", timeoutMs, 1, MAX_INT32);
+  if (backoff !== undefined) checkFunction("defineJob(): backoff", backoff);
+  checkFunction("defineJob(): retryIf", retryIf);
+  return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf };
 }
 
 /** Marks job definitions, also across two installed copies of the package. */
