@@ -250,3 +250,29 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
   ${onConflict(isKeyed, isOrdered && blockers !== undefined)}
   returning ${returning}`;
 }
+
+/**
+ * The SET list by which the debounced job `waiting` takes over the row of a job that was never claimed. It names no
+ * column without need, since the role of an app may write only some.
+ *
+ * It writes `trace_context` also without a tracer. That marks the payload as checked (`isFromSql`).
+ */
+export function toReplaced(shape: Shape, dueAt: string, more: Source["more"]): string {
+  const row = {
+    payload: "waiting.payload",
+    priority: "waiting.priority",
+    max_attempts: "waiting.max_attempts",
+    trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
+    ...(shape.includes("limited") && {
+      fair_key: "waiting.fair_key",
+      // The replaced job may be older than the queue's `perKey`.
+      line_checked_at: lineCheckedAt("waiting.is_per_key"),
+    }),
+    ...more,
+    available_at: dueAt,
+    ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),
+  };
+  return Object.entries(row)
+    .map(([column, value]) => `${column} = ${value}`)
+    .join(", ");
+}

@@ -1,5 +1,4 @@
 import { BLOCKED, NEVER } from "./states.js";
-import { unshiftedAt } from "./true-times.js";
 
 /**
  * The SET lists that change a job's state or its due time. Every `update` of the jobs table takes
@@ -151,15 +150,6 @@ export const CHECK_LINE = "line_checked_at = statement_timestamp()";
 /** The value of `line_checked_at` for a job that is enqueued. Only the jobs of a queue with `perKey` have one. */
 export const lineCheckedAt = (isPerKey: string): string =>
   `case when ${isPerKey} then statement_timestamp() end`;
-
-/**
- * Gives a job that was never claimed the time of the debounced job that replaces it. Names no column
- * without need, since the role of an app may write only some.
- *
- * @param isFar Whether the time may lie in the years in which 0.2.0 hides jobs.
- */
-export const debounceTo = (at: string, isFar: boolean): string =>
-  `available_at = ${at}${isFar ? `, unshifted_at = ${unshiftedAt(at)}` : ""}`;
 
 /**
  * A job's errors with room for one more: the last ten are kept. What is not a

@@ -6,7 +6,7 @@
  * be sent after an `await`. If the app forgets to await the enqueue, it could end up in another transaction.
  */
 import { firstOf, HAS_OLD_SNAPSHOT, headLock, lastWaitingOf } from "../../row/heads.js";
-import type { Shape } from "../../row/insert.js";
+import { type Shape, toReplaced } from "../../row/insert.js";
 import {
   hasEnded,
   hasOutcome,
@@ -15,7 +15,6 @@ import {
   isDue,
   isUnblocked,
 } from "../../row/states.js";
-import { debounceTo, lineCheckedAt } from "../../row/transitions.js";
 
 const [queue, key] = ["given.queue", "given.ordering_key"];
 
@@ -45,8 +44,6 @@ export const waitingPart = (condition = ""): string => `
 /**
  * The part `replaced`, which gives the jobs of `waiting` their new payloads.
  *
- * It writes `trace_context` also without a tracer. That marks the payload as checked (`isFromSql`).
- *
  * @param more Values by their columns that replace these, or add to them.
  */
 export function replacedPart(
@@ -61,26 +58,10 @@ export function replacedPart(
       -- Never before now: workers have moved their scan positions past that.
       else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp()))
     end`;
-  const values = {
-    payload: "waiting.payload",
-    priority: "waiting.priority",
-    max_attempts: "waiting.max_attempts",
-    trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
-    ...(shape.includes("limited") && {
-      fair_key: "waiting.fair_key",
-      // The replaced job may be older than the queue's `perKey`.
-      line_checked_at: lineCheckedAt("waiting.is_per_key"),
-    }),
-    ...more,
-  };
-  const assignments = [
-    ...Object.entries(values).map(([column, value]) => `${column} = ${value}`),
-    debounceTo(due, shape.includes("far")),
-  ];
   return `
   replaced as (
     update {jobs} as job
-    set ${assignments.join(", ")}
+    set ${toReplaced(shape, due, more)}
     from waiting
     where job.id = job_id and job.id = any(array(select job_id from waiting))${condition}
     returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
