@@ -104,27 +104,16 @@ function reasonOf(thrown: unknown, held: HeldJob): AttemptError | undefined {
   return error.jobId === held.job.id && error.attempt === held.job.attempts ? error : undefined;
 }
 
-// oxlint-disable-next-line complexity -- One case for each code.
 function outcomeOfReason(reason: AttemptError, held: HeldJob): Outcome {
-  switch (reason.code) {
-    case "LEASE_LOST":
-      // Mostly not the fault of the handler, so the attempt does not count. But if it has happened
-      // to two workers, the job may be what blocks them, and the attempt counts.
-      return isSuspectedCrasher(held.job) ? retryOrFail(reason, held) : { kind: "lost" };
-    case "WORKER_STOPPING":
-      return { kind: "release" };
-    case "JOB_CANCELLED":
-      return { kind: "cancel" };
-    case "ALREADY_PROCESSED":
-      return { kind: "done", result: null, by: "already_processed" };
-    case "STORED_PAYLOAD_INVALID":
-      return { kind: "release", error: reason };
-    case "ATTEMPT_TIMED_OUT":
-    case "RUN_ENDED":
-    case "RESULT_INVALID":
-    case "COMMITTED_TWICE":
-      return retryOrFail(reason, held);
-  }
+  const { code } = reason;
+  // Mostly a lost lease is not the fault of the handler, so the attempt does not count. But if it has
+  // happened to two workers, the job may be what blocks them, and the attempt counts.
+  if (code === "LEASE_LOST" && !isSuspectedCrasher(held.job)) return { kind: "lost" };
+  if (code === "WORKER_STOPPING") return { kind: "release" };
+  if (code === "JOB_CANCELLED") return { kind: "cancel" };
+  if (code === "ALREADY_PROCESSED") return { kind: "done", result: null, by: "already_processed" };
+  if (code === "STORED_PAYLOAD_INVALID") return { kind: "release", error: reason };
+  return retryOrFail(reason, held);
 }
 
 function retryOrFail(error: unknown, held: HeldJob): Outcome {
