@@ -22,6 +22,8 @@ export interface Holdings
   leaveOut(answer: ClaimAnswer, refused: RefusedJobs): ClaimAnswer;
   /** Takes the jobs of a claim that was sent at `sentAtMs`. @returns The jobs that are to be offered a slot. */
   hold(answer: ClaimAnswer, sentAtMs: number): readonly HeldJob[];
+  /** Takes a job that was claimed only to be ended. It needs no slot, and its outcome is settled like any other. */
+  settleUnrun(job: ClaimedJob, sentAtMs: number, outcome: Outcome): void;
   /** Neither a job is held nor does a handler run. */
   isEmpty(): boolean;
   /** Whether an outcome is to be written, or will be. A handler does not count once it has lost its job or its lease, nor does a job that is kept after its hand-over. */
@@ -216,6 +218,11 @@ export function createHoldings(
     return held.phase === "waiting" ? held : undefined;
   };
 
+  const settleUnrun: Holdings["settleUnrun"] = (job, sentAtMs, outcome) => {
+    const held = heldJobs.add(job, sentAtMs, replaced);
+    if (held !== undefined) end(held, outcome);
+  };
+
   /** A scan has found a lost job that was in its last attempt, or that somebody had asked to cancel. */
   const endLost = (job: EndedJob, sentAtMs: number): void => {
     const attempt = eventAttempt({ job });
@@ -224,10 +231,7 @@ export function createHoldings(
     if (job.outcome === "cancelled") afterEnd(job, "cancel", cancelledEvent(job));
     else if (job.outcome === "failed")
       afterEnd(job, "fail", { type: "job.failed", ...attempt, error });
-    else {
-      const held = heldJobs.add(job, sentAtMs, replaced);
-      if (held !== undefined) end(held, { kind: "fail", error, isWritten: true });
-    }
+    else settleUnrun(job, sentAtMs, { kind: "fail", error, isWritten: true });
   };
 
   const holdings: Holdings = {
@@ -242,6 +246,7 @@ export function createHoldings(
       for (const job of answer.ended) endLost(job, sentAtMs);
       return answer.jobs.map((job) => hold(job, sentAtMs)).filter((held) => held !== undefined);
     },
+    settleUnrun,
     offer: slots.offer,
     isEmpty: () => heldJobs.isEmpty() && slots.running().length === 0,
     hasWork() {
