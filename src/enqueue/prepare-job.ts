@@ -84,8 +84,7 @@ function idempotencyKeyOf(
   return key;
 }
 
-/** Whether a queue has a limit for each key. */
-export const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
+const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
   limits?.[queue]?.perKey !== undefined;
 
 /**

@@ -9,7 +9,7 @@ import { storedError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { DueDuty } from "../../engine/next-due.js";
-import { type Admission, hasPerKey, prepareJob } from "../../enqueue/prepare-job.js";
+import { type Admission, PARSED, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
 import type { OrderingWorker } from "../ordering/worker.js";
 import { readCancelledSteps, type StepOfCancelled } from "../steps/cancelled-sql.js";
@@ -106,27 +106,19 @@ function prepared(
       const { step, ...error } = ended.error;
       if (step !== undefined) return prepared(admission, name, { ...ended, error });
     }
-    const { queue, priority, maxAttempts, debounce } = definitionOf(admission.jobs, name);
-    return {
+    const definition = { ...definitionOf(admission.jobs, name), ...NO_KEYS };
+    const text = JSON.stringify(ended);
+    const options = { [PARSED]: { output: ended, stored: text, input: text } };
+    return prepareJob(
+      { ...admission, jobs: { [name]: definition }, maxPayloadBytes: ANY_SIZE },
       name,
-      queue,
-      priority,
-      maxAttempts,
-      runAt: null,
-      delayMs: debounce?.delayMs ?? 0,
-      idempotencyKey: null,
-      orderingKey: null,
-      holdsKey: null,
-      sequenceNumber: null,
-      isPerKey: hasPerKey(admission.limits, queue),
-      limitKey: null,
-      maxDelayMs: null,
-      payload: JSON.stringify(ended),
-      input: null,
-      traceContext: null,
-    };
+      ended,
+      options,
+    );
   }
 }
+
+const NO_KEYS = { idempotencyKey: undefined, orderingKey: undefined, limitKey: undefined };
 
 type Followed = AwaitingJob & { readonly followUp: NewJob };
 
