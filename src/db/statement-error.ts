@@ -122,7 +122,6 @@ type SentStatement = Readonly<Record<"name" | "text", string>>;
 const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [
   [/_insert_\w*job|_wake_for_job$/, "enqueue"],
   [/_debounced_/, "debounce"],
-  [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
   [/_within_bytes$/, "measure payloads"],
   [/_withdraw_jobs$/, "take back an enqueue batch"],
   [/_send_message$/, "send messages"],
@@ -158,7 +157,15 @@ function privilegesFor({ name, text }: SentStatement, refusal: string): readonly
     });
   if (!narrow.some((each) => each.endsWith(refused.quoted)))
     return [onWholeTable(text, refused.quoted)];
+  const further = columnsSetBy(text).filter((column) => !narrow.join().includes(column));
+  if (further.length > 0) narrow.push(`update (${further.join(", ")}) on ${refused.quoted}`);
   return text.includes("pg_get_serial_sequence") ? [...narrow, sequence] : narrow;
+}
+
+/** The columns that a debounced enqueue sets. They depend on the options of its jobs. */
+function columnsSetBy(text: string): readonly string[] {
+  const [, assignments = ""] = / as job set (.*?) from /.exec(text) ?? [];
+  return assignments.match(/(?<=^|, )\w+(?= = )/g) ?? [];
 }
 
 /** The privileges on a whole table by which a worker, a scheduler or an operator may run this SQL. */
