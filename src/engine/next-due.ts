@@ -34,9 +34,6 @@ export interface DueWork {
   readonly waitingJobs?: string;
 }
 
-/** The names of the duties whose work is found in the database. */
-export type DueDuty = "unblock" | "wake waiting jobs" | "follow up cancelled jobs";
-
 /** What is to be done next. Times are milliseconds since 1970 on the server's clock. */
 export interface NextDue {
   readonly nowMs: number;
@@ -45,7 +42,7 @@ export interface NextDue {
   /** The first such time after now. It counts if what is due now turns out to be locked. */
   readonly laterMs: number | null;
   /** The names of the duties that have work. They are not looked at while a job is due. */
-  readonly duties: readonly DueDuty[];
+  readonly duties: readonly string[];
   /** Whether a quick look has left out ordering keys or waits. */
   readonly isPartial: boolean;
   /** How many of the schedules have a row. A new one has none. */

@@ -93,10 +93,13 @@ const NEEDS_REGISTRATION = `exists (
   where (${isRenewedWithin(1, "given.name")}) is not true
 )`;
 
+/** The name of the duty that does this work. */
+export const FOLLOW_UP_DUTY = "follow up cancelled jobs";
+
 /** A worker follows up the cancelled jobs of its own names that have `whenCancelled`. */
 export const followUpsDue = (names: readonly string[]): DuePiece => ({
   duty: {
-    name: "follow up cancelled jobs",
+    name: FOLLOW_UP_DUTY,
     hasWork:
       names.length === 0
         ? "false"

@@ -8,7 +8,6 @@ import type { JobMap } from "../../define/job-definition.js";
 import { storedError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import type { DueDuty } from "../../engine/next-due.js";
 import { type Admission, PARSED, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
 import type { OrderingWorker } from "../ordering/worker.js";
@@ -17,6 +16,7 @@ import type { ChildEnd } from "../steps/children-sql.js";
 import {
   type AwaitingJob,
   CANCELLED,
+  FOLLOW_UP_DUTY,
   findCancelled,
   followUpCancelled,
   PAGE,
@@ -233,7 +233,7 @@ function followUpCancelledJobs(
   };
 
   const ring = context.duties.add({
-    name: "follow up cancelled jobs" satisfies DueDuty,
+    name: FOLLOW_UP_DUTY,
     async run() {
       isAtNews = hasNews;
       hasNews = false;

@@ -258,11 +258,14 @@ const valuesOf = ({ pairs, names, inFront }: Claims): Values => ({
   in_front: inFront,
 });
 
+/** The name of the duty that does this work. */
+export const UNBLOCK_DUTY = "unblock";
+
 /** An ordering key that has blocked jobs and no head is work for any worker, whatever its queues and names. */
 export const orderingDue = (hasRules: boolean): DuePiece => ({
   ctes: `ordering_key as materialized (${keysWithBlockedJobs("$most::int")})`,
   duty: {
-    name: "unblock",
+    name: UNBLOCK_DUTY,
     hasWork: `exists (${nextHeads("ordering_key", hasRules)})`,
     isPartial: "(select count(*) from ordering_key) = $most::int",
     waitingJobs: `select id from (${nextHeads("ordering_key", hasRules)}) as head`,

@@ -7,9 +7,8 @@ import { jittered, monotonicMs } from "../../base/time.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import { UncheckedClaimError } from "../../engine/claim/request.js";
 import type { RefusedJobs, WorkerContext, WorkerFeature } from "../../engine/context.js";
-import type { DueDuty } from "../../engine/next-due.js";
 import { hasOrderRules } from "./define.js";
-import { type Claims, checkOrder, type OrderingKey, unblockHeads } from "./sql.js";
+import { type Claims, checkOrder, type OrderingKey, UNBLOCK_DUTY, unblockHeads } from "./sql.js";
 
 export interface OrderingWorker extends WorkerFeature {
   /** Frees the next job of this ordering key, if none is before it. */
@@ -135,7 +134,7 @@ export function orderingWorker(
   };
 
   const ring = context.duties.add({
-    name: "unblock" satisfies DueDuty,
+    name: UNBLOCK_DUTY,
     run,
     hasWork: () => isFreeing || keys.size > 0 || hurried !== undefined,
     hurry() {

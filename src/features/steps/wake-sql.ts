@@ -154,11 +154,14 @@ const HAS_NEW_MESSAGE = `
   (select id from {messages} where delivered_at is null order by id limit 1) is not null
     and (select id from {steps} order by id limit 1) is not null`;
 
+/** The name of the duty that does this work. */
+export const WAKE_DUTY = "wake waiting jobs";
+
 /** A wait for jobs that is over, and a message that was not delivered, are work for any worker. */
 export const stepsDue = (hasMessages: boolean): DuePiece => ({
   ctes: `wait as materialized (${WAITS_FOR_JOBS} order by id limit $most::int)`,
   duty: {
-    name: "wake waiting jobs",
+    name: WAKE_DUTY,
     hasWork: `${hasMessages ? `${HAS_NEW_MESSAGE} or` : ""} exists (select from wait as step where ${IS_FORGOTTEN})`,
     isPartial: "(select count(*) from wait) = $most::int",
     waitingJobs: `

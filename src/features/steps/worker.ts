@@ -7,7 +7,6 @@ import type { TableNames } from "../../db/table-names.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
-import type { DueDuty } from "../../engine/next-due.js";
 import type { Pass, Pruner } from "../../engine/prune/pruning.js";
 import { createEnqueueChildren, findDeadlockedSteps } from "./children.js";
 import { CHILDREN_TO_PRUNE } from "./children-sql.js";
@@ -23,6 +22,7 @@ import {
   pruneMessages,
   pruneSteps,
   stepsInUse,
+  WAKE_DUTY,
   wakeForgotten,
   wakeParents,
   wakeWatched,
@@ -269,7 +269,7 @@ export function createWaitingJobs(
   };
 
   const ring = context.duties.add({
-    name: "wake waiting jobs" satisfies DueDuty,
+    name: WAKE_DUTY,
     run,
     hasWork: () => hasNews || isAtNews,
     hurry() {
