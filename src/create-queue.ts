@@ -123,11 +123,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const follow = follower(instrumentation);
   const emit = emitter(instrumentation);
   const createGuard = Object.values(limits).find(({ waiting }) => waiting)?.waiting?.createGuard;
-  const backlogs = (createGuard as typeof createBacklogGuard | undefined)?.({
-    limits,
-    tables,
-    emit,
-  });
+  const backlogs = (createGuard as typeof createBacklogGuard | undefined)?.(limits, tables, emit);
   const functions = createEnqueue<M>({
     jobs,
     limits,

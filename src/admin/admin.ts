@@ -1,9 +1,6 @@
 /** The type `Admin`. The functions of the features are described in their `operate.ts`. */
 
 import type { PgExecutor } from "../db/executor.js";
-import type { Backlog } from "../features/backlog/operate.js";
-import type { FullKey } from "../features/limits/operate.js";
-import type { HeldUpKey, SkipAnswer } from "../features/ordering/operate.js";
 import type { StoredJobDetails } from "../row/read.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "./arguments.js";
 import type { JobAnswer } from "./change-jobs.js";
@@ -29,7 +26,7 @@ export interface Admin<N extends string = string>
     KeyLookup<N>,
     JobChanges<N>,
     TroubleFinder<N>,
-    FeatureAdmin {
+    FeatureAdmin<N> {
   /**
    * Lists the jobs of one state, page by page. Queued and running jobs come queue by queue, in the
    * order in which workers take them. Jobs with steps come after the others of
@@ -110,37 +107,6 @@ export interface Admin<N extends string = string>
    */
   readonly resumeQueue: (db: PgExecutor, queue: string) => Promise<boolean>;
 
-  /**
-   * Tells for each queue in which jobs wait how many they are, their bytes, and the age of the oldest.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
-   * @example
-   * for (const { queue, jobs, bytes } of await admin.listBacklogs(db)) console.log(queue, jobs, bytes);
-   */
-  readonly listBacklogs: (
-    db: PgExecutor,
-    options?: {
-      /** How many jobs of each queue are counted: 1 to 10,000,000. @default 10_000 */
-      readonly limit?: number | undefined;
-    },
-  ) => Promise<readonly Backlog[]>;
-
-  /**
-   * Lists the limit keys of which as many jobs run as may while others wait, those with the most waiting
-   * jobs first.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
-   * @example
-   * for (const { key, running, waiting } of await admin.listFullKeys(db)) console.log(key, running, waiting);
-   */
-  readonly listFullKeys: (
-    db: PgExecutor,
-    options?: {
-      /** How many keys are listed: 1 to 1,000. @default 10 */
-      readonly limit?: number | undefined;
-    },
-  ) => Promise<readonly FullKey[]>;
-
   /** Lists the paused queues, by name. */
   readonly listPausedQueues: (db: PgExecutor) => Promise<readonly PausedQueue[]>;
 
@@ -187,22 +153,6 @@ export interface TroubleFinder<N extends string> {
     db: PgExecutor,
     filter?: FailuresFilter & NamedFilter<N>,
   ) => Promise<FailureGroups>;
-
-  /**
-   * Finds ordering keys that are held up: their first job waits for its time or its next attempt,
-   * or has run for more than a minute, while another one has been due for as long. The oldest comes
-   * first. Before them come the keys that a failed job holds by `holdKeyWhenFailed`. Looks at up to
-   * 2,000 keys of each kind.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
-   */
-  readonly listHeldUpKeys: (
-    db: PgExecutor,
-    options?: {
-      /** How many keys are given: 1 to 1,000. @default 20 */
-      readonly limit?: number | undefined;
-    },
-  ) => Promise<readonly HeldUpKey[]>;
 }
 
 /**
@@ -316,23 +266,4 @@ export interface JobChanges<N extends string> {
     db: PgExecutor,
     jobs: readonly number[] | ByOrderingKey,
   ) => Promise<readonly JobAnswer<RunNowAnswer>[]>;
-
-  /**
-   * Releases the ordering key that a failed job holds by `holdKeyWhenFailed`. The job stays failed.
-   * If it is requeued later and fails again, it holds the key again.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `job` is neither an id nor a key.
-   * @example
-   * await admin.skip(db, jobId);
-   */
-  readonly skip: (
-    db: PgExecutor,
-    job: number | (ByIdempotencyKey & NamedFilter<N>),
-  ) => Promise<SkipAnswer>;
-
-  /** Skips any number of jobs, or the failed job that holds an ordering key. */
-  readonly skipMany: (
-    db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
-  ) => Promise<readonly JobAnswer<SkipAnswer>[]>;
 }

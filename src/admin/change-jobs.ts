@@ -2,7 +2,6 @@
 import { type Executor, isTransaction, type PgExecutor } from "../db/executor.js";
 import { isSerializationFailure } from "../db/sql-errors.js";
 import type { TableNames } from "../db/table-names.js";
-import { findKeyMates } from "../features/ordering/operate.js";
 import {
   type AdminQueue,
   type ByIdempotencyKey,
@@ -18,6 +17,7 @@ import {
 } from "./arguments.js";
 import { findIds } from "./key-lookup.js";
 import type { ChangeAnswer, JobChange, Remark } from "./sql/change-jobs.js";
+import { findKeyMates } from "./sql/change-jobs.js";
 
 /** The answer for one job. */
 export interface JobAnswer<A> extends Remark<A> {
@@ -108,7 +108,7 @@ async function changeJobs<A>(
   // effect together. And nothing may be awaited before the first statement is sent, or it could
   // land in another transaction.
   const keyMates =
-    isInTransaction || left.length <= CHUNK ? [] : await findKeyMates(tables)(executor, left);
+    isInTransaction || left.length <= CHUNK ? [] : await findKeyMates(executor, tables, left);
   let transaction = known;
 
   const round = async (): Promise<void> => {

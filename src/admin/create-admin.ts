@@ -8,9 +8,6 @@ import {
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
 import { allNamesOf } from "../define/earlier-names.js";
-import { listBacklogs } from "../features/backlog/operate.js";
-import { listFullKeys } from "../features/limits/operate.js";
-import { listHeldUpKeys, skipJobs } from "../features/ordering/operate.js";
 import type { Admin } from "./admin.js";
 import { type AnyJobs, checkId, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
@@ -55,11 +52,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
   const debounced = Object.entries(queue.jobs).flatMap(([name, { debounce }]) =>
     debounce ? allNamesOf(jobs, name) : [],
   );
-  const backlogs = listBacklogs(tables);
-  const heldUpKeys = listHeldUpKeys(tables);
-  const fullKeys = listFullKeys(tables);
   const cancel = changesOf(queue, "cancel", cancelJobs);
-  const skip = changesOf(queue, "skip", skipJobs);
   const runNow = changesOf(queue, "runNow", runJobsNow);
   return Object.freeze<Admin<keyof M & string>>({
     async getJob(db, id) {
@@ -88,21 +81,9 @@ export function createAdmin<const M extends AnyJobs>(options: {
       checkInteger("countJobs(): failedLimit", failedLimit, 1, 1_000_000);
       return countJobs(executorOf("countJobs", db), tables, { limit, failedLimit });
     },
-    async listBacklogs(db, options = {}) {
-      refuseUnknownOptions("listBacklogs()", options, ["limit"]);
-      const { limit = 10_000 } = options;
-      checkInteger("listBacklogs(): limit", limit, 1, 10_000_000);
-      return backlogs(executorOf("listBacklogs", db), limit);
-    },
     async listFailures(db, filter) {
       const request = checkFailuresFilter(filter);
       return listFailures(executorOf("listFailures", db), tables, request);
-    },
-    async listHeldUpKeys(db, options = {}) {
-      refuseUnknownOptions("listHeldUpKeys()", options, ["limit"]);
-      const { limit = 20 } = options;
-      checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
-      return heldUpKeys(executorOf("listHeldUpKeys", db), limit);
     },
     ...featureAdmin(queue),
     ...keyLookup(queue),
@@ -115,8 +96,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
         db,
         which,
       ),
-    skip: skip.one,
-    skipMany: skip.many,
     runNow: runNow.one,
     runNowMany: runNow.many,
     async pauseQueue(db, name) {
@@ -126,12 +105,6 @@ export function createAdmin<const M extends AnyJobs>(options: {
     async resumeQueue(db, name) {
       checkText("resumeQueue(): queue", name);
       return resumeQueue(executorOf("resumeQueue", db), tables, name);
-    },
-    async listFullKeys(db, options = {}) {
-      refuseUnknownOptions("listFullKeys()", options, ["limit"]);
-      const { limit = 10 } = options;
-      checkInteger("listFullKeys(): limit", limit, 1, 1_000);
-      return fullKeys(executorOf("listFullKeys", db), limit);
     },
     async listPausedQueues(db) {
       return listPausedQueues(executorOf("listPausedQueues", db), tables);

@@ -1,9 +1,11 @@
 /** What the features add to the admin and to `doctor`. Each has its part in its `operate.ts`. */
 
 import { type ActivityAdmin, activityAdmin } from "../features/activity/operate.js";
-import { checkBacklogs } from "../features/backlog/operate.js";
+import { type BacklogAdmin, backlogAdmin, checkBacklogs } from "../features/backlog/operate.js";
 import { type JournalAdmin, journalAdmin } from "../features/journal/operate.js";
+import { type LimitsAdmin, limitsAdmin } from "../features/limits/operate.js";
 import { checkOldRows } from "../features/old-rows/operate.js";
+import { type OrderingAdmin, orderingAdmin } from "../features/ordering/operate.js";
 import {
   checkUserSchedules,
   type SchedulesAdmin,
@@ -14,11 +16,21 @@ import type { AdminQueue } from "./arguments.js";
 import type { Check } from "./doctor/finding.js";
 
 /** The functions of `Admin` that belong to a feature. */
-export interface FeatureAdmin extends ActivityAdmin, JournalAdmin, SchedulesAdmin, StepsAdmin {}
+export interface FeatureAdmin<N extends string>
+  extends ActivityAdmin,
+    BacklogAdmin,
+    JournalAdmin,
+    LimitsAdmin,
+    OrderingAdmin<N>,
+    SchedulesAdmin,
+    StepsAdmin {}
 
-export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
+export const featureAdmin = (queue: AdminQueue): FeatureAdmin<string> => ({
   ...activityAdmin(queue),
+  ...backlogAdmin(queue),
   ...journalAdmin(queue),
+  ...limitsAdmin(queue),
+  ...orderingAdmin(queue),
   ...stepsAdmin(queue),
   ...schedulesAdmin(queue),
 });

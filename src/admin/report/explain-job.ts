@@ -1,3 +1,4 @@
+import { limitKeyReason, limitReason } from "../../features/limits/operate.js";
 import type { StoredStep } from "../../features/steps/operate.js";
 import { waitText } from "../../features/steps/operate.js";
 import { unreadableText } from "../../features/unreadable/operate.js";
@@ -91,8 +92,8 @@ function notRunning(circumstances: JobCircumstances): readonly JobReason[] {
     ...(waits.length > 0 ? waits : [scheduled(circumstances)]),
     unserved(circumstances),
     unreadable(circumstances),
-    limited(circumstances),
-    limitedByKey(circumstances),
+    limitReason(circumstances),
+    limitKeyReason(circumstances),
   ];
   const found = reasons.filter((reason) => reason !== undefined);
   const isHindered = found.some(({ reason }) => reason !== "lost" && reason !== "suspect");
@@ -212,33 +213,6 @@ function unserved({ job, isServed }: JobCircumstances): JobReason | undefined {
 function unreadable({ job, unreadable: tried, now }: JobCircumstances): JobReason | undefined {
   if (tried === null || job.status !== "queued") return undefined;
   return { reason: "unreadable", text: unreadableText(tried, now) };
-}
-
-function limited({ job, limit, now }: JobCircumstances): JobReason | undefined {
-  if (limit === null || job.availableAt > now) return undefined;
-  const { running, maxRunning, maxStarts, perMs, nextStartAt } = limit;
-  const reached = `The limit of its queue "${job.queue}" is reached:`;
-  if (maxRunning !== null && running >= maxRunning)
-    return { reason: "limited", text: `${reached} ${running} of ${maxRunning} jobs run.` };
-  if (nextStartAt === null || nextStartAt <= now) return undefined;
-  const text = `${reached} ${maxStarts} starts in ${perMs} ms. The next one may be at ${timeText(nextStartAt, now)}.`;
-  return { reason: "limited", text };
-}
-
-/** So many of the jobs are named that have the places of a key. */
-const NAMED = 5;
-
-function limitedByKey({ job, key, now }: JobCircumstances): JobReason | undefined {
-  if (key === null || job.availableAt > now) return undefined;
-  const { running, maxRunning } = key;
-  if (maxRunning === null) {
-    const text = `It has a limit key, and no worker has known a limit for the keys of queue "${job.queue}" yet: start one whose createQueue() has it.`;
-    return { reason: "unserved", text };
-  }
-  if (running.length < maxRunning) return undefined;
-  const more = running.length > NAMED ? ", …" : "";
-  const text = `It waits for a place of its limit key "${key.key}": ${running.length} of ${maxRunning} jobs run (${running.slice(0, NAMED).join(", ")}${more}).`;
-  return { reason: "limited", text };
 }
 
 function due({ job, key, now, ...circumstances }: JobCircumstances): JobReason {

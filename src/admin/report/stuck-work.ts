@@ -1,8 +1,9 @@
 /** What does not run, or not in time, in the same words for the dashboard and for `doctor`. */
-import type { HeldUpKey } from "../../features/ordering/operate.js";
+
 import { type CheckName, type Finding, type FindingLevel, listText } from "../doctor/finding.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import type { PausedQueue, StoredWorker } from "../sql/queue-controls.js";
+import type { HeldUpKey } from "./features.js";
 import { isOverdue, type StoredSchedule } from "./features.js";
 import {
   distanceText,

@@ -200,3 +200,25 @@ const runNowText = `
 
 /** Makes waiting jobs due now, ends their sleeps and pauses, and wakes idle workers. Waits for no lock. */
 export const runJobsNow = jobChange<RunNowAnswer>("run_jobs_now", runNowText);
+
+const FIND_KEY_MATES = statement(
+  "find_key_mates",
+  `
+  select string_agg(job.id::text, ',') as ids
+  from unnest($ids::text::bigint[]) as given(id)
+  -- Lateral: otherwise the query plan may not use the ids, if the statistics are wrong.
+  cross join lateral (
+    select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null
+  ) as job
+  group by job.queue, job.ordering_key having count(*) > 1`,
+);
+
+/** Finds which of the given jobs share an ordering key. Answers with one list for each shared one. Locks nothing. */
+export async function findKeyMates(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+): Promise<readonly (readonly number[])[]> {
+  const rows = await executor.run(FIND_KEY_MATES(tables, { ids: integerList(ids) }));
+  return rows.map((row) => readIntegers(row["ids"]));
+}

@@ -5,8 +5,12 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { PAUSED } from "../../engine/claim/request.js";
 import { IS_ALIVE } from "../../enqueue/new-job.js";
-import { type KeyState, keyState } from "../../features/limits/operate.js";
-import { startsOf } from "../../features/limits/sql.js";
+import {
+  LIMIT_STATE,
+  type LimitKeyState,
+  type LimitState,
+  limitKeyState,
+} from "../../features/limits/operate.js";
 import {
   listSteps,
   NO_STEPS,
@@ -16,14 +20,7 @@ import {
 import { isUnreadable, unreadableBy, unreadableSince } from "../../features/unreadable/sql.js";
 import { firstOf, holderOf } from "../../row/heads.js";
 import { instant, instantOrNull, type StoredJob } from "../../row/read.js";
-import {
-  hasLiveLease,
-  hasNoLease,
-  isBlocked,
-  isHolder,
-  isReady,
-  shownDueAt,
-} from "../../row/states.js";
+import { hasNoLease, isBlocked, isHolder, isReady, shownDueAt } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import { HAS_STEPS, readStoredJob, storedJobColumns } from "./stored-job.js";
 
@@ -48,25 +45,13 @@ export interface JobCircumstances {
   /** How far the limit of its queue was used at the last claim. Null if the queue has no limit. */
   readonly limit: LimitState | null;
   /** How it stands among the jobs of its limit key. Null if it has none. */
-  readonly key: KeyState | null;
+  readonly key: LimitKeyState | null;
   /** How many workers could not read its payload, and since when. Null if none is known. */
   readonly unreadable: { readonly since: Date; readonly workers: number } | null;
   /** How many due jobs of its queue without a limit key come before it. {@link MOST_AHEAD} means that many or more. */
   readonly ahead: number;
   /** The steps that it waits for, and the job whose step waits for it. */
   readonly waits: StoredSteps;
-}
-
-/** How far the limit of a queue is used. */
-export interface LimitState {
-  readonly running: number;
-  /** How many jobs may run at once. Null for any number. */
-  readonly maxRunning: number | null;
-  /** How many jobs may start in any `perMs`. Null for any number. */
-  readonly maxStarts: number | null;
-  readonly perMs: number | null;
-  /** When the next job may start. Null if it may start now. */
-  readonly nextStartAt: Date | null;
 }
 
 /** At most this many earlier jobs are counted. */
@@ -87,18 +72,7 @@ const circumstancesText = `
         where ${isBlocked("job.")}) as head,
       case when ${isHolder()} then id
         when ordering_key is not null then (${holderOf("job.queue", "job.ordering_key")}) end as holder_id,
-      (select json_build_object(
-          'maxRunning', max_running, 'maxStarts', max_starts, 'perMs', per_ms,
-          'running', (
-            select count(*) from {jobs} as started
-            where started.id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
-              and ${hasLiveLease("started.")}
-          ),
-          'nextStartAt', (
-            select counts_from / 1000 + per_ms from (${startsOf("limited")}) as start
-            order by counts_from desc offset max_starts - 1 limit 1
-          )
-        ) from {limits} as limited where limited.queue = job.queue) as within,
+      ${LIMIT_STATE} as within,
       case when ${isUnreadable} then json_build_object(
         'since', date_part('epoch', ${unreadableSince}) * 1000, 'workers', ${unreadableBy}
       ) end as unreadable,
@@ -157,7 +131,7 @@ export async function jobCircumstances(
     head: json.head,
     holderId: json.holder_id,
     limit: json.within && { ...json.within, nextStartAt: instantOrNull(json.within.nextStartAt) },
-    key: json.has_fair_key ? await keyState(tables)(executor, id) : null,
+    key: json.has_fair_key ? await limitKeyState(executor, tables, id) : null,
     unreadable: json.unreadable && {
       ...json.unreadable,
       since: instant(json.unreadable.since),

@@ -1,3 +1,4 @@
+/** The option `waiting` of a limit: how much may wait in a queue. */
 import { checkInteger, invalidOption, refuseUnknownOptions } from "../../base/options.js";
 import type { BacklogLimit } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";

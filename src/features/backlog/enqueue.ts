@@ -1,3 +1,4 @@
+/** Holds enqueues to the limits of their backlogs. Most enqueues go by an estimate, and only those in doubt measure (ADR 0035). */
 import type { QueueEvent } from "../../base/events.js";
 import { databaseOf, destinationOf } from "../../db/destination.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
@@ -10,7 +11,7 @@ import { type BacklogSize, type CheckedBacklog, insertIfRoom } from "./sql.js";
 
 type Answers = readonly (InsertedJob | undefined)[];
 
-/** Holds enqueues to the limits of their backlogs. Its functions await nothing before their statement is sent. */
+/** Stands before each insert of an app that limits a backlog. Its functions await nothing before their statement is sent. */
 export interface BacklogGuard {
   /**
    * Inserts jobs: by `insert` if there is known to be room, otherwise by a statement that checks.
@@ -20,15 +21,8 @@ export interface BacklogGuard {
   many(db: PgExecutor, jobs: readonly NewJob[], insert: () => Promise<Answers>): Promise<Answers>;
   /** The same for one job. */
   one(db: PgExecutor, job: NewJob, insert: () => Promise<InsertedJob>): Promise<InsertedJob>;
-  /** @throws {QueueError} `INVALID_OPTION` when the job may have to be refused: the answer to a batch goes to the app alone. */
+  /** @throws {QueueError} `INVALID_OPTION` when the job may have to be refused: the answer to `db.batch` goes to the app alone. */
   checkInBatch(job: NewJob): void;
-}
-
-/** What the guard needs. */
-export interface BacklogGuardParts {
-  readonly limits: QueueLimits;
-  readonly tables: TableNames;
-  readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
 /** A queue with a limit, in one database. */
@@ -45,8 +39,11 @@ interface Share extends Reservation {
 }
 
 /** @throws {QueueError} `INVALID_OPTION` when a limit only reports, and nobody listens. */
-export function createBacklogGuard(parts: BacklogGuardParts): BacklogGuard {
-  const { limits, tables, emit } = parts;
+export function createBacklogGuard(
+  limits: QueueLimits,
+  tables: TableNames,
+  emit: ((event: QueueEvent) => void) | undefined,
+): BacklogGuard {
   if (emit === undefined) refuseUnheardReports(limits);
   const databases = new WeakMap<object, readonly Watched[]>();
 
@@ -78,7 +75,7 @@ export function createBacklogGuard(parts: BacklogGuardParts): BacklogGuard {
       known: typeof check === "object" ? check : undefined,
     }));
     const { answers, backlogs } = await insertIfRoom(executor, tables, jobs, checks);
-    const refusals = shares.map((share, place) => learn(share, backlogs[place] as CheckedBacklog));
+    const refusals = shares.map((share, nth) => learn(share, backlogs[nth] as CheckedBacklog));
     const refusal = refusals.find((error) => error !== undefined);
     if (refusal !== undefined) throw refusal;
     return insertOrFindMany(executor, tables, jobs, answers);
@@ -137,7 +134,7 @@ const watch = (limits: QueueLimits): readonly Watched[] =>
 
 function end(share: Share, jobs: readonly NewJob[], answers: Answers): void {
   const added = jobs.filter(
-    ({ queue }, place) => queue === share.watched.queue && answers[place]?.created,
+    ({ queue }, nth) => queue === share.watched.queue && answers[nth]?.created,
   );
   const highestId = answers.reduce((highest, answer) => Math.max(highest, answer?.id ?? 0), 0);
   share.end(sizeOf(added), highestId);
@@ -163,18 +160,18 @@ function backlogFull({ queue, limit }: Watched, backlog: CheckedBacklog): QueueE
 }
 
 /**
- * What a process knows of one backlog: its last measurement, and what may have been added since.
+ * The estimate of one backlog in a process: its last measurement, and the jobs that may have been added since.
  *
  * All jobs draw their ids from one sequence. So the id of a new job tells how many jobs all
- * processes together have added at most, and it costs nothing (ADR 0035).
+ * processes together have added at most, and it costs nothing.
  */
-export interface BacklogEstimate {
+interface BacklogEstimate {
   /** Decides how an enqueue is checked, and reserves room for it until it ends. */
   begin(wanted: BacklogSize): Reservation;
 }
 
 /** An enqueue that is under way. */
-export interface Reservation {
+interface Reservation {
   /** `none`: there is room. Otherwise its statement checks: by measuring, or against this size. */
   readonly check: "none" | "measure" | BacklogSize;
   /** Notes what the statement has measured. */

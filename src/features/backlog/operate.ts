@@ -1,7 +1,10 @@
+/** Shows operators the backlog of each queue, and has `doctor` tell of large ones. */
+import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
 import { lengthText } from "../../admin/report/texts.js";
-import type { Executor } from "../../db/executor.js";
-import { template } from "../../db/statement.js";
+import { checkInteger, refuseUnknownOptions } from "../../base/options.js";
+import type { Executor, PgExecutor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { isBlocked, isReady } from "../../row/states.js";
@@ -30,7 +33,10 @@ function queuesIn(part: string, isInIndex: string): string {
   )`;
 }
 
-const text = `
+const LIST_BACKLOGS = statement(
+  "list_backlogs",
+  withoutJit(
+    `
   with recursive ${queuesIn("free", isReady())}, ${queuesIn("blocked", isBlocked())}
   select json_build_object('queue', queue, 'jobs', jobs, 'bytes', bytes, 'isAtLeast', jobs >= $limit::int,
     'oldestAgeMs', greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000), 0))::text as backlog
@@ -38,18 +44,47 @@ const text = `
     select count(*) as jobs, sum(size) as bytes, min(created_at) filter (where isfinite(created_at)) as oldest_at
     from (${queuedJobs("named.queue", `created_at, ${PAYLOAD_BYTES} as size`, "$limit::int")}) as queued
   ) as found
-  where jobs > 0 order by queue`;
+  where jobs > 0 order by queue`,
+    "backlog",
+  ),
+);
 
 /** Measures the backlog of each queue that has one, up to `limit` jobs of each. Locks nothing. */
-export function listBacklogs(
+async function listBacklogs(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, limit: number) => Promise<readonly Backlog[]> {
-  const prepared = template("list_backlogs", withoutJit(text, "backlog"), tables);
-  return async (executor, limit) => {
-    const rows = await executor.run(prepared.bind({ limit }));
-    return rows.map((row): Backlog => JSON.parse(String(row["backlog"])));
-  };
+  limit: number,
+): Promise<readonly Backlog[]> {
+  const rows = await executor.run(LIST_BACKLOGS(tables, { limit }));
+  return rows.map((row): Backlog => JSON.parse(String(row["backlog"])));
 }
+
+/** The part of `Admin` that shows backlogs. */
+export interface BacklogAdmin {
+  /**
+   * Tells for each queue in which jobs wait how many they are, their bytes, and the age of the oldest.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+   * @example
+   * for (const { queue, jobs, bytes } of await admin.listBacklogs(db)) console.log(queue, jobs, bytes);
+   */
+  readonly listBacklogs: (
+    db: PgExecutor,
+    options?: {
+      /** How many jobs of each queue are counted: 1 to 10,000,000. @default 10_000 */
+      readonly limit?: number | undefined;
+    },
+  ) => Promise<readonly Backlog[]>;
+}
+
+export const backlogAdmin = ({ tables }: AdminQueue): BacklogAdmin => ({
+  async listBacklogs(db, options = {}) {
+    refuseUnknownOptions("listBacklogs()", options, ["limit"]);
+    const { limit = 10_000 } = options;
+    checkInteger("listBacklogs(): limit", limit, 1, 10_000_000);
+    return listBacklogs(executorOf("listBacklogs", db), tables, limit);
+  },
+});
 
 const UNITS = ["bytes", "kB", "MB", "GB", "TB"];
 
@@ -68,7 +103,7 @@ const MANY_BYTES = 50_000_000;
 
 /** Tells of large backlogs. */
 export async function checkBacklogs({ executor, tables }: Examined): Promise<readonly Finding[]> {
-  const backlogs = await listBacklogs(tables)(executor, MANY_JOBS);
+  const backlogs = await listBacklogs(executor, tables, MANY_JOBS);
   const large = backlogs.filter(({ jobs, bytes }) => jobs >= MANY_JOBS || bytes >= MANY_BYTES);
   if (large.length === 0) return [];
   return [

@@ -1,3 +1,4 @@
+/** Measures backlogs, and inserts jobs in the same statement if there is room. */
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { answersOf, batchStatement, insertJobsSql } from "../../enqueue/insert-many.js";
@@ -92,7 +93,7 @@ export async function insertIfRoom(
  * SQL for the backlog of a queue: its queued jobs, due or not, up to `limit`.
  *
  * They are in two indexes, by whether they are blocked. It asks for a range in the order of each.
- * With `=`, the plan may be to read the whole table, with all jobs that have ended.
+ * With `=`, the query plan may read the whole table, with all jobs that have ended.
  */
 export function queuedJobs(queue: string, columns: string, limit: string): string {
   const part = (isInIndex: string): string => `(

@@ -1,6 +1,16 @@
+/** Shows operators the ordering keys that are held up, and lets them skip a failed job that holds one. */
+import {
+  type AdminQueue,
+  type ByIdempotencyKey,
+  type ByOrderingKey,
+  executorOf,
+} from "../../admin/arguments.js";
+import { changesOf, type JobAnswer } from "../../admin/change-jobs.js";
+import type { NamedFilter } from "../../admin/job-pages.js";
 import { isChanged, jobChange, lockedItems, ownTransaction } from "../../admin/sql/change-jobs.js";
-import type { Executor } from "../../db/executor.js";
-import { integerList, template } from "../../db/statement.js";
+import { checkInteger, refuseUnknownOptions } from "../../base/options.js";
+import type { Executor, PgExecutor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { firstOf, holderOf, openOf } from "../../row/heads.js";
@@ -37,7 +47,7 @@ export interface HeldUpKey {
   };
 }
 
-/** So many keys with blocked jobs are looked at, the first by queue and key. */
+/** So many ordering keys with blocked jobs are looked at, the first by queue and ordering key. */
 const MOST_KEYS = 2_000;
 const MOST_WAITING = 1_000;
 /** Jobs that wait for less are not held up: the job before them may just run. */
@@ -47,7 +57,10 @@ const headColumns = `id, name, status, attempts, started_at, ${shownDueAt()} as 
 
 const ORDER = `${hasStatus("failed")} desc, created_at, id`;
 
-const listHeldUpKeysText = `
+const LIST_HELD_UP_KEYS = statement(
+  "list_held_up_keys",
+  withoutJit(
+    `
   with recursive key as (
     (select queue, ordering_key from {jobs} where ${isBlocked()}
       order by queue, ordering_key, id limit 1)
@@ -86,62 +99,31 @@ const listHeldUpKeysText = `
     'head', json_build_object('id', id, 'name', name, 'status', status, 'attempts', attempts, 'lastError', last_error,
       'availableAt', date_part('epoch', due_at) * 1000, 'startedAt', date_part('epoch', started_at) * 1000)
   )::text as found
-  from held_up as key order by ${ORDER}`;
+  from held_up as key order by ${ORDER}`,
+    "found",
+  ),
+);
 
 type HeadJson = Omit<HeldUpKey["head"], "availableAt" | "startedAt"> & {
   readonly availableAt: number | string;
   readonly startedAt: number | null;
 };
 
-/**
- * Finds ordering keys whose first job waits for its time, or has run for more than a minute, while
- * others of the key have been due for as long. Before them come the keys that a failed job holds.
- * Of both kinds the oldest comes first. Locks nothing.
- */
-export function listHeldUpKeys(
+/** Finds the ordering keys that are held up, as {@link OrderingAdmin.listHeldUpKeys} describes them. Locks nothing. */
+export async function listHeldUpKeys(
+  executor: Executor,
   tables: TableNames,
-): (executor: Executor, limit: number) => Promise<readonly HeldUpKey[]> {
-  const prepared = template("list_held_up_keys", withoutJit(listHeldUpKeysText, "found"), tables);
-  return async (executor, limit) => {
-    const rows = await executor.run(prepared.bind({ limit }));
-    return rows.map((row) => {
-      const { head, ...key }: Omit<HeldUpKey, "head"> & { readonly head: HeadJson } = JSON.parse(
-        String(row["found"]),
-      );
-      const { availableAt, startedAt, ...rest } = head;
-      return {
-        ...key,
-        head: {
-          ...rest,
-          availableAt: instant(availableAt),
-          startedAt: instantOrNull(startedAt),
-        },
-      };
-    });
-  };
-}
-
-const findKeyMatesText = `
-  select string_agg(job.id::text, ',') as ids
-  from unnest($ids::text::bigint[]) as given(id)
-  -- Lateral: otherwise the plan may not use the ids, if the statistics are wrong.
-  cross join lateral (
-    select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null
-  ) as job
-  group by job.queue, job.ordering_key having count(*) > 1`;
-
-/**
- * Finds which of the given jobs share an ordering key. Answers with one list for each shared key.
- * Locks nothing.
- */
-export function findKeyMates(
-  tables: TableNames,
-): (executor: Executor, ids: readonly number[]) => Promise<readonly (readonly number[])[]> {
-  const prepared = template("find_key_mates", findKeyMatesText, tables);
-  return async (executor, ids) => {
-    const rows = await executor.run(prepared.bind({ ids: integerList(ids) }));
-    return rows.map((row) => String(row["ids"]).split(",").map(Number));
-  };
+  limit: number,
+): Promise<readonly HeldUpKey[]> {
+  const rows = await executor.run(LIST_HELD_UP_KEYS(tables, { limit }));
+  return rows.map((row) => {
+    const key: Omit<HeldUpKey, "head"> & { readonly head: HeadJson } = JSON.parse(
+      String(row["found"]),
+    );
+    const { availableAt, startedAt } = key.head;
+    const times = { availableAt: instant(availableAt), startedAt: instantOrNull(startedAt) };
+    return { ...key, head: { ...key.head, ...times } };
+  });
 }
 
 /**
@@ -154,7 +136,8 @@ export function findKeyMates(
  */
 export type SkipAnswer = "skipped" | "not_holding" | "busy" | "missing";
 
-const skipJobsText = `
+/** Releases the ordering keys that failed jobs hold, and wakes idle workers. Waits for no lock. */
+const SKIP_JOBS = `
   with ${lockedItems(isHolder())},
   changed as (
     -- holds_key stays: if the job is requeued and fails again, it holds its key again.
@@ -170,5 +153,54 @@ const skipJobsText = `
     ${ownTransaction}
   from item`;
 
-/** Releases the ordering keys that failed jobs hold, and wakes idle workers. Waits for no lock. */
-export const skipJobs = jobChange<SkipAnswer>("skip_jobs", skipJobsText);
+/** The part of `Admin` for ordering keys. */
+export interface OrderingAdmin<N extends string> {
+  /**
+   * Finds ordering keys that are held up: their first job waits for its time or its next attempt,
+   * or has run for more than a minute, while another one has been due for as long. The oldest comes
+   * first. Before them come the keys that a failed job holds by `holdKeyWhenFailed`. Looks at up to
+   * 2,000 keys of each kind.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+   */
+  readonly listHeldUpKeys: (
+    db: PgExecutor,
+    options?: {
+      /** How many keys are given: 1 to 1,000. @default 20 */
+      readonly limit?: number | undefined;
+    },
+  ) => Promise<readonly HeldUpKey[]>;
+
+  /**
+   * Releases the ordering key that a failed job holds by `holdKeyWhenFailed`. The job stays failed.
+   * If it is requeued later and fails again, it holds the key again.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `job` is neither an id nor a key.
+   * @example
+   * await admin.skip(db, jobId);
+   */
+  readonly skip: (
+    db: PgExecutor,
+    job: number | (ByIdempotencyKey & NamedFilter<N>),
+  ) => Promise<SkipAnswer>;
+
+  /** Skips any number of jobs, or the failed job that holds an ordering key. */
+  readonly skipMany: (
+    db: PgExecutor,
+    jobs: readonly number[] | ByOrderingKey,
+  ) => Promise<readonly JobAnswer<SkipAnswer>[]>;
+}
+
+export function orderingAdmin(queue: AdminQueue): OrderingAdmin<string> {
+  const skip = changesOf(queue, "skip", jobChange<SkipAnswer>("skip_jobs", SKIP_JOBS));
+  return {
+    async listHeldUpKeys(db, options = {}) {
+      refuseUnknownOptions("listHeldUpKeys()", options, ["limit"]);
+      const { limit = 20 } = options;
+      checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
+      return listHeldUpKeys(executorOf("listHeldUpKeys", db), queue.tables, limit);
+    },
+    skip: skip.one,
+    skipMany: skip.many,
+  };
+}
