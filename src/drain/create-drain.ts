@@ -22,7 +22,7 @@ import type { MessageMap, NoMessages } from "../define/messages.js";
 import { isQueueError, QueueError } from "../errors.js";
 import { requireInstalled } from "../row/installed.js";
 import { createScheduler, type SchedulerOptions, type Schedules } from "../scheduler/index.js";
-import { createDrainWorker } from "../worker/create-worker.js";
+import { createWorkerFor } from "../worker/create-worker.js";
 import { findNextDue, nextDueOptions } from "../worker/find-next-due.js";
 import {
   checkRequired,
@@ -219,7 +219,8 @@ function wireDrain<
   const listeners = listenersOf(options);
   const instrumentation = [tally, ...listeners];
   const driver = driverOf("createDrain()", db);
-  const worker = createDrainWorker(
+  const worker = createWorkerFor(
+    { purpose: "drain", drainEndsAtMs: () => run.abortsAtMs() },
     {
       queue,
       db,
@@ -233,7 +234,6 @@ function wireDrain<
       throughPooler: driver.hasOwnConnections ? true : undefined,
       instrumentation,
     },
-    () => run.abortsAtMs(),
   );
   const scheduleNames = Object.keys(schedules ?? {});
   const find = findNextDue(queue.tables, {

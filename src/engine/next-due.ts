@@ -3,7 +3,7 @@
  * feature hands in as a {@link DuePiece}; `worker/find-next-due.ts` lists them.
  */
 import type { Value } from "../db/executor.js";
-import { claimableAt, isDue, isDueLater, isReady, MAX_DATE_MS } from "../row/states.js";
+import { claimableAt, dueMs, isDue, isDueLater, isReady } from "../row/states.js";
 import { PAUSED } from "./claim/request.js";
 
 /** What a feature adds to the question of what is due. All texts are SQL. A time that is null holds nothing back. */
@@ -55,10 +55,6 @@ export interface NextDue {
 const FIRST_JOBS = 100;
 
 const NOW = "statement_timestamp()";
-
-/** SQL for a time in milliseconds since 1970: now if it has passed, null if it never comes. */
-export const dueMs = (time: string): string =>
-  `case when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', greatest(${time}, ${NOW})) * 1000)::bigint end`;
 
 /** The queues of `$queues` that are not paused, and the common table expressions of the pieces. */
 export const servedWith = (pieces: readonly DuePiece[]): string =>

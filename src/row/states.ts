@@ -141,3 +141,7 @@ export const shownState = (job = ""): string => `
 /** What the job waits for. Null unless it is queued and not due, since the column may tell of an earlier wait. */
 export const shownWaitsFor = (job = ""): string =>
   `case when ${hasStatus("queued", job)} and not ${isShownDue(job)} then ${job}waits_for end`;
+
+/** SQL for a time in milliseconds since 1970: now if it has passed, null if it never comes. */
+export const dueMs = (time: string): string =>
+  `case when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', greatest(${time}, statement_timestamp())) * 1000)::bigint end`;

@@ -15,7 +15,7 @@ import { HIGHEST_LIMIT, type QueueLimits } from "../define/queue-limits.js";
 import { untilDrained } from "../drain/drain-round.js";
 import { hasDueWork, type Workload } from "../engine/workload.js";
 import type { QueueError } from "../errors.js";
-import { createWorkerAlone, type DrainWorker } from "../worker/create-worker.js";
+import { createWorkerFor, type DrainWorker } from "../worker/create-worker.js";
 import { findNextDue, type NextDueOptions, nextDueOptions } from "../worker/find-next-due.js";
 import { servedBy, type WorkerOptions, type WorkerQueue } from "../worker/options.js";
 import {
@@ -120,7 +120,8 @@ export async function drainJobs<
   const log = createDrainLog(alarm.ring, (name) => presentNameOf(options.queue.jobs, name));
   const queue = { ...options.queue, limits: withoutLimits(options.queue?.limits) };
   const time = createDrainTime(options.db, runsScheduled);
-  const { worker, workload } = createWorkerAlone(
+  const { worker, workload } = createWorkerFor(
+    { purpose: "test", wrap: time.showTo },
     {
       ...served,
       queue,
@@ -129,7 +130,6 @@ export async function drainJobs<
       retention: KEEP_ALL,
       instrumentation: [log, time, ...[options.queue?.instrumentation ?? []].flat()],
     },
-    time.showTo,
   );
   const { tables } = options.queue;
   const drain = createTestDrain({

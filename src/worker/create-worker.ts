@@ -80,24 +80,18 @@ export function createWorker<
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
 >(options: WorkerOptions<M, DB, N, S>): Worker {
-  return workerOf(options, "app").worker;
+  return createWorkerFor({ purpose: "app" }, options).worker;
 }
 
-/**
- * The same for a test: there are no workers of another version, to which something could be left.
- *
- * @param wrap Gives the handlers to call, for the checked ones.
- */
-export function createWorkerAlone<
-  M extends JobMap,
-  DB extends PgDatabase,
-  const N extends keyof M & string = keyof M & string,
-  S extends MessageMap = NoMessages,
->(options: WorkerOptions<M, DB, N, S>, wrap?: WrapHandlers): DrainWorker {
-  return workerOf(options, "test", undefined, wrap);
+/** Who runs a worker. Tests and drains may run it beside a worker with the same jobs. */
+interface WorkerUse {
+  /** In a test there are no workers of another version, to which a job could be left. */
+  readonly purpose: "app" | "test" | "drain";
+  /** Tells when the drain is going to abort the handlers. */
+  readonly drainEndsAtMs?: () => number;
+  /** Gives the handlers to call, for the checked ones. */
+  readonly wrap?: (handlers: CheckedHandlers) => CheckedHandlers;
 }
-
-type WrapHandlers = (handlers: CheckedHandlers) => CheckedHandlers;
 
 /** A worker that a drain or a test starts, asks what it has left to do, and stops. */
 export interface DrainWorker {
@@ -106,30 +100,15 @@ export interface DrainWorker {
   readonly workload: () => Workload | undefined;
 }
 
-/**
- * The same for a drain, which may run beside a worker with the same jobs.
- *
- * @param endsAtMs Tells when the drain is going to abort the handlers.
- */
-export function createDrainWorker<
+/** Creates the worker of an app, a test or a drain. */
+export function createWorkerFor<
   M extends JobMap,
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
->(options: WorkerOptions<M, DB, N, S>, endsAtMs: () => number): DrainWorker {
-  return workerOf(options, "drain", endsAtMs);
-}
-
-function workerOf<
-  M extends JobMap,
-  DB extends PgDatabase,
-  N extends keyof M & string,
-  S extends MessageMap,
 >(
+  { purpose, drainEndsAtMs = () => Infinity, wrap = (handlers) => handlers }: WorkerUse,
   options: WorkerOptions<M, DB, N, S>,
-  purpose: "app" | "test" | "drain",
-  drainEndsAtMs: () => number = () => Number.POSITIVE_INFINITY,
-  wrap: WrapHandlers = (handlers) => handlers,
 ): DrainWorker {
   refuseUnknownOptions("createWorker()", options, OPTIONS, MISPLACED);
   checkRequired(options);

@@ -22,35 +22,27 @@ import {
 import { createDuties } from "../engine/duties.js";
 import { createCapacity } from "../engine/hold/capacity.js";
 import { createHeldJobs } from "../engine/hold/held-job.js";
-import type { RunJob } from "../engine/hold/holdings.js";
-import { createHoldings } from "../engine/hold/holdings.js";
+import { createHoldings, type RunJob } from "../engine/hold/holdings.js";
 import { createLeaseKeeper } from "../engine/hold/leases.js";
 import { createJobLoops } from "../engine/job-loops.js";
 import { createArrivals, createPausedQueues } from "../engine/listen/arrivals.js";
 import { workerRow } from "../engine/listen/sql.js";
 import { createWakeUp } from "../engine/listen/wake-up.js";
 import { createMaintenance } from "../engine/prune/maintenance.js";
-import type { FeatureSql } from "../engine/settle/sql.js";
 import { createWorkload, type Workload } from "../engine/workload.js";
 import { activityWorker } from "../features/activity/worker.js";
-import { completeBatch, holdBatch } from "../features/batches/sql.js";
-import { createCommitBatch, createRunBatch } from "../features/batches/worker.js";
-import { awaitsFollowUp } from "../features/follow-ups/cancelled-sql.js";
-import { followUpsOfItems } from "../features/follow-ups/sql.js";
+import { batchesWorker } from "../features/batches/worker.js";
 import { followUpsWorker } from "../features/follow-ups/worker.js";
-import { JOURNAL_SQL } from "../features/journal/sql.js";
 import { journalWorker } from "../features/journal/worker.js";
 import { limitedPlans, limitsWorker } from "../features/limits/worker.js";
 import { oldRowsWorker } from "../features/old-rows/worker.js";
 import { orderingWorker } from "../features/ordering/worker.js";
 import { progressWorker } from "../features/progress/worker.js";
 import { type RestWorker, restWorker } from "../features/rest/worker.js";
-import { SETTLE_RESTART } from "../features/steps/messages-sql.js";
-import { SETTLE_WAIT } from "../features/steps/sql.js";
 import { stepsWorker } from "../features/steps/worker.js";
-import { SETTLE_LEAVE } from "../features/unreadable/sql.js";
 import { unreadableWorker } from "../features/unreadable/worker.js";
 import { requireInstalled } from "../row/installed.js";
+import { FEATURE_SQL } from "./feature-sql.js";
 import { restQuestions } from "./find-next-due.js";
 import { type StopReport, stopRun } from "./stop.js";
 
@@ -60,16 +52,6 @@ export interface Run {
   start(): Promise<void>;
   stop(gracePeriodMs: number): Promise<StopReport>;
 }
-
-/** The SQL that features bring to the statements that settle and prune. It is the same in every worker. */
-export const FEATURE_SQL: FeatureSql = {
-  wait: SETTLE_WAIT,
-  restart: SETTLE_RESTART,
-  leave: SETTLE_LEAVE,
-  journal: JOURNAL_SQL,
-  followUps: followUpsOfItems,
-  isNeeded: awaitsFollowUp,
-};
 
 /** The times that a run learns at its start and at its stop, in milliseconds. Each is `Infinity` until then. */
 interface Lifetime {
@@ -183,8 +165,8 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
   const arrivals = createArrivals();
   const planOptions = {
     ...leases,
-    names: setup.names,
     ...settings,
+    names: setup.names,
     workerId,
     hasOtherConnection: connections.hasTwo,
     held: held.ids,
@@ -227,20 +209,13 @@ function createJobRunner(
   ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "onUnreadable">,
 ): RunJob {
   const { tables, transact, maxResultBytes } = context;
-  const { processedKeysMs } = context.settings.retention;
   const options = { ...context, ...ofFeatures, isReadOnly: context.connections.access.ask };
   const commit = createCommit({
     transact,
-    guard: guardJob(tables, processedKeysMs),
+    guard: guardJob(tables, context.settings.retention.processedKeysMs),
     resultText: (held, result) => resultText(held, result, maxResultBytes),
   });
-  const commitBatch = createCommitBatch({
-    transact,
-    hold: (executor, items) => holdBatch(executor, tables, items),
-    complete: (executor, items) => completeBatch(executor, tables, items, processedKeysMs),
-    maxResultBytes,
-  });
-  return createRunJob({ ...options, commit }, createRunBatch({ ...options, commitBatch }));
+  return createRunJob({ ...options, commit }, batchesWorker(options));
 }
 
 /**

@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test 
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { oldJobs } from "../../src/engine/prune/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { browse } from "../dashboard/fixture.js";
 import { openRoom, type Room } from "../worker/room.js";
 import { admin, openShop, queue } from "./requeue-fixture.js";

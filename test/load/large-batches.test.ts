@@ -5,7 +5,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import type { SettleItem } from "../../src/engine/settle/sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { type QueryPlanNode, recordQueryPlans, rowsSeenBy } from "../support/query-plans.js";
 

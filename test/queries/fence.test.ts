@@ -7,7 +7,7 @@ import { settleJobs } from "../../src/engine/settle/sql.js";
 import { holdBatch } from "../../src/features/batches/sql.js";
 import { checkOrder } from "../../src/features/ordering/sql.js";
 import type { Attempt } from "../../src/row/fence.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

@@ -5,7 +5,7 @@ import type { Settle, SettleItem } from "../../src/engine/settle/sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
 import { readFollowUps } from "../../src/features/follow-ups/sql.js";
 import type { NewJob } from "../../src/row/insert.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 let database: TestDatabase;

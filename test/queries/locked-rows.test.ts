@@ -6,7 +6,7 @@ import { claimJobs } from "../../src/engine/claim/loop.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 

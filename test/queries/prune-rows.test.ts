@@ -3,7 +3,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const HOUR_MS = 3_600_000;

@@ -5,7 +5,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
 import { endWaits, POSITIONS_OF_LOOK, writeStep } from "../../src/features/steps/sql.js";
 import type { Attempt } from "../../src/row/fence.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const tables = tableNames();

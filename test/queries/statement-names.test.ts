@@ -4,7 +4,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import { GIVEN_BACK } from "../../src/engine/settle/endings.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase } from "../support/database.js";
 
 test("one session prepares settling statements that differ only at the end of a long name", async () => {

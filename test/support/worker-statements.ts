@@ -15,8 +15,8 @@ import type { UncheckedSearch } from "../../src/features/limits/turns-sql.js";
 import { unblockHeads } from "../../src/features/ordering/sql.js";
 import { AVOIDING } from "../../src/features/unreadable/worker.js";
 import type { NewJob } from "../../src/row/insert.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { findNextDue } from "../../src/worker/find-next-due.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
 
 const tables = tableNames();
 const limit = { queue: "default", running: 500, starts: 500, perMs: 1_000 };

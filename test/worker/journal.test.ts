@@ -8,7 +8,7 @@ import { z } from "zod";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { oldJobs } from "../../src/engine/prune/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 

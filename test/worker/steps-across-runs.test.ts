@@ -7,7 +7,7 @@ import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { type JobsToPrune, oldJobs } from "../../src/engine/prune/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 
 const app = useFlows();

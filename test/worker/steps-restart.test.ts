@@ -16,7 +16,7 @@ import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { oldJobs } from "../../src/engine/prune/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
-import { FEATURE_SQL } from "../../src/worker/start.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import type { Room } from "./room.js";

@@ -110,7 +110,7 @@ export interface Settled {
   readonly said: readonly Said[];
 }
 
-/** The SQL that features bring to the statements that settle and prune. `worker/start.ts` lists it. */
+/** The SQL that features bring to the statements that settle and prune. `worker/feature-sql.ts` lists it. */
 export interface FeatureSql extends Readonly<Record<FeatureWay, WayOfFeature>> {
   readonly journal: JournalSql;
   /** Enqueues the follow-ups of these items. Undefined if no item has one. */

@@ -16,6 +16,7 @@ import {
   tellStart,
   trackCommit,
 } from "../../engine/attempt/run-job.js";
+import type { WorkerContext } from "../../engine/context.js";
 import { defer, refuseInDeferred } from "../../engine/hold/forced-ends.js";
 import type { HandlerJob } from "../../engine/hold/held-job.js";
 import {
@@ -27,7 +28,7 @@ import {
 import { type AttemptError, isAttemptError, QueueError } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import type { Progress } from "../../row/types.js";
-import type { BatchAnswer, CompletedItem } from "./sql.js";
+import { type BatchAnswer, type CompletedItem, completeBatch, holdBatch } from "./sql.js";
 
 export interface RunBatchOptions extends AttemptOptions {
   readonly handlers: CheckedHandlers;
@@ -38,6 +39,21 @@ export interface RunBatchOptions extends AttemptOptions {
 
 /** Runs jobs of one name by one call of their handler, and tells how each ended. Never rejects. */
 export type RunBatch = (jobs: readonly HeldJob[]) => Promise<ReadonlyMap<HeldJob, Outcome>>;
+
+/** Runs the batch handlers of a worker, whose commits go to its tables. */
+export function batchesWorker(
+  context: WorkerContext & Omit<RunBatchOptions, "commitBatch">,
+): RunBatch {
+  const { tables, transact, maxResultBytes } = context;
+  const { processedKeysMs } = context.settings.retention;
+  const commitBatch = createCommitBatch({
+    transact,
+    hold: (executor, items) => holdBatch(executor, tables, items),
+    complete: (executor, items) => completeBatch(executor, tables, items, processedKeysMs),
+    maxResultBytes,
+  });
+  return createRunBatch({ ...context, commitBatch });
+}
 
 /** Creates the function that runs the batch handlers of a worker. */
 export function createRunBatch(options: RunBatchOptions): RunBatch {

@@ -4,13 +4,14 @@
  * Invariant: each occurrence is enqueued at most once. The scheduler that enqueues it has locked
  * the schedule's row at the occurrence before, and moves the row on in the same transaction.
  */
+
 import type { Executor } from "../../db/executor.js";
 import { isPermissionDenied } from "../../db/sql-errors.js";
 import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { lowered } from "../../db/transaction-settings.js";
-import { type DuePiece, dueMs } from "../../engine/next-due.js";
-import { isOpen } from "../../row/states.js";
+import { type DuePiece } from "../../engine/next-due.js";
+import { dueMs, isOpen } from "../../row/states.js";
 import type { ScheduleMove, ScheduleState } from "./due.js";
 
 /**

@@ -1,7 +1,7 @@
 import type { QueueEvent } from "drizzle-queue";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { createMaintenance } from "../../../src/engine/prune/maintenance.js";
-import { FEATURE_SQL } from "../../../src/worker/start.js";
+import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
 beforeEach(() => void vi.useFakeTimers());

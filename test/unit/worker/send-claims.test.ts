@@ -4,7 +4,7 @@ import { tableNames } from "../../../src/db/table-names.js";
 import { sendClaims } from "../../../src/engine/claim/loop.js";
 import type { SettleItem } from "../../../src/engine/settle/sql.js";
 import { withinLimit } from "../../../src/features/limits/sql.js";
-import { FEATURE_SQL } from "../../../src/worker/start.js";
+import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import { request } from "../../support/loops.js";
 
 const item: SettleItem = {

@@ -4,7 +4,7 @@ import type { Executor, Row, Statement } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
-import { FEATURE_SQL } from "../../../src/worker/start.js";
+import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import type { Contender, ContenderOptions } from "../contender.js";
 import { open as openLibrary } from "./drizzle-queue.js";
 

@@ -11,7 +11,7 @@ import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
 import { type Settlement, settleJobs } from "../../../src/engine/settle/sql.js";
 import { unblockHeads } from "../../../src/features/ordering/sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
-import { FEATURE_SQL } from "../../../src/worker/start.js";
+import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 
 /** Somebody who takes one step after the other, each of them one statement. */
 export interface Actor {

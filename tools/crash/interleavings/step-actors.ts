@@ -4,7 +4,7 @@ import { settleJobs } from "../../../src/engine/settle/sql.js";
 import { SEND_MESSAGE } from "../../../src/features/steps/enqueue.js";
 import { endWaits, loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
 import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
-import { FEATURE_SQL } from "../../../src/worker/start.js";
+import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import {
   attemptOf,
   claims,

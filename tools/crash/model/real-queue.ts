@@ -14,7 +14,7 @@ import { type RenewAnswer, renewLeases } from "../../../src/engine/hold/leases.j
 import type { SettleAnswer, SettleItem, Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
 import type { Attempt } from "../../../src/row/fence.js";
-import { FEATURE_SQL } from "../../../src/worker/start.js";
+import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import type { Claim, Item } from "./commands.js";
 import { LEASE_MS, type ModelEnd, type ModelHold } from "./model.js";
 
