@@ -1,6 +1,6 @@
+/** Words the reasons why a job runs, waits or has ended. */
 import { limitKeyReason, limitReason } from "../../features/limits/operate.js";
-import type { StoredStep } from "../../features/steps/operate.js";
-import { waitText } from "../../features/steps/operate.js";
+import { type StoredStep, waitText } from "../../features/steps/operate.js";
 import { unreadableText } from "../../features/unreadable/operate.js";
 import type { WaitsFor } from "../../row/types.js";
 import { type JobCircumstances, MOST_AHEAD } from "../sql/job-circumstances.js";

@@ -1,3 +1,4 @@
+/** What is stored about a job, as a list for the command line and the dashboard. */
 import type { StoredJobDetails } from "../../row/read.js";
 import { WAITS_FOR_TEXTS } from "./explain-job.js";
 import { progressText } from "./features.js";

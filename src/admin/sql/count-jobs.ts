@@ -117,7 +117,7 @@ const countsText = `
     union all
     select queue, name, 'failed', count(*), 0, null, 0, 0 from (
       select queue, name from {jobs}
-      -- With a constant, the plan may be to read and sort the whole index of failed jobs.
+      -- With a constant, the query plan may be to read and sort the whole index of failed jobs.
       where ${hasEnded()} and outcome = (select 'failed'::text) order by finished_at desc, id desc limit $failed_limit::int
     ) as latest group by queue, name
   )

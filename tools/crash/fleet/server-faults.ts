@@ -1,6 +1,6 @@
 import pg from "pg";
 import { modeOf, requeueJobs } from "../../../src/admin/requeue/requeue.js";
-import type { JobChange } from "../../../src/admin/sql/change-jobs.js";
+import { cancelJobs, type JobChange } from "../../../src/admin/sql/change-jobs.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 

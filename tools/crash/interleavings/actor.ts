@@ -1,5 +1,6 @@
 import type pg from "pg";
 import { modeOf, requeueJobs } from "../../../src/admin/requeue/requeue.js";
+import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { guardJob } from "../../../src/engine/attempt/commit-sql.js";
