@@ -24,7 +24,7 @@ export interface ServedJobs {
 
 /** What is known of the worker that the question is about. */
 export interface NextDueOptions extends ServedJobs {
-  /** The limits of its queues, with those of their keys. */
+  /** The limits of its queues, with those of their limit keys. */
   readonly limits: readonly ClaimLimit[];
   readonly hasOrderRules: boolean;
   /** Whether the app sends messages to jobs that wait. */
@@ -46,10 +46,7 @@ export const nextDueOptions = (
 ): NextDueOptions => ({
   queues,
   names,
-  limits: claimLimits(limits, queues).map((limit) => ({
-    ...limit,
-    perKey: limits[limit.queue]?.perKey?.running,
-  })),
+  limits: claimLimits(limits, queues),
   hasOrderRules: hasOrderRules(jobs),
   hasMessages: Object.keys(messages).length > 0,
   cancelNames: namesWithWhenCancelled(jobs, names),

@@ -92,7 +92,7 @@ export function createRun(given: WorkerSetup): Run {
     steps,
     unreadable,
     ordering,
-    followUpsWorker(context, ordering),
+    followUpsWorker(context, ordering.unblock),
     limitsWorker(context, plan, planOptions),
     journalWorker(context),
     oldRowsWorker(context),

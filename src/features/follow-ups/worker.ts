@@ -10,7 +10,6 @@ import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import { type Admission, PARSED, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
-import type { OrderingWorker } from "../ordering/worker.js";
 import { readCancelledSteps, type StepOfCancelled } from "../steps/cancelled-sql.js";
 import type { ChildEnd } from "../steps/children-sql.js";
 import {
@@ -126,11 +125,14 @@ type Followed = AwaitingJob & { readonly followUp: NewJob };
 const MOST_PASSED = 1_000;
 
 /** Enqueues the follow-up of a failed job in the statement that settles it, and that of a cancelled job by a duty. */
-export function followUpsWorker(context: WorkerContext, ordering: OrderingWorker): WorkerFeature {
+export function followUpsWorker(
+  context: WorkerContext,
+  unblock: (orderingKey: { readonly queue: string; readonly key: string }) => void,
+): WorkerFeature {
   const { jobs, names } = context;
   const enqueued = ({ id, name, queue, orderingKey: key, created }: FollowUp): void => {
     context.emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
-    if (key !== null) ordering.unblock({ queue, key });
+    if (key !== null) unblock({ queue, key });
     context.loops.expect(monotonicMs());
   };
   const ofFailed: WorkerFeature = {

@@ -9,9 +9,8 @@ import { changesOf, type JobAnswer } from "../../admin/change-jobs.js";
 import type { NamedFilter } from "../../admin/job-pages.js";
 import { isChanged, jobChange, lockedItems, ownTransaction } from "../../admin/sql/change-jobs.js";
 import { checkInteger, refuseUnknownOptions } from "../../base/options.js";
-import type { Executor, PgExecutor } from "../../db/executor.js";
+import type { PgExecutor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { firstOf, holderOf, openOf } from "../../row/heads.js";
 import { instant, instantOrNull } from "../../row/read.js";
@@ -109,21 +108,11 @@ type HeadJson = Omit<HeldUpKey["head"], "availableAt" | "startedAt"> & {
   readonly startedAt: number | null;
 };
 
-/** Finds the ordering keys that are held up, as {@link OrderingAdmin.listHeldUpKeys} describes them. Locks nothing. */
-export async function listHeldUpKeys(
-  executor: Executor,
-  tables: TableNames,
-  limit: number,
-): Promise<readonly HeldUpKey[]> {
-  const rows = await executor.run(LIST_HELD_UP_KEYS(tables, { limit }));
-  return rows.map((row) => {
-    const key: Omit<HeldUpKey, "head"> & { readonly head: HeadJson } = JSON.parse(
-      String(row["found"]),
-    );
-    const { availableAt, startedAt } = key.head;
-    const times = { availableAt: instant(availableAt), startedAt: instantOrNull(startedAt) };
-    return { ...key, head: { ...key.head, ...times } };
-  });
+function readHeldUpKey({ found }: Row): HeldUpKey {
+  const key: Omit<HeldUpKey, "head"> & { readonly head: HeadJson } = JSON.parse(String(found));
+  const { availableAt, startedAt } = key.head;
+  const times = { availableAt: instant(availableAt), startedAt: instantOrNull(startedAt) };
+  return { ...key, head: { ...key.head, ...times } };
 }
 
 /**
@@ -198,7 +187,8 @@ export function orderingAdmin(queue: AdminQueue): OrderingAdmin<string> {
       refuseUnknownOptions("listHeldUpKeys()", options, ["limit"]);
       const { limit = 20 } = options;
       checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
-      return listHeldUpKeys(executorOf("listHeldUpKeys", db), queue.tables, limit);
+      const listing = LIST_HELD_UP_KEYS(queue.tables, { limit });
+      return (await executorOf("listHeldUpKeys", db).run(listing)).map(readHeldUpKey);
     },
     skip: skip.one,
     skipMany: skip.many,

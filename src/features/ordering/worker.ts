@@ -10,9 +10,9 @@ import type { RefusedJobs, WorkerContext, WorkerFeature } from "../../engine/con
 import { hasOrderRules } from "./define.js";
 import { type Claims, checkOrder, type OrderingKey, UNBLOCK_DUTY, unblockHeads } from "./sql.js";
 
-export interface OrderingWorker extends WorkerFeature {
+interface OrderingWorker extends WorkerFeature {
   /** Frees the next job of this ordering key, if none is before it. */
-  unblock(key: OrderingKey): void;
+  readonly unblock: (key: OrderingKey) => void;
 }
 
 /** A worker whose jobs have ordering keys searches all of them once in so many polls. */
