@@ -33,24 +33,21 @@ export function statementByShape<Shape>(
   nameOf: (shape: Shape) => string,
   textOf: (shape: Shape) => string,
 ): (tables: TableNames, shape: Shape, values: Values) => Statement {
-  const byTables = new WeakMap<TableNames, Map<string, Template>>();
+  const byTables = new WeakMap<TableNames, Map<string, Bind>>();
   return (tables, shape, values) => {
-    const byName = byTables.get(tables) ?? new Map<string, Template>();
+    const byName = byTables.get(tables) ?? new Map<string, Bind>();
     const name = nameOf(shape);
-    let prepared = byName.get(name);
-    if (prepared === undefined) {
-      prepared = template(name, textOf(shape), tables);
-      byTables.set(tables, byName.set(name, prepared));
+    let bind = byName.get(name);
+    if (bind === undefined) {
+      bind = prepare(name, textOf(shape), tables);
+      byTables.set(tables, byName.set(name, bind));
     }
-    return prepared.bind(values);
+    return bind(values);
   };
 }
 
-/** A prepared SQL text. `bind` adds the values of one call. */
-export interface Template {
-  /** @throws {TypeError} when a value is missing, which is a bug of this library. */
-  bind(values: Readonly<Record<string, Value>>): Statement;
-}
+/** Adds the values of one call to a text. Throws a `TypeError` when one is missing, which is a bug of this library. */
+type Bind = (values: Values) => Statement;
 
 /**
  * Prepares the SQL text of a statement: `{jobs}` becomes a table, `{channel}` the channel, `$name`
@@ -59,7 +56,7 @@ export interface Template {
  * Comments and line breaks are removed first. Then the names come in, since a quoted name may look
  * like a comment.
  */
-export function template(name: string, text: string, tables: TableNames): Template {
+function prepare(name: string, text: string, tables: TableNames): Bind {
   const parameters: string[] = [];
   const compact = text.replaceAll(/--.*$/gm, "").replaceAll(/\s+/g, " ").trim();
   const final = compact
@@ -69,15 +66,13 @@ export function template(name: string, text: string, tables: TableNames): Templa
     })
     // Other braces belong to the SQL, such as those of an array.
     .replaceAll(/\{(\w+)\}/g, (whole, mark: keyof TableNames) => tables[mark] ?? whole);
-  return {
-    bind(values) {
-      const bound = parameters.map((parameter) => {
-        const value = values[parameter];
-        if (value === undefined) throw new TypeError(`${name} lacks ${parameter}.`);
-        return value;
-      });
-      return { name: `drizzle_queue_${name}`, text: final, values: bound };
-    },
+  return (values) => {
+    const bound = parameters.map((parameter) => {
+      const value = values[parameter];
+      if (value === undefined) throw new TypeError(`${name} lacks ${parameter}.`);
+      return value;
+    });
+    return { name: `drizzle_queue_${name}`, text: final, values: bound };
   };
 }
 

@@ -1,5 +1,5 @@
 /** What `doctor` checks of tables, columns and indexes. */
-import type { Statement } from "../../db/executor.js";
+import { serverStatement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { Missing, TableParts } from "../../row/installed.js";
 import { shellWord } from "../report/texts.js";
@@ -29,7 +29,7 @@ export async function checkMigration(
 ): Promise<readonly Finding[]> {
   if (missing.tables.length === 0) return missing.parts.flatMap(missingColumns);
   const isAllMissing = missing.parts.length === 0;
-  const elsewhere = (isAllMissing ? await executor.run(FIND_QUEUE_TABLES) : []).map(
+  const elsewhere = (isAllMissing ? await executor.run(FIND_QUEUE_TABLES()) : []).map(
     ({ schema, prefix }) =>
       `--schema ${shellWord(String(schema))} --prefix ${shellWord(String(prefix))}`,
   );
@@ -95,10 +95,9 @@ const indexName = (name: string, { schema }: TableNames): string =>
   `"${schema}"."${name.replaceAll('"', '""')}"`;
 
 /** Finds the queues of this database. Every jobs table has the column `lease_version`, and hardly any other table does. */
-const FIND_QUEUE_TABLES: Statement = {
-  name: "drizzle_queue_find_queue_tables",
-  text: `select nspname::text as schema, left(relname, -4) as prefix
+const FIND_QUEUE_TABLES = serverStatement(
+  "find_queue_tables",
+  `select nspname::text as schema, left(relname, -4) as prefix
     from pg_attribute join pg_class as relation on relation.oid = attrelid join pg_namespace as namespace on namespace.oid = relnamespace
     where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p') order by 1, 2 limit 5`,
-  values: [],
-};
+);

@@ -11,11 +11,10 @@ import {
   type Executor,
   type PgDatabase,
   type PgTransaction,
-  type Statement,
 } from "../../db/executor.js";
 import { backendState, watchSilence } from "../../db/lost-answer.js";
 import { isAnswered } from "../../db/sql-errors.js";
-import type { Sql } from "../../db/statement.js";
+import { type Sql, serverStatement } from "../../db/statement.js";
 import { SWAP_ROLES, TO_FIRST_ROLE } from "../../db/transaction-settings.js";
 import type { WritingLink, WritingTransact } from "../../db/writing-transact.js";
 import { type Leased, leaseEndMs, refuseWhenAborted } from "../hold/held-job.js";
@@ -179,16 +178,16 @@ function asFirstRole(
 /** What became of a transaction; `unknown` when the server has forgotten it. */
 type TransactionStatus = "committed" | "aborted" | "in progress" | "unknown";
 
+const TRANSACTION_STATUS = serverStatement(
+  "transaction_status",
+  "select pg_xact_status($id::text::xid8) as status",
+);
+
 /** Tells what became of a transaction whose answer to COMMIT was lost. */
 async function transactionStatus(
   executor: Executor,
   transactionId: string,
 ): Promise<TransactionStatus> {
-  const statement: Statement = {
-    name: "drizzle_queue_transaction_status",
-    text: "select pg_xact_status($1::text::xid8) as status",
-    values: [transactionId],
-  };
-  const [row] = await executor.run(statement);
+  const [row] = await executor.run(TRANSACTION_STATUS({ id: transactionId }));
   return (row?.["status"] as TransactionStatus | null | undefined) ?? "unknown";
 }

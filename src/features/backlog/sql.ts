@@ -64,7 +64,7 @@ function checkedInsertSql(shape: Shape, bytes: string): string {
 }
 
 // A role that only enqueues may not read payloads, and need not unless bytes are limited.
-const WITHIN_JOBS = batchStatement((shape) => checkedInsertSql(shape, "0"));
+const WITHIN_JOBS = batchStatement((shape) => checkedInsertSql(shape, "0"), "jobs_within_count");
 const WITHIN_BYTES = batchStatement(
   (shape) => checkedInsertSql(shape, PAYLOAD_BYTES),
   "jobs_within_bytes",

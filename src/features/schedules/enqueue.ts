@@ -4,6 +4,7 @@ import {
   isTransaction,
   type PgExecutor,
 } from "../../db/executor.js";
+import { serverStatement } from "../../db/statement.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { QueueError } from "../../errors.js";
 import type { TransactionMark, UserScheduleParts, UserSchedules } from "./define.js";
@@ -34,12 +35,13 @@ export function createUserSchedules<M extends JobMap>(parts: UserScheduleParts):
   } as unknown as UserSchedules<M>;
 }
 
+const MARK_TRANSACTION = serverStatement(
+  "mark_transaction",
+  "select pg_current_xact_id()::text as id, floor(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now",
+);
+
 /** Reads the mark of the open transaction. The statement is sent before this function returns. */
 async function markTransaction(executor: Executor): Promise<TransactionMark> {
-  const [row] = await executor.run({
-    name: "drizzle_queue_mark_transaction",
-    text: "select pg_current_xact_id()::text as id, floor(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now",
-    values: [],
-  });
+  const [row] = await executor.run(MARK_TRANSACTION());
   return { transactionId: String(row?.["id"]), nowMs: Number(row?.["now"]) };
 }
