@@ -132,7 +132,7 @@ export const STEP_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a step is handed over before one that ended earlier",
-    changes: [["[...beingWritten].some((at) => at < first.position)", "false"]],
+    changes: [["[...this.#beingWritten].some((at) => at < first.position)", "false"]],
     expects: ["D3"],
   },
   {
