@@ -22,11 +22,41 @@ import type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-control
  * together with yours. Each function also works alone, without the object.
  */
 export interface Admin<N extends string = string>
-  extends JobInspector,
-    KeyLookup<N>,
+  extends KeyLookup<N>,
     JobChanges<N>,
-    TroubleFinder<N>,
-    FeatureAdmin<N> {
+    FeatureAdmin {
+  /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
+  readonly getJob: (db: PgExecutor, id: number) => Promise<StoredJobDetails | undefined>;
+
+  /**
+   * Explains why a job runs, waits or has ended. Gives all reasons, the most important first.
+   * Undefined if there is no such job.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `id` is not a job's id. Errors of the database pass
+   * through.
+   * @example
+   * const reasons = await admin.explainJob(db, jobId);
+   * console.log(reasons?.map(({ text }) => text).join(" "));
+   */
+  readonly explainJob: (db: PgExecutor, id: number) => Promise<readonly JobReason[] | undefined>;
+
+  /**
+   * Groups failed jobs by their error. Errors are alike if they differ only in words with a digit, a
+   * slash or an "@", such as ids, times and paths.
+   *
+   * Looks at 10,000 failed jobs, unless you say otherwise. If more have failed, it looks at the
+   * latest of each queue and name, so that many failures of one job do not hide those of another.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+   * @example
+   * const { groups } = await admin.listFailures(db);
+   * for (const { error, jobs, latest } of groups) console.log(error, jobs, latest.lastError);
+   */
+  readonly listFailures: (
+    db: PgExecutor,
+    filter?: FailuresFilter & NamedFilter<N>,
+  ) => Promise<FailureGroups>;
+
   /**
    * Lists the jobs of one state, page by page. Queued and running jobs come queue by queue, in the
    * order in which workers take them. Jobs with steps come after the others of
@@ -115,44 +145,6 @@ export interface Admin<N extends string = string>
    * listed, since they have no row.
    */
   readonly listWorkers: (db: PgExecutor) => Promise<readonly StoredWorker[]>;
-}
-
-/** The functions of `Admin` that look into jobs whose ids are known. */
-export interface JobInspector {
-  /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
-  readonly getJob: (db: PgExecutor, id: number) => Promise<StoredJobDetails | undefined>;
-
-  /**
-   * Explains why a job runs, waits or has ended. Gives all reasons, the most important first.
-   * Undefined if there is no such job.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `id` is not a job's id. Errors of the database pass
-   * through.
-   * @example
-   * const reasons = await admin.explainJob(db, jobId);
-   * console.log(reasons?.map(({ text }) => text).join(" "));
-   */
-  readonly explainJob: (db: PgExecutor, id: number) => Promise<readonly JobReason[] | undefined>;
-}
-
-/** The functions of `Admin` that find what goes wrong. */
-export interface TroubleFinder<N extends string> {
-  /**
-   * Groups failed jobs by their error. Errors are alike if they differ only in words with a digit, a
-   * slash or an "@", such as ids, times and paths.
-   *
-   * Looks at 10,000 failed jobs, unless you say otherwise. If more have failed, it looks at the
-   * latest of each queue and name, so that many failures of one job do not hide those of another.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
-   * @example
-   * const { groups } = await admin.listFailures(db);
-   * for (const { error, jobs, latest } of groups) console.log(error, jobs, latest.lastError);
-   */
-  readonly listFailures: (
-    db: PgExecutor,
-    filter?: FailuresFilter & NamedFilter<N>,
-  ) => Promise<FailureGroups>;
 }
 
 /**
