@@ -24,7 +24,7 @@ import type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-control
 export interface Admin<N extends string = string>
   extends KeyLookup<N>,
     JobChanges<N>,
-    FeatureAdmin {
+    FeatureAdmin<N> {
   /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
   readonly getJob: (db: PgExecutor, id: number) => Promise<StoredJobDetails | undefined>;
 
