@@ -29,7 +29,7 @@ import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps } from "../features/steps/create-steps.js";
 import { type StepsParts } from "../features/steps/known-steps.js";
-import { NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
+import { createStepStore, NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
 import type { WorkerQueue } from "../worker/options.js";
@@ -78,8 +78,12 @@ export interface AttemptEnd {
  * @throws {QueueError} `TEST_TIMED_OUT` when the handler goes on after its abort. `INVALID_OPTION`
  * when it calls `commit` and `db` was left out or is not a valid fake.
  */
-export const runAttempt = (attempt: Attempt): Promise<readonly AttemptEnd[]> =>
-  withMovableDate(() => runOnClock(attempt));
+export const runAttempt = (
+  attempt: Omit<Attempt, "store"> & Partial<Attempt>,
+): Promise<readonly AttemptEnd[]> =>
+  withMovableDate(() =>
+    runOnClock({ ...attempt, store: attempt.store ?? createStepStore(attempt.queue) }),
+  );
 
 async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   const { claimed, queue, store } = attempt;

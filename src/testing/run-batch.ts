@@ -8,7 +8,6 @@ import { type CheckedBatch, checkHandlers } from "../engine/attempt/handlers.js"
 import { prepareJob } from "../enqueue/prepare-job.js";
 import type { PayloadOf } from "../enqueue/types.js";
 import { QueueError } from "../errors.js";
-import { createStepStore } from "../features/steps/testing/step-store.js";
 import { checkJobId, checkParts, claimedInTest, trapAbort } from "./claimed-in-test.js";
 import { type HandlerEnd, handlerEnd } from "./handler-end.js";
 import { runAttempt } from "./run-attempt.js";
@@ -68,7 +67,6 @@ export async function runBatch(
       }),
     ),
     queue,
-    store: createStepStore(queue),
     definition,
     handlers,
     db,
