@@ -72,7 +72,7 @@ describe("a job whose transaction stayed open for three seconds while others cam
   });
 
   // How soon depends on how fast the server steps over them, which the benchmark `late-commits` measures.
-  // What a scan reads is held by queries/dead-entries, and how long it rests by unit/worker/claim-pauses.
+  // What a scan reads is held by queries/dead-entries, and how long it rests by unit/engine/claim-pauses.
   test("does not wait for the next poll with 600,000 dead entries that an old snapshot keeps in the index", async () => {
     const snapshot = await holdSnapshot();
     onTestFinished(() => snapshot.release(true));

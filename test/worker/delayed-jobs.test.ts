@@ -29,7 +29,7 @@ async function lateness(): Promise<readonly number[]> {
   return rows.map(({ late }) => late);
 }
 
-// How punctual it is, the benchmark `punctuality` measures. When it looks is held by unit/worker/claim-plan.
+// How punctual it is, the benchmark `punctuality` measures. When it looks is held by unit/engine/claim-plan.
 test("an idle worker starts delayed jobs at their time, without a poll", async () => {
   const { spy } = room;
   const queue = createQueue({ jobs, instrumentation: spy.listener });

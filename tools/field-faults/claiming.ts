@@ -212,7 +212,7 @@ export const CLAIMING: readonly FieldFault[] = [
         "runs a job called %j from a queue called the same",
       ),
       ...testsIn(
-        "unit/create-queue-tables.test.ts",
+        "unit/schema/create-queue-tables.test.ts",
         "makes no name that PostgreSQL would cut, even with the longest prefix",
       ),
     ],

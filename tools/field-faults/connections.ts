@@ -101,11 +101,11 @@ export const CONNECTIONS: readonly FieldFault[] = [
     seen: ["brianc/node-postgres#3721", "riverqueue/river#1147"],
     tests: [
       ...testsIn(
-        "unit/worker/connection.test.ts",
+        "unit/db/connection.test.ts",
         "connections that are made after their time are dropped, however many",
       ),
       ...testsIn(
-        "unit/worker/postgres-js.test.ts",
+        "unit/db/postgres-js.test.ts",
         "connecting to a proxy that accepts and hangs up is given up after its time, and nothing goes on",
       ),
       ...testsIn(

@@ -86,7 +86,7 @@ export const ENQUEUEING: readonly FieldFault[] = [
         "a key and a name of the largest size are stored whatever they hold, and their Unicode forms are apart",
       ),
       ...testsIn(
-        "unit/enqueue-options.test.ts",
+        "unit/enqueue/enqueue-options.test.ts",
         "refuses %s",
         "takes 512 bytes, quotes, and what looks like SQL",
       ),

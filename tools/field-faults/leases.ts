@@ -122,7 +122,7 @@ export const LEASES: readonly FieldFault[] = [
         "survives the end of the connection that carries it",
         "is written though the server gives up every claim for its length",
       ),
-      ...testsIn("unit/worker/outcomes.test.ts", "what was lost while it waited does not leave"),
+      ...testsIn("unit/engine/outcomes.test.ts", "what was lost while it waited does not leave"),
     ],
   },
   {
@@ -243,7 +243,7 @@ export const LEASES: readonly FieldFault[] = [
       "Null is the one word for no time limit; every other value outside of its range is refused when it is defined.",
     seen: ["riverqueue/river#1331", "riverqueue/river#350"],
     tests: testsIn(
-      "unit/registry.test.ts",
+      "unit/define/registry.test.ts",
       "refuses a wrong %s by name: %j",
       "keeps null as no time limit",
     ),
@@ -265,7 +265,7 @@ export const LEASES: readonly FieldFault[] = [
         "a job that a foreign key of the app holds stays, and its neighbours go",
       ),
       ...testsIn(
-        "unit/pruning.test.ts",
+        "unit/engine/pruning.test.ts",
         "rests four times as long as a batch takes, and takes fewer when they are slow",
         "begins each search where the last one ended",
       ),

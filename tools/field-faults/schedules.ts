@@ -15,7 +15,7 @@ export const SCHEDULES: readonly FieldFault[] = [
       "woocommerce/action-scheduler#885",
     ],
     tests: testsIn(
-      "unit/scheduler/occurrences.test.ts",
+      "unit/features/schedules/occurrences.test.ts",
       "is due as by a walk over every minute, next and latest",
       "%s, which is never due",
     ),
