@@ -17,15 +17,21 @@ const LAYERS = [
 const UPWARD = {
   // The options of a feature are options of a definition, and its rules are part of the one insert.
   define: ["features/[^/]+/define"],
-  enqueue: ["features/[^/]+/(define|enqueue|sql)"],
+  enqueue: ["features/[^/]+/(define|enqueue)", "features/debounce/sql"],
   engine: [
     // Handler batches are on the path of every job, where a hook would cost time.
-    "features/batches/",
+    "features/batches/(define|sql)",
     // `step` is a part of the context that a handler gets.
     "features/steps/(define|create-steps|watched-signal)",
   ],
-  // A feature's part of the admin checks arguments and words its findings as the admin does.
-  features: ["admin/(arguments|doctor/finding|report/texts)"],
+  features: [
+    // A feature's part of the admin checks arguments and words its findings as the admin does.
+    "admin/(arguments|doctor/finding|report/texts)",
+    // `skip` of ordering keys is a change of jobs like a cancel, with the same locks and answers.
+    "admin/(change-jobs|sql/change-jobs|job-pages)",
+    // The test kit's steps run on its clock.
+    "testing/(test-clock|claimed-in-test)",
+  ],
 };
 
 /** Who may load a package at run time. Everybody may import its types. */
@@ -76,6 +82,16 @@ module.exports = {
     forbid("errors.ts stands alone", { path: inSource("errors") }, { path: "." }),
     ...layerRules,
     ...packageRules,
+    forbid(
+      "of a feature, only operate.ts imports the admin",
+      { path: inSource("features/"), pathNot: "/operate\\.ts$" },
+      { path: inSource("admin/") },
+    ),
+    forbid(
+      "of a feature, only testing/ imports the test kit",
+      { path: inSource("features/"), pathNot: "/testing/" },
+      { path: inSource("testing/") },
+    ),
     forbid(
       "no other package is loaded",
       { path: "^src/" },
