@@ -40,7 +40,7 @@ export function refuseSharedNames(jobs: JobMap): void {
 
 /**
  * The name that all versions of an app know a job by. Idempotency keys and steps are stored under
- * it, so that each version finds those of the others (ADR 0037).
+ * it, so that each version finds those of the others (ADR 0026).
  */
 export const firstNameOf = (
   definition: Pick<JobDefinition, "earlierNames"> | undefined,

@@ -43,7 +43,7 @@ export interface StepChildren {
 
 /**
  * SQL for whether a row of the steps table is left over from an earlier job of its `job_id`. Steps are
- * deleted some time after their job, and an id comes again if its sequence is behind (ADR 0042).
+ * deleted some time after their job, and an id comes again if its sequence is behind (ADR 0001).
  *
  * A row of 0.2.0 does not say when its job was created. It is left over if it is older than the job.
  */
@@ -74,7 +74,7 @@ export const listedChildren = (step: string): string =>
 
 /**
  * SQL for whether the row at hand of the jobs table is the job `listed`. A job whose row is gone may have left its id to
- * another one (ADR 0042). A step has either inserted its job, or found it by name and idempotency key.
+ * another one (ADR 0001). A step has either inserted its job, or found it by name and idempotency key.
  *
  * The subquery runs once: without it, the whole list would be read again for each child.
  */

@@ -51,7 +51,7 @@ export function defineActivityTable<Name extends string>(
     minutes: smallint("minutes").notNull(),
     queue: text("queue").notNull(),
     name: text("name").notNull(),
-    // How many waited for so long, and took so long. Each number counts a bucket of time-buckets.ts.
+    // How many waited for so long, and took so long. Each number counts a bucket of features/activity/sql.ts.
     waited: integer("waited").array().notNull(),
     took: integer("took").array().notNull(),
   };

@@ -28,7 +28,7 @@ import {
 import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps } from "../features/steps/create-steps.js";
-import { type StepsParts } from "../features/steps/known-steps.js";
+import type { StepsParts } from "../features/steps/known-steps.js";
 import { createStepStore, NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";

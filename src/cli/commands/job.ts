@@ -6,7 +6,7 @@ import type {
   StoredStep,
   StoredSteps,
 } from "../../admin/index.js";
-import { type JobReason } from "../../admin/report/explain-job.js";
+import type { JobReason } from "../../admin/report/explain-job.js";
 import {
   journalText,
   stepErrorText,

@@ -1,7 +1,7 @@
 import { hasLease, hasLostLease, hasNoLease } from "../../row/states.js";
 import { attemptFacts, boundedHistory, MAY_RUN_AGAIN, toRecovered } from "../../row/transitions.js";
 import { claimedRow, recoveredRow } from "./answer.js";
-import { type ClaimKind, type ClaimShape } from "./request.js";
+import type { ClaimKind, ClaimShape } from "./request.js";
 import {
   accountParts,
   claimable,

@@ -20,7 +20,7 @@
  */
 
 import type { Value } from "../../db/executor.js";
-import { type ClaimKind, type ClaimShape } from "../../engine/claim/request.js";
+import type { ClaimKind, ClaimShape } from "../../engine/claim/request.js";
 import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
 import { clock, given, readyIn, unpausedPairs } from "../../engine/claim/sql.js";
 import { hasNoLease, isBeforeLine, isDue, isInLine } from "../../row/states.js";

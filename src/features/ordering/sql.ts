@@ -1,7 +1,7 @@
 /**
  * Makes the next job of an ordering key its head (`row/heads.ts`), and checks claimed jobs against the order rules.
  *
- * A job may bring two *order rules* to its ordering key (ADR 0040):
+ * A job may bring two *order rules* to its ordering key (ADR 0020):
  *
  * - `holds_key`: if it fails, no other job of the ordering key starts. It is then the *holder*.
  * - `sequence_number`: of the jobs that have a number, the smallest comes first.
@@ -16,7 +16,7 @@ import {
   type Values,
 } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { type ClaimPair } from "../../engine/claim/request.js";
+import type { ClaimPair } from "../../engine/claim/request.js";
 import { pairValues, requestedPairs } from "../../engine/claim/sql.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/new-job.js";

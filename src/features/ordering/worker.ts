@@ -167,7 +167,7 @@ export function orderingWorker(
   };
 }
 
-/** Checks claimed jobs against the order rules. A job that is not next is blocked again, or cancelled (ADR 0040). */
+/** Checks claimed jobs against the order rules. A job that is not next is blocked again, or cancelled (ADR 0020). */
 async function checkClaim(
   { tables, over }: WorkerContext,
   { jobs }: ClaimAnswer,

@@ -10,7 +10,7 @@ import { isPermissionDenied } from "../../db/sql-errors.js";
 import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { lowered } from "../../db/transaction-settings.js";
-import { type DuePiece } from "../../engine/next-due.js";
+import type { DuePiece } from "../../engine/next-due.js";
 import { dueMs, isOpen } from "../../row/states.js";
 import type { ScheduleMove, ScheduleState } from "./due.js";
 

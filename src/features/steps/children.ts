@@ -177,7 +177,7 @@ const ADOPT_CHILDREN = statement(
   with step as (
     update {steps} set children = $children::text::jsonb where id = $id::bigint
   ),
-  -- The step is new. Any other job that names its id is the child of an earlier step of that id (ADR 0042).
+  -- The step is new. Any other job that names its id is the child of an earlier step of that id (ADR 0001).
   disowned as (
     update {jobs} set parent_id = null where id = any(array(
       select id from {jobs}

@@ -13,7 +13,7 @@ import { CHILDREN_TO_PRUNE } from "./children-sql.js";
 import { createSteps, type RunSteps } from "./create-steps.js";
 import { MESSAGE_SENT } from "./enqueue.js";
 import type { StepStatements } from "./known-steps.js";
-import { type StepsParts } from "./known-steps.js";
+import type { StepsParts } from "./known-steps.js";
 import type { WrittenStep } from "./sql.js";
 import { changeSteps, endWaits, loadSteps, writeStep } from "./sql.js";
 import {
