@@ -14,7 +14,7 @@ interface WithSession {
 
 interface Client {
   /** Of one connection of node-postgres. */
-  readonly connectionParameters?: Readonly<Record<"host" | "port" | "database", unknown>>;
+  readonly connectionParameters?: Readonly<Record<"host" | "port" | "database", string | number>>;
 }
 
 /** The addresses that the transactions of each Drizzle database have reached. */

@@ -2,7 +2,7 @@
 import { after } from "../base/time.js";
 import { isQueueError } from "../errors.js";
 import { tellOfUse } from "./destination.js";
-import type { Driver } from "./drivers/driver.js";
+import { type Driver, overNewConnection } from "./drivers/driver.js";
 import { isPgPool, watchAppPool } from "./drivers/node-postgres.js";
 import {
   drizzleExecutor,
@@ -11,7 +11,7 @@ import {
   type Row,
   type Statement,
 } from "./executor.js";
-import { overNewConnection, WAKE_UP_MS } from "./session.js";
+import { WAKE_UP_MS } from "./session.js";
 import { isAnswered } from "./sql-errors.js";
 import { explained } from "./statement-error.js";
 
@@ -48,7 +48,7 @@ async function firstAnswer(
   let second: Promise<readonly Row[]> | undefined;
   const askAnew = (): Promise<readonly Row[]> =>
     (second ??= overNewConnection(driver, { what: statement.name, timeoutMs: WAKE_UP_MS }, (own) =>
-      own.run(statement),
+      own.query(statement, false),
     ));
   let callOff = (): void => {};
   const overtaken = new Promise<undefined>((resolve) => {

@@ -1,7 +1,12 @@
 /** Finds out whether a pooler shares the sessions of our connections. */
 import { randomBytes } from "node:crypto";
 import { after, timing, withDeadline } from "../base/time.js";
-import { type Driver, type DriverConnection, unpreparedOn } from "./drivers/driver.js";
+import {
+  type Driver,
+  type DriverConnection,
+  overNewConnection,
+  unpreparedOn,
+} from "./drivers/driver.js";
 import type { Executor } from "./executor.js";
 import { serverStatement } from "./statement.js";
 
@@ -71,29 +76,19 @@ export function createSessionCheck(options: {
 }
 
 /** Compares the session of `link` with that of a second connection, which is closed afterwards. */
-async function proveOwn(
+const proveOwn = (
   driver: Driver,
   link: DriverConnection,
   isVouchedFor: boolean,
-): Promise<boolean> {
-  const connecting = driver.connect({
-    applicationName: "drizzle-queue check",
-    timeoutMs: timing.answerMs,
-    onLost: () => undefined,
-  });
-  try {
-    return await withDeadline(
-      timing.answerMs,
-      "whose session it is",
-      connecting.then(async (other) => {
-        if (await shareSessions(unpreparedOn(link), unpreparedOn(other))) return false;
-        return isVouchedFor || hearsWhileIdle(link, other);
-      }),
-    );
-  } finally {
-    connecting.then((other) => other.end()).catch(() => undefined);
-  }
-}
+): Promise<boolean> =>
+  overNewConnection(
+    driver,
+    { what: "whose session it is", timeoutMs: timing.answerMs },
+    async (other) => {
+      if (await shareSessions(unpreparedOn(link), unpreparedOn(other))) return false;
+      return isVouchedFor || hearsWhileIdle(link, other);
+    },
+  );
 
 /**
  * Tells whether an idle connection receives a notification, which proves that the session is its

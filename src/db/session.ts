@@ -2,7 +2,6 @@
 import type { ConnectionRole } from "../base/events.js";
 import { timing, withDeadline } from "../base/time.js";
 import { type Driver, type DriverConnection, unpreparedOn } from "./drivers/driver.js";
-import type { Executor } from "./executor.js";
 import { type SessionCheck, serverSession } from "./session-check.js";
 
 /** How long connecting may take if the database may be asleep. Aurora holds a connection for about 15 s while it wakes up. */
@@ -156,30 +155,3 @@ export const beginScript = (deadlineMs: number): string =>
   ]
     .map((setting) => `set local ${setting};`)
     .join(" ")}`;
-
-/** How long closing the connection may take, in milliseconds. */
-const END_MS = 1_000;
-
-/**
- * Asks one question over a connection that is made for it, and closed afterwards.
- *
- * @throws {DeadlineError} when connecting and asking take longer than `timeoutMs` together.
- */
-export async function overNewConnection<T>(
-  driver: Driver,
-  { what, timeoutMs }: { readonly what: string; readonly timeoutMs: number },
-  ask: (executor: Executor) => Promise<T>,
-): Promise<T> {
-  const connecting = driver.connect({
-    applicationName: "drizzle-queue check",
-    timeoutMs,
-    onLost: () => undefined,
-  });
-  try {
-    return await withDeadline(timeoutMs, what, connecting.then(unpreparedOn).then(ask));
-  } finally {
-    connecting
-      .then((link) => withDeadline(END_MS, "closing", link.end()).catch(() => link.destroy()))
-      .catch(() => undefined);
-  }
-}

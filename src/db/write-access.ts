@@ -1,9 +1,8 @@
 /** Watches whether the server takes writes. */
 import type { QueueEvent } from "../base/events.js";
 import { after, jittered, monotonicMs, timing } from "../base/time.js";
-import type { Driver } from "./drivers/driver.js";
+import { type Driver, overNewConnection, unpreparedOn } from "./drivers/driver.js";
 import { type ReadOnlyReason, readOnlyReason } from "./read-only.js";
-import { overNewConnection } from "./session.js";
 
 /**
  * Knows whether the server takes writes.
@@ -128,5 +127,5 @@ export const readOnlyReasonNow = (driver: Driver): Promise<ReadOnlyReason | unde
   overNewConnection(
     driver,
     { what: "whether the server takes writes", timeoutMs: timing.answerMs },
-    (own) => readOnlyReason(own, !driver.hasOwnConnections),
+    (own) => readOnlyReason(unpreparedOn(own), !driver.hasOwnConnections),
   );

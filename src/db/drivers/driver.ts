@@ -1,4 +1,5 @@
 /** What the library needs of a driver to open connections of its own. */
+import { withDeadline } from "../../base/time.js";
 import type { Executor, Row, Statement } from "../executor.js";
 
 /** Opens connections of the worker's own, beside the app's pool. */
@@ -47,3 +48,30 @@ export interface DriverConnection {
 export const unpreparedOn = (link: DriverConnection): Executor => ({
   run: (statement) => link.query(statement, false),
 });
+
+/** How long closing the connection may take, in milliseconds. */
+const END_MS = 1_000;
+
+/**
+ * Asks one question over a connection that is made for it, and closed afterwards.
+ *
+ * @throws {DeadlineError} when connecting and asking take longer than `timeoutMs` together.
+ */
+export async function overNewConnection<T>(
+  driver: Driver,
+  { what, timeoutMs }: { readonly what: string; readonly timeoutMs: number },
+  ask: (link: DriverConnection) => Promise<T>,
+): Promise<T> {
+  const connecting = driver.connect({
+    applicationName: "drizzle-queue check",
+    timeoutMs,
+    onLost: () => undefined,
+  });
+  try {
+    return await withDeadline(timeoutMs, what, connecting.then(ask));
+  } finally {
+    connecting
+      .then((link) => withDeadline(END_MS, "closing", link.end()).catch(() => link.destroy()))
+      .catch(() => undefined);
+  }
+}
