@@ -27,6 +27,9 @@ export const hasFinalStatus = (job = ""): string => `${job}status not in ('queue
 /** The job has failed or was cancelled, so it may be requeued. */
 export const hasEndedBadly = (job = ""): string => `${job}outcome in ('failed', 'cancelled')`;
 
+/** The same as {@link hasEndedBadly}, for a query that has read only `status`. */
+export const HAS_BAD_STATUS = "status in ('failed', 'cancelled')";
+
 /** The job has ended in this way. Together with {@link hasEnded} it fits the index of outcomes. */
 export const hasOutcome = (outcome: JobOutcome, job = ""): string => `${job}outcome = '${outcome}'`;
 

@@ -38,7 +38,9 @@ test("only src/row writes a job's state and due time", () => {
 });
 
 test("only src/row says what a job's state means", () => {
-  expect(foundElsewhere(COMPARISONS)).toEqual([]);
+  // These read `status` in the ends of a step's children, which outlive the rows of their jobs.
+  const ofChildEnds = /^features.steps.(children-sql|operate)\.ts: status /;
+  expect(foundElsewhere(COMPARISONS).filter((text) => !ofChildEnds.test(text))).toEqual([]);
 });
 
 test.for([

@@ -52,7 +52,6 @@ test("a process that only enqueues loads no code of workers or operators, by any
 const REPLACING = {
   "admin/doctor/check-sequences.ts": "quotes a literal",
   "admin/doctor/check-vacuum.ts": "reads the name of a setting",
-  "db/read-only.ts": "drops line breaks",
   "db/row-security.ts": "quotes a name",
   "db/statement.ts": "puts in tables and parameters",
   "enqueue/sql-function.ts": "puts in tables, and indents",

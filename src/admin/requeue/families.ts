@@ -4,7 +4,14 @@ import { integerList, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { mayRead } from "../../row/installed.js";
-import { hasLiveLease, hasOutcome, hasStatus, isHolder, lacksFollowUp } from "../../row/states.js";
+import {
+  HAS_BAD_STATUS,
+  hasLiveLease,
+  hasOutcome,
+  hasStatus,
+  isHolder,
+  lacksFollowUp,
+} from "../../row/states.js";
 import {
   childEnds,
   childIds,
@@ -96,8 +103,6 @@ interface WaitChildren {
 /** Jobs by their ids. */
 export type Families = ReadonlyMap<number, FamilyJob>;
 
-const IS_OVER = "status in ('failed', 'cancelled')";
-
 /** 0.2.0 has no column for it. It took the idempotency key from a replaced child, and left the hash of its input. */
 const IS_REPLACED = `(
   replaced_at is not null or (parent_id is not null and idempotency_key is null and length(input_hash) > 0) is true
@@ -110,7 +115,7 @@ const isJournaled = `(select ${hasOutcome("done")} from {journal} where id = lis
 const children = (readsJournal: boolean): string => `
   select json_build_object(
     'name', step.children ->> 'name',
-    'ids', coalesce(json_agg(listed.id) filter (where ${IS_OVER} or $anew::boolean and (
+    'ids', coalesce(json_agg(listed.id) filter (where ${HAS_BAD_STATUS} or $anew::boolean and (
       not ${hasStatus("done")} or listed.key is null and (
         select id from {steps} where job_id = child.id and kind = 'jobs' limit 1
       ) is not null
@@ -193,7 +198,7 @@ const stepsWithKeys = (fits: string): string =>
  * failed. They are only searched if there is such a job.
  */
 const parents = `
-  sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and ${IS_OVER}),
+  sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and ${HAS_BAD_STATUS}),
   link as materialized (
     select id, parent_id as step_id from job where parent_id is not null
     union
