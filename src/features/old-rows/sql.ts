@@ -9,7 +9,7 @@
  * - `row/insert.ts`, `enqueue/sql-function.ts`, `features/debounce/sql.ts`: the shape `far`.
  * - `engine/claim/sql.ts`, `features/limits/turns-sql.ts`: the test `limit_key is null`.
  * - `schema/jobs.ts`: the columns `limit_key` and `unshifted_at`, and the indexes `line_idx` and `old_rows_idx`.
- * - `db/grants.ts`: the grant on `unshifted_at`.
+ * - `db/grants.ts`, `admin/doctor/check-access.ts`: the grants on these two columns.
  */
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
