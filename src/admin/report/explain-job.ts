@@ -1,9 +1,10 @@
 /** Words the reasons why a job runs, waits or has ended. */
+
 import { limitKeyReason, limitReason } from "../../features/limits/operate.js";
-import { type StoredStep, waitText } from "../../features/steps/operate.js";
 import { unreadableText } from "../../features/unreadable/operate.js";
 import type { WaitsFor } from "../../row/types.js";
 import { type JobCircumstances, MOST_AHEAD } from "../sql/job-circumstances.js";
+import { type StoredStep, waitText } from "./features.js";
 import { isNever, timeText } from "./texts.js";
 
 /**

@@ -1,4 +1,4 @@
-/** The sentences of the features, and the rules behind them, for the command line and the dashboard. */
+/** The sentences of the features, and the rules behind them, for reports, the command line and the dashboard. */
 export { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../../features/activity/operate.js";
 export { backlogText } from "../../features/backlog/operate.js";
 export { journalText } from "../../features/journal/operate.js";
@@ -10,4 +10,10 @@ export {
   noneWithoutGrant,
   type StoredSchedule,
 } from "../../features/schedules/operate.js";
-export { stepErrorText, stepStateText, stepsOfJob } from "../../features/steps/operate.js";
+export {
+  type StoredStep,
+  stepErrorText,
+  stepStateText,
+  stepsOfJob,
+  waitText,
+} from "../../features/steps/operate.js";
