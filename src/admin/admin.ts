@@ -10,7 +10,7 @@ import type { KeyLookup } from "./key-lookup.js";
 import type { JobReason } from "./report/explain-job.js";
 import type { RequeueOptions } from "./requeue/requeue.js";
 import type { RequeueAnswer } from "./requeue/sql.js";
-import type { CancelAnswer, RunNowAnswer } from "./sql/change-jobs.js";
+import type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.js";
 import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
 import type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
@@ -24,7 +24,7 @@ import type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-control
 export interface Admin<N extends string = string>
   extends KeyLookup<N>,
     JobChanges<N>,
-    FeatureAdmin<N> {
+    FeatureAdmin {
   /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
   readonly getJob: (db: PgExecutor, id: number) => Promise<StoredJobDetails | undefined>;
 
@@ -258,4 +258,23 @@ export interface JobChanges<N extends string> {
     db: PgExecutor,
     jobs: readonly number[] | ByOrderingKey,
   ) => Promise<readonly JobAnswer<RunNowAnswer>[]>;
+
+  /**
+   * Releases the ordering key that a failed job holds by `holdKeyWhenFailed`. The job stays failed.
+   * If it is requeued later and fails again, it holds the key again.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `job` is neither an id nor a key.
+   * @example
+   * await admin.skip(db, jobId);
+   */
+  readonly skip: (
+    db: PgExecutor,
+    job: number | (ByIdempotencyKey & NamedFilter<N>),
+  ) => Promise<SkipAnswer>;
+
+  /** Skips any number of jobs, or the failed job that holds an ordering key. */
+  readonly skipMany: (
+    db: PgExecutor,
+    jobs: readonly number[] | ByOrderingKey,
+  ) => Promise<readonly JobAnswer<SkipAnswer>[]>;
 }

@@ -16,7 +16,7 @@ import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from ".
 import { keyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
 import { modeOf, requeueJobs, requeueReasons } from "./requeue/requeue.js";
-import { cancelJobs, runJobsNow } from "./sql/change-jobs.js";
+import { cancelJobs, runJobsNow, skipJobs } from "./sql/change-jobs.js";
 import { countJobs } from "./sql/count-jobs.js";
 import { jobCircumstances } from "./sql/job-circumstances.js";
 import { listFailures } from "./sql/list-failures.js";
@@ -53,6 +53,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
     debounce ? allNamesOf(jobs, name) : [],
   );
   const cancel = changesOf(queue, "cancel", cancelJobs);
+  const skip = changesOf(queue, "skip", skipJobs);
   const runNow = changesOf(queue, "runNow", runJobsNow);
   return Object.freeze<Admin<keyof M & string>>({
     async getJob(db, id) {
@@ -96,6 +97,8 @@ export function createAdmin<const M extends AnyJobs>(options: {
         db,
         which,
       ),
+    skip: skip.one,
+    skipMany: skip.many,
     runNow: runNow.one,
     runNowMany: runNow.many,
     async pauseQueue(db, name) {

@@ -16,16 +16,16 @@ import type { AdminQueue } from "./arguments.js";
 import type { Check } from "./doctor/finding.js";
 
 /** The functions of `Admin` that belong to a feature. */
-export interface FeatureAdmin<N extends string>
+export interface FeatureAdmin
   extends ActivityAdmin,
     BacklogAdmin,
     JournalAdmin,
     LimitsAdmin,
-    OrderingAdmin<N>,
+    OrderingAdmin,
     SchedulesAdmin,
     StepsAdmin {}
 
-export const featureAdmin = (queue: AdminQueue): FeatureAdmin<string> => ({
+export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
   ...activityAdmin(queue),
   ...backlogAdmin(queue),
   ...journalAdmin(queue),

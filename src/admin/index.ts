@@ -8,7 +8,7 @@ export type {
 export type { Backlog } from "../features/backlog/operate.js";
 export type { JournalEntry, JournalFilter, JournalPage } from "../features/journal/operate.js";
 export type { FullKey } from "../features/limits/operate.js";
-export type { HeldUpKey, SkipAnswer } from "../features/ordering/operate.js";
+export type { HeldUpKey } from "../features/ordering/operate.js";
 export type {
   PauseScheduleAnswer,
   ResumeScheduleAnswer,
@@ -39,7 +39,7 @@ export type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } fr
 export type { JobReason, JobReasonCode } from "./report/explain-job.js";
 export type { RequeueOptions } from "./requeue/requeue.js";
 export type { RequeueAnswer } from "./requeue/sql.js";
-export type { CancelAnswer, RunNowAnswer } from "./sql/change-jobs.js";
+export type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.js";
 export type { JobCounts } from "./sql/count-jobs.js";
 export type { FailureGroup, FailureGroups } from "./sql/list-failures.js";
 export type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-controls.js";

@@ -1,8 +1,7 @@
 /** What each answer of a change means, in the words of the command line and the dashboard. */
 
 import type { RequeueAnswer } from "../requeue/sql.js";
-import type { CancelAnswer, RunNowAnswer } from "../sql/change-jobs.js";
-import type { SkipAnswer } from "./features.js";
+import type { CancelAnswer, RunNowAnswer, SkipAnswer } from "../sql/change-jobs.js";
 
 /** What an answer to a change means to an operator. */
 export interface Meaning {

@@ -3,7 +3,7 @@ export { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../../features/acti
 export { backlogText } from "../../features/backlog/operate.js";
 export { journalText } from "../../features/journal/operate.js";
 export { fullKeyText } from "../../features/limits/operate.js";
-export type { HeldUpKey, SkipAnswer } from "../../features/ordering/operate.js";
+export type { HeldUpKey } from "../../features/ordering/operate.js";
 export { progressText } from "../../features/progress/operate.js";
 export {
   isOverdue,

@@ -1,4 +1,4 @@
-/** What all statements share that change jobs for an operator, and those that cancel jobs or make them due. */
+/** What all statements share that change jobs for an operator, and those that cancel jobs, skip them or make them due. */
 import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -9,7 +9,7 @@ import { CHILD_CANCELLED, wakeParents } from "../../features/steps/wake-sql.js";
 import { isUnreadable } from "../../features/unreadable/sql.js";
 import { hasEnded, hasStatus, isHolder, isOpen, isUnblocked } from "../../row/states.js";
 import { IS_SLEEP, isQueuedForWaits, sleepsEnded } from "../../row/steps.js";
-import { dueAt, TO_CANCELLED } from "../../row/transitions.js";
+import { block, dueAt, TO_CANCELLED } from "../../row/transitions.js";
 
 /** Jobs that an operator wants to change. */
 export interface ChangeRequest {
@@ -200,6 +200,35 @@ const runNowText = `
 
 /** Makes waiting jobs due now, ends their sleeps and pauses, and wakes idle workers. Waits for no lock. */
 export const runJobsNow = jobChange<RunNowAnswer>("run_jobs_now", runNowText);
+
+/**
+ * The answer to a skip:
+ *
+ * - `skipped`: the job stays failed, and no longer holds its ordering key.
+ * - `not_holding`: the job is not a failed job that holds its key.
+ * - `busy`: another transaction has the job's row locked.
+ * - `missing`: there is no such job.
+ */
+export type SkipAnswer = "skipped" | "not_holding" | "busy" | "missing";
+
+const skipText = `
+  with ${lockedItems(isHolder())},
+  changed as (
+    -- holds_key stays: if the job is requeued and fails again, it holds its key again.
+    update {jobs} set ${block()}
+    where id = any(array(select job_id from item where job_id is not null))
+    returning id, queue, name, ordering_key
+  )
+  select item.id::text as id, coalesce(
+    case when ${isChanged()} then 'skipped' end,
+    (select case when ${isHolder()} then 'busy' else 'not_holding' end from {jobs} where id = item.id limit 1),
+    'missing'
+  ) as answer, ${wakeForKeysOf("select * from changed")} as woken,
+    ${ownTransaction}
+  from item`;
+
+/** Releases the ordering keys that failed jobs hold, and wakes idle workers. Waits for no lock. */
+export const skipJobs = jobChange<SkipAnswer>("skip_jobs", skipText);
 
 const FIND_KEY_MATES = statement(
   "find_key_mates",

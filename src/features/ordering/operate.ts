@@ -1,13 +1,5 @@
-/** Shows operators the ordering keys that are held up, and lets them skip a failed job that holds one. */
-import {
-  type AdminQueue,
-  type ByIdempotencyKey,
-  type ByOrderingKey,
-  executorOf,
-} from "../../admin/arguments.js";
-import { changesOf, type JobAnswer } from "../../admin/change-jobs.js";
-import type { NamedFilter } from "../../admin/job-pages.js";
-import { isChanged, jobChange, lockedItems, ownTransaction } from "../../admin/sql/change-jobs.js";
+/** Shows operators the ordering keys that are held up. */
+import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { checkInteger, refuseUnknownOptions } from "../../base/options.js";
 import type { PgExecutor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
@@ -22,9 +14,7 @@ import {
   isHolder,
   shownDueAt,
 } from "../../row/states.js";
-import { block } from "../../row/transitions.js";
 import type { JobState } from "../../row/types.js";
-import { wakeForKeysOf } from "./sql.js";
 
 /** An ordering key whose first job holds up the others. */
 export interface HeldUpKey {
@@ -115,35 +105,8 @@ function readHeldUpKey({ found }: Row): HeldUpKey {
   return { ...key, head: { ...key.head, ...times } };
 }
 
-/**
- * The answer to a skip:
- *
- * - `skipped`: the job stays failed, and no longer holds its ordering key.
- * - `not_holding`: the job is not a failed job that holds its key.
- * - `busy`: another transaction has the job's row locked.
- * - `missing`: there is no such job.
- */
-export type SkipAnswer = "skipped" | "not_holding" | "busy" | "missing";
-
-/** Releases the ordering keys that failed jobs hold, and wakes idle workers. Waits for no lock. */
-const SKIP_JOBS = `
-  with ${lockedItems(isHolder())},
-  changed as (
-    -- holds_key stays: if the job is requeued and fails again, it holds its key again.
-    update {jobs} set ${block()}
-    where id = any(array(select job_id from item where job_id is not null))
-    returning id, queue, name, ordering_key
-  )
-  select item.id::text as id, coalesce(
-    case when ${isChanged()} then 'skipped' end,
-    (select case when ${isHolder()} then 'busy' else 'not_holding' end from {jobs} where id = item.id limit 1),
-    'missing'
-  ) as answer, ${wakeForKeysOf("select * from changed")} as woken,
-    ${ownTransaction}
-  from item`;
-
 /** The part of `Admin` for ordering keys. */
-export interface OrderingAdmin<N extends string> {
+export interface OrderingAdmin {
   /**
    * Finds ordering keys that are held up: their first job waits for its time or its next attempt,
    * or has run for more than a minute, while another one has been due for as long. The oldest comes
@@ -159,38 +122,14 @@ export interface OrderingAdmin<N extends string> {
       readonly limit?: number | undefined;
     },
   ) => Promise<readonly HeldUpKey[]>;
-
-  /**
-   * Releases the ordering key that a failed job holds by `holdKeyWhenFailed`. The job stays failed.
-   * If it is requeued later and fails again, it holds the key again.
-   *
-   * @throws {QueueError} `INVALID_OPTION` when `job` is neither an id nor a key.
-   * @example
-   * await admin.skip(db, jobId);
-   */
-  readonly skip: (
-    db: PgExecutor,
-    job: number | (ByIdempotencyKey & NamedFilter<N>),
-  ) => Promise<SkipAnswer>;
-
-  /** Skips any number of jobs, or the failed job that holds an ordering key. */
-  readonly skipMany: (
-    db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
-  ) => Promise<readonly JobAnswer<SkipAnswer>[]>;
 }
 
-export function orderingAdmin(queue: AdminQueue): OrderingAdmin<string> {
-  const skip = changesOf(queue, "skip", jobChange<SkipAnswer>("skip_jobs", SKIP_JOBS));
-  return {
-    async listHeldUpKeys(db, options = {}) {
-      refuseUnknownOptions("listHeldUpKeys()", options, ["limit"]);
-      const { limit = 20 } = options;
-      checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
-      const listing = LIST_HELD_UP_KEYS(queue.tables, { limit });
-      return (await executorOf("listHeldUpKeys", db).run(listing)).map(readHeldUpKey);
-    },
-    skip: skip.one,
-    skipMany: skip.many,
-  };
-}
+export const orderingAdmin = ({ tables }: AdminQueue): OrderingAdmin => ({
+  async listHeldUpKeys(db, options = {}) {
+    refuseUnknownOptions("listHeldUpKeys()", options, ["limit"]);
+    const { limit = 20 } = options;
+    checkInteger("listHeldUpKeys(): limit", limit, 1, 1_000);
+    const rows = await executorOf("listHeldUpKeys", db).run(LIST_HELD_UP_KEYS(tables, { limit }));
+    return rows.map(readHeldUpKey);
+  },
+});

@@ -201,7 +201,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "nobody frees the next job of an ordering key",
-    changes: [['«context.duties.add({» name: "unblock"', "((_) => () => {})({"]],
+    changes: [['«context.duties.add({» name: UNBLOCK_DUTY', "((_) => () => {})({"]],
     expects: ["I12"],
   },
   {
