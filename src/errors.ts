@@ -33,7 +33,8 @@ export type AttemptErrorCode =
   | "STORED_PAYLOAD_INVALID"
   | "RESULT_INVALID"
   | "ALREADY_PROCESSED"
-  | "COMMITTED_TWICE";
+  | "COMMITTED_TWICE"
+  | "START_DEADLINE_MISSED";
 
 /** A fault in a value: where it is and what is wrong. Never the value itself. */
 export interface Issue {

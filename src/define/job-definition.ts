@@ -1,6 +1,16 @@
 /** What a job definition holds. A setting is declared, given its default and checked here. */
 import type { $ZodType, input, output } from "zod/v4/core";
-import { checkFunction, checkInteger, checkNumber, checkText, MAX_INT32 } from "../base/options.js";
+import {
+  checkFunction,
+  checkInteger,
+  checkNumber,
+  checkText,
+  type Duration,
+  durationMs,
+  invalidOption,
+  isObject,
+  MAX_INT32,
+} from "../base/options.js";
 
 /**
  * Gives the delay before the next attempt, in milliseconds. `attempt` is the number of the attempt
@@ -69,6 +79,12 @@ export interface JobSettings {
    * @default every error is retried
    */
   readonly retryIf?: RetryDecision | undefined;
+  /**
+   * How long after it is first due the job may start at the latest, such as `{ minutes: 5 }`. Later
+   * it fails unrun with `START_DEADLINE_MISSED`, also in a paused queue. A job that has started goes
+   * on, with its retries and sleeps. Excludes `holdKeyWhenFailed`. @default at any time
+   */
+  readonly startWithin?: Duration | undefined;
 }
 
 /** The names of the settings. */
@@ -80,6 +96,7 @@ export const SETTINGS = [
   "timeoutMs",
   "backoff",
   "retryIf",
+  "startWithin",
 ] as const satisfies readonly (keyof JobSettings)[];
 
 /** The shortest lease. With a shorter one, workers would do little but renew. */
@@ -97,7 +114,8 @@ export function settingsOf({
   timeoutMs = 900_000,
   backoff,
   retryIf = () => true,
-}: JobSettings): Pick<JobDefinition, keyof JobSettings> {
+  ...others
+}: Given): Pick<JobDefinition, Exclude<keyof JobSettings, "startWithin"> | "startWithinMs"> {
   checkText("defineJob(): queue", queue);
   checkInteger("defineJob(): priority", priority, 0, 9);
   checkInteger("defineJob(): maxAttempts", maxAttempts, 1, MAX_INT32);
@@ -105,7 +123,23 @@ export function settingsOf({
   if (timeoutMs !== null) checkNumber("defineJob(): timeoutMs", timeoutMs, 1, MAX_INT32);
   if (backoff !== undefined) checkFunction("defineJob(): backoff", backoff);
   checkFunction("defineJob(): retryIf", retryIf);
-  return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf };
+  const startWithinMs = startWithinMsOf(others);
+  return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf, startWithinMs };
+}
+
+/** The settings, and the option that one of them excludes. */
+type Given = JobSettings & { readonly holdKeyWhenFailed?: boolean | undefined };
+
+function startWithinMsOf({ startWithin, holdKeyWhenFailed }: Given): number | null {
+  if (startWithin === undefined) return null;
+  const option = "defineJob(): startWithin";
+  const ms = isObject(startWithin) ? durationMs(option, startWithin) : undefined;
+  if (ms === undefined)
+    throw invalidOption(option, "a duration, such as { minutes: 5 }", startWithin);
+  // A blocked job that fails could hold its ordering key only against the jobs before it too.
+  if (holdKeyWhenFailed)
+    throw invalidOption(option, "left out beside holdKeyWhenFailed", startWithin);
+  return ms;
 }
 
 /** Marks job definitions, also across two installed copies of the package. */
@@ -124,12 +158,14 @@ export interface JobDefinition<
   R extends $ZodType | undefined = $ZodType | undefined,
   F extends string | undefined = string | undefined,
   C extends string | undefined = string | undefined,
-> extends FilledIn<Omit<JobSettings, "backoff">> {
+> extends FilledIn<Omit<JobSettings, "backoff" | "startWithin">> {
   readonly [DEFINITION]: true;
   readonly payload: S;
   readonly result: R;
   /** Undefined for the default backoff, which only workers load. */
   readonly backoff: Backoff | undefined;
+  /** `startWithin` in milliseconds. Null if the job may start at any time. */
+  readonly startWithinMs: number | null;
   /**
    * Derives the idempotency key from the parsed payload. With `never`, definitions of all payloads
    * fit into one map.

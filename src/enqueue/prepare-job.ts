@@ -65,6 +65,7 @@ export function prepareJob(
     isPerKey,
     limitKey,
     maxDelayMs: orderingKey && debounce ? debounce.maxDelayMs : null,
+    startWithinMs: definition.startWithinMs,
     payload: parsed.stored,
     input,
     traceContext: null,

@@ -32,6 +32,8 @@ export interface NewJob {
    * it. Null if this job is not debounced.
    */
   readonly maxDelayMs: number | null;
+  /** How long after it is due the job may start at the latest. Null: at any time. */
+  readonly startWithinMs: number | null;
   /** JSON text. */
   readonly payload: string;
   /**
@@ -65,6 +67,7 @@ export type Feature =
   | "perKey"
   | "limited"
   | "far"
+  | "expiring"
   | "traced"
   | "child";
 
@@ -82,6 +85,7 @@ const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   perKey: (job) => job.isPerKey,
   limited: (job) => job.limitKey !== null,
   far: ({ runAt }) => runAt !== null && runAt >= SHIFTED_YEARS.from && runAt < SHIFTED_YEARS.before,
+  expiring: (job) => job.startWithinMs !== null,
   traced: (job) => job.traceContext !== null,
   child: (job) => job.parentId !== undefined,
 };
@@ -123,6 +127,8 @@ export const FIELDS: readonly Field[] = [
   // No column of the table: `line_checked_at` follows from it.
   { name: "isPerKey", column: "is_per_key", type: "boolean", feature: "perKey", inBatch: "usual" },
   { name: "limitKey", column: "fair_key", type: "text", feature: "limited" },
+  // No column of the table: `start_by` follows from it.
+  { name: "startWithinMs", column: "start_within_ms", type: "float8", feature: "expiring" },
   {
     name: "traceContext",
     column: "trace_context",
@@ -228,15 +234,18 @@ export const NOTE_FIRST_SENT = `set_config('${FIRST_SENT}', to_json(${CREATED_AT
 export function insertSql(shape: Shape, source: Source, returning: string): string {
   const { dueAt, hash, blockers, more, from } = source;
   const [isKeyed, isOrdered] = [shape.includes("keyed"), shape.includes("ordered")];
-  const { is_per_key: isPerKey, ...given } = Object.fromEntries(
-    fieldsOf(shape).map((field) => [field.column, source.read(field)]),
-  );
+  const {
+    is_per_key: isPerKey,
+    start_within_ms: startWithinMs,
+    ...given
+  } = Object.fromEntries(fieldsOf(shape).map((field) => [field.column, source.read(field)]));
   const row: Readonly<Record<string, string>> = {
     ...given,
     available_at: dueAt,
     created_at: CREATED_AT,
     ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),
     ...(isPerKey !== undefined && { line_checked_at: lineCheckedAt(isPerKey) }),
+    ...(startWithinMs !== undefined && { start_by: `${dueAt} + ${milliseconds(startWithinMs)}` }),
     ...(isOrdered && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
     }),
@@ -267,6 +276,10 @@ export function toReplaced(shape: Shape, dueAt: string, more: Source["more"]): s
       fair_key: "waiting.fair_key",
       // The replaced job may be older than the queue's `perKey`.
       line_checked_at: lineCheckedAt("waiting.is_per_key"),
+    }),
+    // The replaced job may have been due for long, and the new payload has all its time.
+    ...(shape.includes("expiring") && {
+      start_by: `greatest(${dueAt}, statement_timestamp()) + ${milliseconds("waiting.start_within_ms")}`,
     }),
     ...more,
     available_at: dueAt,

@@ -40,7 +40,7 @@ export const toRecovered = (leaseEnd: string): string => `
   lease_until = case when ${MAY_RUN_AGAIN} then ${leaseEnd} end, attempts = attempts + (${MAY_RUN_AGAIN})::int,
   ${countExpiredLease("lease_until is not null")}, ${newLease("$worker")}`;
 
-/** Takes over a lost job that has no attempt left, only to settle it as failed. Nobody runs it, so it has no `locked_by`. */
+/** Takes a job that may not run, only to settle it as failed. Nobody runs it, so it has no `locked_by`. */
 export const toFailing = (leaseEnd: string): string => `
   status = 'running', lease_until = ${leaseEnd},
   ${countExpiredLease("lease_until is not null")}, ${newLease("null")}`;
@@ -86,7 +86,7 @@ export const TO_CANCELLED = `
 export const block = (condition?: string): string => assign("blockers", `${BLOCKED}`, condition);
 
 /**
- * Queues a failed or cancelled job again, due now and with all its attempts.
+ * Queues a failed or cancelled job again, due now, with all its attempts and without a deadline.
  *
  * The lease version stays: the next claim raises it, and no worker writes for a job that is not
  * running. The errors stay as the job's history. A job with an ordering key is blocked, since another
@@ -95,7 +95,8 @@ export const block = (condition?: string): string => assign("blockers", `${BLOCK
 export const TO_REQUEUED = `
   status = 'queued', outcome = null, finished_at = null, ${dueAt("statement_timestamp()")},
   blockers = case when ordering_key is null then 0 else ${BLOCKED} end,
-  attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null`;
+  attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null,
+  start_by = null`;
 
 // Due times
 

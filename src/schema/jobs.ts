@@ -63,6 +63,7 @@ export type QueueJobsColumns = {
   waitsFor: Text<WaitsFor>;
   oldLimitKey: Text;
   unshiftedAt: Instant;
+  startBy: Instant;
   holdsKey: ReturnType<typeof boolean>;
   sequenceNumber: BigInt53;
   parentId: BigInt53;
@@ -171,6 +172,10 @@ export function defineJobsTable<Name extends string>(
       .where(
         sql`outcome = 'cancelled' and (followed_up_at is null or followed_up_at < cancel_requested_at)`,
       ),
+    // Finds the jobs that have not started in time.
+    index(`${tableName}_start_by_idx`)
+      .on(job.startBy)
+      .where(sql`start_by is not null and finished_at is null`),
     ...jobsChecks(tableName),
   ]) as unknown as QueueJobsTable<Name>;
 }
@@ -250,6 +255,8 @@ function jobsColumns() {
     waitsFor: text("waits_for").$type<WaitsFor>(),
     // A copy of `available_at` in the years in which 0.2.0 hides jobs. It marks the time as true.
     unshiftedAt: instant("unshifted_at"),
+    // By when the job must have started. Null once its handler was called.
+    startBy: instant("start_by"),
   };
 }
 

@@ -13,6 +13,8 @@ import { hasOrderRules } from "../features/ordering/define.js";
 import { orderingDue } from "../features/ordering/sql.js";
 import type { RestQuestions } from "../features/rest/worker.js";
 import { nextOccurrence, schedulesDue } from "../features/schedules/sql.js";
+import { startWithinDue } from "../features/start-within/sql.js";
+import { namesWithStartWithin } from "../features/start-within/worker.js";
 import { stepsDue } from "../features/steps/wake-sql.js";
 import { STAYS_AWAY_MS, unreadableDue } from "../features/unreadable/sql.js";
 
@@ -31,6 +33,8 @@ export interface NextDueOptions extends ServedJobs {
   readonly hasMessages: boolean;
   /** Those of its names that have `whenCancelled`. @default none */
   readonly cancelNames?: readonly string[];
+  /** Those of its names that have `startWithin`. @default none */
+  readonly expiringNames?: readonly string[];
   /** How long it leaves a job that was unreadable to other workers, in milliseconds. */
   readonly staysAwayMs: number;
   /** The names of the schedules that it runs. Without any, their table is not read: not every role may. */
@@ -50,6 +54,7 @@ export const nextDueOptions = (
   hasOrderRules: hasOrderRules(jobs),
   hasMessages: Object.keys(messages).length > 0,
   cancelNames: namesWithWhenCancelled(jobs, names),
+  expiringNames: namesWithStartWithin(jobs, names),
   staysAwayMs: STAYS_AWAY_MS,
 });
 
@@ -66,6 +71,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
   orderingDue(options.hasOrderRules),
   stepsDue(options.hasMessages),
   followUpsDue(options.cancelNames ?? []),
+  startWithinDue(options.expiringNames ?? []),
   OLD_ROWS_DUE,
   schedulesDue(options.schedules ?? [], options.userSchedulesOf),
 ];
@@ -78,10 +84,11 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
  * - Ordering keys that have no head.
  * - Jobs whose wait for other jobs is over, and messages that were not delivered.
  * - Cancelled jobs that await their follow-ups.
+ * - Jobs that have not started in time, also in a paused queue.
  * - Rows of 0.2.0 that are not converted.
  * - Schedules.
  *
- * Paused queues and schedules do not count, nor do rows that are to be pruned. If many jobs of another app are due later, the time may be
+ * Otherwise paused queues and schedules do not count, nor do rows that are to be pruned. If many jobs of another app are due later, the time may be
  * too early. It is never too late.
  */
 export function findNextDue(

@@ -39,6 +39,7 @@ import { oldRowsWorker } from "../features/old-rows/worker.js";
 import { orderingWorker } from "../features/ordering/worker.js";
 import { progressWorker } from "../features/progress/worker.js";
 import { type RestWorker, restWorker } from "../features/rest/worker.js";
+import { failLateJobs, runningInTime } from "../features/start-within/worker.js";
 import { stepsWorker } from "../features/steps/worker.js";
 import { unreadableWorker } from "../features/unreadable/worker.js";
 import { requireInstalled } from "../row/installed.js";
@@ -103,7 +104,12 @@ export function createRun(given: WorkerSetup): Run {
     progress: progress.report,
     onUnreadable: unreadable.met,
   });
-  const holdings = createHoldings(context, features, attempts.around(runJob));
+  const holdings = createHoldings(
+    context,
+    features,
+    runningInTime(context, attempts.around(runJob)),
+  );
+  failLateJobs(context, holdings);
   const keeper = createLeaseKeeper(context, holdings);
   const loops = createJobLoops(context, features, {
     plan,

@@ -99,6 +99,7 @@ describe("the indexes of the jobs table", () => {
           "queue",
           "sequence_number",
         ],
+        queue_jobs_start_by_idx: ["finished_at", "start_by"],
       }).flatMap(([index, columns]) => columns.map((column) => ({ index, column }))),
     );
   });

@@ -45,6 +45,7 @@ const followUp = (change: Partial<NewJob> = {}): NewJob => ({
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  startWithinMs: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',
   input: null,
   traceContext: null,

@@ -28,6 +28,7 @@ const PLAIN: NewJob = {
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  startWithinMs: null,
   payload: "1",
   input: null,
   traceContext: null,

@@ -262,6 +262,7 @@ const followUpOf = (id: number): NewJob => ({
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  startWithinMs: null,
   payload: "{}",
   input: null,
   traceContext: null,

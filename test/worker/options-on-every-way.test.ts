@@ -23,6 +23,7 @@ const payload = z.looseObject({ at: z.string().optional(), id: z.number().option
 const PAYLOAD = { at: "2030-01-01T00:00:00.000Z" };
 const HOUR_MS = 3_600_000;
 const debounce = keepLatest({ delayMs: HOUR_MS, maxDelayMs: 5 * HOUR_MS });
+const startWithin = { hours: 2 };
 
 interface Case {
   readonly definition?: Partial<Parameters<typeof defineJob<typeof payload>>[0]>;
@@ -45,6 +46,7 @@ const PLAIN_ROW = {
   fair_key: null,
   is_in_line: null,
   due_in_hours: 0,
+  start_within_hours: null,
   is_new_payload: true,
 };
 const KEYED = { idempotency_key: expect.stringMatching(/^key of /), hash_bytes: 32 };
@@ -105,6 +107,18 @@ const CASES: Readonly<Record<string, Case>> = {
     sql: `${SQL_LIMITED}, ordering_key => 'g', ${DELAYS}`,
     row: { ...LIMITED_ROW, ...DEBOUNCED, ordering_key: "g", is_in_line: false },
   },
+  expiring: { definition: { startWithin }, sql: "", row: { start_within_hours: 2 } },
+  debounceAgainExpiring: {
+    definition: { orderingKey: () => "h", debounce, startWithin },
+    sql: "",
+    row: { ...DEBOUNCED, ordering_key: "h", start_within_hours: 2 },
+  },
+  timeExpiring: {
+    definition: { startWithin },
+    options: { delayMs: HOUR_MS },
+    sql: "",
+    row: { due_in_hours: 1, start_within_hours: 2 },
+  },
   callSettings: {
     options: { queue: "other", priority: 0, maxAttempts: 1 },
     sql: "'other', 0, 1",
@@ -150,6 +164,7 @@ const rowsOf = (name: string) =>
     `select queue, priority, max_attempts, idempotency_key, length(input_hash) as hash_bytes, ordering_key, holds_key,
        sequence_number::int, fair_key, available_at <= line_checked_at as is_in_line,
        round(extract(epoch from available_at - now()) / 3600)::int as due_in_hours,
+       round(extract(epoch from start_by - available_at) / 3600)::int as start_within_hours,
        payload <> '{"at": "old"}' as is_new_payload
      from queue_jobs where name = $1 order by id`,
     [name],
@@ -279,6 +294,7 @@ const WAYS: Readonly<Record<string, Way>> = {
     },
   },
   SQL: {
+    lacks: /expiring/i,
     async bring(names) {
       await room.rows("insert into queue_limits (queue, max_per_key) values ('limited', 1)");
       for (const name of names) {

@@ -4,6 +4,7 @@ ALTER TABLE "queue_jobs" ADD COLUMN "fair_key" text;--> statement-breakpoint
 ALTER TABLE "queue_jobs" ADD COLUMN "line_checked_at" timestamp with time zone;--> statement-breakpoint
 ALTER TABLE "queue_jobs" ADD COLUMN "waits_for" text;--> statement-breakpoint
 ALTER TABLE "queue_jobs" ADD COLUMN "unshifted_at" timestamp with time zone;--> statement-breakpoint
+ALTER TABLE "queue_jobs" ADD COLUMN "start_by" timestamp with time zone;--> statement-breakpoint
 ALTER TABLE "queue_journal" ADD COLUMN "reused_id" bigint;--> statement-breakpoint
 ALTER TABLE "queue_limits" ADD COLUMN "pending_starts" jsonb DEFAULT '{}'::jsonb NOT NULL;--> statement-breakpoint
 ALTER TABLE "queue_steps" ADD COLUMN "job_created_at" timestamp with time zone;--> statement-breakpoint
@@ -14,5 +15,6 @@ CREATE INDEX "queue_jobs_in_line_idx" ON "queue_jobs" USING btree (queue,priorit
 CREATE INDEX "queue_jobs_before_line_idx" ON "queue_jobs" USING btree ("queue","priority","available_at","id") WHERE available_at > line_checked_at and finished_at is null and blockers < 1;--> statement-breakpoint
 CREATE INDEX "queue_jobs_old_rows_idx" ON "queue_jobs" USING btree ("finished_at","id") WHERE length(limit_key) > 0 or (available_at >= '2110-01-01 00:00+00' and available_at < '2640-01-01 00:00+00' and available_at is distinct from unshifted_at);--> statement-breakpoint
 CREATE INDEX "queue_jobs_cancelled_idx" ON "queue_jobs" USING btree ("name","finished_at") WHERE outcome = 'cancelled' and (followed_up_at is null or followed_up_at < cancel_requested_at);--> statement-breakpoint
+CREATE INDEX "queue_jobs_start_by_idx" ON "queue_jobs" USING btree ("start_by") WHERE start_by is not null and finished_at is null;--> statement-breakpoint
 CREATE INDEX "queue_processed_keys_job_idx" ON "queue_processed_keys" USING btree ("job_id");--> statement-breakpoint
 CREATE INDEX "queue_steps_failed_idx" ON "queue_steps" USING btree ("id") WHERE children is not null and has_failed;

@@ -75,6 +75,7 @@ describe("a reason to end the attempt", () => {
     RESULT_INVALID: { kind: "retry", delayMs: 700, error: true },
     RUN_ENDED: { kind: "retry", delayMs: 700, error: true },
     COMMITTED_TWICE: { kind: "retry", delayMs: 700, error: true },
+    START_DEADLINE_MISSED: { kind: "retry", delayMs: 700, error: true },
   };
   const codes = Object.keys(ways) as AttemptErrorCode[];
 

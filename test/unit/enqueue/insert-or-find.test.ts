@@ -19,6 +19,7 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  startWithinMs: null,
   payload: "1",
   input: null,
   traceContext: null,

@@ -1,0 +1,136 @@
+/**
+ * Fails the jobs that have not started within their `startWithin`. Each is checked just before its handler is called, and
+ * a duty finds those that no claim reaches. A worker that serves no such job has neither.
+ */
+import { jittered, monotonicMs } from "../../base/time.js";
+import { presentNameOf } from "../../define/earlier-names.js";
+import type { JobMap } from "../../define/job-definition.js";
+import { parseStored } from "../../define/parse-payload.js";
+import { type Outcome, putOffUntilMended } from "../../engine/attempt/outcome.js";
+import type { ClaimedJob } from "../../engine/claim/answer.js";
+import type { WorkerContext } from "../../engine/context.js";
+import type { HeldJob } from "../../engine/hold/held-job.js";
+import type { Holdings, RunJob } from "../../engine/hold/holdings.js";
+import type { HandlerBatch } from "../../engine/hold/slots.js";
+import { AttemptError } from "../../errors.js";
+import {
+  type Deadline,
+  LATE_JOBS_DUTY,
+  liftDeadlines,
+  MOST_TAKEN,
+  restoreDeadline,
+  takeLateJobs,
+} from "./sql.js";
+
+/** Those of the names, earlier ones included, whose definitions have `startWithin`. */
+export const namesWithStartWithin = (jobs: JobMap, names: readonly string[]): readonly string[] =>
+  names.filter((name) => jobs[presentNameOf(jobs, name)]?.startWithinMs != null);
+
+const TOO_LATE =
+  "it has not started within its startWithin, so it was not run. Requeue it if it is still of use. If this repeats, look for a paused queue or a backlog.";
+
+function failAsLate({ id: jobId, name: jobName, attempts: attempt }: ClaimedJob): Outcome {
+  const error = new AttemptError("START_DEADLINE_MISSED", { jobId, jobName, attempt }, TOO_LATE);
+  return { kind: "fail", error };
+}
+
+/** What becomes of the jobs of one call of a handler. */
+interface Checked {
+  readonly refused: ReadonlyMap<HeldJob, Outcome | Promise<Outcome>>;
+  /** The jobs that the handler gets. */
+  readonly admitted: HandlerBatch;
+}
+
+/** Wraps the function that runs a job, so that the server decides whether a job with a deadline may still start. */
+export function runningInTime(context: WorkerContext, runJob: RunJob): RunJob {
+  if (namesWithStartWithin(context.jobs, context.names).length === 0) return runJob;
+  /** The jobs of a handler batch share one statement. */
+  const checks = new WeakMap<HandlerBatch, Promise<Checked>>();
+  return (held, batch, holdings) => {
+    if (held.definition.startWithinMs === null) return runJob(held, batch, holdings);
+    const check = (batch && checks.get(batch)) ?? checkDeadlines(context, batch?.jobs ?? [held]);
+    if (batch !== undefined) checks.set(batch, check);
+    return check.then(({ refused, admitted }) => {
+      const outcome = refused.get(held);
+      if (outcome === undefined) return runJob(held, batch && admitted, holdings);
+      // Its run has no length. The abort keeps it from holding the slot of a handler batch that hangs.
+      held.start(monotonicMs());
+      held.abort("START_DEADLINE_MISSED", TOO_LATE);
+      return outcome;
+    });
+  };
+}
+
+/** Never rejects. */
+async function checkDeadlines(context: WorkerContext, jobs: readonly HeldJob[]): Promise<Checked> {
+  const refused = new Map<HeldJob, Outcome | Promise<Outcome>>();
+  // A job that this worker cannot read is left to others without a call, so it keeps its deadline.
+  const starting = jobs.filter(({ definition, job }) => parseStored(definition, job.payload).ok);
+  try {
+    const attempts = starting.map(({ job }) => job);
+    const deadlines = await liftDeadlines(context.over("short"), context.tables, attempts);
+    for (const held of jobs) {
+      const deadline = deadlines.get(held.job.id);
+      if (deadline?.hasPassed) refused.set(held, failAsLate(held.job));
+      else if (!mayBeCalled(held)) refused.set(held, giveBack(context, held, deadline));
+    }
+  } catch (error) {
+    context.report("check deadlines", error);
+    for (const held of jobs) refused.set(held, putOffUntilMended(error, held));
+  }
+  return { refused, admitted: { jobs: jobs.filter((held) => !refused.has(held)) } };
+}
+
+/** While the server answered, the job may have lost its lease, or the start that a rate limit has granted. */
+const mayBeCalled = ({ phase, callByMs = Infinity }: HeldJob): boolean =>
+  phase === "waiting" && monotonicMs() <= callByMs;
+
+async function giveBack(
+  { over, tables, report }: WorkerContext,
+  { job }: HeldJob,
+  deadline: Deadline | undefined,
+): Promise<Outcome> {
+  try {
+    if (deadline !== undefined) await restoreDeadline(over("short"), tables, job, deadline);
+  } catch (error) {
+    report("check deadlines", error);
+  }
+  return { kind: "release" };
+}
+
+/** How soon the duty goes on if too many outcomes wait to be written, in milliseconds. */
+const AGAIN_MS = 50;
+
+/** Adds the duty that fails late jobs. It searches with each poll, and needs no slot. */
+export function failLateJobs(context: WorkerContext, holdings: Holdings): void {
+  const { tables, settings } = context;
+  const names = namesWithStartWithin(context.jobs, context.names);
+  if (names.length === 0) return;
+  let isStopped = false;
+  /** Whether the next search is to follow at once, and whether such a search is under way. */
+  let isHurried = true;
+  let isAtWork = false;
+
+  context.duties.add({
+    name: LATE_JOBS_DUTY,
+    async run() {
+      if (isStopped) return settings.pollIntervalMs;
+      if (holdings.outcomes.isFull()) return AGAIN_MS;
+      isAtWork = isHurried;
+      isHurried = false;
+      const sentAtMs = monotonicMs();
+      const late = await takeLateJobs(context.over("aside"), tables, settings.queues, names);
+      for (const job of late) holdings.settleUnrun(job, sentAtMs, failAsLate(job));
+      isHurried ||= late.length === MOST_TAKEN;
+      isAtWork = false;
+      return isHurried ? 0 : jittered(settings.pollIntervalMs);
+    },
+    hasWork: () => !isStopped && (isHurried || isAtWork),
+    hurry() {
+      isHurried = true;
+    },
+    stop() {
+      isStopped = true;
+    },
+  });
+}
