@@ -27,8 +27,6 @@ const UPWARD = {
   features: [
     // A feature's part of the admin checks arguments and words its findings as the admin does.
     "admin/(arguments|doctor/finding|report/texts)",
-    // `skip` of ordering keys is a change of jobs like a cancel, with the same locks and answers.
-    "admin/(change-jobs|sql/change-jobs|job-pages)",
     // The test kit's steps run on its clock.
     "testing/(test-clock|claimed-in-test)",
   ],

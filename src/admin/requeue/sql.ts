@@ -4,7 +4,6 @@ import { integerList, statementByShape, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/new-job.js";
 import { outdatedParts } from "../../features/debounce/sql.js";
-import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
 import {
   hasRestarted,
   messagesSince,
@@ -15,7 +14,7 @@ import { firstOf, keepsOutNewHeads } from "../../row/heads.js";
 import { mayRead } from "../../row/installed.js";
 import { hasEnded, hasEndedBadly, isDue, isOpen } from "../../row/states.js";
 import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";
-import { lockedItems } from "../sql/change-jobs.js";
+import { lockedItems, tellOfCancelled } from "../sql/change-jobs.js";
 
 /**
  * The answer to a requeue. Only with the first one the job is changed:
@@ -265,7 +264,7 @@ const REQUEUE_JOBS = statementByShape<boolean>(
     when id in (select root from sources where id in (select id from refused where answer = 'outdated')) then 'outdated'
     when id in (select root from sources where id in (select id from refused)) then 'unknown'
     else 'busy'
-  end as answer, ${wakeFor(changedByName)} as woken, ${tellOfCancels("select distinct name from replaced")} as told
+  end as answer, ${wakeFor(changedByName)} as woken, ${tellOfCancelled("replaced")} as told
   from item`,
 );
 

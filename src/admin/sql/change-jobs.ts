@@ -111,6 +111,10 @@ const tellOfChildren = `(
   where exists (select from changed where ${hasStatus("cancelled")} and parent_id is not null)
 )`;
 
+/** Tells workers of the jobs that an operator's statement has cancelled. `rows` is what follows `from`. */
+export const tellOfCancelled = (rows: string): string =>
+  tellOfCancels(`select distinct name from ${rows}`);
+
 const cancelText = `
   with ${lockedItems(`(${isOpen()} or ${isHolder()})`)},
   changed as (
@@ -124,7 +128,7 @@ const cancelText = `
     (select case when ${isOpen()} or ${isHolder()} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as answer, ${wakeForKeysOf(`select * from changed where ${hasStatus("cancelled")}`)} as woken,
-    ${tellOfChildren} as told, ${tellOfCancels(`select distinct name from changed where ${hasStatus("cancelled")}`)} as told_of_cancels,
+    ${tellOfChildren} as told, ${tellOfCancelled(`changed where ${hasStatus("cancelled")}`)} as told_of_cancels,
     ${ownTransaction},
     -- Once, not in each row.
     case when item.id = (select min(id) from item) then (
