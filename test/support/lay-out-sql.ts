@@ -1,0 +1,56 @@
+/** Breaks SQL into lines that a diff can show. The lines depend on the SQL alone, not on how the source wraps it. */
+
+const WIDTH = 110;
+
+const BEFORE_CLAUSE =
+  / (?=(?:select|(?<!distinct |delete )from|where|(?:(?:left|cross) |(?<!left |cross ))join|group by|having|order by|limit|union|returning|set|values|on conflict|insert into|delete from|for (?:no key|key|update|share))\b)|(?<=;) /;
+const BEFORE_TERM = / (?=(?:and|or|when|else)\b)|(?<=,) /;
+
+/** SQL as the server gets it: without comments, and with single spaces. */
+export const compact = (sql: string): string =>
+  sql.replaceAll(/--.*$/gm, "").replaceAll(/\s+/g, " ").trim();
+
+/** Takes the strings and the parts in parentheses out of SQL, and leaves `‹0›` and so on in their stead. */
+function outline(sql: string): { readonly frame: string; readonly parts: readonly string[] } {
+  const parts: string[] = [];
+  let frame = "";
+  let part = "";
+  let depth = 0;
+  for (const [token] of sql.matchAll(/'[^']*'|[^'()]+|./g)) {
+    if (token === "(") depth += 1;
+    if (token === ")") depth -= 1;
+    part += token;
+    if (depth > 0) continue;
+    frame += /^['(]/.test(part) ? `‹${parts.push(part) - 1}›` : part;
+    part = "";
+  }
+  return { frame: frame + part, parts };
+}
+
+/** Creates the function for the statements of one file. A part of several lines that was printed before is only referred to. */
+export function createLayout(): (name: string, sql: string) => string {
+  const printedIn = new Map<string, string>();
+
+  const inParentheses = (name: string, part: string, indent: string): string => {
+    if (part.length <= WIDTH || part.startsWith("'")) return part;
+    const inner = part.slice(1, -1).trim();
+    const first = printedIn.get(inner);
+    if (first !== undefined)
+      return `(${inner.slice(0, 40)} … ${inner.length} characters as in ${first})`;
+    printedIn.set(inner, name);
+    return `(\n${layOut(name, inner, `${indent}  `)}\n${indent})`;
+  };
+
+  const layOut = (name: string, sql: string, indent: string): string => {
+    const { frame, parts } = outline(sql);
+    const filled = (line: string, print = (part: string): string => part): string =>
+      line.replaceAll(/‹(\d+)›/g, (_, index: string) => print(parts[Number(index)] ?? ""));
+    return frame
+      .split(BEFORE_CLAUSE)
+      .flatMap((clause) => (filled(clause).length > WIDTH ? clause.split(BEFORE_TERM) : clause))
+      .map((line) => indent + filled(line, (part) => inParentheses(name, part, indent)))
+      .join("\n");
+  };
+
+  return (name, sql) => layOut(name, compact(sql), "");
+}

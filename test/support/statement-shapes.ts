@@ -1,0 +1,146 @@
+/** The shapes of which test/unit/statements.test.ts keeps the texts: each feature of a statement once, not each combination. */
+import { blocked, free, listJobs, ofQueue } from "../../src/admin/sql/list-jobs.js";
+import type { Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
+import { oldJobs } from "../../src/engine/prune/sql.js";
+import { type SettleItem, settleJobs } from "../../src/engine/settle/sql.js";
+import { insertInBatch } from "../../src/enqueue/in-driver-batch.js";
+import { insertJobs } from "../../src/enqueue/insert-many.js";
+import { insertOrFind } from "../../src/enqueue/insert-one.js";
+import { insertIfRoom } from "../../src/features/backlog/sql.js";
+import { CLAIM_IN_TURNS } from "../../src/features/limits/turns-sql.js";
+import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
+import type { NewJob } from "../../src/row/insert.js";
+import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
+import { claimRequest } from "./claims.js";
+import { STATEMENTS } from "./worker-statements.js";
+
+const BOTH = [false, true];
+const PAGES = [
+  { ...free, isFirst: true },
+  { ...ofQueue(blocked), isFirst: false },
+];
+const ALL_ENTRIES = { id: null, names: null, key: null, beforeMs: null, after: null };
+
+/** Shapes, by the name of the constant that defines their statement. */
+export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
+  COMPLETE_BATCH: BOTH,
+  END_WAITS: BOTH,
+  FIND_IDS: ["idempotency", "ordering"],
+  FIND_JOBS: ["idempotency", "ordering"],
+  FIND_UNREFERENCED: ["not exists (select from holder)"],
+  LIST_FAILED_JOBS: BOTH,
+  LIST_JOB_IDS: BOTH.map((isOpen) => ({ isOpen, isOfQueue: isOpen })),
+  LIST_JOBS: PAGES,
+  LOOK_AT_JOBS: BOTH.map((reads) => ({ journal: reads, createdAt: reads, errors: reads })),
+  OF_KIND: [CLAIM_IN_TURNS],
+  READ_FAMILIES: BOTH,
+  READ_JOURNAL: [ALL_ENTRIES, { id: 1, names: ["a"], key: "a", beforeMs: 0, after: "0_0" }],
+  READ_PAYLOADS: PAGES,
+  REQUEUE_JOBS: BOTH,
+  SEARCH_HEADS: BOTH,
+  UNBLOCK_HEADS: BOTH,
+};
+
+type Call = (executor: Executor) => Promise<unknown>;
+
+const tables = tableNames();
+
+const PLAIN: NewJob = {
+  name: "note",
+  queue: "default",
+  priority: 5,
+  maxAttempts: 1,
+  runAt: null,
+  delayMs: 0,
+  idempotencyKey: null,
+  orderingKey: null,
+  holdsKey: null,
+  sequenceNumber: null,
+  isPerKey: false,
+  limitKey: null,
+  maxDelayMs: null,
+  startWithinMs: null,
+  payload: "{}",
+  input: null,
+  traceContext: null,
+};
+const KEYED: NewJob = { ...PLAIN, idempotencyKey: "a" };
+const DEBOUNCED: NewJob = { ...PLAIN, orderingKey: "a", maxDelayMs: 1 };
+const WITH_COLUMNS = {
+  isPerKey: true,
+  limitKey: "a",
+  runAt: "2300-01-01T00:00:00.000Z",
+  traceContext: "{}",
+};
+const JOBS: readonly NewJob[] = [
+  PLAIN,
+  KEYED,
+  { ...PLAIN, orderingKey: "a" },
+  { ...PLAIN, orderingKey: "a", holdsKey: true },
+  { ...PLAIN, ...WITH_COLUMNS },
+  { ...PLAIN, startWithinMs: 1 },
+  DEBOUNCED,
+  { ...DEBOUNCED, ...WITH_COLUMNS },
+];
+
+const INSERTS: readonly Call[] = [
+  ...JOBS.flatMap((job): Call[] => [
+    (executor) => insertOrFind(executor, tables, job, undefined),
+    (executor) => insertJobs(executor, tables, [job]),
+  ]),
+  ...(["telling", "quiet"] as const).map(
+    (wake): Call =>
+      (executor) =>
+        insertOrFind(executor, tables, PLAIN, { wakeFor: () => wake, rememberNone() {} }),
+  ),
+  (executor) => insertJobs(executor, tables, [{ ...PLAIN, parentId: 1 }]),
+  ...[PLAIN, KEYED, DEBOUNCED].map(
+    (job): Call =>
+      (executor) =>
+        executor.run(insertInBatch(tables, job)),
+  ),
+  ...[undefined, 1].map((maxBytes): Call => {
+    const check = { queue: "default", maxJobs: 1, maxBytes, refuses: true, known: undefined };
+    return (executor) => insertIfRoom(executor, tables, [PLAIN], [check]);
+  }),
+];
+
+const SETTLED: readonly Pick<SettleItem, "settlement" | "progress" | "journalWorker">[] = [
+  { settlement: { way: "complete" } },
+  { settlement: { way: "complete" }, progress: { done: 1, of: 2, run: 1 } },
+  { settlement: { way: "remove" }, journalWorker: "w" },
+  { settlement: { way: "wait", dueInMs: 1 } },
+];
+
+const DONE = { outcome: "done", olderThanMs: 1 } as const;
+
+/** Calls that send a statement whose shape only they can make. The first statement of each counts. */
+export const CALLS: readonly Call[] = [
+  ...STATEMENTS.map(
+    ([, send]): Call =>
+      (executor) =>
+        send(executor, [1, 2, 3, 4]),
+  ),
+  ...INSERTS,
+  (executor) => claimJobs(executor, tables, claimRequest({ hasBacklog: true, prefetch: 1_000 })),
+  (executor) =>
+    listJobs(executor, tables, {
+      status: "done",
+      kind: null,
+      queue: null,
+      name: null,
+      limit: 1,
+      after: null,
+    }),
+  ...SETTLED.map(
+    (item): Call =>
+      (executor) =>
+        settleJobs(tables, FEATURE_SQL)(executor, [
+          { id: 1, leaseVersion: 1, claimedUs: 0, recordsKey: false, ...item },
+        ]),
+  ),
+  (executor) => oldJobs(tables, FEATURE_SQL, { ...DONE, keepsJournal: true }).remove(executor, [1]),
+  (executor) => oldJobs(tables, FEATURE_SQL, DONE, CHILDREN_TO_PRUNE).remove(executor, [1]),
+];

@@ -1,0 +1,171 @@
+-- add_activity
+insert into {activity} as activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+select 1,
+date_bin(
+  '1 minute',
+  greatest(
+    'epoch'::timestamptz + $minute_ms::bigint * interval '1 millisecond',
+    statement_timestamp() - interval '2 minutes'
+  ),
+  'epoch'
+),
+queue,
+name,
+done,
+failed,
+retried,
+waited,
+took
+from jsonb_to_recordset($activity::text::jsonb) as ended(queue text, name text, done int, failed int, retried int, waited int[], took int[])
+order by queue, name
+on conflict (minutes, begins_at, queue, name) do update
+set done = activity.done + excluded.done,
+failed = activity.failed + excluded.failed,
+retried = activity.retried + excluded.retried,
+waited = array(
+  select least(coalesce(one, 0)::bigint + coalesce(other, 0), 2147483647)::int
+  from unnest(activity.waited, excluded.waited) as pair(one, other)
+),
+took = array(
+  select least(coalesce(one, 0)::bigint + coalesce(other, 0), 2147483647)::int
+  from unnest(activity.took, excluded.took) as pair(one, other)
+)
+
+-- read_activity
+with period as materialized (
+  select last, last - ($slices::int - 1) * $minutes::int * interval '1 minute' as first
+  from date_bin(
+    $minutes::int * interval '1 minute',
+    statement_timestamp() - $delay_ms::int * interval '1 millisecond',
+    'epoch'
+  ) as last
+),
+part as materialized (
+  select $minutes::int as minutes, first as since
+  from period
+  union all
+  select 1,
+  greatest(first, (select 'epoch'::timestamptz + done * interval '1 minute' from {activity} where minutes = 0))
+  from period
+  where $minutes::int > 1
+)
+select json_build_object('queue', queue, 'name', name, 'lastMinute', (select date_part('epoch', last) / 60 from period))::text as about,
+string_agg(
+  concat(
+    '[',
+    (date_part('epoch', begins_at) / 60)::bigint,
+    ',',
+    done,
+    ',',
+    failed,
+    ',',
+    retried,
+    ',',
+    waited,
+    ',',
+    took,
+    ']'
+  ),
+  ','
+) as counts
+from period
+cross join part
+cross join lateral (
+  select *
+  from {activity}
+  where minutes = part.minutes and begins_at >= part.since and begins_at <= statement_timestamp()
+) as activity
+group by queue, name
+order by sum(done + failed + retried) desc, queue, name
+limit 1000
+
+-- sum_up_activity
+with made as (
+  insert into {activity} (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+  select 0, 'epoch', '', '', 0, 0, 0, '{}', '{}'
+  where (select id from {activity} where minutes = 0) is null
+  on conflict do nothing
+),
+mark as materialized (
+  select id,
+  'epoch'::timestamptz + done * interval '1 minute' as since,
+  date_bin('5 minutes', statement_timestamp() - interval '3 minutes', 'epoch') as until
+  from {activity}
+  where minutes = 0
+  for update skip locked
+),
+step as materialized (select * from mark where until > since),
+moved as (
+  update {activity} as activity
+  set done = date_part('epoch', until) / 60
+  from step
+  where activity.id = step.id
+),
+pruned as (
+  delete from {activity}
+  where id = any(
+    array(
+      select old.id
+      from step
+      cross join (values (1, 75), (60, 1500), (1440, 11520)) as kept(minutes, age)
+      cross join lateral (
+        select id
+        from {activity}
+        where minutes = kept.minutes
+        and begins_at < statement_timestamp() - kept.age * interval '1 minute'
+        and (minutes > 1 or begins_at < step.since)
+      ) as old
+    )
+  )
+),
+part as materialized (
+  select longer.minutes,
+  date_bin(longer.minutes * interval '1 minute', begins_at, 'epoch') as begins_at,
+  queue,
+  name,
+  done,
+  failed,
+  retried,
+  waited,
+  took
+  from step
+  cross join lateral ( select * from {activity} where minutes = 1 and begins_at >= step.since and begins_at < step.until ) as activity
+  cross join (values (60), (1440)) as longer(minutes)
+),
+bucket as (
+  select minutes, begins_at, queue, name, is_wait, nth, least(sum(number), 2147483647)::int as number
+  from part
+  cross join lateral (
+    select true as is_wait, nth, number
+    from unnest(waited) with ordinality as waits(number, nth)
+    union all
+    select false, nth, number
+    from unnest(took) with ordinality as times(number, nth)
+  ) as counted
+  group by minutes, begins_at, queue, name, is_wait, nth
+),
+times as (
+  select minutes,
+  begins_at,
+  queue,
+  name,
+  array_agg(number order by nth) filter (where is_wait) as waited,
+  array_agg(number order by nth) filter (where not is_wait) as took
+  from bucket
+  group by minutes, begins_at, queue, name
+),
+total as (
+  select minutes, begins_at, queue, name, sum(done) as done, sum(failed) as failed, sum(retried) as retried
+  from part
+  group by minutes, begins_at, queue, name
+)
+insert into {activity} as activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+select minutes, begins_at, queue, name, done, failed, retried, coalesce(waited, '{}'), coalesce(took, '{}')
+from total
+left join times using (minutes, begins_at, queue, name)
+on conflict (minutes, begins_at, queue, name) do update
+set done = activity.done + excluded.done,
+failed = activity.failed + excluded.failed,
+retried = activity.retried + excluded.retried,
+waited = array(select least(coalesce(one, 0)::bigint +  … 142 characters as in add_activity),
+took = array(select least(coalesce(one, 0)::bigint +  … 138 characters as in add_activity)

@@ -1,0 +1,2832 @@
+-- cancel_jobs
+with item as materialized (
+  select given.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as given(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = given.id and (finished_at is null or holds_key and outcome = 'failed' and blockers = 0)
+    for no key update skip locked
+  ) as job on true
+  where $transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text
+),
+changed as (
+  update {jobs} as job
+  set cancel_requested_at = coalesce(cancel_requested_at, statement_timestamp()),
+  status = case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end,
+  outcome = nullif(
+    nullif(
+      case
+      when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+      else status end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
+  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int
+  where id = any(array(select job_id from item where job_id is not null))
+  returning id, status, queue, name, ordering_key, parent_id
+)
+select item.id::text as id,
+coalesce(
+  case
+  when item.id in (select id from changed where status = 'cancelled') then 'cancelled'
+  when item.id in (select id from changed where status = 'running') then 'requested' end,
+  (
+    select case
+    when finished_at is null
+    or holds_key
+    and outcome = 'failed'
+    and blockers = 0 then 'busy'
+    else 'ended' end
+    from {jobs}
+    where id = item.id
+    limit 1
+  ),
+  'missing'
+) as answer,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select job.queue, served.name, count(*) as jobs
+      from (select * from changed where status = 'cancelled') as job
+      cross join lateral (
+        select job.name
+        union (
+          select name
+          from {jobs}
+          where finished_at is null
+          and blockers = 1
+          and ordering_key is not null
+          and (queue, ordering_key) >= (job.queue, job.ordering_key)
+          and (queue, ordering_key) <= (job.queue, job.ordering_key)
+          order by queue, ordering_key, id
+          limit 1
+        )
+      ) as served
+      where job.ordering_key is not null
+      group by job.queue, served.name
+    ) line
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and line.queue = any(queues)
+      and line.name = any(names)
+      order by random()
+      limit line.jobs + 1
+    ) chosen
+  ) worker
+) as woken,
+(
+  select count(pg_notify('{channel}', 'children'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+  where exists (select from changed where status = 'cancelled' and parent_id is not null)
+) as told,
+(
+  select count(pg_notify('{channel}', 'cancelled'))
+  from (
+    select
+    from {workers}
+    where seen_at > statement_timestamp() - interval '30 seconds'
+    and cancel_names && array(select distinct name from changed where status = 'cancelled')
+    limit 1
+  ) as worker
+) as told_of_cancels,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction,
+case
+when item.id = (select min(id) from item) then ( select string_agg(distinct parent_id::text, ',') from changed where status = 'cancelled' ) end as parents
+from item
+
+-- count_jobs
+select null::text as counts
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive pair as (
+    (
+      select queue, priority
+      from {jobs}
+      where finished_at is null and blockers = 0
+      order by queue, priority
+      limit 1
+    )
+    union all
+    select next.queue, next.priority
+    from pair
+    cross join lateral (
+      select queue, priority
+      from {jobs}
+      where finished_at is null and blockers = 0 and (queue, priority) > (pair.queue, pair.priority)
+      order by queue, priority
+      limit 1
+    ) as next
+  ),
+  blocked_queue as (
+    (select queue from {jobs} where finished_at is null and blockers = 1 order by queue, ordering_key, id limit 1)
+    union all
+    select next.queue
+    from blocked_queue
+    cross join lateral (
+      select queue
+      from {jobs}
+      where finished_at is null and blockers = 1 and queue > blocked_queue.queue
+      order by queue, ordering_key, id
+      limit 1
+    ) as next
+  ),
+  counted as (
+    select pair.queue, job.*
+    from pair
+    cross join lateral (
+      select name,
+      kind,
+      count(*) as jobs,
+      sum(count(*)) over () as seen,
+      min(since) as oldest_at,
+      count(*) filter (where is_unreadable) as unreadable,
+      count(*) filter (where is_limited) as limited
+      from (
+        select name,
+        case
+        when lease_until <= statement_timestamp() then 'lost'
+        when lease_until > statement_timestamp() then 'running'
+        when case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end <= statement_timestamp() then 'due'
+        else 'scheduled' end as kind,
+        coalesce(
+          lease_until,
+          case
+          when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+          when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+          when lease_version > 0
+          and available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+          else available_at - case
+          when available_at < '2310-01-01 00:00+00' then case
+          when lease_version > 0
+          or parent_id is not null
+          or unshifted_at is not null then interval '876576 hours'
+          else '0' end
+          when available_at < '2440-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+          when available_at >= '2510-01-01 00:00+00'
+          and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+          when parent_id is not null then interval '876576 hours'
+          else '0' end end
+        ) as since,
+        coalesce(fair_key, limit_key) is not null as is_limited,
+        last_error is not null
+        and (
+          last_error like 'STORED_PAYLOAD_INVALID%'
+          and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+        ) as is_unreadable
+        from {jobs}
+        where queue = pair.queue and priority = pair.priority and finished_at is null and blockers = 0
+        order by available_at, id
+        limit $limit::int
+      ) as first
+      group by name, kind
+    ) as job
+    union all
+    select blocked_queue.queue, job.name, 'blocked', job.jobs, job.seen, null, 0, 0
+    from blocked_queue
+    cross join lateral (
+      select name, count(*) as jobs, sum(count(*)) over () as seen
+      from (
+        select name
+        from {jobs}
+        where queue = blocked_queue.queue and finished_at is null and blockers = 1
+        order by ordering_key, id
+        limit $limit::int
+      ) as first
+      group by name
+    ) as job
+    union all
+    select queue, name, 'failed', count(*), 0, null, 0, 0
+    from (
+      select queue, name
+      from {jobs}
+      where finished_at is not null and outcome = (select 'failed'::text)
+      order by finished_at desc, id desc
+      limit $failed_limit::int
+    ) as latest
+    group by queue, name
+  )
+  select to_json(counts)::text as counts
+  from (
+    select queue,
+    name,
+    coalesce(sum(jobs) filter (where kind = 'due'), 0) as due,
+    date_part('epoch', min(oldest_at) filter (where kind = 'due')) * 1000 as oldest_due_at,
+    coalesce(sum(jobs) filter (where kind = 'scheduled'), 0) as scheduled,
+    coalesce(sum(jobs) filter (where kind = 'blocked'), 0) as blocked,
+    coalesce(sum(jobs) filter (where kind = 'running'), 0) as running,
+    coalesce(sum(jobs) filter (where kind = 'lost'), 0) as lost,
+    date_part('epoch', min(oldest_at) filter (where kind = 'lost')) * 1000 as oldest_lost_at,
+    coalesce(sum(jobs) filter (where kind = 'failed'), 0) as failed,
+    coalesce(sum(unreadable) filter (where kind = 'due'), 0) as unreadable,
+    coalesce(sum(limited) filter (where kind = 'due'), 0) as limited,
+    bool_or(max(seen) >= $limit::int) over (partition by queue)
+    or sum(coalesce(sum(jobs) filter (where kind = 'failed'), 0)) over () >= $failed_limit::int as is_at_least,
+    exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as is_paused
+    from counted
+    group by queue, name
+    order by queue, name
+  ) as counts
+) as uncompiled
+limit 1000000
+
+-- exposed_objects
+with relation as ( select * from pg_class where oid in (select to_regclass(name) from unnest($tables::text::text[]) as name) )
+select json_build_object(
+  'role',
+  role,
+  'kind',
+  kind,
+  'name',
+  name,
+  'grantee',
+  case grantee
+  when 0 then 'public'
+  else quote_ident(pg_get_userbyid(grantee)) end,
+  'membership',
+  quote_ident(pg_get_userbyid(roleid)),
+  'isClosed',
+  exists (
+    select
+    from relation
+    where relation.oid = table_oid
+    and relrowsecurity
+    and not bypasses
+    and (relforcerowsecurity or pg_has_role(stranger.oid, relowner, 'usage') is not true)
+    and not exists (
+      select
+      from unnest('{r,a,w,d}'::text[]) as letter
+      where (
+        exists (
+          select
+          from pg_policy
+          where polrelid = relation.oid
+          and polcmd::text in ('*', letter)
+          and exists (
+            select
+            from unnest(polroles) as holder
+            where holder = 0 or pg_has_role(stranger.oid, nullif(holder, 0), 'usage')
+          )
+          and polpermissive
+          and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+        )
+        and not exists (
+          select
+          from pg_policy
+          where polrelid = relation.oid
+          and polcmd::text in ('*', letter)
+          and exists (select from unnest(polroles) as holder w … 112 characters as in exposed_objects)
+          and not polpermissive
+          and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+        )
+      )
+    )
+  ),
+  'controlsJobs',
+  has_column_privilege(rolname::name, $jobs::text, 'payload', 'select')
+  or has_column_privilege(rolname::name, $jobs::text, 'status', 'update')
+)::text as exposure
+from (
+  select *
+  from (
+    select oid, rolname::text, quote_ident(rolname) as role, rolsuper or rolbypassrls as bypasses
+    from pg_roles
+    where rolname = any($roles::text::text[])
+    union all
+    select null, 'public', 'public', false
+  ) as known
+  where has_schema_privilege(rolname::name, $schema::text, 'usage')
+) as stranger
+cross join (
+  select 'table' as kind,
+  format('%I.%I', $schema::text, relname) as name,
+  oid as table_oid,
+  coalesce(relacl, acldefault('r', relowner)) || array(select unnest(attacl) from pg_attribute where attrelid = relation.oid and not attisdropped) as acl
+  from relation
+  union all
+  select 'sequence',
+  format('%I.%I', $schema::text, owned.relname),
+  relation.oid,
+  coalesce(owned.relacl, acldefault('s', owned.relowner))
+  from relation
+  join pg_depend on refclassid = 'pg_class'::regclass
+  and refobjid = relation.oid
+  and classid = 'pg_class'::regclass
+  join pg_class as owned on owned.oid = objid and owned.relkind = 'S'
+  union all
+  select 'function',
+  format('%I.%I(%s)', $schema::text, proname, oidvectortypes(proargtypes)),
+  null,
+  coalesce(proacl, acldefault('f', proowner))
+  from pg_proc
+  where prosecdef
+  and proname = any($functions::text::text[])
+  and pronamespace = (select oid from pg_namespace where nspname = $schema::text)
+) as object
+cross join lateral (
+  select grantee
+  from aclexplode(acl)
+  union
+  select oid
+  from pg_roles
+  where kind <> 'function' and rolname in ('pg_read_all_data', 'pg_write_all_data')
+) as granted
+left join pg_auth_members on member = stranger.oid
+and grantee <> stranger.oid
+and pg_has_role(roleid, nullif(grantee, 0), 'usage')
+where grantee = 0 or pg_has_role(stranger.oid, nullif(grantee, 0), 'usage')
+order by role, name
+
+-- failure_facts
+with latest as materialized (
+  select *,
+  hashtextextended(
+    left(
+      regexp_replace(
+        split_part(coalesce(last_error, ''), ' (in step "', 1),
+        '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+        '',
+        'g'
+      ),
+      200
+    ) || case
+    when last_error like '%status%'
+    or last_error like '%code%'
+    or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+    else '' end,
+    0
+  ) as kind
+  from (
+    select queue,
+    name,
+    id,
+    finished_at,
+    last_error,
+    row_number() over (partition by queue, name order by finished_at desc, id desc) as nth
+    from (
+      select queue, name, id, finished_at, last_error
+      from {jobs}
+      where finished_at is not null
+      and outcome = 'failed'
+      and finished_at > statement_timestamp() - interval '1 day'
+      order by finished_at desc, id desc
+      limit 100000
+    ) as day
+  ) as numbered
+  where nth <= 100
+),
+named as materialized (
+  select queue, name, min(finished_at) as since, min(id) as from_id, max(id) as to_id
+  from latest
+  group by queue, name
+  having count(*) >= $least::int
+  order by count(*) desc, max(finished_at) desc
+  limit 10
+)
+select to_json(facts)::text as facts
+from (
+  select queue,
+  name,
+  done.count as done,
+  (
+    select count(*)
+    from latest
+    where (latest.queue, latest.name) = (named.queue, named.name)
+    and finished_at <= coalesce(done.until, 'infinity')
+  ) as failed,
+  least(to_id - from_id + 1, 20000) - (
+    select count(*)
+    from (select from {jobs} where id between from_id and to_id order by id limit 20000) as present
+  ) as missing,
+  error.text as error,
+  error.count as alike
+  from named
+  cross join lateral (
+    select count(*) filter (where (ended.queue, ended.name) = (named.queue, named.name)) as count,
+    case
+    when count(*) >= 20000 then max(finished_at) end as until
+    from (
+      select queue, name, finished_at
+      from {jobs}
+      where finished_at is not null and outcome = 'done' and finished_at >= named.since
+      order by finished_at, id
+      limit 20000
+    ) as ended
+  ) as done
+  cross join lateral (
+    select (array_agg(last_error order by nth))[1] as text, count(*) as count
+    from latest
+    where (latest.queue, latest.name) = (named.queue, named.name)
+    group by kind
+    order by count(*) desc, min(nth)
+    limit 1
+  ) as error
+) as facts
+
+-- find_ids_by_idempotency_key
+select string_agg(id::text, ',' order by id) as ids,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+from (
+  select id
+  from {jobs}
+  where name = any($within::text::text[])
+  and idempotency_key = $key::text
+  and status = any($states::text::text[])
+) as found
+
+-- find_ids_by_ordering_key
+select string_agg(id::text, ',' order by id) as ids,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+from (
+  select id
+  from {jobs}
+  where finished_at is null
+  and blockers = 0
+  and queue = any($within::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is null
+  and blockers = 1
+  and queue = any($within::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = 'failed'
+  and 'failed' = any($states::text::text[])
+  and queue = any($within::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = 'cancelled'
+  and 'cancelled' = any($states::text::text[])
+  and queue = any($within::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = 'done'
+  and 'done' = any($states::text::text[])
+  and queue = any($within::text::text[])
+  and ordering_key = $key::text
+  and status = any($states::text::text[])
+  union all
+  select id
+  from {jobs}
+  where holds_key
+  and outcome = 'failed'
+  and blockers = 0
+  and queue = any($within::text::text[])
+  and ordering_key = $key::text
+  and 'holding' = any($states::text::text[])
+) as found
+
+-- find_jobs_by_idempotency_key
+with found as materialized (select id from {jobs} where name = any($ … 134 characters as in find_ids_by_idempotency_key)
+select to_json(row)::text as job
+from (
+  select case
+  when started_at is not null
+  and (
+    progress -> 'run' = to_jsonb(lease_version)
+    or (
+      progress -> 'isDurable' = 'true'
+      or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+    )
+  ) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  idempotency_key,
+  ordering_key,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part(
+    'epoch',
+    case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end
+  ) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  from {jobs}
+  where id = any(array(select id from found where id > $afterId::bigint order by id limit $limit::int))
+) as row
+order by row.id
+
+-- find_jobs_by_ordering_key
+with found as materialized (select id from {jobs} where finished_at  … 1267 characters as in find_ids_by_ordering_key)
+select to_json(row)::text as job
+from (select case when started_at is not null  … 4084 characters as in find_jobs_by_idempotency_key) as row
+order by row.id
+
+-- find_key_mates
+select string_agg(job.id::text, ',') as ids
+from unnest($ids::text::bigint[]) as given(id)
+cross join lateral ( select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null ) as job
+group by job.queue, job.ordering_key
+having count(*) > 1
+
+-- find_queue_tables
+select nspname::text as schema, left(relname, -4) as prefix
+from pg_attribute
+join pg_class as relation on relation.oid = attrelid
+join pg_namespace as namespace on namespace.oid = relnamespace
+where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p')
+order by 1, 2
+limit 5
+
+-- get_job
+select to_json(row)::text as job
+from (
+  select case
+  when started_at is not null
+  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  idempotency_key,
+  ordering_key,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+  coalesce(fair_key, limit_key) as limit_key,
+  sequence_number,
+  payload,
+  result,
+  (
+    parent_id is not null
+    or (
+      select id
+      from {steps} as step
+      where job_id = job.id
+      and not (
+        (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+        ) is true
+      )
+      limit 1
+    ) is not null
+  ) as has_steps,
+  case
+  when jsonb_typeof(error_history) = 'array' then error_history end as errors
+  from {jobs} as job
+  where id = $id::bigint
+) as row
+
+-- job_circumstances
+select null::text as job
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select to_json(found)::text as job
+  from (
+    select case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children,
+    id,
+    name,
+    queue,
+    status,
+    priority,
+    attempts,
+    max_attempts,
+    expired_leases,
+    idempotency_key,
+    ordering_key,
+    finished_at is null
+    and blockers = 1 as is_blocked,
+    locked_by,
+    last_error,
+    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    case
+    when status = 'queued'
+    and not case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+    date_part('epoch', created_at) * 1000 as created_at,
+    date_part('epoch', started_at) * 1000 as started_at,
+    date_part('epoch', finished_at) * 1000 as finished_at,
+    date_part('epoch', lease_until) * 1000 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    error_history -> -1 ->> 'step' as error_step,
+    date_part('epoch', statement_timestamp()) * 1000 as now,
+    (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
+    exists (
+      select
+      from {workers}
+      where seen_at > statement_timestamp() - interval '30 seconds'
+      and job.name = any(names)
+      and (job.queue = any(queues) or job.queue in (select queue from {controls} where paused_at is not null))
+    ) as is_served,
+    (
+      select json_build_object('id', head.id, 'status', head.status)
+      from (
+        select id, status
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (job.queue, job.ordering_key)
+        and (queue, ordering_key) <= (job.queue, job.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      ) as head
+      where job.finished_at is null and job.blockers = 1
+    ) as head,
+    case
+    when holds_key
+    and outcome = 'failed'
+    and blockers = 0 then id
+    when ordering_key is not null then (
+      select id
+      from {jobs}
+      where holds_key
+      and outcome = 'failed'
+      and blockers = 0
+      and (queue, ordering_key) >= (job.queue, job.ordering_key)
+      and (queue, ordering_key) <= (job.queue, job.ordering_key)
+      order by queue, ordering_key, id
+      limit 1
+    ) end as holder_id,
+    (
+      select json_build_object(
+        'maxRunning',
+        max_running,
+        'maxStarts',
+        max_starts,
+        'perMs',
+        per_ms,
+        'running',
+        (
+          select count(*)
+          from {jobs}
+          where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
+          and lease_until > statement_timestamp()
+        ),
+        'nextStartAt',
+        (
+          select counts_from / 1000 + per_ms
+          from (
+            select at,
+            greatest(
+              at,
+              least(
+                (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+                coalesce((limited.pending_starts ->> at::text)::bigint, at)
+              )
+            ) as counts_from
+            from (select jsonb_array_elements_text(limited.starts)::bigint as at) as start
+          ) as start
+          order by counts_from desc offset max_starts - 1
+          limit 1
+        )
+      )
+      from {limits} as limited
+      where limited.queue = job.queue
+    ) as within,
+    case
+    when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in count_jobs) then json_build_object(
+      'since',
+      date_part(
+        'epoch',
+        case
+        when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in count_jobs) then ((error_history -> -1) ->> 'at')::timestamptz end
+      ) * 1000,
+      'workers',
+      jsonb_array_length((error_history -> -1) -> 'triedBy')
+    ) end as unreadable,
+    (
+      select count(*)
+      from (
+        select
+        from generate_series(0, job.priority) as level(priority)
+        cross join lateral (
+          select least(
+            statement_timestamp(),
+            case
+            when level.priority = job.priority then case
+            when not (
+              job.available_at >= '2110-01-01 00:00+00'
+              and job.available_at < '2640-01-01 00:00+00'
+              and job.available_at is distinct from job.unshifted_at
+            ) then job.available_at
+            when job.available_at - interval '1753152 hours' = job.unshifted_at then job.unshifted_at
+            when job.lease_version > 0
+            and job.available_at - case
+            when job.available_at < '2310-01-01 00:00+00' then case
+            when job.lease_version > 0
+            or job.parent_id is not null
+            or job.unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when job.available_at < '2440-01-01 00:00+00'
+            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '2629728 hours'
+            when job.available_at >= '2510-01-01 00:00+00'
+            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '4382880 hours'
+            when job.parent_id is not null then interval '876576 hours'
+            else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+            else job.available_at - case
+            when job.available_at < '2310-01-01 00:00+00' then case
+            when job.lease_version > 0
+            or job.parent_id is not null
+            or job.unshifted_at is not null then interval '876576 hours'
+            else '0' end
+            when job.available_at < '2440-01-01 00:00+00'
+            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '2629728 hours'
+            when job.available_at >= '2510-01-01 00:00+00'
+            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '4382880 hours'
+            when job.parent_id is not null then interval '876576 hours'
+            else '0' end end end
+          ) as at,
+          case
+          when level.priority = job.priority then job.id
+          else 9223372036854775807 end as id
+        ) as place
+        cross join lateral (
+          select
+          from {jobs}
+          where queue = job.queue
+          and priority = level.priority
+          and finished_at is null
+          and blockers = 0
+          and (available_at, id) < (place.at, place.id)
+          and lease_until is null
+          and fair_key is null
+          order by available_at, id
+          limit 10000
+        ) as earlier
+        limit 10000
+      ) as earlier
+    ) as ahead,
+    (parent_id is not null or (select id from … 248 characters as in get_job) as has_steps,
+    fair_key is not null as has_fair_key
+    from {jobs} as job
+    where id = $id::bigint
+  ) as found
+) as uncompiled
+limit 1000000
+
+-- last_job_id
+select coalesce(max(id), 0)::text as id
+from {jobs}
+
+-- list_ended_job_ids
+select string_agg(id::text, ',' order by id) as ids
+from (
+  select id
+  from {jobs}
+  where finished_at is not null
+  and outcome = $status::text
+  and status = $status::text
+  and ($name::text is null or name = $name::text)
+  and (
+    $kind::bigint is null
+    or hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in failure_facts) = $kind::bigint
+  )
+) as job
+
+-- list_ended_jobs
+select null::text as job, null::text as last
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with page as materialized (
+    select case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children,
+    id,
+    name,
+    queue,
+    status,
+    priority,
+    attempts,
+    max_attempts,
+    expired_leases,
+    idempotency_key,
+    ordering_key,
+    finished_at is null
+    and blockers = 1 as is_blocked,
+    locked_by,
+    last_error,
+    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    case
+    when status = 'queued'
+    and not case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+    date_part('epoch', created_at) * 1000 as created_at,
+    date_part('epoch', started_at) * 1000 as started_at,
+    date_part('epoch', finished_at) * 1000 as finished_at,
+    date_part('epoch', lease_until) * 1000 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    case
+    when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+    else finished_at::text end as at
+    from (
+      select *
+      from {jobs}
+      where finished_at is not null and outcome = $status::text
+      order by finished_at desc, id desc
+      limit 20000
+    ) as walked
+    where status = $status::text
+    and ($name::text is null or name = $name::text)
+    and ($queue::text is null or queue = $queue::text)
+    and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+    limit $limit::int
+  )
+  select to_json(page)::text as job, null as last
+  from page
+  union all
+  select null,
+  case
+  when (select count(*) from page) < $limit::int then (
+    select to_json(place)::text
+    from (
+      select id,
+      queue,
+      priority,
+      ordering_key,
+      finished_at is null
+      and blockers = 1 as is_blocked,
+      case
+      when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+      else finished_at::text end as at
+      from (
+        select *
+        from {jobs}
+        where finished_at is not null and outcome = $status::text
+        order by finished_at desc, id desc offset 20000 - 1
+        limit 1
+      ) as walked
+    ) as place
+  ) end
+) as uncompiled
+limit 1000000
+
+-- list_failed_jobs
+with recursive every_source as (
+  (select queue, name from {jobs} where outcome = 'failed' order by queue, name limit 1)
+  union all
+  select next.queue, next.name
+  from every_source as source
+  cross join lateral (
+    select queue, name
+    from {jobs}
+    where outcome = 'failed' and (queue, name) > (source.queue, source.name)
+    order by queue, name
+    limit 1
+  ) as next
+),
+source as (
+  select queue, name
+  from every_source
+  where ($queue::text is null or queue = $queue::text) and ($name::text is null or name = $name::text)
+),
+few as materialized (select * from source limit 100 + 1),
+page as materialized (
+  select case
+  when started_at is not null
+  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  idempotency_key,
+  ordering_key,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+  case
+  when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+  else finished_at::text end as at
+  from (
+    select job.*
+    from (select * from few where (select count(*) from few) <= 100) as source
+    cross join lateral (
+      select *
+      from {jobs}
+      where outcome = 'failed' and queue = source.queue and name = source.name
+      order by finished_at desc, id desc
+      limit $limit::int
+    ) as job
+    order by finished_at desc, id desc
+    limit $limit::int
+  ) as found
+)
+select to_json(page)::text as job, null as last, null as elsewhere
+from page
+union all
+select null, null, (select count(*) from few) > 100
+
+-- list_failures
+select null::text as failures
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive every_source as ((select queue, name from {jobs} where ou … 317 characters as in list_failed_jobs),
+  source as (select queue, name from every_source whe … 137 characters as in list_failed_jobs),
+  size as materialized (
+    select count(*) as jobs
+    from source
+    cross join lateral (
+      select id
+      from {jobs}
+      where outcome = 'failed' and queue = source.queue and name = source.name
+      order by finished_at desc, id desc
+      limit $reach::int / greatest(1, (select count(*) from source)) + 1
+    ) as job
+    group by source.queue, source.name
+  ),
+  share as materialized (
+    select larger.is_so as is_larger,
+    case
+    when not larger.is_so then $reach::int
+    else (
+      select greatest(
+        1,
+        $reach::int / greatest(1, (select count(*) from source)) + sum(greatest(0, $reach::int / greatest(1, (select count(*) from source)) - jobs)) / greatest(1, count(*) filter (where jobs > $reach::int / greatest(1, (select count(*) from source))))
+      )
+      from size
+    ) end as most
+    from (
+      select count(*) > $reach::int as is_so
+      from (
+        select
+        from source
+        cross join lateral (
+          select id
+          from {jobs}
+          where outcome = 'failed' and queue = source.queue and name = source.name
+          order by finished_at desc, id desc
+          limit $reach::int + 1
+        ) as job
+        limit $reach::int + 1
+      ) as job
+    ) as larger
+  ),
+  looked_at as (
+    select job.queue,
+    job.name,
+    finished_at,
+    hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in failure_facts) as kind
+    from source
+    cross join lateral (
+      select queue, name, finished_at, last_error
+      from {jobs}
+      where outcome = 'failed' and queue = source.queue and name = source.name
+      order by finished_at desc, id desc
+      limit (select most::int from share)
+    ) as job
+  ),
+  part as materialized (
+    select kind, queue, name, count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
+    from looked_at
+    group by kind, queue, name
+  ),
+  found as materialized (
+    select kind, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
+    from part
+    where $kind::bigint is null or kind = $kind::bigint
+    group by kind
+    order by last_at desc, kind
+    limit $limit::int
+  )
+  select json_build_object(
+    'count',
+    (select count(distinct kind) from part where $kind::bigint is null or kind = $kind::bigint),
+    'isCut',
+    (select is_larger from share),
+    'groups',
+    (
+      select coalesce(
+        json_agg(
+          json_build_object(
+            'error',
+            to_hex(kind),
+            'jobs',
+            jobs,
+            'firstMs',
+            date_part('epoch', first_at) * 1000,
+            'of',
+            (
+              select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
+              from part
+              where part.kind = found.kind
+            ),
+            'latest',
+            (
+              select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000, 'lastError', coalesce(last_error, ''))
+              from {jobs}
+              where outcome = 'failed'
+              and finished_at is not null
+              and finished_at = found.last_at
+              and hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in failure_facts) = found.kind
+              order by id desc
+              limit 1
+            )
+          )
+          order by last_at desc, kind
+        ),
+        '[]'
+      )
+      from found
+    )
+  )::text as failures
+) as uncompiled
+limit 1000000
+
+-- list_further_blocked_queue_jobs
+select null::text as job, null::text as last
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with page as materialized (
+    select case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children,
+    id,
+    name,
+    queue,
+    status,
+    priority,
+    attempts,
+    max_attempts,
+    expired_leases,
+    idempotency_key,
+    ordering_key,
+    finished_at is null
+    and blockers = 1 as is_blocked,
+    locked_by,
+    last_error,
+    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    case
+    when status = 'queued'
+    and not case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+    date_part('epoch', created_at) * 1000 as created_at,
+    date_part('epoch', started_at) * 1000 as started_at,
+    date_part('epoch', finished_at) * 1000 as finished_at,
+    date_part('epoch', lease_until) * 1000 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    case
+    when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+    else available_at::text end as at
+    from (
+      select *
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and queue = $queue::text
+      and (queue, ordering_key, id) > ($after_queue::text, $after_key::text, $after_id::bigint)
+      order by queue, ordering_key, id
+      limit 20000
+    ) as walked
+    where status = $status::text
+    and ($name::text is null or name = $name::text)
+    and ($queue::text is null or queue = $queue::text)
+    and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+    limit $limit::int
+  )
+  select to_json(page)::text as job, null as last
+  from page
+  union all
+  select null,
+  case
+  when (select count(*) from page) < $limit::int then (
+    select to_json(place)::text
+    from (
+      select id,
+      queue,
+      priority,
+      ordering_key,
+      finished_at is null
+      and blockers = 1 as is_blocked,
+      case
+      when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+      else available_at::text end as at
+      from (
+        select *
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = $queue::text
+        and (queue, ordering_key, id) > ($after_queue::text, $after_key::text, $after_id::bigint)
+        order by queue, ordering_key, id offset 20000 - 1
+        limit 1
+      ) as walked
+    ) as place
+  ) end
+) as uncompiled
+limit 1000000
+
+-- list_further_failed_jobs
+with recursive every_source as ((select queue, name from {jobs} where ou … 317 characters as in list_failed_jobs),
+source as (select queue, name from every_source whe … 137 characters as in list_failed_jobs),
+few as materialized (select * from source limit 100 + 1),
+page as materialized (
+  select case
+  when started_at is not null
+  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  idempotency_key,
+  ordering_key,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+  case
+  when isfinite(finished_at) then trunc(extract(epoch from finished_at) * 1000000)::text
+  else finished_at::text end as at
+  from (
+    select job.*
+    from (select * from few where (select count(*) from few) <= 100) as source
+    cross join lateral (
+      select *
+      from {jobs}
+      where outcome = 'failed'
+      and queue = source.queue
+      and name = source.name
+      and (finished_at, id) < (
+        case
+        when $at::text like '%infinity' then $at::text::timestamptz
+        else (
+          'epoch'::timestamp + div($at::text::numeric, 86400000000)::int * interval '1 day' + mod($at::text::numeric, 86400000000)::bigint * interval '1 microsecond'
+        ) at time zone 'UTC' end,
+        $after_id::bigint
+      )
+      order by finished_at desc, id desc
+      limit $limit::int
+    ) as job
+    order by finished_at desc, id desc
+    limit $limit::int
+  ) as found
+)
+select to_json(page)::text as job, null as last, null as elsewhere
+from page
+union all
+select null, null, (select count(*) from few) > 100
+
+-- list_grantees
+select rolname::text as role
+from pg_roles
+where oid in (
+  select refobjid
+  from pg_shdepend
+  where dbid = (select oid from pg_database where datname = current_database())
+  and classid = 'pg_class'::regclass
+  and deptype = 'a'
+  and objid = (
+    select pg_class.oid
+    from pg_class
+    join pg_namespace on pg_namespace.oid = relnamespace
+    where nspname = $schema::text::name and relname = $jobs::text::name
+  )
+)
+order by rolname
+limit 50
+
+-- list_open_job_ids_of_queue
+select string_agg(id::text, ',' order by id) as ids
+from (
+  select id
+  from {jobs}
+  where finished_at is null
+  and blockers = 0
+  and queue = $queue::text
+  and status = $status::text
+  and ($name::text is null or name = $name::text)
+  and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+  union all
+  select id
+  from {jobs}
+  where finished_at is null
+  and blockers = 1
+  and queue = $queue::text
+  and status = $status::text
+  and ($name::text is null or name = $name::text)
+  and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+) as job
+
+-- list_open_jobs
+select null::text as job, null::text as last
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with page as materialized (
+    select case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children,
+    id,
+    name,
+    queue,
+    status,
+    priority,
+    attempts,
+    max_attempts,
+    expired_leases,
+    idempotency_key,
+    ordering_key,
+    finished_at is null
+    and blockers = 1 as is_blocked,
+    locked_by,
+    last_error,
+    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    case
+    when status = 'queued'
+    and not case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+    date_part('epoch', created_at) * 1000 as created_at,
+    date_part('epoch', started_at) * 1000 as started_at,
+    date_part('epoch', finished_at) * 1000 as finished_at,
+    date_part('epoch', lease_until) * 1000 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    case
+    when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+    else available_at::text end as at
+    from (
+      select *
+      from {jobs}
+      where finished_at is null and blockers = 0
+      order by queue, priority, available_at, id
+      limit 20000
+    ) as walked
+    where status = $status::text
+    and ($name::text is null or name = $name::text)
+    and ($queue::text is null or queue = $queue::text)
+    and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+    limit $limit::int
+  )
+  select to_json(page)::text as job, null as last
+  from page
+  union all
+  select null,
+  case
+  when (select count(*) from page) < $limit::int then (
+    select to_json(place)::text
+    from (
+      select id,
+      queue,
+      priority,
+      ordering_key,
+      finished_at is null
+      and blockers = 1 as is_blocked,
+      case
+      when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+      else available_at::text end as at
+      from (
+        select *
+        from {jobs}
+        where finished_at is null and blockers = 0
+        order by queue, priority, available_at, id offset 20000 - 1
+        limit 1
+      ) as walked
+    ) as place
+  ) end
+) as uncompiled
+limit 1000000
+
+-- list_paused_queues
+select queue, date_part('epoch', paused_at) * 1000 as at
+from {controls}
+where paused_at is not null
+order by queue
+
+-- list_workers
+select to_json(worker)::text as worker
+from (
+  select id,
+  queues,
+  names,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', least(seen_at, statement_timestamp())) * 1000 as seen_at,
+  seen_at > statement_timestamp() - interval '30 seconds' as is_alive
+  from {workers}
+) as worker
+order by worker.started_at, worker.id
+
+-- pause_queue
+insert into {controls} as control (queue, paused_at)
+values ($queue::text, statement_timestamp())
+on conflict (queue) do update
+set paused_at = excluded.paused_at
+where control.paused_at is null
+returning $is_defined::boolean
+or (
+  select id
+  from {jobs}
+  where queue = $queue::text and finished_at is null and blockers = 0
+  order by priority, available_at, id
+  limit 1
+) is not null
+or exists (select from {workers} where $queue::text = any(queues)) as known,
+(
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
+
+-- read_families
+select null::text as jobs, null::text as parents, null::text as transaction
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with job as materialized (
+    select found.*
+    from unnest($ids::text::bigint[]) as given(id)
+    cross join lateral (
+      select id,
+      name,
+      status,
+      xmin::text as version,
+      lease_until,
+      parent_id,
+      idempotency_key,
+      ordering_key,
+      (
+        replaced_at is not null
+        or (parent_id is not null and idempotency_key is null and length(input_hash) > 0) is true
+      ) as is_replaced,
+      (holds_key and outcome = 'failed' and blockers = 0) is true as is_holder,
+      status = 'cancelled'
+      and (
+        listed.outcome = 'cancelled'
+        and (listed.followed_up_at is null or listed.followed_up_at < listed.cancel_requested_at)
+      ) is not true as is_followed_up,
+      case
+      when status = 'failed' then error_history -> -1 end as error
+      from {jobs} as listed
+      where id = given.id
+      limit 1
+    ) as found
+  ),
+  sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
+  link as materialized (
+    select id, parent_id as step_id
+    from job
+    where parent_id is not null
+    union
+    select listed.id, step.id
+    from (
+      select id, children
+      from {steps}
+      where children is not null and ended_at is null and children -> 'keys' is not null
+      union all
+      select id, children
+      from {steps}
+      where children is not null and has_failed and children -> 'keys' is not null
+    ) as step
+    cross join lateral rows
+    from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
+    where exists (select from sharable) and ((listed.id, listed.key) in (select * from sharable)) is true
+  ),
+  parents as materialized (
+    select json_object_agg(id, steps) as by_job
+    from (
+      select link.id,
+      json_agg(
+        json_build_object(
+          'stepId',
+          step_id,
+          'jobId',
+          (
+            select parent.id
+            from {steps} as step
+            cross join lateral (select id from {jobs} where id = step.job_id limit 1) as parent
+            where step.id = link.step_id
+            and not (( coalesce(step.job_created_at, step.end … 138 characters as in get_job)
+            limit 1
+          )
+        )
+        order by step_id
+      ) as steps
+      from link
+      group by link.id
+    ) as linked
+  )
+  select coalesce(
+    json_agg(
+      json_build_object(
+        'id',
+        id,
+        'name',
+        name,
+        'status',
+        status,
+        'version',
+        version,
+        'isHeld',
+        (lease_until > statement_timestamp()) is true,
+        'isReplaced',
+        is_replaced,
+        'hasIdempotencyKey',
+        idempotency_key is not null,
+        'hasOrderingKey',
+        ordering_key is not null,
+        'isFollowedUp',
+        is_followed_up,
+        'isHolder',
+        is_holder,
+        'parentStepId',
+        parent_id,
+        'waits',
+        (
+          with own as (
+            select id,
+            kind,
+            case
+            when kind = 'error' then substr(name, strpos(name, ' ') + 1)
+            else name end as name,
+            message,
+            children,
+            value,
+            position,
+            after_position,
+            started_at,
+            due_at,
+            ended_at,
+            has_failed,
+            (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) as has_lost,
+            case
+            when kind = 'start' then ended_at
+            when after_position is null then started_at end as bare_start
+            from {steps} as step
+            where job_id = job.id
+            and not (( coalesce(step.job_created_at, step.end … 138 characters as in get_job)
+          ),
+          marked as (
+            select own.*,
+            ( name = $from::text or coalesce(after_position >= named.position, started_at > named.ended_at) ) is true as is_rewound
+            from own,
+            (
+              select min(position) as position, min(ended_at) as ended_at
+              from own
+              where name = $from::text and kind <> 'retry'
+            ) as named
+          )
+          select coalesce(
+            json_agg(
+              json_build_object(
+                'id',
+                id,
+                'kind',
+                kind,
+                'name',
+                name,
+                'isOpen',
+                ended_at is null,
+                'hasFailed',
+                has_failed,
+                'hasLost',
+                has_lost,
+                'endedAtUs',
+                date_part('epoch', ended_at) * 1e6,
+                'isOverdue',
+                (message is not null and due_at <= statement_timestamp()) is true,
+                'isLastFailure',
+                has_failed
+                and coalesce(ended_at, 'infinity') = last_failure,
+                'wentOn',
+                went_on
+                or has_lost
+                or (kind = 'error' and value ? 'next'),
+                'wentOnWell',
+                went_on_well,
+                'isRewound',
+                is_rewound,
+                'children',
+                case
+                when children is not null
+                and $with_children::boolean then (
+                  select json_build_object(
+                    'name',
+                    step.children ->> 'name',
+                    'ids',
+                    coalesce(
+                      json_agg(listed.id) filter (
+                        where status in ('failed', 'cancelled')
+                        or $anew::boolean
+                        and (
+                          not status = 'done'
+                          or listed.key is null
+                          and ( select id from {steps} where job_id = child.id and kind = 'jobs' limit 1 ) is not null
+                        )
+                      ),
+                      '[]'
+                    ),
+                    'doneWithKey',
+                    coalesce(
+                      json_agg(listed.id) filter (
+                        where $anew::boolean
+                        and listed.key is not null
+                        and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
+                      ),
+                      '[]'
+                    ),
+                    'areGone',
+                    bool_or(child.id is not null or listed.recorded ->> 'status' = 'done') is not true
+                  )
+                  from rows
+                  from (
+                    unnest((step.children ->> 'ids')::bigint[]),
+                    jsonb_array_elements_text(step.children -> 'keys'),
+                    jsonb_array_elements((step.value #>> '{}')::jsonb)
+                  ) as listed(id, key, recorded)
+                  left join lateral (
+                    select id, status
+                    from {jobs}
+                    where id = listed.id
+                    and (
+                      parent_id = step.id
+                      or (
+                        name = (select step.children ->> 'name')
+                        and listed.key is not null
+                        and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                      )
+                    ) is true
+                    and not (replaced_at is not null or (parent_id is … 113 characters as in read_families)
+                    limit 1
+                  ) as child on true
+                ) end
+              )
+              order by id
+            ),
+            '[]'
+          )
+          from (
+            select *,
+            (
+              position <= max(after_position) filter (where true) over ()
+              or ended_at < max(bare_start) filter (where true) over ()
+            ) is true as went_on,
+            (
+              position <= max(after_position) filter (where position is not null and not has_failed and kind not in ('error', 'retry')) over ()
+              or ended_at < max(bare_start) filter (where position is not null and not has_failed and kind not in ('error', 'retry')) over ()
+            ) is true as went_on_well,
+            max(coalesce(ended_at, 'infinity')) filter (where has_failed) over () as last_failure,
+            bool_or(kind = 'step' and not is_rewound) over (partition by name) as has_succeeded
+            from marked
+          ) as step
+          where case kind
+          when 'start' then false
+          when 'retry' then not has_succeeded
+          else ended_at is null
+          or has_failed
+          or has_lost
+          or $from::text is not null
+          or ($anew::boolean and $with_children::boolean and children is not null) end
+        ),
+        'error',
+        case
+        when error is not null then json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep')) end
+      )
+    ),
+    '[]'
+  )::text as jobs,
+  (select coalesce(by_job, '{}') from parents)::text as parents,
+  case
+  when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+  from job
+) as uncompiled
+limit 1000000
+
+-- read_families_by_journal
+select null::text as jobs, null::text as parents, null::text as transaction
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with job as materialized (select found.* from unnest($ids::text::b … 697 characters as in read_families),
+  sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
+  link as materialized (select id, parent_id as step_id from job … 622 characters as in read_families),
+  parents as materialized (select json_object_agg(id, steps) as by_ … 500 characters as in read_families)
+  select coalesce(
+    json_agg(
+      json_build_object(
+        'id',
+        id,
+        'name',
+        name,
+        'status',
+        status,
+        'version',
+        version,
+        'isHeld',
+        (lease_until > statement_timestamp()) is true,
+        'isReplaced',
+        is_replaced,
+        'hasIdempotencyKey',
+        idempotency_key is not null,
+        'hasOrderingKey',
+        ordering_key is not null,
+        'isFollowedUp',
+        is_followed_up,
+        'isHolder',
+        is_holder,
+        'parentStepId',
+        parent_id,
+        'waits',
+        (
+          with own as (select id, kind, case when kind = 'error … 599 characters as in read_families),
+          marked as (select own.*, ( name = $from::text or co … 270 characters as in read_families)
+          select coalesce(
+            json_agg(
+              json_build_object(
+                'id',
+                id,
+                'kind',
+                kind,
+                'name',
+                name,
+                'isOpen',
+                ended_at is null,
+                'hasFailed',
+                has_failed,
+                'hasLost',
+                has_lost,
+                'endedAtUs',
+                date_part('epoch', ended_at) * 1e6,
+                'isOverdue',
+                (message is not null and due_at <= statement_timestamp()) is true,
+                'isLastFailure',
+                has_failed
+                and coalesce(ended_at, 'infinity') = last_failure,
+                'wentOn',
+                went_on
+                or has_lost
+                or (kind = 'error' and value ? 'next'),
+                'wentOnWell',
+                went_on_well,
+                'isRewound',
+                is_rewound,
+                'children',
+                case
+                when children is not null
+                and $with_children::boolean then (
+                  select json_build_object(
+                    'name',
+                    step.children ->> 'name',
+                    'ids',
+                    coalesce(json_agg(listed.id) filter (where status … 235 characters as in read_families),
+                    'doneWithKey',
+                    coalesce(json_agg(listed.id) filter ( where $anew … 152 characters as in read_families),
+                    'areGone',
+                    bool_or(
+                      child.id is not null
+                      or listed.recorded ->> 'status' = 'done'
+                      or (select outcome = 'done' from {journal} where id = listed.id limit 1)
+                    ) is not true
+                  )
+                  from rows
+                  from (unnest((step.children ->> 'ids')::bigint … 147 characters as in read_families) as listed(id, key, recorded)
+                  left join lateral (select id, status from {jobs} where id = … 360 characters as in read_families) as child on true
+                ) end
+              )
+              order by id
+            ),
+            '[]'
+          )
+          from (select *, ( position <= max(after_positi … 621 characters as in read_families) as step
+          where case kind
+          when 'start' then false
+          when 'retry' then not has_succeeded
+          else ended_at is null
+          or has_failed
+          or has_lost
+          or $from::text is not null
+          or ($anew::boolean and $with_children::boolean and children is not null) end
+        ),
+        'error',
+        case
+        when error is not null then json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep')) end
+      )
+    ),
+    '[]'
+  )::text as jobs,
+  (select coalesce(by_job, '{}') from parents)::text as parents,
+  case
+  when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+  from job
+) as uncompiled
+limit 1000000
+
+-- read_further_blocked_queue_payloads
+select json_build_object(
+  'id',
+  id,
+  'name',
+  name,
+  'queue',
+  queue,
+  'priority',
+  priority,
+  'key',
+  ordering_key,
+  'at',
+  case
+  when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
+  else available_at::text end,
+  'payload',
+  payload
+)::text as job
+from (
+  select *
+  from {jobs}
+  where finished_at is null
+  and blockers = 1
+  and queue = $queue::text
+  and (id <= $last_id::bigint) is true
+  and (queue, ordering_key, id) > ($after_queue::text, $after_key::text, $after_id::bigint)
+  order by queue, ordering_key, id
+  limit $limit::int
+) as page
+order by queue, ordering_key, id
+
+-- read_open_payloads
+select json_build_object('id', id, 'name', name, 'queue', queue,  … 230 characters as in read_further_blocked_queue_payloads)::text as job
+from (
+  select *
+  from {jobs}
+  where finished_at is null and blockers = 0 and (id <= $last_id::bigint) is true
+  order by queue, priority, available_at, id
+  limit $limit::int
+) as page
+order by queue, priority, available_at, id
+
+-- requeue_jobs
+with item as materialized (
+  select given.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as given(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = given.id and finished_at is not null and outcome in ('failed', 'cancelled')
+    for no key update skip locked
+  ) as job on true
+  where $transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text
+),
+debounced as materialized (
+  select id,
+  queue,
+  name,
+  ordering_key,
+  finished_at,
+  pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_held
+  from {jobs}
+  where id = any(array(select job_id from item where job_id is not null))
+  and ordering_key is not null
+  and (input_hash = ''::bytea or name = any($debounced::text::text[]))
+),
+later as materialized (
+  select queue, ordering_key, max(id) as id
+  from {jobs} as known
+  where exists (select from debounced)
+  and id > (select min(id) from debounced)
+  and ordering_key is not null
+  and (ordering_key in (select ordering_key from debounced)) is true
+  group by queue, ordering_key
+),
+complete as materialized (
+  select min(id) as from_id
+  from ( select id, row_number() over (order by id desc) as nth from {jobs} as known order by id desc limit 1000 ) as latest
+  where exists (select from debounced)
+  and id + nth = (
+    select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
+    from (select pg_get_serial_sequence('{jobs}', 'id')::regclass as sequence) as own
+  ) + 1
+),
+kept as materialized (
+  select name,
+  (
+    select finished_at
+    from {jobs} as done
+    where outcome = 'done' and finished_at is not null and done.name = named.name
+    order by finished_at
+    limit 1
+  ) as since
+  from (select distinct name from debounced) as named
+),
+refused as materialized (
+  select debounced.id, case when later.id > debounced.id then 'outdated' else 'unknown' end as answer
+  from debounced
+  left join later using (queue, ordering_key)
+  join kept using (name)
+  cross join complete
+  where is_held
+  and (
+    later.id > debounced.id
+    or (debounced.id >= complete.from_id or debounced.finished_at >= kept.since) is not true
+  )
+),
+sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
+planned as materialized (
+  select *
+  from jsonb_to_recordset($jobs::text::jsonb) as planned(root bigint, id bigint, version text, action text, parent_id bigint)
+  where (root in (select job_id from item where job_id is not null)) is true
+),
+unchanged as materialized (
+  select job.*
+  from (select distinct id, version from planned) as wanted
+  cross join lateral (
+    select id, queue, ordering_key, sequence_number, holds_key
+    from {jobs}
+    where id = wanted.id and xmin::text = wanted.version
+    for no key update skip locked
+  ) as job
+),
+ordered as materialized (
+  select *
+  from unchanged
+  where ordering_key is not null
+  and (id in (select id from planned where action in ('resume', 'anew', 'rewind'))) is true
+),
+overtaking as materialized (
+  select ordered.id,
+  head.id as head_id,
+  head.is_due,
+  (
+    select id
+    from {jobs}
+    where id = head.id and finished_at is null and started_at is null
+    limit 1
+    for no key update skip locked
+  ) is not null as is_locked
+  from ordered
+  cross join lateral (
+    select id, sequence_number, started_at, available_at <= statement_timestamp() as is_due
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (ordered.queue, ordered.ordering_key)
+    and (queue, ordering_key) <= (ordered.queue, ordered.ordering_key)
+    order by queue, ordering_key
+    limit 1
+  ) as head
+  where head.started_at is null
+  and coalesce( (ordered.sequence_number, ordered.id) < (head.sequence_number, head.id), ordered.id < head.id )
+),
+out_of_place as materialized (
+  select id
+  from overtaking
+  where not is_locked and not is_due
+  union all
+  select id
+  from ordered
+  where case
+  when holds_key then not case
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then true
+  else pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key))
+  and set_config(
+    'drizzle_queue.heads',
+    (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+    true
+  ) is not null end end
+),
+possible as materialized (
+  select root
+  from planned except
+  select root
+  from planned
+  where id not in (select id from unchanged) or id in (select id from out_of_place) except
+  select root
+  from sources
+  where id in (select id from refused) or id in (select id from debounced where not is_held)
+),
+chosen as materialized ( select id, action, parent_id from planned where (root in (select root from possible)) is true ),
+parent_of as materialized (
+  select jsonb_object_agg(id, parent_id) as by_id
+  from chosen
+  where action in ('resume', 'anew', 'rewind', 'keep')
+),
+requeued as (
+  update {jobs} as job
+  set status = 'queued',
+  outcome = null,
+  finished_at = null,
+  available_at = statement_timestamp(),
+  waits_for = null,
+  unshifted_at = null,
+  blockers = case
+  when ordering_key is null then 0
+  else 1 end,
+  attempts = 0,
+  expired_leases = 0,
+  cancel_requested_at = null,
+  followed_up_at = null,
+  started_at = null,
+  locked_by = null,
+  start_by = null,
+  parent_id = ((select by_id from parent_of) ->> job.id::text)::bigint
+  where id = any(array(select id from chosen where action in ('resume', 'anew', 'rewind')))
+  returning queue, name
+),
+replaced as (
+  update {jobs} as job
+  set cancel_requested_at = coalesce(cancel_requested_at, statement_timestamp()),
+  status = case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end,
+  outcome = nullif(nullif(case when (status <> 'running' or … 133 characters as in cancel_jobs),
+  finished_at = case
+  when case
+  when (status <> 'running' or lease_until <= statement_timestamp()) then 'cancelled'
+  else status end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
+  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int,
+  replaced_at = statement_timestamp(),
+  idempotency_key = null
+  where id = any(array(select id from chosen where action in ('replace')))
+  returning queue, name, ordering_key
+),
+overtaken as materialized (
+  select head_id as id
+  from overtaking
+  where is_locked and (id in (select id from chosen where action in ('resume', 'anew', 'rewind'))) is true
+),
+moved as (
+  update {jobs} as job
+  set blockers = case
+  when id in (select id from overtaken) then 1
+  else blockers end,
+  available_at = case
+  when id in (select id from chosen where action in ('wake')) then statement_timestamp()
+  else available_at end,
+  waits_for = case
+  when id in (select id from chosen where action in ('wake')) then null
+  else waits_for end,
+  unshifted_at = case
+  when id in (select id from chosen where action in ('wake')) then null
+  else unshifted_at end,
+  parent_id = case
+  when id in (select id from chosen where action in ('keep')) then ((select by_id from parent_of) ->> job.id::text)::bigint
+  else parent_id end
+  where finished_at is null
+  and id = any(
+    array(
+      select id
+      from overtaken
+      union
+      select id
+      from chosen
+      where action in ('wake', 'keep') except
+      select id
+      from chosen
+      where action in ('replace')
+    )
+  )
+  returning queue, name
+),
+wait as materialized (
+  select id, action
+  from jsonb_to_recordset($waits::text::jsonb) as wait(root bigint, id bigint, action text)
+  where (root in (select root from possible)) is true
+),
+forgetting as materialized (
+  select distinct id,
+  action = 'rewind' as is_rewound,
+  ((select value from {steps} where job_id = chosen.id and kind = 'start') ? 'mark') is true as has_restarted
+  from chosen
+  where action in ('anew', 'rewind')
+),
+forgotten as materialized (
+  select id
+  from wait
+  where action = 'forget'
+  union
+  select step.id
+  from forgetting
+  cross join lateral ( select id from {steps} where job_id = forgetting.id and (kind = 'start' or not is_rewound) offset 0 ) as step
+),
+deleted as ( delete from {steps} where id = any(array(select id from forgotten)) ),
+begun as (
+  update {steps}
+  set ended_at = null,
+  position = null,
+  has_failed = false,
+  started_at = statement_timestamp(),
+  due_at = statement_timestamp() + (due_at - started_at)
+  where id = any(array(select id from wait where action = 'begin' except select id from forgotten))
+),
+reopened as (
+  update {steps}
+  set ended_at = null, position = null
+  where id = any(
+    array(
+      select id
+      from wait
+      where action = 'reopen' except
+      select id
+      from wait
+      where action = 'begin' except
+      select id
+      from forgotten
+    )
+  )
+),
+started as (
+  insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
+  select id,
+  (select created_at from {jobs} where id = forgetting.id limit 1),
+  'start',
+  statement_timestamp()::text,
+  case
+  when is_rewound
+  or has_restarted then greatest(
+    (select created_at from {jobs} where id = forgetting.id),
+    (select started_at from {steps} where job_id = forgetting.id and kind = 'start')
+  )
+  else statement_timestamp() end,
+  statement_timestamp(),
+  case
+  when is_rewound then (
+    select present.value || jsonb_build_object(
+      'taken',
+      coalesce(present.value -> 'taken', '{}') || (
+        select coalesce(
+          jsonb_object_agg(
+            name,
+            coalesce(present.value -> 'taken' -> name, '{}') || jsonb_build_object(
+              'ids',
+              array(
+                select unnest(ids)
+                union
+                select jsonb_array_elements_text(present.value -> 'taken' -> name -> 'ids')::bigint
+                order by 1
+              )
+            )
+          ),
+          '{}'
+        )
+        from (
+          select jsonb_build_array(step.message, step.key)::text as name, array_agg(message_id) as ids
+          from {steps} as step
+          where job_id = forgetting.id and message_id is not null and id in (select id from forgotten)
+          group by 1
+        ) as deleted
+      )
+    )
+    from (select coalesce((select value from {steps} where job_id = forgetting.id and kind = 'start'), '{}') as value) as present
+  )
+  when has_restarted then (select value from {steps} where job_id = forgetting.id and kind = 'start') end
+  from forgetting
+)
+select id::text as id,
+case
+when id in (select root from possible) then 'requeued'
+when id in (select root from sources where id in (select id from refused where answer = 'outdated')) then 'outdated'
+when id in (select root from sources where id in (select id from refused)) then 'unknown'
+else 'busy' end as answer,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs
+      from (
+        select *
+        from requeued
+        union all
+        select *
+        from moved
+        union all
+        select queue, name
+        from replaced
+        where ordering_key is not null
+      ) as changed
+      group by queue, name
+    ) line
+    cross join lateral (select id from {workers} where waiting a … 192 characters as in cancel_jobs) chosen
+  ) worker
+) as woken,
+(
+  select count(pg_notify('{channel}', 'cancelled'))
+  from (
+    select
+    from {workers}
+    where seen_at > statement_timestamp() - interval '30 seconds'
+    and cancel_names && array(select distinct name from replaced)
+    limit 1
+  ) as worker
+) as told
+from item
+
+-- requeue_jobs_by_journal
+with item as materialized (select given.id, job.id as job_id from u … 352 characters as in requeue_jobs),
+debounced as materialized (select id, queue, name, ordering_key, fi … 366 characters as in requeue_jobs),
+later as materialized (
+  select queue, ordering_key, max(id) as id
+  from (
+    select id, queue, name, ordering_key, outcome, finished_at
+    from {jobs}
+    union all
+    select id, queue, name, ordering_key, outcome, finished_at
+    from {journal}
+  ) as known
+  where exists (select from debounced)
+  and id > (select min(id) from debounced)
+  and ordering_key is not null
+  and (ordering_key in (select ordering_key from debounced)) is true
+  group by queue, ordering_key
+),
+complete as materialized (
+  select min(id) as from_id
+  from (
+    select id, row_number() over (order by id desc) as nth
+    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_jobs_by_journal) as known
+    order by id desc
+    limit 1000
+  ) as latest
+  where exists (select from debounced)
+  and id + nth = (select case when has_sequence_privilege( … 190 characters as in requeue_jobs) + 1
+),
+kept as materialized (
+  select name,
+  (
+    select finished_at
+    from (select id, queue, name, ordering_key, ou … 154 characters as in requeue_jobs_by_journal) as done
+    where outcome = 'done' and finished_at is not null and done.name = named.name
+    order by finished_at
+    limit 1
+  ) as since
+  from (select distinct name from debounced) as named
+),
+refused as materialized (select debounced.id, case when later.id  … 336 characters as in requeue_jobs),
+sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
+planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_jobs),
+unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_jobs),
+ordered as materialized (select * from unchanged where ordering_k … 144 characters as in requeue_jobs),
+overtaking as materialized (select ordered.id, head.id as head_id, h … 733 characters as in requeue_jobs),
+out_of_place as materialized (select id from overtaking where not is_l … 514 characters as in requeue_jobs),
+possible as materialized (select root from planned except select r … 261 characters as in requeue_jobs),
+chosen as materialized ( select id, action, parent_id from planned where (root in (select root from possible)) is true ),
+parent_of as materialized (select jsonb_object_agg(id, parent_id) a … 112 characters as in requeue_jobs),
+requeued as (update {jobs} as job set status = 'queue … 537 characters as in requeue_jobs),
+replaced as (update {jobs} as job set cancel_requeste … 964 characters as in requeue_jobs),
+overtaken as materialized (select head_id as id from overtaking whe … 141 characters as in requeue_jobs),
+moved as (update {jobs} as job set blockers = case … 826 characters as in requeue_jobs),
+wait as materialized (select id, action from jsonb_to_recordse … 159 characters as in requeue_jobs),
+forgetting as materialized (select distinct id, action = 'rewind' as … 207 characters as in requeue_jobs),
+forgotten as materialized (select id from wait where action = 'forg … 211 characters as in requeue_jobs),
+deleted as ( delete from {steps} where id = any(array(select id from forgotten)) ),
+begun as (update {steps} set ended_at = null, posi … 261 characters as in requeue_jobs),
+reopened as (update {steps} set ended_at = null, posi … 202 characters as in requeue_jobs),
+started as (insert into {steps} (job_id, job_created … 1319 characters as in requeue_jobs)
+select id::text as id,
+case
+when id in (select root from possible) then 'requeued'
+when id in (select root from sources where id in (select id from refused where answer = 'outdated')) then 'outdated'
+when id in (select root from sources where id in (select id from refused)) then 'unknown'
+else 'busy' end as answer,
+(select count(pg_notify('{channel}', work … 530 characters as in requeue_jobs) as woken,
+(select count(pg_notify('{channel}', 'can … 220 characters as in requeue_jobs) as told
+from item
+
+-- resume_queue
+delete from {controls}
+where queue = $queue::text and paused_at is not null
+returning true as changed,
+(select count(pg_notify('{channel}', 'con … 157 characters as in pause_queue) as notified
+
+-- run_jobs_now
+with item as materialized (
+  select given.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as given(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = given.id and finished_at is null and status = 'queued'
+    for no key update skip locked
+  ) as job on true
+  where $transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text
+),
+chosen as materialized (select job_id as id from item where job_id is not null),
+waiting as materialized (
+  select wait.job_id as id
+  from (
+    select job_id
+    from {steps}
+    where job_id = any(array(select id from chosen)) and ended_at is null
+    group by job_id
+    having not bool_or(kind in ('sleep', 'retry'))
+  ) as wait
+  where (
+    select job.status = 'queued'
+    and job.available_at > statement_timestamp()
+    and job.available_at in (
+      'infinity'::timestamptz,
+      (select due_at from {steps} where job_id = job.id and ended_at is null order by due_at, id limit 1)
+    )
+    from {jobs} as job
+    where id = wait.job_id
+    limit 1
+  )
+),
+woken_up as (
+  update {steps} as step
+  set due_at = statement_timestamp()
+  where job_id in (select id from chosen)
+  and kind in ('sleep', 'retry')
+  and ended_at is null
+  and due_at > statement_timestamp()
+),
+changed as (
+  update {jobs} as job
+  set available_at = case
+  when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in count_jobs) then statement_timestamp()
+  else least(available_at, statement_timestamp()) end,
+  waits_for = null,
+  unshifted_at = null
+  where id = any(array(select id from chosen))
+  returning id, queue, name, blockers
+)
+select item.id::text as id,
+coalesce(
+  case
+  when item.id in (select id from waiting) then 'waits' end,
+  case
+  when item.id in (select id from changed where blockers = 0) then 'due'
+  when item.id in (select id from changed where not blockers = 0) then 'blocked' end,
+  (
+    select case when finished_at is not null then 'ended' when status = 'running' then 'running' else 'busy' end
+    from {jobs}
+    where id = item.id
+    limit 1
+  ),
+  'missing'
+) as answer,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (select queue, name, count(*) as jobs from changed group by queue, name) line
+    cross join lateral (select id from {workers} where waiting a … 192 characters as in cancel_jobs) chosen
+  ) worker
+) as woken,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+from item
+
+-- sequence_access
+select json_object_agg(
+  key,
+  json_build_object(
+    'mayRead',
+    has_table_privilege(name, 'select'),
+    'sequence',
+    sequence,
+    'maySelect',
+    has_sequence_privilege(sequence, 'select'),
+    'mayUse',
+    has_sequence_privilege(sequence, 'select, usage')
+  )
+)::text as access
+from unnest($keys::text::text[], $tables::text::text[]) as listed (key, name)
+cross join lateral (select case when key <> 'schedules' then pg_get_serial_sequence(name, 'id') end as sequence) as owned
+
+-- server_facts
+select to_json(facts)::text as facts
+from (
+  select date_part('epoch', statement_timestamp()) * 1000 as now,
+  current_setting('server_version') as version,
+  current_database() as database,
+  pg_is_in_recovery()
+  or (select reset_val from pg_settings where name = 'default_transaction_read_only') = 'on' as is_read_only,
+  (select reset_val from pg_settings where name = 'autovacuum') = 'on'
+  and (select reset_val from pg_settings where name = 'track_counts') = 'on' as vacuums,
+  (select reset_val from pg_settings where name = 'statement_timeout')::int as statement_timeout_ms,
+  (
+    select count(*)
+    from pg_stat_activity
+    where datname is not null and coalesce(backend_type, 'client backend') = 'client backend'
+  ) as connections,
+  (select reset_val from pg_settings where name = 'max_connections')::int as max_connections,
+  pg_notification_queue_usage() as notification_queue_usage,
+  (
+    select count(*)
+    from pg_stat_activity
+    where datname = current_database() and query = '<insufficient privilege>'
+  ) as hidden_sessions,
+  (
+    select json_agg(holder)
+    from (
+      select kind, id, application, date_part('epoch', since) * 1000 as since
+      from (
+        select 'process' as kind, pid::text as id, application_name as application, xact_start as since
+        from pg_stat_activity
+        where (backend_xid is not null or backend_xmin is not null and datname = current_database())
+        and xact_start < statement_timestamp() - interval '10 minutes'
+        and backend_type <> 'autovacuum worker'
+        union all
+        select 'prepared', gid, null, prepared
+        from pg_prepared_xacts
+        where prepared < statement_timestamp() - interval '10 minutes'
+        union all
+        select 'slot', slot_name::text, null, null
+        from pg_replication_slots
+        where age(xmin) > 1000000
+      ) as holder
+      order by holder.since
+      limit 5
+    ) as holder
+  ) as open_transactions
+) as facts
+
+-- skip_jobs
+with item as materialized (
+  select given.id, job.id as job_id
+  from unnest($ids::text::bigint[]) as given(id)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = given.id and holds_key and outcome = 'failed' and blockers = 0
+    for no key update skip locked
+  ) as job on true
+  where $transaction::text is null or pg_current_xact_id_if_assigned()::text = $transaction::text
+),
+changed as (
+  update {jobs}
+  set blockers = 1
+  where id = any(array(select job_id from item where job_id is not null))
+  returning id, queue, name, ordering_key
+)
+select item.id::text as id,
+coalesce(
+  case
+  when item.id in (select id from changed where true) then 'skipped' end,
+  (
+    select case when holds_key and outcome = 'failed' and blockers = 0 then 'busy' else 'not_holding' end
+    from {jobs}
+    where id = item.id
+    limit 1
+  ),
+  'missing'
+) as answer,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select job.queue, served.name, count(*) as jobs
+      from (select * from changed) as job
+      cross join lateral (select job.name union ( select name from … 279 characters as in cancel_jobs) as served
+      where job.ordering_key is not null
+      group by job.queue, served.name
+    ) line
+    cross join lateral (select id from {workers} where waiting a … 192 characters as in cancel_jobs) chosen
+  ) worker
+) as woken,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+from item
+
+-- table_facts
+select to_json(facts)::text as facts
+from (
+  select relation.relname as name,
+  reloptions as settings,
+  (
+    select json_agg(
+      json_build_object(
+        'name',
+        entry.relname,
+        'isValid',
+        indisvalid
+        and indisready,
+        'columns',
+        (
+          select json_agg(attname)
+          from pg_attribute
+          where attrelid = indrelid
+          and (
+            attnum = any(indkey)
+            or attnum in (
+              select refobjsubid
+              from pg_depend
+              where classid = 'pg_class'::regclass
+              and objid = indexrelid
+              and refclassid = 'pg_class'::regclass
+              and refobjid = indrelid
+            )
+          )
+        )
+      )
+    )
+    from pg_index
+    join pg_class as entry on entry.oid = indexrelid
+    where indrelid = relation.oid
+  ) as indexes,
+  n_tup_upd as updates,
+  n_tup_hot_upd as hot_updates,
+  n_live_tup as live_rows,
+  n_dead_tup as dead_rows,
+  date_part('epoch', greatest(last_vacuum, last_autovacuum)) * 1000 as vacuumed_at
+  from pg_class as relation
+  left join pg_stat_all_tables as stats on stats.relid = relation.oid
+  where relation.relnamespace = (select oid from pg_namespace where nspname = $schema::text)
+  and relation.relname = any($names::text::text[])
+  and relkind in ('r', 'p')
+) as facts

@@ -1,0 +1,77 @@
+-- list_backlogs
+select null::text as backlog
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive free as (
+    (select queue from {jobs} where finished_at is null and blockers = 0 order by queue limit 1)
+    union all
+    select next.queue
+    from free
+    cross join lateral (
+      select queue
+      from {jobs}
+      where finished_at is null and blockers = 0 and queue > free.queue
+      order by queue
+      limit 1
+    ) as next
+  ),
+  blocked as (
+    (select queue from {jobs} where finished_at is null and blockers = 1 order by queue limit 1)
+    union all
+    select next.queue
+    from blocked
+    cross join lateral (
+      select queue
+      from {jobs}
+      where finished_at is null and blockers = 1 and queue > blocked.queue
+      order by queue
+      limit 1
+    ) as next
+  )
+  select json_build_object(
+    'queue',
+    queue,
+    'jobs',
+    jobs,
+    'bytes',
+    bytes,
+    'isAtLeast',
+    jobs >= $limit::int,
+    'oldestAgeMs',
+    greatest(round((date_part('epoch', statement_timestamp()) - date_part('epoch', oldest_at)) * 1000), 0)
+  )::text as backlog
+  from (select queue from free union select queue from blocked) as named
+  cross join lateral (
+    select count(*) as jobs, sum(size) as bytes, min(created_at) filter (where isfinite(created_at)) as oldest_at
+    from (
+      (
+        select created_at, pg_catalog.pg_column_size(payload) as size
+        from {jobs}
+        where queue >= named.queue
+        and queue <= named.queue
+        and finished_at is null
+        and blockers = 0
+        and status = 'queued'
+        order by queue
+        limit $limit::int
+      )
+      union all (
+        select created_at, pg_catalog.pg_column_size(payload) as size
+        from {jobs}
+        where queue >= named.queue
+        and queue <= named.queue
+        and finished_at is null
+        and blockers = 1
+        and status = 'queued'
+        order by queue
+        limit $limit::int
+      )
+      limit $limit::int
+    ) as queued
+  ) as found
+  where jobs > 0
+  order by queue
+) as uncompiled
+limit 1000000

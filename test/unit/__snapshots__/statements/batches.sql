@@ -1,0 +1,75 @@
+-- complete_batch
+with completed as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null
+  where id = any((select $batch_ids::text::bigint[])::bigint[])
+  and lease_version = (select $batch_versions::text::int[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $batch_claimed_us::text::float8[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id
+)
+select (select count(*)::int from completed) as number
+
+-- complete_batch_fully
+with completed as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null ,
+  result = coalesce((select $results::text::jsonb) -> id::text, result),
+  progress = coalesce((select $progress::text::jsonb) -> id::text, progress)
+  where id = any((select $batch_ids::text::bigint[])::bigint[])
+  and lease_version = (select $batch_versions::text::int[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $batch_claimed_us::text::float8[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id, name, idempotency_key, input_hash, result
+) ,
+recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from completed
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+)
+select (select count(*)::int from completed) as number ,
+(
+  select string_agg(id::text, ',')
+  from completed
+  where idempotency_key is not null and id not in (select job_id from recorded)
+) as processed
+
+-- hold_batch
+with batch as materialized (
+  select id
+  from {jobs}
+  where id = any((select $batch_ids::text::bigint[])::bigint[])
+  and lease_version = (select $batch_versions::text::int[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $batch_claimed_us::text::float8[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  order by id
+  for no key update
+)
+select string_agg(id::text, ',') as held
+from batch

@@ -1,0 +1,3040 @@
+-- claim
+with asked as materialized (
+  select queue,
+  priority,
+  rank,
+  position_id,
+  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest(
+    $queues::text::text[],
+    $priorities::text::smallint[],
+    $positions_us::text::bigint[],
+    $position_ids::text::bigint[]
+  ) with ordinality as pair(queue, priority, position_us, position_id, rank)
+),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (
+  select job.*
+  from (select * from request order by rank) as request
+  cross join lateral (
+    select ctid, id, available_at, priority, attempts = 0 and max_attempts > 1 as may_wait
+    from only {jobs}
+    where queue = request.queue
+    and priority = request.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (request.position_at, request.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    order by available_at, id
+    limit $seen::int
+    for no key update skip locked
+  ) as job
+  limit $seen::int
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
+passed as materialized (
+  select available_at, id, priority, needs_scan
+  from left_over
+  where available_at < statement_timestamp() - interval '500 milliseconds'
+  limit 1
+),
+claimed as (
+  update only {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where ctid = any(
+    array(
+      (select ctid from ranked limit $free::int)
+      union all
+      select ctid
+      from (select ctid, may_wait as may_wait from ranked limit $wanted::int) as prefetched
+      where may_wait
+    )
+  )
+  returning concat_ws(
+    ',',
+    '"claimed"',
+    id,
+    lease_version,
+    attempts,
+    max_attempts,
+    priority,
+    expired_leases,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    case
+    when created_at = available_at then 0
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    else 0 end,
+    coalesce((select words from given) ->> queue, to_json(queue)::text),
+    coalesce((select words from given) ->> name, to_json(name)::text),
+    payload,
+    case
+    when idempotency_key is not null
+    or ordering_key is not null
+    or trace_context is not null
+    or parent_id is not null
+    or last_error is not null then '{' || concat_ws(
+      ',',
+      case
+      when idempotency_key is not null then '"idempotencyKey":' || to_json(idempotency_key)::text end,
+      case
+      when idempotency_key is not null then '"isProcessed":' || to_json(
+        (
+          select true
+          from {processedKeys} as processed
+          where processed.name = job.name
+          and processed.idempotency_key = job.idempotency_key
+          and (processed.expires_at is null or processed.expires_at > statement_timestamp())
+          limit 1
+        )
+      )::text end,
+      case
+      when ordering_key is not null then '"orderingKey":' || to_json(ordering_key)::text end,
+      case
+      when trace_context is not null then '"traceContext":' || to_json(trace_context)::text end,
+      case
+      when parent_id is not null then '"parentId":' || to_json(parent_id)::text end,
+      case
+      when last_error is not null then '"hasErrored":' || to_json(true)::text end
+    ) || '}' end
+  ) as said
+),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < $wanted::int then (
+        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        from request
+        cross join lateral (
+          select available_at
+          from (
+            select *, row_number() over (rows unbounded preceding) as nth
+            from (
+              select available_at, (name in (select unnest($names::text::text[]))) is true as is_served
+              from {jobs}
+              where queue = request.queue
+              and priority = request.priority
+              and finished_at is null
+              and blockers = 0
+              and available_at > statement_timestamp()
+              and available_at < statement_timestamp() + interval '1 day'
+              order by available_at
+              limit 100
+            ) as later
+          ) as later
+          where is_served or nth = 100
+          limit 1
+        ) as next
+      ) end,
+      'hasScanned',
+      false,
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= $wanted::int,
+      'passedOver',
+      (
+        select json_build_object(
+          'priority',
+          priority,
+          'needsScan',
+          needs_scan,
+          'place',
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+        )
+        from passed
+      ),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from clock
+
+-- claim_avoiding
+with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (
+  select job.*
+  from (select * from request order by rank) as request
+  cross join lateral (
+    select ctid, id, available_at, priority, attempts = 0 and max_attempts > 1 as may_wait
+    from only {jobs}
+    where queue = request.queue
+    and priority = request.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and (
+      (
+        last_error like 'STORED_PAYLOAD_INVALID%'
+        and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+      )
+      and (error_history -> -1) -> 'triedBy' @> to_jsonb(right($worker::text, 12))
+      and available_at > statement_timestamp() - interval '300000 milliseconds'
+    ) is not true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (request.position_at, request.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    order by available_at, id
+    limit $seen::int
+    for no key update skip locked
+  ) as job
+  limit $seen::int
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (update only {jobs} as job set status = ' … 1943 characters as in claim),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < $wanted::int then (
+        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        from request
+        cross join lateral (
+          select available_at
+          from (
+            select *, row_number() over (rows unbounded preceding) as nth
+            from (
+              select available_at,
+              (name in (select unnest($names::text::text[]))) is true
+              and ((last_error like 'STORED_PAYLOAD_INVALID … 276 characters as in claim_avoiding) is not true as is_served
+              from {jobs}
+              where queue = request.queue
+              and priority = request.priority
+              and finished_at is null
+              and blockers = 0
+              and available_at > statement_timestamp()
+              and available_at < statement_timestamp() + interval '1 day'
+              order by available_at
+              limit 100
+            ) as later
+          ) as later
+          where is_served or nth = 100
+          limit 1
+        ) as next
+      ) end,
+      'hasScanned',
+      false,
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= $wanted::int,
+      'passedOver',
+      (select json_build_object('priority', pri … 209 characters as in claim),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from clock
+
+-- claim_batched
+with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (
+  select job.*
+  from (select * from request order by rank) as request
+  cross join lateral (
+    select ctid,
+    id,
+    name,
+    available_at,
+    priority,
+    attempts = 0
+    and max_attempts > 1
+    and last_error is null
+    and expired_leases = 0
+    and ((select $batch_sizes::text::jsonb) ->> name)::int is not null as may_wait
+    from only {jobs}
+    where queue = request.queue
+    and priority = request.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (request.position_at, request.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    order by available_at, id
+    limit $seen::int
+    for no key update skip locked
+  ) as job
+  limit $seen::int
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (
+  select *, false as needs_scan
+  from (select * from ranked offset $free::int) as beyond
+  where not (
+    may_wait
+    and id not in (
+      select id
+      from (
+        select id, name, row_number() over (partition by name order by nth) as nth_of_name
+        from ( select id, name, row_number() over () as nth from ranked as seen where may_wait ) as seen
+      ) as seen
+      where nth_of_name > greatest($free::int, 1) * ((select $batch_sizes::text::jsonb) ->> name)::int
+    )
+  )
+),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (
+  update only {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where ctid = any(
+    array(
+      (select ctid from ranked limit $free::int)
+      union all
+      select ctid
+      from (
+        select ctid,
+        may_wait
+        and id not in (select id from ( select id, name, row_nu … 303 characters as in claim_batched) as may_wait
+        from ranked
+        limit $wanted::int
+      ) as prefetched
+      where may_wait
+    )
+  )
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said
+),
+clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in claim)
+select said
+from claimed
+union all
+select said
+from clock
+
+-- claim_by_id
+update only {jobs} as job
+set status = 'running',
+attempts = attempts + 1,
+lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(($leases::text::jsonb ->> name)::bigint, $lease_ms::bigint),
+lease_version = lease_version + 1,
+locked_by = $worker,
+started_at = statement_timestamp()
+where ctid = any(
+  array(
+    select ctid
+    from only {jobs}
+    where id = any($ids::text::bigint[])
+    and status = 'queued'
+    and blockers = 0
+    and fair_key is null
+    and limit_key is null
+    and queue = any($queues::text::text[])
+    and name = any($names::text::text[])
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    and queue not in (select queue from {controls} where paused_at is not null)
+    for no key update skip locked
+  )
+)
+returning concat_ws(
+  ',',
+  '"claimed"',
+  id,
+  lease_version,
+  attempts,
+  max_attempts,
+  priority,
+  expired_leases,
+  round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+  case
+  when created_at = available_at then 0
+  when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+  else 0 end,
+  coalesce(null::jsonb ->> queue, to_json(queue)::text),
+  coalesce(null::jsonb ->> name, to_json(name)::text),
+  payload,
+  case
+  when idempotency_key is not null
+  or ordering_key is not null
+  or trace_context is not null
+  or parent_id is not null
+  or last_error is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 768 characters as in claim) || '}' end
+) as said,
+(extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+
+-- claim_many
+with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (select job.* from (select * from request … 679 characters as in claim),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (
+  update only {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp(),
+  priority = priority
+  where ctid = any(array( (select ctid from ranked limit $f … 174 characters as in claim)
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said
+),
+gathered as (select string_agg(said, '],[0,') as said from claimed),
+clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in claim)
+select said
+from gathered
+union all
+select said
+from clock
+
+-- complete
+with complete_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($complete_ids::text::bigint[])
+  and lease_version = (select $complete_versions::text::int[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $complete_claimed_us::text::float8[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for no key update skip locked
+),complete_job as (
+  update only {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null
+  where ctid = any(array(select ctid from complete_item))
+  returning id
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then 'settled'
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $complete_versions::text::int[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $complete_claimed_us::text::float8[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($complete_ids::text::bigint[]) as item(id)
+    where (select count(*) from complete_job) < $complete_count::int
+    and item.id not in (select id from complete_job)
+  ) as item
+)
+select said
+from unsettled
+
+-- complete_keys
+with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
+  update only {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null
+  where ctid = any(array(select ctid from complete_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from (select id, name, idempotency_key, input_hash, result, status from complete_job) as job
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete)
+select said
+from unsettled
+
+-- complete_keys_results
+with said as materialized (select $ends::text::jsonb as by_id),
+complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
+  update only {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null,
+  result = coalesce(((select by_id from said) -> job.id::text -> 'result'), result)
+  where ctid = any(array(select ctid from complete_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),recorded as (insert into {processedKeys} as processed … 676 characters as in complete_keys),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete)
+select said
+from unsettled
+
+-- complete_progress
+with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
+  update only {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null,
+  progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
+  where ctid = any(array(select ctid from complete_item))
+  returning id
+),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete)
+select said
+from unsettled
+
+-- complete_remove_discard_end_keys
+with said as materialized (select $ends::text::jsonb as by_id),
+complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (update only {jobs} as job set status = ' … 258 characters as in complete_keys),
+remove_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($remove_ids::text::bigint[])
+  and lease_version = (select $remove_versions::text::int[])[width_bucket(id, (select $remove_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $remove_claimed_us::text::float8[])[width_bucket(id, (select $remove_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for update skip locked
+),remove_job as (
+  delete from only {jobs} as job
+  where ctid = any(array(select ctid from remove_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),
+discard_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($discard_ids::text::bigint[])
+  and lease_version = (select $discard_versions::text::int[])[width_bucket(id, (select $discard_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $discard_claimed_us::text::float8[])[width_bucket(id, (select $discard_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'done'
+  for update skip locked
+),discard_job as (
+  delete from only {jobs} as job
+  where ctid = any(array(select ctid from discard_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),
+end_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($end_ids::text::bigint[])
+  and lease_version = (select $end_versions::text::int[])[width_bucket(id, (select $end_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $end_claimed_us::text::float8[])[width_bucket(id, (select $end_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for no key update skip locked
+),end_job as (
+  update only {jobs} as job
+  set status = case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+  else 'cancelled' end,
+  outcome = nullif(
+    nullif(
+      case
+      when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+      else 'cancelled' end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  available_at = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint
+  else available_at end,
+  waits_for = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then case
+  when ((select by_id from said) -> job.id::text -> 'error') is null then 'snooze'
+  else 'retry' end
+  else waits_for end,
+  unshifted_at = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then null
+  else unshifted_at end,
+  attempts = attempts - (((select by_id from said) -> job.id::text -> 'isUncounted') is not null)::int,
+  expired_leases = least(expired_leases + (((select by_id from said) -> job.id::text -> 'hasLostLease') is not null)::int, 32767),
+  last_error = coalesce(((select by_id from said) -> job.id::text ->> 'errorLine'), last_error),
+  error_history = case
+  when ((select by_id from said) -> job.id::text -> 'error') is null then error_history
+  else case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (
+    ((select by_id from said) -> job.id::text -> 'error') || jsonb_strip_nulls(jsonb_build_object('at', statement_timestamp(), 'startedAt', started_at, 'worker', locked_by))
+  ) end
+  where ctid = any(array(select ctid from end_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from (
+    select id, name, idempotency_key, input_hash, result, status
+    from complete_job
+    union all
+    select id, name, idempotency_key, input_hash, result, status
+    from remove_job
+  ) as job
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(( select case when not is_own then 'lost … 506 characters as in complete) as answer
+    from unnest($complete_ids::text::bigint[]) as item(id)
+    where (select count(*) from complete_job) < $complete_count::int
+    and item.id not in (select id from complete_job)
+    union all
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then 'settled'
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $remove_versions::text::int[])[width_bucket(id, (select $remove_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $remove_claimed_us::text::float8[])[width_bucket(id, (select $remove_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($remove_ids::text::bigint[]) as item(id)
+    where (select count(*) from remove_job) < $remove_count::int and item.id not in (select id from remove_job)
+    union all
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then 'busy'
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $discard_versions::text::int[])[width_bucket(id, (select $discard_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $discard_claimed_us::text::float8[])[width_bucket(id, (select $discard_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($discard_ids::text::bigint[]) as item(id)
+    where (select count(*) from discard_job) < $discard_count::int and item.id not in (select id from discard_job)
+    union all
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then case
+        when job.status = 'cancelled' then 'was_cancelled'
+        else 'settled' end
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $end_versions::text::int[])[width_bucket(id, (select $end_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $end_claimed_us::text::float8[])[width_bucket(id, (select $end_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($end_ids::text::bigint[]) as item(id)
+    where (select count(*) from end_job) < $end_count::int and item.id not in (select id from end_job)
+    union all
+    select id, 'cancelled'
+    from end_job as job
+    where status = 'cancelled' and ((select by_id from said) -> job.id::text ->> 'status') <> 'cancelled'
+  ) as item
+)
+select said
+from unsettled
+
+-- discard
+with discard_item as materialized (select ctid from only {jobs} where id =  … 414 characters as in complete_remove_discard_end_keys),discard_job as (delete from only {jobs} as job where ctid = any(array(select ctid from discard_item)) returning id),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(( select case when not is_own then 'lost … 499 characters as in complete_remove_discard_end_keys) as answer
+    from unnest($discard_ids::text::bigint[]) as item(id)
+    where (select count(*) from discard_job) < $discard_count::int and item.id not in (select id from discard_job)
+  ) as item
+)
+select said
+from unsettled
+
+-- end
+with said as materialized (select $ends::text::jsonb as by_id),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys),end_job as (update only {jobs} as job set status = c … 2074 characters as in complete_remove_discard_end_keys),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(( select case when not is_own then 'lost … 551 characters as in complete_remove_discard_end_keys) as answer
+    from unnest($end_ids::text::bigint[]) as item(id)
+    where (select count(*) from end_job) < $end_count::int and item.id not in (select id from end_job)
+    union all
+    select id, 'cancelled'
+    from end_job as job
+    where status = 'cancelled' and ((select by_id from said) -> job.id::text ->> 'status') <> 'cancelled'
+  ) as item
+)
+select said
+from unsettled
+
+-- end_followed
+with said as materialized (select $ends::text::jsonb as by_id),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys),end_job as (update only {jobs} as job set status = c … 2074 characters as in complete_remove_discard_end_keys),
+item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    (job ->> 'queue')::text as queue,
+    (job ->> 'name')::text as name,
+    job -> 'payload' as payload,
+    (job ->> 'priority')::smallint as priority,
+    (job ->> 'maxAttempts')::integer as max_attempts,
+    (job ->> 'orderingKey')::text as ordering_key,
+    (job ->> 'idempotencyKey')::text as idempotency_key,
+    job -> 'traceContext' as trace_context,
+    job -> 'input' as input,
+    statement_timestamp() + (job ->> 'delayMs')::float8 * interval '1 millisecond' as due_at,
+    (job ->> 'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    from (
+      select id as place, (select $follow_ups::text::jsonb) -> id::text as job
+      from (select id, status from end_job) as ended
+      where status = 'failed'
+    ) as failed
+    where job is not null
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'done', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
+added as (select * from item where known_id is null),
+written as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    trace_context,
+    available_at,
+    created_at,
+    blockers,
+    input_hash
+  )
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  trace_context,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when ordering_key is null then 0
+  else 1 end,
+  hash
+  from added
+  order by ordering_key collate "C" nulls first,
+  case
+  when ordering_key is not null then place end,
+  name collate "C",
+  idempotency_key collate "C"
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
+follow_ups as (
+  select concat_ws(
+    ',',
+    '"followed"',
+    json_build_object( 'id', id, 'name', name, 'queue', queue, 'orderingKey', ordering_key, 'created', created )
+  ) as said
+  from (
+    select id, name, queue, ordering_key, true as created
+    from written
+    union all
+    select known_id, name, queue, null, false
+    from item
+    where known_id is not null
+  ) as one
+),woken as (
+  select concat_ws(
+    ',',
+    '"woken"',
+    (
+      select count(pg_notify('{channel}', worker.id))
+      from (
+        select distinct chosen.id
+        from (select queue, name, count(*) as jobs from written group by queue, name) line
+        cross join lateral (
+          select id
+          from {workers}
+          where waiting
+          and seen_at > statement_timestamp() - interval '30 seconds'
+          and line.queue = any(queues)
+          and line.name = any(names)
+          order by random()
+          limit line.jobs + 1
+        ) chosen
+      ) worker
+    )
+  ) as said
+),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 973 characters as in end)
+select said
+from unsettled
+union all
+select said
+from follow_ups
+union all
+select said
+from woken
+
+-- end_followed_debounced
+with said as materialized (select $ends::text::jsonb as by_id),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys),end_job as (update only {jobs} as job set status = c … 2074 characters as in complete_remove_discard_end_keys),
+listed as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as found_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select *
+    from (
+      select *, lead(name) over (partition by queue, ordering_key order by place) as next_name
+      from (select place, (job ->> 'queue')::text as … 713 characters as in end_followed) as one
+    ) as one
+    where max_delay is null or next_name is distinct from name
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in end_followed) known on true
+),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = coalesce(
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = coalesce(waiting.trace_context, 'null'),
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
+added as (select * from item where known_id is null),
+inserted as (
+  insert into {jobs} as job (queue, name, payload, priority, max_atte … 138 characters as in end_followed)
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  trace_context,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when ordering_key is null then 0
+  else 1 end,
+  case
+  when max_delay is null then hash
+  else ''::bytea end
+  from added
+  order by ordering_key collate "C" nulls first,
+  case
+  when ordering_key is not null then place end,
+  name collate "C",
+  idempotency_key collate "C"
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
+written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced),
+follow_ups as (
+  select concat_ws(',', '"followed"', json_build_object( 'i … 127 characters as in end_followed) as said
+  from (
+    select id, name, queue, ordering_key, true as created
+    from inserted
+    union all
+    select known_id, name, queue, null, false
+    from item
+    where known_id is not null
+  ) as one
+),woken as (select concat_ws(',', '"woken"', (select … 439 characters as in end_followed),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 973 characters as in end)
+select said
+from unsettled
+union all
+select said
+from follow_ups
+union all
+select said
+from woken
+
+-- find_old_jobs
+select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000)::bigint as at_us
+from {jobs}
+where outcome = $outcome::text
+and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+and (finished_at, id) > (
+  coalesce('epoch'::timestamptz + $after_us::bigint * interval '1 microsecond', '-infinity'), $after_id::bigint
+)
+order by finished_at, id
+limit $limit::int
+
+-- find_old_processed_keys
+select id, round(date_part('epoch', greatest(expires_at, 'epoch')) * 1000000)::bigint as at_us
+from {processedKeys}
+where expires_at <= statement_timestamp()
+and (expires_at, id) > (coalesce('epoch'::timestamptz + $after_u … 109 characters as in find_old_jobs)
+order by expires_at, id
+limit $limit::int
+
+-- find_references
+select string_agg(
+  'not exists (select from ' || conrelid::regclass || ' as holder where holder.' || quote_ident(attname) || ' = old.id)',
+  ' and '
+  order by con.oid
+) as conditions
+from pg_catalog.pg_constraint as con
+join pg_catalog.pg_attribute on attrelid = conrelid and attnum = conkey[1]
+where contype = 'f'
+and confrelid = '{jobs}'::regclass
+and confdeltype in ('a', 'r')
+and cardinality(conkey) = 1
+and conparentid = 0
+
+-- find_unanswered_claim_in_turns
+select id, lease_version as version, (extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+from {jobs}
+where id = any(array(select jsonb_array_elements_text(running)::bigint from {limits} where queue = $limited::text))
+and status = 'running'
+and locked_by = $worker
+and id not in (select unnest($held::text::bigint[]))
+
+-- find_unanswered_jobs
+with request as materialized (select queue, priority, rank, position_i … 343 characters as in claim)
+select job.id,
+job.lease_version as version,
+(extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
+from request
+cross join lateral (
+  select id, lease_version, started_at, locked_by, status
+  from {jobs}
+  where queue = request.queue
+  and priority = request.priority
+  and finished_at is null
+  and blockers = 0
+  and (available_at, id) > (request.position_at, request.position_id)
+  order by available_at, id
+  limit $reach::int
+) as job
+where job.status = 'running'
+and job.locked_by = $worker
+and job.id not in (select unnest($held::text::bigint[]))
+
+-- find_unreferenced_jobs_3feytmfbav2ur
+select id
+from unnest($ids::text::bigint[]) as old(id)
+where not exists (select from holder)
+
+-- forget
+delete from {workers}
+where id = any(
+  array( select id from {workers} where seen_at < statement_timestamp() - interval '1 hour' for update skip locked )
+)
+
+-- guard
+update {jobs} as job
+set status = 'done',
+outcome = 'done',
+finished_at = statement_timestamp(),
+lease_until = null,
+locked_by = null,
+result = coalesce($result::text::jsonb, result),
+progress = coalesce($progress::text::jsonb, progress)
+where id = $id::bigint
+and lease_version = $version::int
+and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+and status = 'running'
+and lease_until > statement_timestamp()
+returning true as recorded
+
+-- guard_or_error
+with done as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id
+)
+select
+where coalesce((select '1' from done), 'drizzle_queue: lease lost')::int = 0
+
+-- guard_with_key
+with guarded as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null,
+  result = coalesce($result::text::jsonb, result),
+  progress = coalesce($progress::text::jsonb, progress)
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id, name, idempotency_key, input_hash, result
+),
+recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from guarded
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+)
+select (idempotency_key is null or exists (select from recorded)) as recorded
+from guarded
+
+-- guard_with_key_or_error
+with done as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id, name, idempotency_key, input_hash, result
+),
+recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from done
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+)
+select
+where coalesce(
+  (
+    select case
+    when (idempotency_key is null or exists (select from recorded)) then '1'
+    else 'drizzle_queue: already processed' end
+    from done
+  ),
+  'drizzle_queue: lease lost'
+)::int = 0
+
+-- journal_remove
+with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys),remove_job as (
+  delete from only {jobs} as job
+  where ctid = any(array(select ctid from remove_item))
+  returning id,
+  name,
+  idempotency_key,
+  input_hash,
+  result,
+  status,
+  queue,
+  ordering_key,
+  attempts,
+  created_at,
+  started_at,
+  finished_at,
+  outcome,
+  locked_by
+),
+remove_job_entry as (
+  insert into {journal} (
+    id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at, finished_at, outcome, worker
+  )
+  select id,
+  queue,
+  name,
+  idempotency_key,
+  ordering_key,
+  attempts,
+  created_at,
+  started_at,
+  coalesce(finished_at, statement_timestamp()),
+  coalesce(outcome, 'done'),
+  $journal_worker::text
+  from remove_job
+  on conflict (id) do update
+  set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
+  returning reused_id
+),
+remove_job_later_entry as (
+  insert into {journal} (id, queue, name, idempotency_key, orderi … 110 characters as in journal_remove)
+  select id,
+  queue,
+  name,
+  idempotency_key,
+  ordering_key,
+  attempts,
+  created_at,
+  started_at,
+  coalesce(finished_at, statement_timestamp()),
+  coalesce(outcome, 'done'),
+  $journal_worker::text
+  from remove_job
+  where id in (select reused_id from remove_job_entry where reused_id is not null)
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(( select case when not is_own then 'lost … 498 characters as in complete_remove_discard_end_keys) as answer
+    from unnest($remove_ids::text::bigint[]) as item(id)
+    where (select count(*) from remove_job) < $remove_count::int and item.id not in (select id from remove_job)
+  ) as item
+)
+select said
+from unsettled
+
+-- leave
+with said as materialized (select $ends::text::jsonb as by_id),
+leave_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($leave_ids::text::bigint[])
+  and lease_version = (select $leave_versions::text::int[])[width_bucket(id, (select $leave_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $leave_claimed_us::text::float8[])[width_bucket(id, (select $leave_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for no key update skip locked
+),leave_job as (
+  update only {jobs} as job
+  set status = case
+  when cancel_requested_at is null then case
+  when payload_version = 0
+  and trace_context is null then 'failed'
+  when case
+  when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then ((error_history -> -1) ->> 'at')::timestamptz end <= statement_timestamp() - interval '86400000 milliseconds' then 'failed'
+  else 'queued' end
+  else 'cancelled' end,
+  outcome = nullif(
+    nullif(
+      case
+      when cancel_requested_at is null then case
+      when payload_version = 0
+      and trace_context is null then 'failed'
+      when case
+      when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then ((error_history -> -1) ->> 'at')::timestamptz end <= statement_timestamp() - interval '86400000 milliseconds' then 'failed'
+      else 'queued' end
+      else 'cancelled' end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then case
+  when payload_version = 0
+  and trace_context is null then 'failed'
+  when case
+  when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then ((error_history -> -1) ->> 'at')::timestamptz end <= statement_timestamp() - interval '86400000 milliseconds' then 'failed'
+  else 'queued' end
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  available_at = statement_timestamp(),
+  waits_for = null,
+  unshifted_at = null,
+  attempts = attempts - (
+    case
+    when cancel_requested_at is null then case
+    when payload_version = 0
+    and trace_context is null then 'failed'
+    when case
+    when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then ((error_history -> -1) ->> 'at')::timestamptz end <= statement_timestamp() - interval '86400000 milliseconds' then 'failed'
+    else 'queued' end
+    else 'cancelled' end <> 'failed'
+  )::int,
+  last_error = ((select by_id from said) -> job.id::text ->> 'errorLine'),
+  error_history = case
+  when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then error_history - -1
+  else case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end end || (
+    case
+    when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then (error_history -> -1)
+    else ((select by_id from said) -> job.id::text -> 'error') || jsonb_strip_nulls(jsonb_build_object('at', statement_timestamp(), 'startedAt', started_at, 'worker', locked_by)) end || jsonb_build_object(
+      'dueAt',
+      extract(epoch from statement_timestamp()),
+      'triedBy',
+      jsonb_path_query_array(
+        coalesce(
+          case
+          when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then (error_history -> -1) -> 'triedBy' end,
+          '[]'
+        ) - right(locked_by::text, 12),
+        '$[last - 998 to last]'
+      ) || to_jsonb(right(locked_by::text, 12))
+    )
+  )
+  where ctid = any(array(select ctid from leave_item))
+  returning id, status, queue, name, error_history
+),woken as (
+  select concat_ws(
+    ',',
+    '"woken"',
+    (
+      select count(pg_notify('{channel}', worker.id))
+      from (
+        select distinct chosen.id
+        from (
+          select queue, name, 10000 as jobs
+          from leave_job
+          where status = 'queued' and jsonb_array_length((error_history -> -1) -> 'triedBy') = 1
+          group by queue, name
+        ) line
+        cross join lateral (select id from {workers} where waiting a … 192 characters as in end_followed) chosen
+      ) worker
+    )
+  ) as said
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then case job.status
+        when 'cancelled' then 'was_cancelled'
+        when 'failed' then 'failed'
+        else 'settled' end
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $leave_versions::text::int[])[width_bucket(id, (select $leave_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $leave_claimed_us::text::float8[])[width_bucket(id, (select $leave_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($leave_ids::text::bigint[]) as item(id)
+    where (select count(*) from leave_job) < $leave_count::int and item.id not in (select id from leave_job)
+    union all
+    select id, status
+    from leave_job
+    where not status = 'queued'
+  ) as item
+)
+select said
+from unsettled
+union all
+select said
+from woken
+
+-- limited_claim
+with made as (
+  insert into {limits} (queue)
+  select $limited::text
+  where not exists (select from {limits} where queue = $limited::text)
+  on conflict do nothing
+),
+locked as materialized (
+  select ctid as row_version, running, starts, pending_starts
+  from {limits}
+  where queue = $limited::text
+  for no key update skip locked
+),
+present as materialized (
+  select running, starts, pending_starts
+  from locked
+  where row_version = (select ctid from {limits} where queue = $limited::text)
+),
+running as materialized (
+  select id
+  from {jobs}
+  where id = any(array(select jsonb_array_elements_text(running)::bigint from present))
+  and lease_until > statement_timestamp() - interval '1 second'
+),
+recent as materialized (
+  select at, counts_from
+  from present
+  cross join lateral (
+    select at,
+    greatest(
+      at,
+      least(
+        (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+        coalesce((present.pending_starts ->> at::text)::bigint, at)
+      )
+    ) as counts_from
+    from (select jsonb_array_elements_text(present.starts)::bigint as at) as start
+  ) as start
+  where abs((extract(epoch from statement_timestamp()) * 1000000)::bigint - counts_from) < $per_ms::bigint * 1000
+),
+allowed as materialized (
+  select greatest(
+    0,
+    least(
+      $wanted::int,
+      $max_running::int - (select count(*) from running),
+      $max_starts::int - (select count(*) from recent)
+    )
+  )::int * (select count(*) from present)::int as room
+),
+asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (
+  select job.*
+  from (select * from request order by rank) as request
+  cross join lateral (
+    select ctid, id, available_at, priority, attempts = 0 and max_attempts > 1 as may_wait
+    from only {jobs}
+    where queue = request.queue
+    and priority = request.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (request.position_at, request.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    order by available_at, id
+    limit ((select room from allowed) + $seen::int - $wanted::int)
+    for no key update skip locked
+  ) as job
+  limit ((select room from allowed) + $seen::int - $wanted::int)
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (
+  select *, false as needs_scan
+  from (select * from ranked offset least($free::int, (select room from allowed))) as beyond
+  where not (may_wait)
+),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (
+  update only {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where ctid = any(
+    array(
+      (select ctid from ranked limit least($free::int, (select room from allowed)))
+      union all
+      select ctid
+      from (select ctid, may_wait as may_wait from ranked limit (select room from allowed)) as prefetched
+      where may_wait
+    )
+  )
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said,
+  id,
+  status
+),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < (select room from allowed) then (select round(date_part('epoch', min(next … 606 characters as in claim) end,
+      'hasScanned',
+      false,
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= (select room from allowed),
+      'passedOver',
+      (select json_build_object('priority', pri … 209 characters as in claim),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+),
+started as materialized ( select id from claimed ),
+running_now as materialized (select id from running union select id from started),
+starts_now as materialized (
+  select at, counts_from
+  from recent
+  union all
+  select (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+  (extract(epoch from statement_timestamp()) * 1000000)::bigint
+  from started
+),
+noted as (
+  update {limits}
+  set max_running = $max_running::int,
+  max_starts = $max_starts::int,
+  per_ms = $per_ms::bigint,
+  running = case
+  when $max_running::int is null then running
+  else (select jsonb_agg(id) from running_now) end,
+  starts = case
+  when $max_starts::int is null then starts
+  else (select jsonb_agg(at) from starts_now) end,
+  pending_starts = case
+  when $max_starts::int is null then pending_starts
+  else (
+    select coalesce(jsonb_object_agg(key, value), '{}')
+    from jsonb_each(pending_starts)
+    where key::bigint in (select at from recent)
+  ) || jsonb_build_object(
+    (extract(epoch from statement_timestamp()) * 1000000)::bigint::text,
+    (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000
+  ) end
+  where queue = $limited::text and exists (select from started)
+),
+within as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'limit',
+      json_build_object(
+        'room',
+        (select room from allowed),
+        'isBusy',
+        not exists (select from present),
+        'isFull',
+        coalesce((select count(*) from running_now) >= $max_running::int, false),
+        'waitUs',
+        (
+          select counts_from + $per_ms::bigint * 1000 - (extract(epoch from statement_timestamp()) * 1000000)::bigint
+          from starts_now
+          order by counts_from desc offset $max_starts::int - 1
+          limit 1
+        )
+      )
+    )
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from clock
+union all
+select said
+from within
+
+-- limited_claim_in_turns
+with made as (insert into {limits} (queue) select $lim … 142 characters as in limited_claim),
+locked as materialized (
+  select ctid as row_version, running, starts, pending_starts, turns
+  from {limits}
+  where queue = $limited::text
+  for no key update skip locked
+),
+present as materialized (
+  select running, starts, pending_starts, turns
+  from locked
+  where row_version = (select ctid from {limits} where queue = $limited::text)
+),
+running as materialized (
+  select id, fair_key
+  from {jobs}
+  where id = any(array(select jsonb_array_elements_text(running)::bigint from present))
+  and lease_until > statement_timestamp() - interval '1 second'
+),
+recent as materialized (select at, counts_from from present cros … 427 characters as in limited_claim),
+allowed as materialized (select greatest(0, least($wanted::int, $ … 193 characters as in limited_claim),
+asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+first_due as materialized (
+  select job.id
+  from request
+  cross join lateral (
+    select id
+    from {jobs}
+    where available_at > line_checked_at
+    and finished_at is null
+    and blockers < 1
+    and queue = request.queue
+    and priority = request.priority
+    and available_at <= statement_timestamp()
+    order by available_at, id
+    limit 100
+    for no key update skip locked
+  ) as job
+  where exists (select from present)
+),
+last_due as materialized (
+  select job.id
+  from request
+  cross join lateral (
+    select id
+    from {jobs}
+    where available_at > line_checked_at
+    and finished_at is null
+    and blockers < 1
+    and queue = request.queue
+    and priority = request.priority
+    and available_at <= statement_timestamp()
+    order by available_at desc, id desc
+    limit 100
+    for no key update skip locked
+  ) as job
+  where exists (select from present) and (select count(*) from first_due) >= 100
+),
+newest as materialized (
+  select job.*
+  from request
+  cross join lateral (
+    select id, line_checked_at
+    from {jobs}
+    where queue = request.queue
+    and priority = request.priority
+    and finished_at is null
+    and blockers = 0
+    and available_at <= statement_timestamp()
+    and available_at > statement_timestamp() - $newest_ms::bigint * interval '1 millisecond'
+    order by available_at desc, id desc
+    limit 100
+  ) as job
+  where exists (select from present)
+),
+page as materialized (
+  select job.*
+  from (
+    select queue,
+    priority,
+    case
+    when priority = $page_priority::int then $page_at::text::timestamptz
+    else '-infinity' end as after_at,
+    case
+    when priority = $page_priority::int then $page_id::bigint
+    else 0 end as after_id
+    from request
+    where priority >= $page_priority::int
+    order by rank
+  ) as level
+  cross join lateral (
+    select id, line_checked_at, priority, available_at
+    from {jobs}
+    where queue = level.queue
+    and priority = level.priority
+    and finished_at is null
+    and blockers = 0
+    and available_at <= statement_timestamp()
+    and (available_at, id) > (level.after_at, level.after_id)
+    order by available_at, id
+    limit 1000
+  ) as job
+  where exists (select from present)
+  limit 1000
+),
+unchecked as materialized (
+  select id
+  from {jobs}
+  where id = any(
+    array(
+      select id
+      from newest
+      where line_checked_at is null
+      union
+      select id
+      from page
+      where line_checked_at is null
+    )
+  )
+  and limit_key is null
+  for no key update skip locked
+),
+lined as (
+  update {jobs}
+  set line_checked_at = statement_timestamp()
+  where id = any(array(select id from first_due union select id from last_due union select id from unchecked))
+  returning id
+),
+per_key as materialized (
+  select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
+  from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
+),
+found_in_line as materialized (
+  select job.*, turn.key
+  from (
+    select queue, priority, coalesce((select turns from present) ->> priority::text, '') as last_key
+    from request
+    order by rank
+  ) as level
+  cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
+  cross join lateral (
+    with recursive walk (key, first_name, first_at, first_id) as (
+      (
+        select coalesce(fair_key, ''), name, available_at, id
+        from {jobs}
+        where available_at <= line_checked_at
+        and finished_at is null
+        and blockers < 1
+        and queue = level.queue
+        and priority = level.priority
+        and coalesce(fair_key, '') > way.after
+        order by coalesce(fair_key, ''), name, available_at, id
+        limit 1
+      )
+      union all (
+        select coalesce(fair_key, ''), name, available_at, id
+        from {jobs}
+        where available_at <= line_checked_at
+        and finished_at is null
+        and blockers < 1
+        and queue = level.queue
+        and priority = level.priority
+        and way.after is null
+        order by coalesce(fair_key, ''), name, available_at, id
+        limit 1
+      )
+      union all
+      select next.*
+      from walk
+      cross join lateral (
+        select coalesce(fair_key, ''), name, available_at, id
+        from {jobs}
+        where available_at <= line_checked_at
+        and finished_at is null
+        and blockers < 1
+        and queue = level.queue
+        and priority = level.priority
+        and coalesce(fair_key, '') > walk.key
+        order by coalesce(fair_key, ''), name, available_at, id
+        limit 1
+      ) as next
+      where way.upto is null or walk.key < way.upto
+    )
+    select *
+    from walk
+    where way.upto is null or key <= way.upto
+  ) as turn
+  cross join lateral (
+    with recursive named (job_name, first_at, first_id) as (
+      select turn.first_name, turn.first_at, turn.first_id
+      union all
+      select next.*
+      from named
+      cross join lateral (
+        select name, available_at, id
+        from {jobs}
+        where available_at <= line_checked_at
+        and finished_at is null
+        and blockers < 1
+        and queue = level.queue
+        and priority = level.priority
+        and coalesce(fair_key, '') = turn.key
+        and name > named.job_name
+        order by name, available_at, id
+        limit 1
+      ) as next
+    )
+    select job.*
+    from named
+    cross join lateral (
+      select id,
+      available_at,
+      priority,
+      (attempts = 0 and max_attempts > 1 and lease_until is null)
+      or not (attempts < max_attempts and cancel_requested_at is null) as may_wait,
+      lease_until is not null
+      or attempts >= max_attempts as is_lost,
+      not (attempts < max_attempts and cancel_requested_at is null) as is_over,
+      expired_leases + (lease_until is not null)::int >= 2 as is_suspected_crasher
+      from {jobs}
+      where available_at <= line_checked_at
+      and finished_at is null
+      and blockers < 1
+      and queue = level.queue
+      and priority = level.priority
+      and coalesce(fair_key, '') = turn.key
+      and (name, available_at, id) >= (named.job_name, named.first_at, named.first_id)
+      and name <= named.job_name
+      and (
+        lease_until is null
+        or (lease_until <= statement_timestamp() and (locked_by <> $worker or id <> all($held::text::bigint[])))
+      )
+      and (
+        expired_leases + (lease_until is not null)::int < 2
+        or least($suspected_crashers::int, (select room from allowed)) > 0
+      )
+      order by name, available_at, id
+      limit case
+      when turn.key = '' then ((select room from allowed) + $seen::int - $wanted::int)
+      else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> turn.key)::int, 0)) end
+      for no key update skip locked
+    ) as job
+    where (named.job_name in (select unnest($names::text::text[]))) is true
+    order by available_at, id
+    limit case
+    when turn.key = '' then ((select room from allowed) + $seen::int - $wanted::int)
+    else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> turn.key)::int, 0)) end
+  ) as job
+  limit ((select room from allowed) + $seen::int - $wanted::int)
+),
+candidate as materialized (
+  select *
+  from (
+    select *, row_number() over (partition by key order by nth_found) as nth_of_key
+    from (select *, row_number() over () as nth_found from found_in_line) as found
+  ) as found
+  where nth_of_key <= case
+  when key = '' then ((select room from allowed) + $seen::int - $wanted::int)
+  else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> key)::int, 0)) end
+  order by nth_found
+),
+due as materialized (select *, false as is_before from candidate where not is_suspected_crasher),
+suspected_crasher as materialized (
+  select *, is_over or least($free::int, (select room from allowed)) > 0 as is_taken
+  from candidate
+  where is_suspected_crasher
+  limit least($suspected_crashers::int, (select room from allowed))
+),
+ranked as materialized (
+  select id,
+  available_at,
+  priority,
+  may_wait as may_wait,
+  is_lost,
+  is_before
+  or is_lost as needs_scan,
+  row_number() over () + (select count(*) from suspected_crasher where is_taken) as nth,
+  least($free::int, (select room from allowed)) as room
+  from due
+),
+chosen as materialized (
+  select id, is_lost
+  from ranked
+  where nth <= (select room from allowed) and (may_wait or nth <= room)
+  union all
+  select id, is_lost
+  from suspected_crasher
+  where is_taken
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (
+  select available_at, id, priority, true as needs_scan
+  from suspected_crasher
+  where not is_taken
+  union all (
+    select available_at, id, priority, needs_scan
+    from ranked
+    where not may_wait and nth > room
+    order by needs_scan desc, nth
+  )
+),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (
+  update {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where id = any(array(select id from chosen where not is_lost))
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said,
+  id,
+  status
+),
+recovered as (
+  update {jobs} as job
+  set status = case
+  when attempts < max_attempts
+  and cancel_requested_at is null then 'running'
+  else case
+  when cancel_requested_at is null then 'failed'
+  else 'cancelled' end end,
+  outcome = nullif(
+    nullif(
+      case
+      when attempts < max_attempts
+      and cancel_requested_at is null then 'running'
+      else case
+      when cancel_requested_at is null then 'failed'
+      else 'cancelled' end end,
+      'queued'
+    ),
+    'running'
+  ),
+  finished_at = case
+  when case
+  when attempts < max_attempts
+  and cancel_requested_at is null then 'running'
+  else case
+  when cancel_requested_at is null then 'failed'
+  else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when attempts < max_attempts
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint) end,
+  attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
+  expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp(),
+  last_error = 'LEASE_EXPIRED: the worker that held this job was lost',
+  error_history = case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (
+    jsonb_strip_nulls(jsonb_build_object('at', statement_timestamp(), 'startedAt', started_at, 'worker', locked_by)) || jsonb_build_object(
+      'attempt',
+      attempts,
+      'code',
+      'LEASE_EXPIRED',
+      'name',
+      'AttemptError',
+      'message',
+      'The lease of ' || coalesce(locked_by, 'an unknown worker') || ' ran out.',
+      'stack',
+      null
+    )
+  )
+  where id = any(array(select id from chosen where is_lost))
+  returning concat_ws(
+    ',',
+    '"' || status || '"',
+    id,
+    lease_version,
+    attempts,
+    max_attempts,
+    priority,
+    expired_leases,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    case
+    when created_at = available_at then 0
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    else 0 end,
+    coalesce((select words from given) ->> queue, to_json(queue)::text),
+    coalesce((select words from given) ->> name, to_json(name)::text),
+    payload,
+    case
+    when idempotency_key is not null
+    or ordering_key is not null
+    or trace_context is not null
+    or parent_id is not null
+    or last_error is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 768 characters as in claim) || '}' end
+  ) as said,
+  id,
+  status
+),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < (select room from allowed) then (select round(date_part('epoch', min(next … 606 characters as in claim) end,
+      'hasScanned',
+      true,
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= (select room from allowed),
+      'passedOver',
+      (select json_build_object('priority', pri … 209 characters as in claim),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+),
+started as materialized ( select id from claimed union all select id from recovered where status = 'running' ),
+running_now as materialized (select id from running union select id from started),
+starts_now as materialized (select at, counts_from from recent union … 189 characters as in limited_claim),
+noted as (
+  update {limits}
+  set max_running = $max_running::int,
+  max_starts = $max_starts::int,
+  per_ms = $per_ms::bigint,
+  running = case
+  when $max_running::int is null then running
+  else (select jsonb_agg(id) from running_now) end,
+  starts = case
+  when $max_starts::int is null then starts
+  else (select jsonb_agg(at) from starts_now) end,
+  pending_starts = case
+  when $max_starts::int is null then pending_starts
+  else (select coalesce(jsonb_object_agg(key, va … 128 characters as in limited_claim) || jsonb_build_object((extract(epoch from statement_timestamp( … 136 characters as in limited_claim) end,
+  max_per_key = $per_key::int,
+  turns = turns || (
+    select coalesce(jsonb_object_agg(priority, key), '{}')
+    from (
+      select priority,
+      key,
+      bool_and(id in (select id from chosen)) over (partition by priority order by nth_found) as had_turn
+      from candidate
+    ) as turn
+    where had_turn
+  )
+  where queue = $limited::text and exists (select from started)
+),
+within as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'limit',
+      json_build_object(
+        'room',
+        (select room from allowed),
+        'isBusy',
+        not exists (select from present),
+        'isFull',
+        coalesce((select count(*) from running_now) >= $max_running::int, false),
+        'waitUs',
+        (select counts_from + $per_ms::bigint * 1 … 185 characters as in limited_claim),
+        'hasFullKeys',
+        exists (
+          select
+          from (select fair_key as key from running union all select key from candidate) as started
+          where key <> ''
+          group by key
+          having count(*) >= $per_key::int
+        ),
+        'hasMore',
+        exists (select from lined)
+        or (select count(*) from found_in_line) > (select count(*) from candidate),
+        'unchecked',
+        json_build_object(
+          'found',
+          (select count(*) from unchecked),
+          'nextPage',
+          (select json_build_object('priority', priority, 'at', available_at, 'id', id) from page offset 999)
+        )
+      )
+    )
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from recovered
+union all
+select said
+from clock
+union all
+select said
+from within
+
+-- limited_scan
+with made as (insert into {limits} (queue) select $lim … 142 characters as in limited_claim),
+locked as materialized (select ctid as row_version, running, sta … 132 characters as in limited_claim),
+present as materialized (select running, starts, pending_starts f … 127 characters as in limited_claim),
+running as materialized (select id from {jobs} where id = any(arr … 169 characters as in limited_claim),
+recent as materialized (select at, counts_from from present cros … 427 characters as in limited_claim),
+allowed as materialized (select greatest(0, least($wanted::int, $ … 193 characters as in limited_claim),
+asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on ),
+reach as materialized (
+  select request.*,
+  coalesce(statement_timestamp() - $reach_ms::bigint * interval '1 millisecond', '-infinity') as from_at
+  from request
+  cross join scan
+  where is_on
+),
+bound as materialized (
+  select queue,
+  priority,
+  rank,
+  true as is_before,
+  true as is_early,
+  from_at,
+  0 as from_id,
+  least(position_at, statement_timestamp()) as to_at,
+  position_id as to_id
+  from reach
+  where from_at < position_at
+  union all
+  select queue,
+  priority,
+  rank,
+  false,
+  position_at = '-infinity'
+  and is_on,
+  position_at,
+  position_id,
+  statement_timestamp(),
+  9223372036854775807
+  from request
+  cross join scan
+),
+due as materialized (
+  select job.*, bound.is_before
+  from (select * from bound order by priority, is_early desc, rank) as bound
+  cross join lateral (
+    select id,
+    available_at,
+    priority,
+    (attempts = 0 and max_attempts > 1 and lease_until is null)
+    or not (attempts < max_attempts and cancel_requested_at is null) as may_wait,
+    lease_until is not null
+    or attempts >= max_attempts as is_lost
+    from {jobs}
+    where queue = bound.queue
+    and priority = bound.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (bound.from_at, bound.from_id)
+    and (available_at, id) <= (bound.to_at, bound.to_id)
+    and (
+      lease_until is null
+      or (
+        (select is_on from scan)
+        and lease_until <= statement_timestamp()
+        and (locked_by <> $worker or id <> all($held::text::bigint[]))
+      )
+    )
+    and expired_leases + (lease_until is not null)::int < 2
+    order by available_at, id
+    limit ((select room from allowed) + $seen::int - $wanted::int)
+    for no key update skip locked
+  ) as job
+  limit ((select room from allowed) + $seen::int - $wanted::int)
+),
+suspected_crasher as materialized (
+  select job.*, job.is_over or least($free::int, (select room from allowed)) > 0 as is_taken
+  from (select * from bound where is_before order by rank) as bound
+  cross join lateral (
+    select id,
+    available_at,
+    priority,
+    lease_until is not null
+    or attempts >= max_attempts as is_lost,
+    not (attempts < max_attempts and cancel_requested_at is null) as is_over
+    from {jobs}
+    where queue = bound.queue
+    and priority = bound.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (bound.from_at, bound.from_id)
+    and (available_at, id) <= (bound.to_at, bound.to_id)
+    and (lease_until is null or ((select is_on fr … 153 characters as in limited_scan)
+    and expired_leases + (lease_until is not null)::int >= 2
+    order by available_at, id
+    limit 1
+    for no key update skip locked
+  ) as job
+  limit (select case when is_on then least($suspected_crashers::int, (select room from allowed)) else 0 end from scan)
+),
+ranked as materialized (select id, available_at, priority, may_w … 251 characters as in limited_claim_in_turns),
+chosen as materialized (select id, is_lost from ranked where nth … 167 characters as in limited_claim_in_turns),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (update {jobs} as job set status = 'runni … 1820 characters as in limited_claim_in_turns),
+recovered as (update {jobs} as job set status = case w … 3216 characters as in limited_claim_in_turns),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < (select room from allowed) then (select round(date_part('epoch', min(next … 606 characters as in claim) end,
+      'hasScanned',
+      (select is_on from scan),
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= (select room from allowed),
+      'passedOver',
+      (select json_build_object('priority', pri … 209 characters as in claim),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+),
+started as materialized ( select id from claimed union all select id from recovered where status = 'running' ),
+running_now as materialized (select id from running union select id from started),
+starts_now as materialized (select at, counts_from from recent union … 189 characters as in limited_claim),
+noted as (update {limits} set max_running = $max_r … 759 characters as in limited_claim),
+within as (select concat_ws(',', '"clock"', json_bu … 454 characters as in limited_claim)
+select said
+from claimed
+union all
+select said
+from recovered
+union all
+select said
+from clock
+union all
+select said
+from within
+
+-- prune_children
+delete from {jobs}
+where id = any(
+  array(
+    select row.id
+    from unnest($ids::text::bigint[]) as old(id)
+    cross join lateral (
+      select id
+      from {jobs} as candidate
+      where id = old.id
+      and outcome = $outcome::text
+      and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+      and parent_id is not null
+      and (holds_key and outcome = 'failed' and blockers = 0) is not true
+      and (
+        candidate.outcome = 'cancelled'
+        and (candidate.followed_up_at is null or candidate.followed_up_at < candidate.cancel_requested_at)
+        and candidate.finished_at >= (
+          select processed_at
+          from {processedKeys} as registered
+          where registered.name = candidate.name and registered.idempotency_key = ''
+          limit 1
+        ) - interval '1 hour'
+        and (
+          candidate.lease_version = 0
+          or candidate.finished_at >= (select processed_at from {processedKeys} … 137 characters as in prune_children)
+        )
+      ) is not true
+      and (
+        select id
+        from {steps} as step
+        where step.id = parent_id and (step.position is null or (step.has_failed and step.ended_at < finished_at))
+        limit 1
+      ) is null
+      for update skip locked
+    ) as row
+  )
+)
+returning id
+
+-- prune_jobs
+delete from {jobs}
+where id = any(
+  array(
+    select row.id
+    from unnest($ids::text::bigint[]) as old(id)
+    cross join lateral (
+      select id
+      from {jobs} as candidate
+      where id = old.id
+      and outcome = $outcome::text
+      and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+      and parent_id is null
+      and (holds_key and outcome = 'failed' and blockers = 0) is not true
+      and (candidate.outcome = 'cancelled' and (can … 525 characters as in prune_children) is not true
+      for update skip locked
+    ) as row
+  )
+)
+returning id
+
+-- prune_jobs_to_journal
+with deleted as (
+  delete from {jobs}
+  where id = any(array( select row.id from unnest($ids::t … 929 characters as in prune_jobs)
+  returning id,
+  name,
+  idempotency_key,
+  queue,
+  ordering_key,
+  attempts,
+  created_at,
+  started_at,
+  finished_at,
+  outcome,
+  locked_by
+),
+deleted_entry as (
+  insert into {journal} (id, queue, name, idempotency_key, orderi … 110 characters as in journal_remove)
+  select id,
+  queue,
+  name,
+  idempotency_key,
+  ordering_key,
+  attempts,
+  created_at,
+  started_at,
+  coalesce(finished_at, statement_timestamp()),
+  coalesce(outcome, 'done'),
+  locked_by
+  from deleted
+  on conflict (id) do update
+  set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
+  returning reused_id
+),
+deleted_later_entry as (
+  insert into {journal} (id, queue, name, idempotency_key, orderi … 110 characters as in journal_remove)
+  select id,
+  queue,
+  name,
+  idempotency_key,
+  ordering_key,
+  attempts,
+  created_at,
+  started_at,
+  coalesce(finished_at, statement_timestamp()),
+  coalesce(outcome, 'done'),
+  locked_by
+  from deleted
+  where id in (select reused_id from deleted_entry where reused_id is not null)
+)
+select id
+from deleted
+
+-- prune_processed_keys
+delete from {processedKeys}
+where id = any(
+  array(
+    select row.id
+    from unnest($ids::text::bigint[]) as old(id)
+    cross join lateral (
+      select id
+      from {processedKeys} as candidate
+      where id = old.id and expires_at <= statement_timestamp() and true
+      for update skip locked
+    ) as row
+  )
+)
+returning id
+
+-- register
+insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
+values (
+  $worker,
+  $queues::text::text[],
+  $names::text::text[],
+  $cancel_names::text::text[],
+  $poll_interval_ms::int,
+  $waiting::boolean,
+  statement_timestamp(),
+  statement_timestamp()
+)
+on conflict (id) do update
+set queues = excluded.queues, waiting = excluded.waiting, seen_at = excluded.seen_at
+returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
+(
+  select json_agg(queue)::text
+  from {controls}
+  where paused_at is not null and queue = any($served::text::text[])
+) as paused
+
+-- remove_keys
+with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys),remove_job as (delete from only {jobs} as job where cti … 148 characters as in complete_remove_discard_end_keys),recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from (select id, name, idempotency_key, input_hash, result, status from remove_job) as job
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 777 characters as in journal_remove)
+select said
+from unsettled
+
+-- renew
+with list as materialized (select $ids::text::bigint[] as ids, $lease_ms::text::bigint[] as lease_ms),
+lease as materialized (
+  select item.id, item.version, item.claimed_us, job.id as job_id
+  from unnest($ids::text::bigint[], $versions::text::int[], $claimed_us::text::float8[]) as item(id, version, claimed_us)
+  left join lateral (
+    select id
+    from {jobs}
+    where id = item.id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
+),
+renewed as (
+  update {jobs} as job
+  set lease_until = statement_timestamp() + interval '1 millisecond' * ((select lease_ms from list))[array_position((select ids from list), job.id)]
+  where id = any(array(select job_id from lease where job_id is not null))
+  returning id, cancel_requested_at
+)
+select id, 'cancelled' as answer
+from renewed
+where cancel_requested_at is not null
+union all
+select lease.id,
+coalesce(
+  (
+    select 'busy'
+    from {jobs} as job
+    where job.id = lease.id
+    and lease_version = lease.version
+    and started_at = 'epoch'::timestamptz + lease.claimed_us * interval '1 microsecond'
+    and job.status = 'running'
+    and job.lease_until > statement_timestamp()
+    limit 1
+  ),
+  'lost'
+)
+from lease
+where job_id is null
+
+-- restart
+with said as materialized (select $ends::text::jsonb as by_id),
+restart_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($restart_ids::text::bigint[])
+  and lease_version = (select $restart_versions::text::int[])[width_bucket(id, (select $restart_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $restart_claimed_us::text::float8[])[width_bucket(id, (select $restart_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for no key update skip locked
+),restart_job as (
+  update only {jobs} as job
+  set status = case
+  when cancel_requested_at is null then 'queued'
+  else 'cancelled' end,
+  outcome = nullif(nullif(case when cancel_requested_at is null then 'queued' else 'cancelled' end, 'queued'), 'running'),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then 'queued'
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  available_at = statement_timestamp(),
+  waits_for = null,
+  unshifted_at = null,
+  payload = case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text -> 'payload')
+  else payload end,
+  payload_version = case
+  when cancel_requested_at is null then 1
+  else payload_version end,
+  attempts = case
+  when cancel_requested_at is null then 0
+  else attempts end,
+  expired_leases = case
+  when cancel_requested_at is null then 0
+  else expired_leases end
+  where ctid = any(array(select ctid from restart_item))
+  returning id,
+  status,
+  created_at,
+  started_at,
+  ((select by_id from said) -> job.id::text -> 'received') as received
+),
+restart_earlier as materialized (
+  select job.id as job_id,
+  job.created_at,
+  job.received,
+  start.started_at,
+  start.value,
+  (select max(started_at) from {steps} where job_id = job.id and started_at < job.started_at) as went_on_at,
+  case
+  when (start.value #>> '{mark,xid}')::xid8 < pg_snapshot_xmin(pg_current_snapshot()) then (start.value #>> '{mark,lastId}')::bigint end as final_id
+  from restart_job as job
+  left join lateral ( select started_at, value from {steps} where job_id = job.id and kind = 'start' limit 1 ) as start on true
+  where job.status = 'queued'
+),
+restart_listed as materialized (
+  select job.job_id,
+  job.final_id,
+  listed.*,
+  coalesce((job.value -> 'taken' -> listed.name ->> 'upTo')::bigint, 0) as up_to
+  from restart_earlier as job
+  cross join lateral (
+    select name, array_agg(id order by id) as ids, max(id) as last_id
+    from (
+      select key as name, jsonb_array_elements_text(value -> 'ids')::bigint as id
+      from jsonb_each(job.value -> 'taken')
+      union
+      select jsonb_build_array(step.message, step.key)::text, message_id
+      from {steps} as step
+      where step.job_id = job.job_id
+      and message_id is not null
+      and coalesce((job.received -> step.name)::boolean, step.ended_at < job.went_on_at)
+    ) as taken
+    group by name
+  ) as listed
+),
+restart_raised as materialized (
+  select job_id,
+  name,
+  ids,
+  case
+  when final_id is null then up_to
+  else greatest(
+    up_to,
+    least(
+      final_id,
+      last_id,
+      (
+        select min(id) - 1
+        from (
+          select id
+          from {messages} as message
+          where message.name = listed.name::jsonb ->> 0
+          and message.key = listed.name::jsonb ->> 1
+          and id > up_to
+          and id < last_id
+          and sent_at >= greatest(
+            (select created_at from {jobs} where id = listed.job_id),
+            (select started_at from {steps} where job_id = listed.job_id and kind = 'start')
+          ) except
+          select unnest(ids)
+        ) as unheard
+      )
+    )
+  ) end as up_to
+  from restart_listed as listed
+),
+restart_deleted as (
+  delete from {steps}
+  where id = any(
+    array(
+      select step.id
+      from restart_earlier as job
+      cross join lateral (select id from {steps} where job_id = job.job_id offset 0) as step
+    )
+  )
+),
+restart_started as (
+  insert into {steps} (job_id, job_created_at, kind, name, started_at, ended_at, value)
+  select job_id,
+  created_at,
+  'start',
+  statement_timestamp()::text,
+  coalesce(started_at, 'epoch'),
+  statement_timestamp(),
+  jsonb_build_object(
+    'taken',
+    coalesce(
+      (
+        select jsonb_object_agg(key, value)
+        from jsonb_each(
+          coalesce(job.value -> 'taken', '{}') || (
+            select coalesce(
+              jsonb_object_agg(name, jsonb_build_object( 'upTo', up_to, 'ids', array(select id from unnest(ids) as id where id > up_to) )),
+              '{}'
+            )
+            from restart_raised
+            where job_id = job.job_id
+          )
+        )
+        where coalesce((value #>> '{ids,-1}')::bigint, coalesce((value ->> 'upTo')::bigint, 0)) >= (select min(id) from {messages})
+      ),
+      '{}'
+    ),
+    'mark',
+    case
+    when job.final_id is null
+    and (job.value #>> '{mark,xid}')::xid8 < pg_current_xact_id() then job.value -> 'mark'
+    else jsonb_build_object('xid', pg_current_xact_id()::text, 'lastId', (select coalesce(max(id), 0) from {messages})) end
+  )
+  from restart_earlier as job
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then case job.status
+        when 'cancelled' then 'was_cancelled'
+        else 'settled' end
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $restart_versions::text::int[])[width_bucket(id, (select $restart_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $restart_claimed_us::text::float8[])[width_bucket(id, (select $restart_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($restart_ids::text::bigint[]) as item(id)
+    where (select count(*) from restart_job) < $restart_count::int and item.id not in (select id from restart_job)
+    union all
+    select id, status
+    from restart_job
+    where not status = 'queued'
+  ) as item
+)
+select said
+from unsettled
+
+-- scan
+with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on ),
+reach as materialized (select request.*, coalesce(statement_tim … 161 characters as in limited_scan),
+bound as materialized (select queue, priority, rank, true as is … 383 characters as in limited_scan),
+due as materialized (
+  select job.*, bound.is_before
+  from (select * from bound order by priority, is_early desc, rank) as bound
+  cross join lateral (
+    select id,
+    available_at,
+    priority,
+    (attempts = 0 and max_attempts > 1 and lease_until is null)
+    or not (attempts < max_attempts and cancel_requested_at is null) as may_wait,
+    lease_until is not null
+    or attempts >= max_attempts as is_lost
+    from {jobs}
+    where queue = bound.queue
+    and priority = bound.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and (available_at, id) > (bound.from_at, bound.from_id)
+    and (available_at, id) <= (bound.to_at, bound.to_id)
+    and (lease_until is null or ((select is_on fr … 153 characters as in limited_scan)
+    and expired_leases + (lease_until is not null)::int < 2
+    order by available_at, id
+    limit $seen::int
+    for no key update skip locked
+  ) as job
+  limit $seen::int
+),
+suspected_crasher as materialized (
+  select job.*, job.is_over or $free::int > 0 as is_taken
+  from (select * from bound where is_before order by rank) as bound
+  cross join lateral (select id, available_at, priority, lease … 773 characters as in limited_scan) as job
+  limit (select case when is_on then $suspected_crashers::int else 0 end from scan)
+),
+ranked as materialized (
+  select id,
+  available_at,
+  priority,
+  may_wait as may_wait,
+  is_lost,
+  is_before
+  or is_lost as needs_scan,
+  row_number() over () + (select count(*) from suspected_crasher where is_taken) as nth,
+  $free::int as room
+  from due
+),
+chosen as materialized (
+  select id, is_lost
+  from ranked
+  where nth <= $wanted::int and (may_wait or nth <= room)
+  union all
+  select id, is_lost
+  from suspected_crasher
+  where is_taken
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (
+  update {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where id = any(array(select id from chosen where not is_lost))
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said
+),
+recovered as (
+  update {jobs} as job
+  set status = case
+  when attempts < max_attempts
+  and cancel_requested_at is null then 'running'
+  else case
+  when cancel_requested_at is null then 'failed'
+  else 'cancelled' end end,
+  outcome = nullif(nullif(case when attempts < max_attempts … 191 characters as in limited_claim_in_turns),
+  finished_at = case
+  when case
+  when attempts < max_attempts
+  and cancel_requested_at is null then 'running'
+  else case
+  when cancel_requested_at is null then 'failed'
+  else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when attempts < max_attempts
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint) end,
+  attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
+  expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp(),
+  last_error = 'LEASE_EXPIRED: the worker that held this job was lost',
+  error_history = case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (jsonb_strip_nulls(jsonb_build_object('at … 306 characters as in limited_claim_in_turns)
+  where id = any(array(select id from chosen where is_lost))
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1423 characters as in limited_claim_in_turns) as said
+),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < $wanted::int then (select round(date_part('epoch', min(next … 606 characters as in claim) end,
+      'hasScanned',
+      (select is_on from scan),
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= $wanted::int,
+      'passedOver',
+      (select json_build_object('priority', pri … 209 characters as in claim),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from recovered
+union all
+select said
+from clock
+
+-- scan_failing
+with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on ),
+reach as materialized (select request.*, coalesce(statement_tim … 161 characters as in limited_scan),
+bound as materialized (select queue, priority, rank, true as is … 383 characters as in limited_scan),
+due as materialized (select job.*, bound.is_before from (sele … 997 characters as in scan),
+suspected_crasher as materialized (select job.*, job.is_over or $free::int  … 1007 characters as in scan),
+ranked as materialized (select id, available_at, priority, may_w … 216 characters as in scan),
+chosen as materialized (select id, is_lost from ranked where nth … 153 characters as in scan),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (update {jobs} as job set status = 'runni … 1808 characters as in scan),
+recovered as (
+  update {jobs} as job
+  set status = case
+  when attempts < max_attempts
+  and cancel_requested_at is null then 'running'
+  else case
+  when cancel_requested_at is null then 'failed'
+  else 'cancelled' end end,
+  outcome = nullif(nullif(case when attempts < max_attempts … 191 characters as in limited_claim_in_turns),
+  finished_at = case
+  when case
+  when attempts < max_attempts
+  and cancel_requested_at is null then 'running'
+  else case
+  when cancel_requested_at is null then 'failed'
+  else 'cancelled' end end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = case
+  when attempts < max_attempts
+  and cancel_requested_at is null then statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint) end,
+  attempts = attempts + (attempts < max_attempts and cancel_requested_at is null)::int,
+  expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp(),
+  last_error = 'LEASE_EXPIRED: the worker that held this job was lost',
+  error_history = case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (jsonb_strip_nulls(jsonb_build_object('at … 306 characters as in limited_claim_in_turns)
+  where id = any(array(select id from chosen where is_lost))
+  and (
+    attempts >= max_attempts and cancel_requested_at is null and name in (select unnest($followed::text::text[]))
+  ) is not true
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1423 characters as in limited_claim_in_turns) as said
+),
+clock as (select concat_ws(',', '"clock"', json_bu … 1410 characters as in scan),
+failing as (
+  update {jobs} as job
+  set status = 'running',
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
+  lease_version = lease_version + 1,
+  locked_by = null,
+  started_at = statement_timestamp(),
+  last_error = 'LEASE_EXPIRED: the worker that held this job was lost',
+  error_history = case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (jsonb_strip_nulls(jsonb_build_object('at … 306 characters as in limited_claim_in_turns)
+  where id = any(array(select id from chosen where is_lost))
+  and attempts >= max_attempts
+  and cancel_requested_at is null
+  and name in (select unnest($followed::text::text[]))
+  returning concat_ws(
+    ',',
+    '"failing"',
+    id,
+    lease_version,
+    attempts,
+    max_attempts,
+    priority,
+    expired_leases,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    case
+    when created_at = available_at then 0
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    else 0 end,
+    coalesce((select words from given) ->> queue, to_json(queue)::text),
+    coalesce((select words from given) ->> name, to_json(name)::text),
+    payload,
+    case
+    when idempotency_key is not null
+    or ordering_key is not null
+    or trace_context is not null
+    or parent_id is not null
+    or last_error is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 768 characters as in claim) || '}' end
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from recovered
+union all
+select said
+from clock
+union all
+select said
+from failing
+
+-- transaction_status
+select pg_xact_status($id::text::xid8) as status
+
+-- unregister
+delete from {workers}
+where id = $worker
+
+-- wait
+with wait_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($wait_ids::text::bigint[])
+  and lease_version = (select $wait_versions::text::int[])[width_bucket(id, (select $wait_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $wait_claimed_us::text::float8[])[width_bucket(id, (select $wait_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for no key update skip locked
+),wait_job as (
+  update only {jobs} as job
+  set status = case
+  when cancel_requested_at is null then 'queued'
+  else 'cancelled' end,
+  outcome = nullif(nullif(case when cancel_requested_at is null then 'queued' else 'cancelled' end, 'queued'), 'running'),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then 'queued'
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  attempts = greatest(attempts - 1, 0),
+  available_at = case
+  when available_at > started_at then statement_timestamp()
+  else coalesce(
+    (select due_at from {steps} where job_id = job.id and ended_at is null order by due_at, id limit 1),
+    'infinity'::timestamptz
+  ) end,
+  waits_for = (
+    select case
+    when kind = 'jobs' then 'children'
+    when kind in ('sleep', 'retry')
+    or kind = 'message' then kind end
+    from {steps}
+    where job_id = job.id and ended_at is null
+    order by due_at, id
+    limit 1
+  ),
+  unshifted_at = null
+  where ctid = any(array(select ctid from wait_item))
+  returning id, status
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then case job.status
+        when 'cancelled' then 'was_cancelled'
+        else 'settled' end
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $wait_versions::text::int[])[width_bucket(id, (select $wait_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $wait_claimed_us::text::float8[])[width_bucket(id, (select $wait_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($wait_ids::text::bigint[]) as item(id)
+    where (select count(*) from wait_job) < $wait_count::int and item.id not in (select id from wait_job)
+    union all
+    select id, status
+    from wait_job
+    where not status = 'queued'
+  ) as item
+)
+select said
+from unsettled

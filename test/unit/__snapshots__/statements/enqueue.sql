@@ -1,0 +1,1459 @@
+-- (SQL function)
+create
+or replace function "public"."queue_enqueue"(
+  name text,
+  payload jsonb,
+  queue text default 'default',
+  priority integer default 5,
+  max_attempts integer default 10,
+  run_at timestamptz default null,
+  idempotency_key text default null,
+  ordering_key text default null,
+  limit_key text default null,
+  hold_key_when_failed boolean default false,
+  sequence_number bigint default null
+) returns bigint language plpgsql
+set plan_cache_mode = force_custom_plan
+set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_due_at timestamptz := coalesce("queue_enqueue".run_at, statement_timestamp());
+new_hash bytea;
+found_hash bytea;
+new_blockers smallint := 0;
+is_per_key boolean := false;
+found_id bigint;
+begin if ("queue_enqueue".idempotency_key is null or octet_length("queue_enqueue".idempotency_key) between 1 and 512) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, idempotency_key must be null or have 1 to 512 bytes';
+end if;
+if (
+  "queue_enqueue".ordering_key is not null
+  or ("queue_enqueue".hold_key_when_failed is not true and "queue_enqueue".sequence_number is null)
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, hold_key_when_failed and sequence_number need an ordering_key';
+end if;
+if (coalesce("queue_enqueue".sequence_number, 0) between -9007199254740991 and 9007199254740991) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, sequence_number must be null or a safe integer';
+end if;
+if (new_due_at >= '0001-01-01 00:00+00' and new_due_at < '10000-01-01 00:00+00') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, run_at must be null or in the years 1 to 9999';
+end if;
+if (octet_length("queue_enqueue".name) between 1 and 128) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, name must have 1 to 128 bytes';
+end if;
+if (octet_length("queue_enqueue".queue) between 1 and 128) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, queue must have 1 to 128 bytes';
+end if;
+if ("queue_enqueue".ordering_key is null or octet_length("queue_enqueue".ordering_key) between 1 and 512) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, ordering_key must be null or have 1 to 512 bytes';
+end if;
+if ("queue_enqueue".limit_key is null or octet_length("queue_enqueue".limit_key) between 1 and 512) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key must be null or have 1 to 512 bytes';
+end if;
+if ("queue_enqueue".priority between 0 and 9) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, priority must be from 0 to 9';
+end if;
+if ("queue_enqueue".max_attempts >= 1) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, max_attempts must be 1 or more';
+end if;
+if (octet_length("queue_enqueue".payload::text) <= 65536) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload must be JSON of at most 65536 bytes';
+end if;
+if "queue_enqueue".payload::text ~ '[0-9]{16}' then if (
+  not exists (
+    select
+    from jsonb_path_query("queue_enqueue".payload, 'strict $.** ? (@.type() == "number")') as found (number)
+    where case
+    when abs(number::numeric) <= 9007199254740991 then false
+    when abs(number::numeric) > 1e308 then true
+    else number::numeric not in (number::float8::text::numeric, number::float8::numeric) end
+  )
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload has a number above 2^53, which JavaScript would round. Pass it as text, such as id::text';
+end if;
+end if;
+begin is_per_key := exists (select from "public"."queue_limits" where queue = "queue_enqueue".queue and max_per_key is not null);
+exception when insufficient_privilege then if "queue_enqueue".limit_key is not null then raise;
+end if;
+end;
+if (is_per_key or "queue_enqueue".limit_key is null) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once';
+end if;
+for round in 1..100 loop if "queue_enqueue".idempotency_key is not null then new_hash := pg_catalog.sha256(pg_catalog.convert_to(("queue_enqueue".payload)::text, 'UTF8'));
+if "queue_enqueue".payload::text ~ '[0-9][.][0-9]' then new_hash := pg_catalog.sha256(
+  pg_catalog.convert_to(
+    (
+      (
+        select string_agg(
+          case
+          when token[2] is null then token[1]
+          when token[2]::numeric between 1e-307
+          and 9007199254740991 then token[2]::float8::text
+          else trim_scale(token[2]::numeric)::text end,
+          ''
+          order by place
+        )
+        from regexp_matches("queue_enqueue".payload::text, E'("(?:[^"\\\\]|\\\\.)*"|([0-9]+[.][0-9]+)|[0-9]+|[^"0-9]+)', 'g') with ordinality as tokens (token, place)
+      )::jsonb
+    )::text,
+    'UTF8'
+  )
+);
+end if;
+select id, input_hash into found_id, found_hash
+from (
+  select id, input_hash
+  from "public"."queue_jobs"
+  where name = "queue_enqueue".name and idempotency_key = "queue_enqueue".idempotency_key
+  union all
+  select job_id, input_hash
+  from "public"."queue_processed_keys"
+  where name = "queue_enqueue".name
+  and idempotency_key = "queue_enqueue".idempotency_key
+  and coalesce(expires_at > statement_timestamp(), true)
+) as known
+limit 1;
+if found_hash not in (new_hash, pg_catalog.sha256(pg_catalog.convert_to(("queue_enqueue".payload)::text, 'UTF8'))) then raise unique_violation using message = format(
+  'drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key',
+  found_id
+);
+elsif found_id is not null then return found_id;
+end if;
+end if;
+if "queue_enqueue".ordering_key is not null then new_blockers := case
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 0
+  and ordering_key is not null
+  and (queue, ordering_key) >= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
+  and (queue, ordering_key) <= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
+  order by queue, ordering_key
+  limit 1
+) is not null then 1
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 1
+  and ordering_key is not null
+  and (queue, ordering_key) >= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
+  and (queue, ordering_key) <= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
+  order by queue, ordering_key, id
+  limit 1
+) is not null then 1
+when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+when pg_catalog.pg_try_advisory_xact_lock(
+  pg_catalog.hashtext('drizzle_queue_d80036cf9206c450'),
+  pg_catalog.hashtext("queue_enqueue".queue || ' ' || "queue_enqueue".ordering_key)
+)
+and set_config(
+  'drizzle_queue.heads',
+  (coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int + 1)::text,
+  true
+) is not null then 0
+else 1 end;
+end if;
+insert into "public"."queue_jobs" as job (
+  queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  holds_key,
+  sequence_number,
+  fair_key,
+  available_at,
+  created_at,
+  unshifted_at,
+  line_checked_at,
+  blockers,
+  input_hash,
+  payload_version
+)
+values (
+  "queue_enqueue".queue,
+  "queue_enqueue".name,
+  "queue_enqueue".payload,
+  "queue_enqueue".priority,
+  "queue_enqueue".max_attempts,
+  "queue_enqueue".ordering_key,
+  "queue_enqueue".idempotency_key,
+  nullif("queue_enqueue".hold_key_when_failed, false),
+  "queue_enqueue".sequence_number,
+  "queue_enqueue".limit_key,
+  new_due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when new_due_at >= '2110-01-01 00:00+00'
+  and new_due_at < '2640-01-01 00:00+00' then new_due_at end,
+  case
+  when is_per_key then statement_timestamp() end,
+  new_blockers,
+  new_hash,
+  0
+)
+on conflict do nothing
+returning id into found_id;
+continue when found_id is null;
+perform array(
+  select pg_notify('drizzle_queue_d80036cf9206c450', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from "public"."queue_workers"
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and "queue_enqueue".queue::text = any(queues)
+  and "queue_enqueue".name::text = any(names)
+  and new_due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  order by random()
+  limit 2
+)
+from (select found_id as id, "queue_enqueue".queue as queue) as job;
+return found_id;
+end loop;
+raise serialization_failure using message = 'drizzle-queue: KEY_CONTENDED, a key was taken and freed 100 times, or the sequence of the jobs table is behind. Try again';
+end $body$;
+create
+or replace function "public"."queue_debounce"(
+  name text,
+  payload jsonb,
+  ordering_key text,
+  delay interval,
+  max_delay interval,
+  queue text default 'default',
+  priority integer default 5,
+  max_attempts integer default 10,
+  limit_key text default null
+) returns bigint language plpgsql
+set plan_cache_mode = force_custom_plan
+set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_due_at timestamptz;
+new_blockers smallint := 0;
+is_per_key boolean := false;
+found_id bigint;
+begin if ("queue_debounce".ordering_key is not null) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, ordering_key must not be null';
+end if;
+if ("queue_debounce".delay between '0' and '10 years') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, delay must be from 0 to ten years';
+end if;
+if ("queue_debounce".max_delay between "queue_debounce".delay and '10 years') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, max_delay must be from delay to ten years';
+end if;
+if (octet_length("queue_debounce".name) between 1 and 128) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, name must have 1 to 128 bytes';
+end if;
+if (octet_length("queue_debounce".queue) between 1 and 128) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, queue must have 1 to 128 bytes';
+end if;
+if ("queue_debounce".ordering_key is null or octet_length("queue_debounce".ordering_key) between 1 and 512) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, ordering_key must be null or have 1 to 512 bytes';
+end if;
+if ("queue_debounce".limit_key is null or octet_length("queue_debounce".limit_key) between 1 and 512) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key must be null or have 1 to 512 bytes';
+end if;
+if ("queue_debounce".priority between 0 and 9) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, priority must be from 0 to 9';
+end if;
+if ("queue_debounce".max_attempts >= 1) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, max_attempts must be 1 or more';
+end if;
+if (octet_length("queue_debounce".payload::text) <= 65536) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload must be JSON of at most 65536 bytes';
+end if;
+if "queue_debounce".payload::text ~ '[0-9]{16}' then if (
+  not exists (
+    select
+    from jsonb_path_query("queue_debounce".payload, 'strict $.** ? (@.type() == "number")') as found (number)
+    where case
+    when abs(number::numeric) <= 9007199254740991 then false
+    when abs(number::numeric) > 1e308 then true
+    else number::numeric not in (number::float8::text::numeric, number::float8::numeric) end
+  )
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload has a number above 2^53, which JavaScript would round. Pass it as text, such as id::text';
+end if;
+end if;
+begin is_per_key := exists (select from "public"."queue_limits" where queue = "queue_debounce".queue and max_per_key is not null);
+exception when insufficient_privilege then if "queue_debounce".limit_key is not null then raise;
+end if;
+end;
+if (is_per_key or "queue_debounce".limit_key is null) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once';
+end if;
+for round in 1..100 loop new_due_at := statement_timestamp() + "queue_debounce".delay;
+if is_per_key then with listed as (
+  select 1 as place,
+  "queue_debounce".queue as queue,
+  "queue_debounce".name as name,
+  "queue_debounce".payload as payload,
+  "queue_debounce".priority as priority,
+  "queue_debounce".max_attempts as max_attempts,
+  "queue_debounce".ordering_key as ordering_key,
+  is_per_key,
+  "queue_debounce".limit_key as fair_key,
+  new_due_at as due_at,
+  "queue_debounce".max_delay as max_delay
+),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from "public"."queue_jobs"
+    where id = coalesce(
+      (
+        select id
+        from "public"."queue_jobs"
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from "public"."queue_jobs"
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+replaced as (
+  update "public"."queue_jobs" as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = null,
+  fair_key = waiting.fair_key,
+  line_checked_at = case
+  when waiting.is_per_key then statement_timestamp() end,
+  payload_version = 0,
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+)
+select id into found_id
+from replaced;
+else with listed as (select 1 as place, "queue_debounce".queu … 366 characters as in (SQL function)),
+waiting as materialized (select given.*, job.id as job_id from (s … 962 characters as in (SQL function)),
+replaced as (
+  update "public"."queue_jobs" as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = null,
+  payload_version = 0,
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+)
+select id into found_id
+from replaced;
+end if;
+if found_id is null then new_blockers := case
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 0
+  and ordering_key is not null
+  and (queue, ordering_key) >= ("queue_debounce".queue, "queue_debounce".ordering_key)
+  and (queue, ordering_key) <= ("queue_debounce".queue, "queue_debounce".ordering_key)
+  order by queue, ordering_key
+  limit 1
+) is not null then 1
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 1
+  and ordering_key is not null
+  and (queue, ordering_key) >= ("queue_debounce".queue, "queue_debounce".ordering_key)
+  and (queue, ordering_key) <= ("queue_debounce".queue, "queue_debounce".ordering_key)
+  order by queue, ordering_key, id
+  limit 1
+) is not null then 1
+when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+when pg_catalog.pg_try_advisory_xact_lock(
+  pg_catalog.hashtext('drizzle_queue_d80036cf9206c450'),
+  pg_catalog.hashtext("queue_debounce".queue || ' ' || "queue_debounce".ordering_key)
+)
+and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+else 1 end;
+insert into "public"."queue_jobs" as job (
+  queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  fair_key,
+  available_at,
+  created_at,
+  line_checked_at,
+  blockers,
+  payload_version,
+  input_hash
+)
+values (
+  "queue_debounce".queue,
+  "queue_debounce".name,
+  "queue_debounce".payload,
+  "queue_debounce".priority,
+  "queue_debounce".max_attempts,
+  "queue_debounce".ordering_key,
+  "queue_debounce".limit_key,
+  new_due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when is_per_key then statement_timestamp() end,
+  new_blockers,
+  0,
+  ''::bytea
+)
+on conflict (queue, ordering_key)
+where ordering_key is not null and finished_at is null and blockers = 0 do nothing
+returning id into found_id;
+end if;
+continue when found_id is null;
+perform array(
+  select pg_notify('drizzle_queue_d80036cf9206c450', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from "public"."queue_workers"
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and "queue_debounce".queue::text = any(queues)
+  and "queue_debounce".name::text = any(names)
+  and new_due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  order by random()
+  limit 2
+)
+from (select found_id as id, "queue_debounce".queue as queue) as job;
+return found_id;
+end loop;
+raise serialization_failure using message = 'drizzle-queue: KEY_CONTENDED, a key was taken and freed 100 times, or the sequence of the jobs table is behind. Try again';
+end $body$;
+
+-- insert_child_jobs
+with written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, parent_id, available_at, created_at)
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  parent_id,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    $parentId::bigint as parent_id,
+    coalesce(
+      (other->>'runAt')::timestamptz,
+      statement_timestamp() + coalesce((other->>'delayMs')::float8, $delayMs::float8) * interval '1 millisecond'
+    ) as due_at
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  order by place
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(id::text, ',' order by id) from written) as drawn,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) line
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and line.queue = any(queues)
+      and line.name = any(names)
+      and line.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit line.jobs + 1
+    ) chosen
+  ) worker
+) as woken
+
+-- insert_debounced_ordered_job_of_driver_batch
+with listed as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as found_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'orderingKey')::text as ordering_key,
+    (other->>'idempotencyKey')::text as idempotency_key,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+    (other->>'input')::jsonb as input,
+    (other->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  left join lateral (
+    select id, status, input_hash
+    from {jobs}
+    where name = given.name and idempotency_key = given.idempotency_key
+    union all
+    select job_id, 'done', input_hash
+    from {processedKeys}
+    where name = given.name
+    and idempotency_key = given.idempotency_key
+    and coalesce(expires_at > statement_timestamp(), true)
+    limit 1
+  ) known on true
+),
+waiting as materialized (
+  select given.*, job.id as job_id
+  from (select *, row_number() over (partition by queue, ordering_key order by place) as nth from listed) as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = coalesce(
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc, id desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (given.queue, given.ordering_key)
+        and (queue, ordering_key) <= (given.queue, given.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      )
+    )
+    and name = given.name
+    and status = 'queued'
+    and lease_version = 0
+    for no key update skip locked
+  ) as job
+  where max_delay is not null
+  and nth = 1
+  and not exists (select from listed where known_hash <> hash)
+  and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = 'null',
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (added.queue, added.ordering_key)
+    and (queue, ordering_key) <= (added.queue, added.ordering_key)
+    order by queue, ordering_key
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= (added.queue, added.ordering_key)
+    and (queue, ordering_key) <= (added.queue, added.ordering_key)
+    order by queue, ordering_key, id
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (
+      select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+      from (
+        select *
+        from item
+        where known_id is null and not exists (select from item where known_hash <> hash)
+        order by place
+      ) ordered
+    ) drawn
+  ) added
+),
+inserted as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    available_at,
+    created_at,
+    blockers,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  blockers,
+  case
+  when max_delay is null then hash
+  else ''::bytea end,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
+written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
+select case
+when known_hash <> hash then ('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input' || left(place::text, 0))::integer::text
+else coalesce(
+  known_id::text,
+  (select id::text from written),
+  (
+    'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(place::text, 0)
+  )::integer::text
+) end as id,
+known_id is null as created
+from item
+where (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) >= 0
+
+-- insert_debounced_ordered_jobs
+with listed as (select given.*, case when idempotency_ke … 1419 characters as in insert_debounced_ordered_job_of_driver_batch),
+waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_ordered_job_of_driver_batch),
+replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_ordered_job_of_driver_batch),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
+added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
+written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as drawn,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash))
+  from item
+  where known_id is not null
+)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_debounced_ordered_perKey_limited_far_traced_jobs
+with listed as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as found_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'orderingKey')::text as ordering_key,
+    (other->>'idempotencyKey')::text as idempotency_key,
+    coalesce((other->>'isPerKey')::boolean, $isPerKey::boolean) as is_per_key,
+    (other->>'limitKey')::text as fair_key,
+    $traceContext::text::jsonb as trace_context,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+    (other->>'input')::jsonb as input,
+    (other->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+),
+waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_ordered_job_of_driver_batch),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = coalesce(waiting.trace_context, 'null'),
+  fair_key = waiting.fair_key,
+  line_checked_at = case
+  when waiting.is_per_key then statement_timestamp() end,
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end,
+  unshifted_at = case
+  when case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end >= '2110-01-01 00:00+00'
+  and case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end < '2640-01-01 00:00+00' then case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
+added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+inserted as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    fair_key,
+    trace_context,
+    available_at,
+    created_at,
+    unshifted_at,
+    line_checked_at,
+    blockers,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  fair_key,
+  trace_context,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when due_at >= '2110-01-01 00:00+00'
+  and due_at < '2640-01-01 00:00+00' then due_at end,
+  case
+  when is_per_key then statement_timestamp() end,
+  blockers,
+  case
+  when max_delay is null then hash
+  else ''::bytea end,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
+written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_expiring_jobs
+with written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, start_by)
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  due_at + start_within_ms * interval '1 millisecond'
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'startWithinMs')::float8 as start_within_ms,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  order by place
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(id::text, ',' order by id) from written) as drawn,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_jobs
+with written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  order by place
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(id::text, ',' order by id) from written) as drawn,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_jobs_within_bytes
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'idempotencyKey')::text as idempotency_key,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+    (other->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+),
+bound as materialized (
+  select place,
+  given ->> 'queue' as queue,
+  (given ->> 'refuses')::boolean as refuses,
+  (given ->> 'maxJobs')::bigint as max_jobs,
+  (given ->> 'maxBytes')::bigint as max_bytes,
+  (given -> 'known' ->> 'jobs')::bigint as jobs,
+  (given -> 'known' ->> 'bytes')::bigint as bytes,
+  coalesce(pg_catalog.pg_sequence_last_value(pg_get_serial_sequence($jobsTable::text, 'id')::regclass), 0) as last_id
+  from jsonb_array_elements($checks::text::jsonb) with ordinality as checks (given, place)
+  limit $checkCount::int
+),
+backlog as materialized (
+  select bound.place,
+  refuses,
+  last_id,
+  found.jobs,
+  found.bytes,
+  (wanted.jobs > 0 and (found.jobs + wanted.jobs > max_jobs or found.bytes + wanted.bytes > max_bytes)) is true as is_full
+  from bound
+  cross join lateral (
+    select coalesce(bound.jobs, count(*)) as jobs, coalesce(bound.bytes, sum(size), 0) as bytes
+    from (
+      (
+        select pg_catalog.pg_column_size(payload) as size
+        from {jobs}
+        where queue >= bound.queue
+        and queue <= bound.queue
+        and finished_at is null
+        and blockers = 0
+        and status = 'queued'
+        order by queue
+        limit case when bound.jobs is null then bound.max_jobs else 0 end
+      )
+      union all (
+        select pg_catalog.pg_column_size(payload) as size
+        from {jobs}
+        where queue >= bound.queue
+        and queue <= bound.queue
+        and finished_at is null
+        and blockers = 1
+        and status = 'queued'
+        order by queue
+        limit case when bound.jobs is null then bound.max_jobs else 0 end
+      )
+      limit case when bound.jobs is null then bound.max_jobs else 0 end
+    ) as queued
+  ) as found
+  cross join lateral (
+    select count(*) as jobs, sum(pg_catalog.pg_column_size(payload)) as bytes
+    from item
+    where known_id is null and queue = bound.queue
+  ) as wanted
+),
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (
+    select *
+    from item
+    where known_id is null
+    and not exists (select from item where known_hash <> hash)
+    and not exists (select from backlog where is_full and refuses)
+    order by place
+  ) ordered
+),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, id) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
+(
+  select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by place)
+  from backlog
+)::text as backlogs
+
+-- insert_jobs_within_count
+with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+bound as materialized (select place, given ->> 'queue' as queue … 496 characters as in insert_jobs_within_bytes),
+backlog as materialized (
+  select bound.place,
+  refuses,
+  last_id,
+  found.jobs,
+  found.bytes,
+  (wanted.jobs > 0 and (found.jobs + wanted.jobs > max_jobs or found.bytes + wanted.bytes > max_bytes)) is true as is_full
+  from bound
+  cross join lateral (
+    select coalesce(bound.jobs, count(*)) as jobs, coalesce(bound.bytes, sum(size), 0) as bytes
+    from (
+      (
+        select 0 as size
+        from {jobs}
+        where queue >= bound.queue
+        and queue <= bound.queue
+        and finished_at is null
+        and blockers = 0
+        and status = 'queued'
+        order by queue
+        limit case when bound.jobs is null then bound.max_jobs else 0 end
+      )
+      union all (
+        select 0 as size
+        from {jobs}
+        where queue >= bound.queue
+        and queue <= bound.queue
+        and finished_at is null
+        and blockers = 1
+        and status = 'queued'
+        order by queue
+        limit case when bound.jobs is null then bound.max_jobs else 0 end
+      )
+      limit case when bound.jobs is null then bound.max_jobs else 0 end
+    ) as queued
+  ) as found
+  cross join lateral (select count(*) as jobs, sum(pg_catalog. … 130 characters as in insert_jobs_within_bytes) as wanted
+),
+added as (select nextval((select pg_get_serial_seq … 292 characters as in insert_jobs_within_bytes),
+written as (insert into {jobs} as job (queue, name,  … 418 characters as in insert_jobs_within_bytes)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
+(select json_agg(json_build_object('jobs' … 130 characters as in insert_jobs_within_bytes)::text as backlogs
+
+-- insert_keyed_jobs
+with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+added as (select nextval((select pg_get_serial_seq … 229 characters as in insert_debounced_ordered_job_of_driver_batch),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash, id) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  idempotency_key,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  hash,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_later_perKey_limited_far_traced_job
+insert into {jobs} as job (
+  queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  fair_key,
+  trace_context,
+  available_at,
+  created_at,
+  unshifted_at,
+  line_checked_at
+)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  $limitKey::text,
+  $traceContext::text::jsonb,
+  coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond'),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') >= '2110-01-01 00:00+00'
+  and coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') < '2640-01-01 00:00+00' then coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') end,
+  case
+  when $isPerKey::boolean then statement_timestamp() end
+)
+returning job.id::text as id,
+array(
+  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from {workers}
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and $queue::text = any(queues)
+  and $name::text = any(names)
+  and coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  order by random()
+  limit 2
+) as woken
+
+-- insert_now_expiring_job
+insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, start_by)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  statement_timestamp() + $startWithinMs::float8 * interval '1 millisecond'
+)
+returning job.id::text as id,
+array(
+  select pg_notify('{channel}', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from {workers}
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and $queue::text = any(queues)
+  and $name::text = any(names)
+  order by random()
+  limit 2
+) as woken
+
+-- insert_now_job
+insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+)
+returning job.id::text as id,
+array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+
+-- insert_now_job_of_driver_batch
+with inserted as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
+  values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
+  returning job.id::text as id,
+  array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+)
+select coalesce(
+  (select id from inserted),
+  (
+    'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(clock::text, 0)
+  )::integer::text
+) as id,
+true as created
+from (select statement_timestamp() as clock) as now
+
+-- insert_now_keyed_job
+with known as (
+  select pg_catalog.sha256(pg_catalog.convert_to((coalesce($input::text, $payload::text)::jsonb)::text, 'UTF8')) as hash,
+  coalesce(
+    (
+      select concat_ws(',', id, status, input_hash)
+      from {jobs}
+      where name = $name::text and idempotency_key = $idempotencyKey::text
+    ),
+    (
+      select concat_ws(',', job_id, 'done', input_hash)
+      from {processedKeys}
+      where name = $name::text
+      and idempotency_key = $idempotencyKey::text
+      and coalesce(expires_at > statement_timestamp(), true)
+    )
+  ) as first
+),
+inserted as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash)
+  select $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  $idempotencyKey::text,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  hash
+  from known
+  where first is null
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning job.id::text as id,
+  array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+)
+select (select id from inserted) as id, first as known, hash::text as hash
+from known
+
+-- insert_now_keyed_job_of_driver_batch
+with known as (select pg_catalog.sha256(pg_catalog.conv … 467 characters as in insert_now_keyed_job),
+inserted as (insert into {jobs} as job (queue, name,  … 809 characters as in insert_now_keyed_job)
+select case
+when first is null then coalesce(
+  (select id from inserted),
+  (
+    'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(hash::text, 0)
+  )::integer::text
+)
+when split_part(first, ',', 3) in ('', hash::text) then split_part(first, ',', 1)
+else ('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input' || left(hash::text, 0))::integer::text end as id,
+first is null as created
+from known
+
+-- insert_now_ordered_job
+insert into {jobs} as job (queue, name, payload, priority, max_attempts, ordering_key, available_at, created_at, blockers)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  $orderingKey::text,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= ($queue::text, $orderingKey::text)
+    and (queue, ordering_key) <= ($queue::text, $orderingKey::text)
+    order by queue, ordering_key
+    limit 1
+  ) is not null then 1
+  when (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= ($queue::text, $orderingKey::text)
+    and (queue, ordering_key) <= ($queue::text, $orderingKey::text)
+    order by queue, ordering_key, id
+    limit 1
+  ) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext($queue::text || ' ' || $orderingKey::text))
+  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  else 1 end
+)
+on conflict (queue, ordering_key)
+where ordering_key is not null and finished_at is null and blockers = 0 do nothing
+returning job.id::text as id,
+array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+
+-- insert_now_ordered_ruled_job
+insert into {jobs} as job (
+  queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  holds_key,
+  sequence_number,
+  available_at,
+  created_at,
+  blockers
+)
+values (
+  $queue::text,
+  $name::text,
+  $payload::text::jsonb,
+  $priority::smallint,
+  $maxAttempts::integer,
+  $orderingKey::text,
+  $holdsKey::boolean,
+  $sequenceNumber::bigint,
+  statement_timestamp(),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when (select id from {jobs} where finished_at  … 258 characters as in insert_now_ordered_job) is not null then 1
+  when (select id from {jobs} where finished_at  … 262 characters as in insert_now_ordered_job) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext($queue::text || ' ' || $orderingKey::text))
+  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  else 1 end
+)
+on conflict (queue, ordering_key)
+where ordering_key is not null and finished_at is null and blockers = 0 do nothing
+returning job.id::text as id,
+array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+
+-- insert_ordered_jobs
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'orderingKey')::text as ordering_key,
+    (other->>'idempotencyKey')::text as idempotency_key,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+    (other->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+),
+added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, ordering_key, available_at, created_at, blockers, id) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  blockers,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict (queue, ordering_key)
+  where ordering_key is not null and finished_at is null and blockers = 0 do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_ordered_ruled_jobs
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'orderingKey')::text as ordering_key,
+    (other->>'idempotencyKey')::text as idempotency_key,
+    (other->>'holdsKey')::boolean as holds_key,
+    (other->>'sequenceNumber')::bigint as sequence_number,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+    (other->>'input')::jsonb as input
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+),
+added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+written as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    holds_key,
+    sequence_number,
+    available_at,
+    created_at,
+    blockers,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  holds_key,
+  sequence_number,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  blockers,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict (queue, ordering_key)
+  where ordering_key is not null and finished_at is null and blockers = 0 do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_perKey_limited_far_traced_jobs
+with written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_atte … 126 characters as in insert_later_perKey_limited_far_traced_job)
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  fair_key,
+  trace_context,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when due_at >= '2110-01-01 00:00+00'
+  and due_at < '2640-01-01 00:00+00' then due_at end,
+  case
+  when is_per_key then statement_timestamp() end
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    coalesce((other->>'isPerKey')::boolean, $isPerKey::boolean) as is_per_key,
+    (other->>'limitKey')::text as fair_key,
+    $traceContext::text::jsonb as trace_context,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  order by place
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(id::text, ',' order by id) from written) as drawn,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_quiet_job
+insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
+values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
+returning job.id::text as id
+
+-- insert_telling_job
+insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
+values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
+returning concat_ws(
+  ' ',
+  job.id,
+  case
+  when array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) <> '{}' then null
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then null
+  else 'nobody' end
+) as id
+
+-- wake_for_job
+select array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
+from (select $id::bigint as id, $queue::text as queue) job
+
+-- withdraw_jobs
+delete from {jobs}
+where id = any($ids::text::bigint[])

@@ -1,0 +1,580 @@
+-- check_order
+with checked as materialized (
+  select job.id,
+  case
+  when (
+    select id
+    from {jobs}
+    where holds_key
+    and outcome = 'failed'
+    and blockers = 0
+    and (queue, ordering_key) >= (job.queue, job.ordering_key)
+    and (queue, ordering_key) <= (job.queue, job.ordering_key)
+    order by queue, ordering_key, id
+    limit 1
+  ) is not null then false
+  when (
+    select (sequence_number, id) < (job.sequence_number, job.id)
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= (job.queue, job.ordering_key)
+    and (queue, ordering_key) <= (job.queue, job.ordering_key)
+    and sequence_number is not null
+    order by queue, ordering_key, sequence_number, id
+    limit 1
+  )
+  or (
+    select id < job.id
+    and (holds_key or job.holds_key)
+    and (sequence_number is null or job.sequence_number is null)
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= (job.queue, job.ordering_key)
+    and (queue, ordering_key) <= (job.queue, job.ordering_key)
+    order by queue, ordering_key, id
+    limit 1
+  ) then (
+    select id
+    from {steps} as step
+    where job_id = job.id
+    and not (
+      (
+        coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+      ) is true
+    )
+    order by kind, name
+    limit 1
+  ) is not null
+  else true end as may_start
+  from unnest($claimed_ids::text::bigint[]) as claimed (id)
+  cross join lateral (
+    select id, queue, ordering_key, holds_key, sequence_number
+    from {jobs}
+    where id = claimed.id
+    and lease_version = (select $claimed_versions::text::int[])[width_bucket(id, (select $claimed_first_ids::text::bigint[]))]
+    and started_at = 'epoch'::timestamptz + (select $claimed_claimed_us::text::float8[])[width_bucket(id, (select $claimed_first_ids::text::bigint[]))] * interval '1 microsecond'
+    limit 1
+  ) as job
+),
+put_back as (
+  update {jobs}
+  set status = case
+  when cancel_requested_at is null then 'queued'
+  else 'cancelled' end,
+  outcome = nullif(nullif(case when cancel_requested_at is null then 'queued' else 'cancelled' end, 'queued'), 'running'),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then 'queued'
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  blockers = 1,
+  attempts = attempts - 1,
+  started_at = case
+  when attempts > 1 then started_at end
+  where id = any(array(select id from checked where not may_start))
+  and status = 'running'
+  and lease_version = (select $claimed_versions::text::int[])[width_bucket(id, (select $claimed_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $claimed_claimed_us::text::float8[])[width_bucket(id, (select $claimed_first_ids::text::bigint[]))] * interval '1 microsecond'
+  returning id, status
+)
+select id, 'starts' as verdict
+from checked
+where may_start
+union all
+select id, status
+from put_back
+where status = 'cancelled'
+
+-- list_held_up_keys
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive key as (
+    (
+      select queue, ordering_key
+      from {jobs}
+      where finished_at is null and blockers = 1
+      order by queue, ordering_key, id
+      limit 1
+    )
+    union all
+    select next.queue, next.ordering_key
+    from key
+    cross join lateral (
+      select queue, ordering_key
+      from {jobs}
+      where finished_at is null and blockers = 1 and (queue, ordering_key) > (key.queue, key.ordering_key)
+      order by queue, ordering_key, id
+      limit 1
+    ) as next
+  ),
+  held as (
+    select queue,
+    ordering_key,
+    id,
+    name,
+    status,
+    attempts,
+    started_at,
+    case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end as due_at,
+    last_error,
+    lease_until,
+    created_at
+    from {jobs}
+    where holds_key and outcome = 'failed' and blockers = 0
+    order by queue, ordering_key, id
+    limit 2000
+  ),
+  late as (
+    select key.*, head.*
+    from (select * from key limit 2000) as key
+    cross join lateral (
+      select id,
+      name,
+      status,
+      attempts,
+      started_at,
+      case
+      when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in list_held_up_keys) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end as due_at,
+      last_error,
+      lease_until,
+      created_at
+      from {jobs}
+      where finished_at is null
+      and blockers = 0
+      and ordering_key is not null
+      and (queue, ordering_key) >= (key.queue, key.ordering_key)
+      and (queue, ordering_key) <= (key.queue, key.ordering_key)
+      order by queue, ordering_key
+      limit 1
+    ) as head
+    cross join lateral (
+      select case
+      when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in list_held_up_keys) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end as next_due_at
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (key.queue, key.ordering_key)
+      and (queue, ordering_key) <= (key.queue, key.ordering_key)
+      order by queue, ordering_key, id
+      limit 1
+    ) as next
+    where next_due_at < statement_timestamp() - interval '1 minute'
+    and case
+    when lease_until is null then due_at > statement_timestamp()
+    else started_at < statement_timestamp() - interval '1 minute' end
+    and (
+      select id
+      from {jobs}
+      where holds_key
+      and outcome = 'failed'
+      and blockers = 0
+      and (queue, ordering_key) >= (key.queue, key.ordering_key)
+      and (queue, ordering_key) <= (key.queue, key.ordering_key)
+      order by queue, ordering_key, id
+      limit 1
+    ) is null
+  ),
+  held_up as (
+    select *
+    from (select * from held union all select * from late) as key
+    order by status = 'failed' desc, created_at, id
+    limit $limit::int
+  )
+  select json_build_object(
+    'queue',
+    queue,
+    'orderingKey',
+    ordering_key,
+    'waiting',
+    least(
+      1000,
+      (
+        select count(*)
+        from (
+          select id
+          from {jobs}
+          where finished_at is null
+          and blockers = 1
+          and ordering_key is not null
+          and (queue, ordering_key) >= (key.queue, key.ordering_key)
+          and (queue, ordering_key) <= (key.queue, key.ordering_key)
+          order by queue, ordering_key, id
+          limit 1000
+        ) as waiting
+      ) + (
+        status = 'failed'
+        and (
+          select id
+          from {jobs}
+          where finished_at is null
+          and blockers = 0
+          and ordering_key is not null
+          and (queue, ordering_key) >= (key.queue, key.ordering_key)
+          and (queue, ordering_key) <= (key.queue, key.ordering_key)
+          order by queue, ordering_key
+          limit 1
+        ) is not null
+      )::int
+    ),
+    'head',
+    json_build_object(
+      'id',
+      id,
+      'name',
+      name,
+      'status',
+      status,
+      'attempts',
+      attempts,
+      'lastError',
+      last_error,
+      'availableAt',
+      date_part('epoch', due_at) * 1000,
+      'startedAt',
+      date_part('epoch', started_at) * 1000
+    )
+  )::text as found
+  from held_up as key
+  order by status = 'failed' desc, created_at, id
+) as uncompiled
+limit 1000000
+
+-- search_heads
+with given as materialized (
+  with recursive found as (
+    (
+      select queue, ordering_key as key
+      from {jobs}
+      where finished_at is null and blockers = 1 and (queue, ordering_key) > ($after_queue::text, $after_key::text)
+      order by queue, ordering_key
+      limit 1
+    )
+    union all
+    select next.queue, next.key
+    from found
+    cross join lateral (
+      select queue, ordering_key as key
+      from {jobs}
+      where finished_at is null and blockers = 1 and (queue, ordering_key) > (found.queue, found.key)
+      order by queue, ordering_key
+      limit 1
+    ) as next
+  )
+  select queue, key
+  from found
+  limit $limit::int
+),
+request as materialized (
+  select queue,
+  priority,
+  rank,
+  position_id,
+  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest(
+    $queues::text::text[],
+    $priorities::text::smallint[],
+    $positions_us::text::bigint[],
+    $position_ids::text::bigint[]
+  ) with ordinality as pair(queue, priority, position_us, position_id, rank)
+),
+next as materialized (
+  select given.queue, given.key, waiting.id
+  from given as given
+  cross join lateral (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= (given.queue, given.key)
+    and (queue, ordering_key) <= (given.queue, given.key)
+    order by queue, ordering_key, id
+    limit 1
+  ) as waiting
+  where (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 0
+    and ordering_key is not null
+    and (queue, ordering_key) >= (given.queue, given.key)
+    and (queue, ordering_key) <= (given.queue, given.key)
+    order by queue, ordering_key
+    limit 1
+  ) is null
+),
+locked as materialized (
+  select next.queue, next.key, job.id, job.priority, job.name = any($names::text::text[]) as is_served
+  from next
+  left join lateral (
+    select id, priority, name
+    from {jobs}
+    where queue = next.queue
+    and ordering_key = next.key
+    and finished_at is null
+    and blockers = 1
+    and id = next.id
+    and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
+    for no key update skip locked
+  ) as job on true
+),
+places as materialized (
+  select place.queue,
+  place.priority,
+  place.is_served,
+  (
+    select available_at
+    from {jobs} as job
+    where job.queue = place.queue
+    and job.priority = place.priority
+    and finished_at is null
+    and blockers = 0
+    and (available_at, id) > (place.position_at, place.position_id)
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    order by available_at, id offset $in_front::int
+    limit 1
+  ) as due_at
+  from (
+    select distinct locked.queue,
+    locked.priority,
+    locked.is_served,
+    coalesce(position_at, '-infinity') as position_at,
+    coalesce(position_id, 0) as position_id
+    from locked
+    left join request on is_served and request.queue = locked.queue and request.priority = locked.priority
+    where locked.id is not null
+  ) as place
+),
+freed as (
+  update {jobs} as job
+  set blockers = 0,
+  available_at = case
+  when line_checked_at is null then greatest(
+    available_at,
+    coalesce(
+      (
+        select due_at
+        from places
+        where places.queue = job.queue
+        and places.priority = job.priority
+        and is_served = (job.name = any($names::text::text[]))
+      ),
+      statement_timestamp()
+    )
+  )
+  else available_at end
+  where id = any(array(select id from locked where id is not null))
+  returning queue, name
+),
+woken as materialized (
+  select (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from freed group by queue, name) line
+      cross join lateral (
+        select id
+        from {workers}
+        where waiting
+        and seen_at > statement_timestamp() - interval '30 seconds'
+        and line.queue = any(queues)
+        and line.name = any(names)
+        order by random()
+        limit line.jobs + 1
+      ) chosen
+    ) worker
+  ) as workers
+)
+select count(freed.*) as freed,
+(select count(*) from given) as seen,
+(select count(*) from locked where id is null) as held,
+( select json_build_array(queue, key) from given offset $limit::int - 1 )::text as last,
+(select workers from woken) as woken
+from freed
+
+-- search_heads_by_rules
+with given as materialized (with recursive found as ( ( select queue … 528 characters as in search_heads),
+request as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
+next as materialized (
+  select given.queue, given.key, waiting.id
+  from given as given
+  cross join lateral (
+    select case
+    when oldest.sequence_number is null then oldest.id
+    else (
+      select id
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (given.queue, given.key)
+      and (queue, ordering_key) <= (given.queue, given.key)
+      and sequence_number is not null
+      order by queue, ordering_key, sequence_number, id
+      limit 1
+    ) end as id
+    from (
+      select id, sequence_number
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (given.queue, given.key)
+      and (queue, ordering_key) <= (given.queue, given.key)
+      order by queue, ordering_key, id
+      limit 1
+    ) as oldest
+    where (
+      select id
+      from {jobs}
+      where holds_key
+      and outcome = 'failed'
+      and blockers = 0
+      and (queue, ordering_key) >= (given.queue, given.key)
+      and (queue, ordering_key) <= (given.queue, given.key)
+      order by queue, ordering_key, id
+      limit 1
+    ) is null
+  ) as waiting
+  where (select id from {jobs} where finished_at  … 238 characters as in search_heads) is null
+),
+locked as materialized (select next.queue, next.key, job.id, job … 454 characters as in search_heads),
+places as materialized (select place.queue, place.priority, plac … 713 characters as in search_heads),
+freed as (update {jobs} as job set blockers = 0, a … 410 characters as in search_heads),
+woken as materialized (select (select count(pg_notify('{channel … 413 characters as in search_heads)
+select count(freed.*) as freed,
+(select count(*) from given) as seen,
+(select count(*) from locked where id is null) as held,
+( select json_build_array(queue, key) from given offset $limit::int - 1 )::text as last,
+(select workers from woken) as woken
+from freed
+
+-- unblock_heads
+with given as materialized (
+  select queue, key, place
+  from unnest($key_queues::text::text[], $keys::text::text[]) with ordinality as given (queue, key, place)
+),
+request as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
+next as materialized (select given.queue, given.key, waiting.i … 594 characters as in search_heads),
+locked as materialized (select next.queue, next.key, job.id, job … 454 characters as in search_heads),
+places as materialized (select place.queue, place.priority, plac … 713 characters as in search_heads),
+freed as (update {jobs} as job set blockers = 0, a … 410 characters as in search_heads),
+woken as materialized (select (select count(pg_notify('{channel … 413 characters as in search_heads)
+select count(freed.*) as freed,
+(
+  select string_agg(place::text, ',')
+  from given
+  where (queue, key) in (select queue, key from locked where id is null)
+  or (
+    (queue, key) not in (select queue, key from next)
+    and (select id from {jobs} where finished_at  … 238 characters as in search_heads) is null
+  )
+) as again,
+(select workers from woken) as woken
+from freed
+
+-- unblock_heads_by_rules
+with given as materialized (select queue, key, place from unnest($ke … 129 characters as in unblock_heads),
+request as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
+next as materialized (select given.queue, given.key, waiting.i … 1246 characters as in search_heads_by_rules),
+locked as materialized (select next.queue, next.key, job.id, job … 454 characters as in search_heads),
+places as materialized (select place.queue, place.priority, plac … 713 characters as in search_heads),
+freed as (update {jobs} as job set blockers = 0, a … 410 characters as in search_heads),
+woken as materialized (select (select count(pg_notify('{channel … 413 characters as in search_heads)
+select count(freed.*) as freed,
+(select string_agg(place::text, ',') from … 426 characters as in unblock_heads) as again,
+(select workers from woken) as woken
+from freed

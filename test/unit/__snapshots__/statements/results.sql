@@ -1,0 +1,196 @@
+-- look_at_jobs
+with asked as materialized (select unnest($ids::text::bigint[]) as id),
+seen as materialized (
+  select id, status
+  from {jobs} as job
+  where id = any(array(select id from asked))
+  and not (
+    case
+    when (select $known::text::jsonb) -> id::text ->> 1 is not null then (
+      select (name, idempotency_key) is distinct from (job.name, job.idempotency_key)
+      from {processedKeys}
+      where name = (select $known::text::jsonb) -> job.id::text ->> 0
+      and idempotency_key = (select $known::text::jsonb) -> job.id::text ->> 1
+      and job_id = job.id
+      limit 1
+    ) end is true
+  )
+),
+gone as materialized (
+  select id, (select $known::text::jsonb) -> id::text as known
+  from asked
+  where (select count(*) from seen) < $count::int and id not in (select id from seen)
+),
+found as materialized (
+  select job.*
+  from (
+    select id
+    from seen
+    where status not in ('queued', 'running') or id in (select unnest($wanted::text::bigint[]))
+  ) as told
+  cross join lateral (
+    select id,
+    status,
+    name,
+    idempotency_key as key,
+    case
+    when started_at is not null
+    and (
+      progress -> 'run' = to_jsonb(lease_version)
+      or (
+        progress -> 'isDurable' = 'true'
+        or (available_at >= '2110-01-01 00:00+00' and available_at < '2310-01-01 00:00+00')
+      )
+    ) then progress end as progress,
+    case
+    when status = 'done' then result end as result,
+    true as has_result,
+    last_error as error,
+    null::bigint as created_us,
+    (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
+    null::json as thrown,
+    (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children
+    from {jobs}
+    where id = told.id
+    limit 1
+  ) as job
+  union all
+  select gone.id,
+  deleted.status,
+  deleted.name,
+  null,
+  null,
+  deleted.result,
+  deleted.has_result,
+  null,
+  (extract(epoch from deleted.created_at) * 1000000)::bigint,
+  false,
+  null,
+  false,
+  false
+  from gone
+  left join lateral (
+    select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+    from (
+      select name, result, count(*) over () as fitting
+      from {processedKeys}
+      where job_id = gone.id
+      and (known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))
+    ) as processed
+    where fitting = 1
+    limit 1
+  ) as deleted on true
+)
+select to_json(found)::text as job, null as writers, null as may_read_journal
+from found
+union all
+select null,
+case
+when not pg_is_in_recovery() then (
+  select coalesce(json_agg(distinct case when pid is null then 'prepared' else virtualtransaction end), '[]')
+  from pg_locks
+  where locktype = 'relation'
+  and mode = 'RowExclusiveLock'
+  and granted
+  and relation = $table::text::regclass
+  and database = (select oid from pg_database where datname = current_database())
+)::text end,
+has_table_privilege($journal::text, 'select')
+where exists (select from found where status is null)
+
+-- look_at_jobs_and_journal_with_times_errors
+with asked as materialized (select unnest($ids::text::bigint[]) as id),
+seen as materialized (select id, status from {jobs} as job whe … 446 characters as in look_at_jobs),
+gone as materialized (select id, (select $known::text::jsonb)  … 155 characters as in look_at_jobs),
+found as materialized (
+  select job.*
+  from (select id from seen where status not in  … 111 characters as in look_at_jobs) as told
+  cross join lateral (
+    select id,
+    status,
+    name,
+    idempotency_key as key,
+    case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in look_at_jobs) then progress end as progress,
+    case
+    when status = 'done' then result end as result,
+    true as has_result,
+    last_error as error,
+    (extract(epoch from created_at) * 1000000)::bigint as created_us,
+    (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
+    case
+    when status = 'failed'
+    and error_history is not null then (
+      with recursive chain as (
+        select error_history -> -1 as error, 0 as depth
+        union all
+        select error -> 'cause', depth + 1
+        from chain
+        where error -> 'cause' is not null and depth < 5
+      )
+      select json_strip_nulls(
+        json_agg(
+          json_build_object(
+            'name',
+            coalesce(left(error ->> 'name', 100), 'Error'),
+            'message',
+            left(error ->> 'message', 2000),
+            'code',
+            left(error ->> 'code', 100),
+            'step',
+            left(error ->> 'step', 1024)
+          )
+          order by depth
+        )
+      )
+      from chain
+      where error ->> 'message' is not null
+    ) end as thrown,
+    (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children
+    from {jobs}
+    where id = told.id
+    limit 1
+  ) as job
+  union all
+  select gone.id,
+  deleted.status,
+  deleted.name,
+  null,
+  null,
+  deleted.result,
+  deleted.has_result,
+  null,
+  (extract(epoch from deleted.created_at) * 1000000)::bigint,
+  false,
+  null,
+  false,
+  false
+  from gone
+  left join lateral (
+    select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+    from (select name, result, count(*) over () as … 194 characters as in look_at_jobs) as processed
+    where fitting = 1
+    union all
+    select name, outcome, null, false, created_at
+    from {journal}
+    where id = gone.id and (known ->> 1 is null or idempotency_key = known ->> 1)
+    limit 1
+  ) as deleted on true
+)
+select to_json(found)::text as job, null as writers, null as may_read_journal
+from found
+union all
+select null,
+case
+when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs)::text end,
+has_table_privilege($journal::text, 'select')
+where exists (select from found where status is null)

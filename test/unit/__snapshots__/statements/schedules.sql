@@ -1,0 +1,358 @@
+-- begin_schedules
+insert into {schedules} (name, last_due_at)
+select name, date_trunc('milliseconds', statement_timestamp())
+from unnest($names::text::text[]) as given(name),
+(
+  select set_config(
+    'lock_timeout',
+    ceil(least( nullif(extract(epoch from current_setting('lock_timeout')::interval) * 1000, 0), $wait_ms::float8 ))::bigint::text,
+    true
+  )
+) as waits
+order by name collate "C"
+on conflict do nothing
+
+-- list_schedules
+select to_json(schedule)::text as schedule
+from (
+  select name,
+  date_part('epoch', last_due_at) * 1000 as last_due_at,
+  date_part('epoch', next_due_at) * 1000 as next_due_at,
+  last_job_id,
+  date_part('epoch', paused_at) * 1000 as paused_at
+  from {schedules}
+) as schedule
+order by name
+
+-- list_stuck_user_schedules
+with recursive job (name) as (
+  select min(name)
+  from {userSchedules}
+  where name >= $afterName::text
+  union all
+  select (select min(name) from {userSchedules} where name > job.name)
+  from job
+  where job.name is not null
+)
+select json_build_object(
+  'id',
+  id,
+  'name',
+  job.name,
+  'key',
+  key,
+  'cron',
+  cron,
+  'timeZone',
+  time_zone,
+  'lastDueAt',
+  date_part('epoch', last_due_at) * 1000,
+  'nextDueAt',
+  date_part('epoch', next_due_at) * 1000,
+  'lastJobId',
+  last_job_id,
+  'lastError',
+  last_error
+)::text as schedule
+from job
+cross join lateral (
+  (
+    select *
+    from {userSchedules}
+    where name = job.name and ($key::text is null or key = $key::text) and errors > 0
+    order by id
+    limit $limit::int
+  )
+  union all (
+    select *
+    from {userSchedules}
+    where name = job.name
+    and ($key::text is null or key = $key::text)
+    and errors = 0
+    and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'
+    order by next_due_at
+    limit $limit::int
+  )
+) as found
+where $names::text is null or job.name = any($names::text::text[])
+order by job.name, key
+limit $limit::int
+
+-- list_user_schedules
+with recursive job (name) as (select min(name) from {userSchedules} wh … 183 characters as in list_stuck_user_schedules)
+select json_build_object('id', id, 'name', job.name, 'key', key,  … 232 characters as in list_stuck_user_schedules)::text as schedule
+from job
+cross join lateral (
+  (
+    select *
+    from {userSchedules}
+    where name = job.name
+    and ($key::text is null or key = $key::text)
+    and key > case
+    when job.name = $afterName::text then $afterKey::text
+    else '' end
+    order by key
+    limit $limit::int
+  )
+) as found
+where $names::text is null or job.name = any($names::text::text[])
+order by job.name, key
+limit $limit::int
+
+-- look_at_schedules
+select name,
+round(
+  date_part('epoch', date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+)::bigint::text as last,
+case
+when next_due_at is not null then round(
+  date_part('epoch', date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00'))) * 1000
+)::bigint::text end as next,
+paused_at is not null as paused,
+round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now
+from (select) as clock
+left join {schedules} on name = any($names::text::text[])
+
+-- look_at_user_schedules
+select name,
+date_part(
+  'epoch',
+  date_trunc('milliseconds', least(greatest(next_due_at, 'epoch'), '9999-01-01 00:00:00+00')) - statement_timestamp()
+) * 1000 as due
+from (
+  select job.name, first.next_due_at
+  from unnest($names::text::text[]) as job (name)
+  cross join lateral (
+    select next_due_at
+    from {userSchedules}
+    where name = job.name and next_due_at is not null
+    order by next_due_at
+    limit 1
+  ) as first
+) as schedule
+order by next_due_at
+
+-- mark_transaction
+select pg_current_xact_id()::text as id,
+floor(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now
+
+-- move_schedule_on
+update {schedules}
+set last_due_at = 'epoch'::timestamptz + $due_ms::bigint * interval '1 millisecond',
+next_due_at = 'epoch'::timestamptz + $next_ms::bigint * interval '1 millisecond',
+last_job_id = coalesce($job_id::bigint, last_job_id)
+where name = $name::text
+
+-- move_user_schedules_on
+with free as materialized (
+  select id, xmin::text as version
+  from {userSchedules}
+  where id = any($ids::text::bigint[])
+  for no key update skip locked
+) update {userSchedules} as schedule
+set last_due_at = 'epoch'::timestamptz + given.last_ms::bigint * interval '1 millisecond',
+next_due_at = 'epoch'::timestamptz + given.next_ms::bigint * interval '1 millisecond',
+last_job_id = coalesce(given.job_id, schedule.last_job_id),
+last_error = given.error,
+errors = case
+when given.error is null then 0
+else schedule.errors + 1 end
+from free
+join unnest(
+  $ids::text::bigint[],
+  $versions::text::text[],
+  $last_ms::text::bigint[],
+  $next_ms::text::bigint[],
+  $job_ids::text::bigint[],
+  $errors::text::text[]
+) as given (id, version, last_ms, next_ms, job_id, error) using (id, version)
+where schedule.id = free.id
+
+-- next_occurrence
+select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000)::float8 as due_in_ms
+from (
+  select name, next_due_at
+  from {schedules}
+  where paused_at is null and next_due_at between statement_timestamp() and '9999-01-01 00:00:00+00'
+) as schedule
+
+-- next_occurrence_of_all
+select (date_part('epoch', min(next_due_at) - statement_timestamp()) * 1000)::float8 as due_in_ms
+from (
+  select name, next_due_at
+  from {schedules}
+  where paused_at is null and next_due_at between statement_timestamp() and '9999-01-01 00:00:00+00'
+  union all
+  select job.name, first.next_due_at
+  from unnest($names::text::text[]) as job (name)
+  cross join lateral (
+    select next_due_at
+    from {userSchedules}
+    where name = job.name and next_due_at between statement_timestamp() and '9999-01-01 00:00:00+00'
+    order by next_due_at
+    limit 1
+  ) as first
+) as schedule
+
+-- note_next_occurrence
+update {schedules} as schedule
+set next_due_at = 'epoch'::timestamptz + given.next_ms::bigint * interval '1 millisecond'
+from ( select name from {schedules} where name = any($names::text::text[]) for no key update skip locked ) as free
+join unnest($names::text::text[], $next_ms::text::bigint[]) as given(name, next_ms) using (name)
+where schedule.name = free.name
+
+-- pause_schedule
+with found as (
+  select name, paused_at is not null as is_paused
+  from {schedules}
+  where name = $name::text
+  for no key update
+),
+changed as (
+  update {schedules} as schedule
+  set paused_at = statement_timestamp()
+  from found
+  where schedule.name = found.name and found.is_paused = false
+  returning schedule.name
+)
+select exists (select from changed) as changed
+from found
+
+-- read_user_schedule_payloads
+select json_build_object(
+  'id',
+  id,
+  'name',
+  name,
+  'queue',
+  settings->'options'->>'queue',
+  'payload',
+  payload,
+  'cron',
+  cron,
+  'timeZone',
+  time_zone,
+  'settings',
+  settings,
+  'nextDueMs',
+  floor(date_part('epoch', next_due_at) * 1000)
+)::text as schedule
+from {userSchedules}
+where id < $beforeId::bigint and next_due_at is not null
+order by id desc
+limit $limit::int
+
+-- remove_user_schedule
+with removed as (
+  delete from {userSchedules}
+  where name = any($names::text::text[])
+  and key = $key::text
+  and pg_current_xact_id_if_assigned()::text = $transactionId::text
+  returning id
+)
+select exists (select from removed) as removed
+where pg_current_xact_id_if_assigned()::text = $transactionId::text
+
+-- resume_schedule
+with found as (select name, paused_at is not null as is … 107 characters as in pause_schedule),
+changed as (
+  update {schedules} as schedule
+  set paused_at = null,
+  next_due_at = null,
+  last_due_at = greatest(last_due_at, date_trunc('milliseconds', statement_timestamp()))
+  from found
+  where schedule.name = found.name and found.is_paused = true
+  returning schedule.name
+)
+select exists (select from changed) as changed
+from found
+
+-- store_user_schedule
+with kept as materialized (
+  select name
+  from {userSchedules}
+  where key = $key::text and name = any($names::text::text[])
+  order by name <> $firstName::text, id
+  limit 1
+),
+doubles as (
+  delete from {userSchedules}
+  where key = $key::text
+  and name = any($names::text::text[])
+  and name <> (select name from kept)
+  and pg_current_xact_id_if_assigned()::text = $transactionId::text
+)
+insert into {userSchedules} as stored (name, key, cron, time_zone, settings, payload, last_due_at, next_due_at)
+select coalesce((select name from kept), $firstName::text),
+$key::text,
+$cron::text,
+$timeZone::text,
+$settings::text::jsonb,
+$payload::text::jsonb,
+'epoch'::timestamptz + $nowMs::bigint * interval '1 millisecond',
+'epoch'::timestamptz + $nextDueMs::bigint * interval '1 millisecond'
+where pg_current_xact_id_if_assigned()::text = $transactionId::text
+on conflict (name, key) do update
+set cron = excluded.cron,
+time_zone = excluded.time_zone,
+settings = excluded.settings,
+payload = excluded.payload,
+errors = 0,
+last_error = null,
+last_due_at = case
+when (stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone) then stored.last_due_at
+else greatest(stored.last_due_at, excluded.last_due_at) end,
+next_due_at = case
+when not (stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone) then excluded.next_due_at
+when stored.errors > 0 then excluded.last_due_at
+else stored.next_due_at end
+returning id
+
+-- take_schedule
+select exists (select from {jobs} where id = schedule.last_job_id and finished_at is null) as unfinished,
+round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text as now,
+set_config('lock_timeout', ceil(least( nullif(extra … 148 characters as in begin_schedules) as waits
+from {schedules} as schedule
+where name = $name::text
+and date_trunc('milliseconds', least(greatest(last_due_at, 'epoch'), '9999-01-01 00:00:00+00')) = 'epoch'::timestamptz + $last_ms::bigint * interval '1 millisecond'
+and paused_at is null
+for no key update skip locked
+
+-- take_user_schedules
+with due as materialized (
+  select xmin::text as version, *
+  from {userSchedules}
+  where name = $name::text and next_due_at <= statement_timestamp()
+  order by next_due_at
+  limit $most::int
+  for no key update skip locked
+)
+select json_build_object(
+  'id',
+  id,
+  'version',
+  version,
+  'name',
+  name,
+  'cron',
+  cron,
+  'timeZone',
+  time_zone,
+  'settings',
+  settings,
+  'payload',
+  payload,
+  'errors',
+  errors,
+  'lastDueMs',
+  round(date_part('epoch', date_trunc('milliseco … 118 characters as in look_at_schedules)::bigint::text::bigint,
+  'nextDueMs',
+  round(date_part('epoch', date_trunc('milliseco … 118 characters as in look_at_schedules)::bigint::text::bigint,
+  'isUnfinished',
+  coalesce((select finished_at is null from {jobs} where id = due.last_job_id), false),
+  'nowMs',
+  round(date_part('epoch', statement_timestamp()) * 1000)::bigint::text::bigint
+)::text as schedule,
+set_config('lock_timeout', ceil(least( nullif(extra … 148 characters as in begin_schedules) as waits
+from due
+order by next_due_at

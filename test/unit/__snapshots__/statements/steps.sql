@@ -1,0 +1,1244 @@
+-- adopt_children
+with step as ( update {steps} set children = $children::text::jsonb where id = $id::bigint ),
+disowned as (
+  update {jobs}
+  set parent_id = null
+  where id = any(
+    array(
+      select id
+      from {jobs}
+      where parent_id = $id::bigint
+      and finished_at is null
+      and id not in (select unnest(($children::text::jsonb ->> 'ids')::bigint[]))
+      for no key update skip locked
+    )
+  )
+),
+found as materialized (
+  select job.id
+  from unnest($earlier::text::bigint[]) as known(id)
+  cross join lateral (
+    select id
+    from {jobs}
+    where id = known.id
+    and finished_at is null
+    and (select id from {steps} where id = parent_id and ended_at is null limit 1) is null
+    limit 1
+    for no key update skip locked
+  ) as job
+),
+adopted as ( update {jobs} set parent_id = $id::bigint where id = any(array(select id from found)) )
+select (
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from ( select $queue::text as queue, $name::text as name, $created::bigint as jobs where $created::bigint > 0 ) line
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and line.queue = any(queues)
+      and line.name = any(names)
+      order by random()
+      limit line.jobs + 1
+    ) chosen
+  ) worker
+) as told
+
+-- change_steps
+with held as materialized (
+  select id,
+  created_at,
+  attempts > 1
+  or expired_leases > 0 as has_failures,
+  cancel_requested_at is not null as is_cancelled
+  from {jobs}
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  for no key update
+),
+progressed as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id in (select id from held where has_failures) and false
+),
+stored as (
+  insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, has_failed, started_at, ended_at)
+  select id,
+  created_at,
+  'error',
+  name,
+  position,
+  "afterPosition",
+  value,
+  "isFinal",
+  statement_timestamp() - "startedAgoMs" * interval '1 millisecond',
+  statement_timestamp() - "endedAgoMs" * interval '1 millisecond'
+  from held,
+  jsonb_to_recordset($errors::text::jsonb) as error(
+    name text,
+    position int,
+    "afterPosition" int,
+    value jsonb,
+    "isFinal" boolean,
+    "startedAgoMs" float8,
+    "endedAgoMs" float8
+  )
+  on conflict (job_id, kind, name) do update
+  set position = excluded.position,
+  after_position = excluded.after_position,
+  value = excluded.value,
+  has_failed = excluded.has_failed,
+  started_at = excluded.started_at,
+  ended_at = excluded.ended_at
+),
+forgotten as (
+  delete from {steps} as step using jsonb_to_recordset($forgotten::text::jsonb) as gone(kind text, name text)
+  where job_id = $id::bigint and step.kind = gone.kind and step.name = gone.name and exists (select from held)
+),
+raced as (
+  update {steps} as step
+  set ended_at = case
+  when "isLost" then statement_timestamp() end,
+  races_lost = nullif("racesLost", 0),
+  position = null,
+  has_failed = false,
+  message_id = null,
+  value = case
+  when message is null then value end
+  from jsonb_to_recordset($raced::text::jsonb) as wait(kind text, name text, "isLost" boolean, "racesLost" int)
+  where job_id = $id::bigint and step.kind = wait.kind and step.name = wait.name and exists (select from held)
+)
+select id::text as id
+from held
+
+-- deliver_messages
+with fresh as materialized (
+  select id, name, key
+  from {messages}
+  where delivered_at is null and id > $after::bigint
+  order by id
+  limit 1000
+  for no key update skip locked
+),
+heard as materialized (
+  select fresh.id as message_id, wait.job_id
+  from fresh
+  cross join lateral (
+    select job_id
+    from {steps} as step
+    where message is not null
+    and ended_at is null
+    and message = fresh.name
+    and key = fresh.key
+    and not (
+      (
+        coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+      ) is true
+    )
+  ) as wait
+),
+sleeping as materialized (
+  select id
+  from {jobs}
+  where id = any(array(select job_id from heard)) and finished_at is null
+  for no key update skip locked
+),
+woken as (
+  update {jobs} as job
+  set available_at = greatest(clock_timestamp(), started_at + interval '1 microsecond'),
+  waits_for = null,
+  unshifted_at = null
+  where id in (select id from sleeping)
+  returning queue, name
+),
+left_out as materialized (
+  select message_id
+  from heard
+  where (
+    job_id not in (select id from sleeping)
+    and (select id from {jobs} where id = job_id and finished_at is null limit 1) is not null
+  )
+),
+delivered as (
+  update {messages}
+  set delivered_at = statement_timestamp()
+  where id in (select id from fresh) and id not in (select message_id from left_out)
+)
+select (select max(id)::text from (select id from fresh offset 999) as last) as last,
+exists (select from left_out) as has_left_out,
+counted.*
+from (
+  select (select count(*) from woken)::int as woken,
+  (
+    select count(pg_notify('{channel}', worker.id))
+    from (
+      select distinct chosen.id
+      from (select queue, name, count(*) as jobs from woken group by queue, name) line
+      cross join lateral (select id from {workers} where waiting a … 192 characters as in adopt_children) chosen
+    ) worker
+  ) as told
+) as counted
+
+-- end_waits
+with open as materialized ( select * from {steps} where job_id = $id::bigint and ended_at is null and kind <> 'start' ),
+heard as materialized (
+  select wait.id, message.id as message_id, message.value, message.sent_at as at
+  from (
+    select id, message, key, row_number() over (partition by message, key order by id) as nth
+    from open
+    where message is not null
+  ) as wait
+  cross join lateral (
+    select id, value, sent_at
+    from {messages} as message
+    where message.name = wait.message
+    and message.key = wait.key
+    and message.sent_at >= (
+      select greatest(
+        (select created_at from {jobs} where id = $id::bigint),
+        (select started_at from {steps} where job_id = $id::bigint and kind = 'start')
+      )
+    )
+    and message.id > coalesce(
+      (
+        (
+          select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+          from {steps} as start
+          where start.job_id = $id::bigint and start.kind = 'start'
+        ) ->> 'upTo'
+      )::bigint,
+      0
+    )
+    and message.id not in (
+      select message_id
+      from {steps}
+      where job_id = $id::bigint and message_id is not null
+      union all
+      select jsonb_array_elements_text(
+        (select start.value -> 'taken' -> jsonb_b … 160 characters as in end_waits) -> 'ids'
+      )::bigint
+    )
+    order by message.id offset wait.nth - 1
+    limit 1
+  ) as message
+),
+ready as materialized (
+  select id, children, value, (open.children ->> 'count')::int > 100 as is_large
+  from open
+  where children is not null
+  and (
+    select id
+    from {jobs} as child
+    where child.parent_id = open.id and finished_at is null
+    order by child.id desc
+    limit 1
+  ) is null
+),
+large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > $after::bigint ),
+answered as materialized (
+  select wait.id, ends.value, ends.has_failed, ends.at
+  from (select * from ready where not is_large or id = (select id from large)) as wait
+  cross join lateral (
+    select to_jsonb(
+      concat(
+        '[',
+        string_agg(
+          case
+          when status <> 'done' then concat(
+            '{"id":',
+            id,
+            ',"status":"',
+            status,
+            '","error":',
+            coalesce(to_json(error), 'null'),
+            ',"thrown":' || thrown::text,
+            '}'
+          )
+          when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+          when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+          else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+          ','
+          order by place
+        ),
+        ']'
+      )
+    ) as value,
+    bool_or(status <> 'done') is true as has_failed,
+    max(at) as at
+    from (
+      select id as place,
+      id,
+      finished_at as at,
+      last_error as error,
+      outcome as status,
+      result,
+      false as is_result_gone,
+      false as is_too_large,
+      case
+      when status = 'failed'
+      and error_history is not null then (
+        with recursive chain as (
+          select error_history -> -1 as error, 0 as depth
+          union all
+          select error -> 'cause', depth + 1
+          from chain
+          where error -> 'cause' is not null and depth < 5
+        )
+        select json_strip_nulls(
+          json_agg(
+            json_build_object(
+              'name',
+              coalesce(left(error ->> 'name', 100), 'Error'),
+              'message',
+              left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+              'code',
+              left(error ->> 'code', 100),
+              'step',
+              left(error ->> 'step', 1024)
+            )
+            order by depth
+          )
+        )
+        from chain
+        where error ->> 'message' is not null
+      ) end as thrown
+      from {jobs}
+      where id between (select (wait.children #>> '{range,0}')::bigint)
+      and (select (wait.children #>> '{range,1}')::bigint)
+      and parent_id = wait.id
+      and coalesce(pg_column_size(result), 0) <= 512
+      and pg_column_compression(result) is null
+    ) as child
+    having count(status) = (wait.children ->> 'count')::int
+    union all
+    select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
+    bool_or(status <> 'done') is true as has_failed,
+    max(at) as at
+    from (
+      with found as materialized (
+        select listed.place,
+        listed.id,
+        job.finished_at as at,
+        job.last_error as error,
+        job.thrown,
+        case
+        when job.id is not null then job.outcome
+        when listed.earlier ->> 'status' = 'done' then 'done'
+        else coalesce(deleted.status, 'deleted') end as status,
+        case
+        when job.id is not null then job.result
+        else coalesce(deleted.result, listed.earlier -> 'result') end as result,
+        job.id is null
+        and deleted.has_result is not true
+        and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
+        job.id is null
+        and listed.earlier -> 'isTooLarge' is not null as was_too_large
+        from rows
+        from (
+          unnest((wait.children ->> 'ids')::bigint[]),
+          jsonb_array_elements_text(wait.children -> 'keys'),
+          jsonb_array_elements((wait.value #>> '{}')::jsonb)
+        ) with ordinality as listed(id, key, earlier, place)
+        left join lateral (
+          select id,
+          finished_at,
+          outcome,
+          result,
+          last_error,
+          case
+          when status = 'failed'
+          and error_history is not null then (with recursive chain as ( select error_h … 550 characters as in end_waits) end as thrown
+          from {jobs}
+          where id = listed.id
+          and (
+            parent_id = wait.id
+            or (
+              name = (select wait.children ->> 'name')
+              and listed.key is not null
+              and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+            )
+          ) is true
+          limit 1
+        ) as job on true
+        left join lateral (
+          select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+          from (
+            select name, result, count(*) over () as fitting
+            from {processedKeys}
+            where job_id = case
+            when job.id is null then listed.id end
+            and name = (select wait.children ->> 'name')
+            and idempotency_key = listed.key
+          ) as processed
+          where fitting = 1
+          limit 1
+        ) as deleted on true
+      )
+      select *,
+      was_too_large
+      or exists (
+        select
+        from (select sum(octet_length(result::text)) over (rows unbounded preceding) as bytes from found) as so_far
+        where bytes > 33554432
+      ) as is_too_large
+      from found
+    ) as child
+    having count(status) = (wait.children ->> 'count')::int
+    limit 1
+  ) as ends
+),
+over as materialized (
+  select id, message_id, value, false as has_failed, at
+  from heard
+  union all
+  select id, null, value, has_failed, at
+  from answered
+  union all
+  select id, null, case when kind = 'retry' then value end, kind = 'message', due_at
+  from open
+  where due_at <= statement_timestamp()
+  and id not in (select id from heard)
+  and not (select has_more from large)
+),
+earlier as materialized (
+  select kind, name, position, value
+  from {steps}
+  where job_id = $id::bigint
+  and ended_at is not null
+  and kind not in ('step', 'error')
+  and position >= $position::int
+  and position < $until::int
+),
+held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
+progressed as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id in (select id from held where has_failures) and exists (select from over)
+),
+ended as (
+  update {steps} as step
+  set ended_at = statement_timestamp(),
+  position = $position::int + (select count(*) from earlier) + nth,
+  value = over.value,
+  message_id = over.message_id,
+  has_failed = over.has_failed
+  from (select *, row_number() over (order by at, id) - 1 as nth from over) as over
+  where step.id = over.id and exists (select from held)
+  returning step.kind, step.name, step.position, over.value
+)
+select (select count(*) from held)::int as held,
+case
+when has_more then large.id::text end as next,
+kind,
+name,
+position,
+case
+when kind = 'jobs' then value #>> '{}'
+else value::text end as value
+from large
+left join (select * from earlier union all select * from ended) as told on true
+
+-- end_waits_by_journal
+with open as materialized ( select * from {steps} where job_id = $id::bigint and ended_at is null and kind <> 'start' ),
+heard as materialized (select wait.id, message.id as message_id … 1148 characters as in end_waits),
+ready as materialized (select id, children, value, (open.childr … 248 characters as in end_waits),
+large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > $after::bigint ),
+answered as materialized (
+  select wait.id, ends.value, ends.has_failed, ends.at
+  from (select * from ready where not is_large or id = (select id from large)) as wait
+  cross join lateral (
+    select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
+    bool_or(status <> 'done') is true as has_failed,
+    max(at) as at
+    from (select id as place, id, finished_at as a … 1014 characters as in end_waits) as child
+    having count(status) = (wait.children ->> 'count')::int
+    union all
+    select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
+    bool_or(status <> 'done') is true as has_failed,
+    max(at) as at
+    from (
+      with found as materialized (
+        select listed.place,
+        listed.id,
+        job.finished_at as at,
+        job.last_error as error,
+        job.thrown,
+        case
+        when job.id is not null then job.outcome
+        when listed.earlier ->> 'status' = 'done' then 'done'
+        else coalesce(deleted.status, 'deleted') end as status,
+        case
+        when job.id is not null then job.result
+        else coalesce(deleted.result, listed.earlier -> 'result') end as result,
+        job.id is null
+        and deleted.has_result is not true
+        and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
+        job.id is null
+        and listed.earlier -> 'isTooLarge' is not null as was_too_large
+        from rows
+        from (unnest((wait.children ->> 'ids')::bigint … 147 characters as in end_waits) with ordinality as listed(id, key, earlier, place)
+        left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
+        left join lateral (
+          select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+          from (select name, result, count(*) over () as … 206 characters as in end_waits) as processed
+          where fitting = 1
+          union all
+          select name, outcome, null, false, created_at
+          from {journal}
+          where id = case
+          when job.id is null then listed.id end
+          and name = (select wait.children ->> 'name')
+          and idempotency_key is not distinct from listed.key
+          limit 1
+        ) as deleted on true
+      )
+      select *,
+      was_too_large
+      or exists (select from (select sum(octet_length(res … 137 characters as in end_waits) as is_too_large
+      from found
+    ) as child
+    having count(status) = (wait.children ->> 'count')::int
+    limit 1
+  ) as ends
+),
+over as materialized (select id, message_id, value, false as h … 342 characters as in end_waits),
+earlier as materialized (select kind, name, position, value from  … 191 characters as in end_waits),
+held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
+progressed as (update {jobs} as job set attempts = 1, e … 140 characters as in end_waits),
+ended as (update {steps} as step set ended_at = st … 399 characters as in end_waits)
+select (select count(*) from held)::int as held,
+case
+when has_more then large.id::text end as next,
+kind,
+name,
+position,
+case
+when kind = 'jobs' then value #>> '{}'
+else value::text end as value
+from large
+left join (select * from earlier union all select * from ended) as told on true
+
+-- find_deadlock
+select null::text as name
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive awaited (name, id) as (
+    select ''::text, unnest($children::text::bigint[])
+    union
+    select awaited.name, next.id
+    from awaited
+    cross join lateral ( select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1 ) as job
+    cross join lateral (
+      select id
+      from (
+        select name, unnest((step.children ->> 'ids')::bigint[]) as id
+        from {steps} as step
+        where job_id = job.id
+        and kind = 'jobs'
+        and ended_at is null
+        and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+      ) as child
+      union all
+      select id
+      from (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and ordering_key is not null
+        and (queue, ordering_key) >= (job.queue, job.ordering_key)
+        and (queue, ordering_key) <= (job.queue, job.ordering_key)
+        order by queue, ordering_key
+        limit 1
+      ) as head
+      where not job.blockers = 0
+    ) as next
+    where awaited.id <> $id::bigint
+  )
+  select name
+  from awaited
+  where id = $id::bigint
+) as uncompiled
+limit 1000000
+
+-- find_deadlocked_steps
+select null::text as name
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive awaited (name, id) as (
+    select name, unnest((step.children ->> 'ids')::bigint[]) as id
+    from {steps} as step
+    where job_id = $id::bigint
+    and kind = 'jobs'
+    and ended_at is null
+    and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+    union
+    select awaited.name, next.id
+    from awaited
+    cross join lateral ( select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1 ) as job
+    cross join lateral (select id from ( select name, unnest((st … 632 characters as in find_deadlock) as next
+    where awaited.id <> $id::bigint
+  )
+  select name
+  from awaited
+  where id = $id::bigint
+) as uncompiled
+limit 1000000
+
+-- list_message_waits
+select null::text as waits
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select json_build_object('name', job.name, 'message', message, 'ids', array_agg(distinct job_id order by job_id))::text as waits
+  from {steps} as step
+  cross join lateral (
+    select name, queue
+    from {jobs}
+    where id = step.job_id
+    and finished_at is null
+    and case
+    when not (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    ) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end = 'infinity'::timestamptz
+    limit 1
+  ) as job
+  where message is not null
+  and ended_at is null
+  and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+  and ($queues::text is null or job.queue = any($queues::text::text[]))
+  group by job.name, message
+  order by job.name, message
+) as uncompiled
+limit 1000000
+
+-- list_open_children
+select null::text as ids
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with recursive family (id) as (
+    select unnest($ids::text::bigint[])
+    union
+    select child.id
+    from family
+    cross join lateral (
+      select open.id
+      from {steps} as step
+      cross join lateral ( select id from {jobs} as child where child.parent_id = step.id and finished_at is null) as open
+      where step.job_id = family.id
+      and step.children is not null
+      and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+    ) as child
+  )
+  select string_agg(id::text, ',' order by id) as ids
+  from (select id from family except select unnest($ids::text::bigint[])) as child
+) as uncompiled
+limit 1000000
+
+-- list_steps
+select json_build_object(
+  'steps',
+  (
+    select coalesce(
+      json_agg(
+        json_build_object(
+          'kind',
+          case kind
+          when 'error' then 'step'
+          when 'retry' then 'sleep'
+          else kind end,
+          'name',
+          case
+          when kind = 'error' then substr(name, strpos(name, ' ') + 1)
+          else name end,
+          'message',
+          message,
+          'key',
+          key,
+          'hasFailed',
+          has_failed
+          or kind = 'error',
+          'extras',
+          json_strip_nulls(
+            case
+            when kind in ('error', 'retry') then json_build_object(
+              'attempts',
+              value -> 'attempts',
+              'error',
+              json_build_object(
+                'name',
+                value #> '{error,name}',
+                'message',
+                left(value #>> '{error,message}', 500),
+                'code',
+                value #> '{error,code}'
+              ),
+              'hasLost',
+              nullif((kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null), false)
+            )
+            when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)
+            and races_lost is null then json_build_object('isUnreached', true)
+            when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then json_build_object('hasLost', true) end
+          ),
+          'startedAt',
+          date_part('epoch', started_at) * 1000,
+          'dueAt',
+          date_part('epoch', due_at) * 1000,
+          'endedAt',
+          date_part('epoch', ended_at) * 1000,
+          'valueBytes',
+          case
+          when kind in ('step', 'message')
+          and value is not null then pg_column_size(value)
+          else 0 end,
+          'given',
+          case
+          when kind in ('step', 'message')
+          and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
+          'children',
+          case
+          when children is not null then jsonb_build_object(
+            'name',
+            children ->> 'name',
+            'count',
+            (step.children ->> 'count')::int,
+            'open',
+            case
+            when ended_at is null
+            or (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then (
+              select count(*)
+              from (
+                select open.id, open.status
+                from rows
+                from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
+                cross join lateral (
+                  select id, status
+                  from {jobs}
+                  where id = listed.id
+                  and (
+                    parent_id = step.id
+                    or (
+                      name = (select step.children ->> 'name')
+                      and listed.key is not null
+                      and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                    )
+                  ) is true
+                  and finished_at is null
+                  limit 1
+                ) as open
+              ) as open
+            )
+            else 0 end,
+            'first',
+            coalesce(
+              case
+              when (step.children ->> 'count')::int <= 20 then (
+                select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+                from (
+                  select listed.id,
+                  place,
+                  coalesce(
+                    child.status,
+                    (
+                      select ended ->> 'status'
+                      from jsonb_array_elements((value #>> '{}')::jsonb) as ended
+                      where ended -> 'id' = to_jsonb(listed.id)
+                    ),
+                    'deleted'
+                  ) as status
+                  from rows
+                  from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
+                  left join lateral (
+                    select status
+                    from {jobs}
+                    where id = listed.id
+                    and (parent_id = step.id or ( name = (select  … 161 characters as in list_steps) is true
+                    limit 1
+                  ) as child on true
+                ) as child
+              )
+              when ended_at is not null
+              and not (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then (
+                select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+                from (
+                  select (entry ->> 'id')::bigint as id, entry ->> 'status' as status, place
+                  from jsonb_array_elements((value #>> '{}')::jsonb) with ordinality as listed(entry, place)
+                  order by entry ->> 'status' = 'done', place
+                  limit 20
+                ) as child
+              )
+              else (
+                select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+                from (
+                  select id, status, id as place
+                  from (
+                    select open.id, open.status
+                    from rows
+                    from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
+                    cross join lateral (select id, status from {jobs} where id = … 258 characters as in list_steps) as open
+                    order by id
+                    limit 20
+                  ) as open
+                ) as child
+              ) end,
+              '[]'
+            )
+          ) end
+        )
+        order by rank, position, kind <> 'error', id
+      ),
+      '[]'
+    )
+    from (
+      select *,
+      coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
+      from {steps} as step
+      where job_id = $job_id::bigint
+      and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+      and (ended_at is null or not $only_open::boolean)
+      and case kind
+      when 'start' then false
+      when 'retry' then position is null
+      when 'error' then ended_at is not null
+      else true end
+    ) as step
+  ),
+  'parent',
+  (
+    select json_build_object('id', parent.id, 'name', parent.name, 'status', parent.status, 'isWaiting', step.ended_at is null)
+    from {jobs} as job
+    join {steps} as step on step.id = job.parent_id
+    join {jobs} as parent on parent.id = step.job_id
+    where job.id = $job_id::bigint
+    and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+    and (job.id = any((step.children ->> 'ids')::bigint[])) is not false
+  )
+)::text as found
+
+-- load_steps
+with left_over as (
+  delete from {steps} as step
+  where job_id = $id::bigint
+  and (coalesce(step.job_created_at, step.ended … 126 characters as in deliver_messages) is true
+)
+select step.id::text as id,
+kind,
+name,
+position,
+races_lost,
+ended_at is null as open,
+case
+when position is not null then case
+when kind = 'jobs' then value #>> '{}'
+else value::text end end as value,
+date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
+case
+when kind = 'step' then date_part('epoch', step.ended_at - step.started_at) * 1000 end as took
+from (
+  select
+  from {jobs}
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  limit 1
+) as job
+left join {steps} as step on job_id = $id::bigint
+and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+
+-- prune_messages
+delete from {messages}
+where id = any(
+  array(
+    select id
+    from (select id, sent_at from {messages} order by id limit 1000) as oldest
+    where sent_at < statement_timestamp() - $days::int * interval '1 day'
+  )
+)
+returning id
+
+-- prune_steps
+with looked_at as materialized (
+  select id, job_id, job_created_at, started_at, ended_at
+  from {steps}
+  where id > $after::bigint
+  order by id
+  limit 10000
+),
+deleted as (
+  delete from {steps}
+  where id = any(
+    array(
+      select step.id
+      from looked_at as step
+      left join lateral (select id from {jobs} where id = step.job_id limit 1) as job on true
+      where job.id is null
+      or (coalesce(step.job_created_at, step.ended … 126 characters as in deliver_messages) is true
+    )
+  )
+  returning id
+)
+select (select max(id)::text from (select id from looked_at offset 9999) as last) as last,
+(select count(*) from deleted)::int as deleted
+
+-- read_cancelled_steps
+select null::text as steps
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with stored as materialized (
+    select own.*
+    from unnest($ids::text::bigint[]) as given (id)
+    cross join lateral (select * from {steps} where job_id = given.id and kind in ('step', 'jobs') offset 0) as own
+    where not (
+      (
+        coalesce(own.job_created_at, own.ended_at, own.started_at) < (select created_at from {jobs} where id = own.job_id limit 1)
+      ) is true
+    )
+  ),
+  step as materialized (
+    select id, job_id, kind, name, position, children, value, not has_failed as is_done
+    from stored
+    where position is not null
+    union all
+    select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
+    from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
+    left join lateral (select to_jsonb(concat('[', string_agg(  … 4671 characters as in end_waits) as ended on true
+  ),
+  written as materialized (
+    select id,
+    job_id,
+    case
+    when sum(pg_column_size(value)) over (partition by job_id order by pg_column_size(value), id) <= 1048576 then case
+    when kind = 'jobs' then value #>> '{}'
+    else value::text end end as text
+    from step
+    where is_done
+  ),
+  kept as materialized (
+    select id,
+    case
+    when sum(octet_length(text)) over (partition by job_id order by octet_length(text), id) <= 1048576 then text end as text
+    from written
+  )
+  select coalesce(
+    json_agg(
+      json_build_object(
+        'jobId',
+        job_id,
+        'kind',
+        kind,
+        'name',
+        name,
+        'isDone',
+        is_done,
+        'text',
+        text,
+        'hasValue',
+        value is not null,
+        'children',
+        case
+        when not is_done then (step.children ->> 'ids')::bigint[] end
+      )
+      order by position, id
+    ),
+    '[]'
+  )::text as steps
+  from step
+  left join kept using (id)
+) as uncompiled
+limit 1000000
+
+-- send_message
+insert into {messages} (name, key, value, sent_at)
+select $name::text, $key::text, $value::text::jsonb, statement_timestamp()
+where pg_current_xact_id() is not null
+returning id::text as id,
+(
+  select count(pg_notify('{channel}', 'message'))
+  from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as told,
+set_config(
+  'drizzle_queue.first_sent_at',
+  to_json(
+    coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+  ) #>> '{}',
+  true
+) as noted
+
+-- steps_in_use
+select (select id from {steps} order by id limit 1) is not null as used
+
+-- steps_in_use_or_messages
+select (select id from {steps} order by id limit 1) is not null
+or (select id from {messages} order by id limit 1) is not null as used
+
+-- wake_forgotten
+with looked_at as materialized (
+  select id, job_id, job_created_at, started_at, ended_at, children
+  from {steps}
+  where children is not null and ended_at is null and id > $after::bigint
+  order by id
+  limit 10000
+),
+sleeping as materialized (
+  select id
+  from {jobs}
+  where id = any(
+    array(
+      select job_id
+      from looked_at as step
+      where case
+      when (
+        select id
+        from {jobs} as child
+        where child.parent_id = step.id and finished_at is null
+        order by child.id desc
+        limit 1
+      ) is not null then false
+      when (
+        select parent.status = 'queued'
+        and parent.available_at > statement_timestamp()
+        and parent.available_at in (
+          'infinity'::timestamptz,
+          (select due_at from {steps} where job_id = parent.id and ended_at is null order by due_at, id limit 1)
+        )
+        from {jobs} as parent
+        where id = step.job_id
+        limit 1
+      ) is not true then false
+      when not not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages) then false
+      else (
+        select id
+        from (select open.id, open.status from rows fr … 472 characters as in list_steps) as open
+        limit 1
+      ) is null end
+    )
+  )
+  and finished_at is null
+  for no key update skip locked
+),
+woken as (update {jobs} as job set available_at =  … 205 characters as in deliver_messages)
+select (select max(id)::text from (select id from looked_at offset 9999) as last) as last, counted.*
+from (select (select count(*) from woken)::int … 454 characters as in deliver_messages) as counted
+
+-- wake_parents
+with answered as materialized (
+  select id, job_id
+  from {steps} as step
+  where id = any($ids::text::bigint[])
+  and ended_at is null
+  and (select id from {jobs} as child where chi … 117 characters as in wake_forgotten) is null
+  and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+),
+sleeping as materialized (
+  select id
+  from {jobs}
+  where id = any(array(select job_id from answered)) and finished_at is null
+  for no key update skip locked
+),
+woken as (update {jobs} as job set available_at =  … 205 characters as in deliver_messages)
+select counted.*,
+(
+  select string_agg(id::text, ',')
+  from answered
+  where (job_id not in (select id from sleeping)  … 129 characters as in deliver_messages)
+) as left_out
+from (select (select count(*) from woken)::int … 454 characters as in deliver_messages) as counted
+
+-- wake_watched
+with looked_at as materialized (
+  select id, job_id, job_created_at, started_at, ended_at, children
+  from {steps}
+  where children is not null and ended_at is null and id = any($ids::text::bigint[])
+),
+sleeping as materialized (select id from {jobs} where id = any(arr … 1306 characters as in wake_forgotten),
+woken as (update {jobs} as job set available_at =  … 205 characters as in deliver_messages)
+select (select string_agg(id::text, ',') from looked_at) as open, counted.*
+from (select (select count(*) from woken)::int … 454 characters as in deliver_messages) as counted
+
+-- write_next_step
+with held as materialized (
+  select id, created_at, cancel_requested_at is not null as is_cancelled
+  from {jobs}
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  for no key update
+)
+insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
+select id,
+created_at,
+$kind::text,
+$name::text,
+$position::int,
+$after_position::int,
+$value::text::jsonb,
+statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+statement_timestamp()
+from held
+returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled
+
+-- write_step
+with held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
+progressed as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id in (select id from held where has_failures) and true
+)
+insert into {steps} as step (
+  job_id,
+  job_created_at,
+  kind,
+  name,
+  position,
+  after_position,
+  value,
+  started_at,
+  ended_at,
+  due_at,
+  message,
+  key
+)
+select id,
+created_at,
+$kind::text,
+$name::text,
+$position::int,
+$after_position::int,
+$value::text::jsonb,
+statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+case
+when $position::int is not null then statement_timestamp() end,
+coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
+$message::text,
+$key::text
+from held
+on conflict (job_id, kind, name) do update
+set value = case
+when step.kind = 'retry' then excluded.value
+else step.value end,
+position = case
+when step.kind = 'retry' then excluded.position
+else step.position end,
+started_at = case
+when step.kind = 'retry' then excluded.started_at
+else step.started_at end,
+ended_at = case
+when step.kind = 'retry' then excluded.ended_at
+else step.ended_at end,
+due_at = case
+when step.kind = 'retry' then excluded.due_at
+else step.due_at end
+returning step.id::text as id,
+step.value::text as value,
+(date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+(select is_cancelled from held) as cancelled
+
+-- write_step_beside_waits
+with held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
+progressed as (update {jobs} as job set attempts = 1, e … 119 characters as in write_step)
+insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
+select id,
+created_at,
+$kind::text,
+$name::text,
+$position::int,
+$after_position::int,
+$value::text::jsonb,
+statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+case
+when $position::int is not null then statement_timestamp() end,
+coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
+$message::text,
+$key::text
+from held
+on conflict (job_id, kind, name) do update
+set value = case
+when step.kind = 'retry' then excluded.value
+else step.value end,
+position = case
+when step.kind = 'retry' then excluded.position
+else step.position end,
+started_at = case
+when step.kind = 'retry' then excluded.started_at
+else step.started_at end,
+ended_at = case
+when step.kind = 'retry' then excluded.ended_at
+else step.ended_at end,
+due_at = case
+when step.kind = 'retry' then excluded.due_at
+else step.due_at end
+returning step.id::text as id,
+step.value::text as value,
+(date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+(select is_cancelled from held) as cancelled,
+exists (
+  select
+  from {steps} as wait
+  where job_id = $id::bigint
+  and ended_at is null
+  and case
+  when message is not null then (
+    select id
+    from (
+      select id, value, sent_at
+      from {messages} as message
+      where message.name = wait.message
+      and message.key = wait.key
+      and message.sent_at >= (select greatest( (select created_at from … 153 characters as in end_waits)
+      and message.id > coalesce((( select start.value -> 'taken' -> json … 188 characters as in end_waits)
+      and message.id not in (select message_id from {steps} where job … 310 characters as in end_waits)
+    ) as message
+    limit 1
+  ) is not null
+  when children is not null then (
+    select id
+    from {jobs} as child
+    where child.parent_id = wait.id and finished_at is null
+    order by child.id desc
+    limit 1
+  ) is null end
+) as news

@@ -1,0 +1,378 @@
+-- find_next_due
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with served as materialized (
+    select queue
+    from unnest($queues::text::text[]) as listed (queue)
+    where queue not in (select queue from {controls} where paused_at is not null)
+  ),
+  queue_limit as materialized (
+    select queue,
+    coalesce(given.per_key, limited.max_per_key) as per_key,
+    limited.running,
+    greatest(
+      (
+        select min(lease_until)
+        from {jobs}
+        where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
+        and lease_until > statement_timestamp()
+        having count(*) >= given.running
+      ),
+      (
+        select 'epoch'::timestamptz + (counts_from + given.per_ms * 1000) * interval '1 microsecond'
+        from (
+          select at,
+          greatest(
+            at,
+            least(
+              (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+              coalesce((limited.pending_starts ->> at::text)::bigint, at)
+            )
+          ) as counts_from
+          from (select jsonb_array_elements_text(limited.starts)::bigint as at) as start
+        ) as start
+        where given.starts is not null
+        and 'epoch'::timestamptz + at * interval '1 microsecond' <= statement_timestamp()
+        order by counts_from desc offset given.starts - 1
+        limit 1
+      )
+    ) as opens_at
+    from served
+    left join unnest(
+      $limited::text::text[],
+      $most_running::text::int[],
+      $most_starts::text::int[],
+      $per_ms::text::bigint[],
+      $per_key::text::int[]
+    ) as given (queue, running, starts, per_ms, per_key) using (queue)
+    left join {limits} as limited using (queue)
+  ),
+  full_keys as materialized (
+    select jsonb_object_agg(queue_limit.queue || ' ' || key.fair_key, key.opens_at) as opens_at
+    from queue_limit
+    cross join lateral (
+      select fair_key, min(lease_until) as opens_at
+      from {jobs}
+      where id = any(array(select jsonb_array_elements_text(queue_limit.running)::bigint))
+      and lease_until > statement_timestamp()
+      and fair_key is not null
+      group by fair_key
+      having count(*) >= queue_limit.per_key
+    ) as key
+  ),
+  ordering_key as materialized (
+    with recursive found as (
+      (
+        select queue, ordering_key as key
+        from {jobs}
+        where finished_at is null and blockers = 1 and (queue, ordering_key) > ('', '')
+        order by queue, ordering_key
+        limit 1
+      )
+      union all
+      select next.queue, next.key
+      from found
+      cross join lateral (
+        select queue, ordering_key as key
+        from {jobs}
+        where finished_at is null and blockers = 1 and (queue, ordering_key) > (found.queue, found.key)
+        order by queue, ordering_key
+        limit 1
+      ) as next
+    )
+    select queue, key
+    from found
+    limit $most::int
+  ),
+  wait as materialized (
+    select id, job_id, job_created_at, started_at, ended_at, children
+    from {steps}
+    where children is not null and ended_at is null
+    order by id
+    limit $most::int
+  ),
+  conversion as materialized (
+    select (
+      select min(greatest(lease_until, statement_timestamp()))
+      from (
+        select lease_until
+        from {jobs}
+        where (
+          length(limit_key) > 0
+          or (
+            available_at >= '2110-01-01 00:00+00'
+            and available_at < '2640-01-01 00:00+00'
+            and available_at is distinct from unshifted_at
+          )
+        )
+        order by finished_at desc, id desc
+        limit 1000
+      ) as old
+    ) as at
+  ),
+  schedule as materialized (select 0 as number, null::timestamptz as at),
+  first_jobs as materialized (
+    select level.*, first.*
+    from (
+      select queue,
+      priority,
+      greatest(null::timestamptz, (select opens_at from queue_limit where queue = served.queue)) as opens_at
+      from served
+      cross join generate_series(0, 9) as priority
+    ) as level
+    cross join lateral (
+      select count(*) as number,
+      max(due_at) as last_due_at,
+      min(at) filter (where is_served) as at,
+      min(at) filter (where is_served and at > statement_timestamp()) as later_at
+      from (
+        select available_at as due_at,
+        name = any($names::text::text[]) as is_served,
+        greatest(
+          greatest(available_at, lease_until),
+          case
+          when fair_key is null then null
+          when queue in (select queue from queue_limit where per_key is null) then 'infinity'::timestamptz
+          else ((select opens_at from full_keys) ->> (queue || ' ' || fair_key))::timestamptz end,
+          case
+          when (
+            last_error like 'STORED_PAYLOAD_INVALID%'
+            and (error_history -> -1) -> 'dueAt' = to_jsonb(extract(epoch from available_at))
+          ) then available_at + $stays_away_ms::int * interval '1 millisecond' end
+        ) as at
+        from {jobs}
+        where queue = level.queue and priority = level.priority and finished_at is null and blockers = 0 and true
+        order by available_at, id
+        limit 100
+      ) as job
+    ) as first
+  ),
+  starting as materialized (
+    select opens_at,
+    later_at,
+    case
+    when number < 100
+    or at <= statement_timestamp() then at
+    when last_due_at > statement_timestamp() then least(at, last_due_at)
+    when exists (select from first_jobs where at <= statement_timestamp() and (opens_at > statement_timestamp()) is not true) then at
+    else coalesce(
+      (
+        select at
+        from (
+          select available_at as due_at,
+          name = any($names::text::text[]) as is_served,
+          greatest(greatest(available_at, lease_until), cas … 466 characters as in find_next_due) as at
+          from {jobs}
+          where queue = level.queue
+          and priority = level.priority
+          and finished_at is null
+          and blockers = 0
+          and available_at <= statement_timestamp()
+          order by available_at, id
+        ) as job
+        where is_served and at <= statement_timestamp()
+        limit 1
+      ),
+      least(
+        (
+          select min(at)
+          from (select available_at as due_at, name = an … 737 characters as in find_next_due) as job
+          where is_served
+        ),
+        (
+          select due_at
+          from (
+            select available_at as due_at,
+            name = any($names::text::text[]) as is_served,
+            greatest(greatest(available_at, lease_until), cas … 466 characters as in find_next_due) as at
+            from {jobs}
+            where queue = level.queue
+            and priority = level.priority
+            and finished_at is null
+            and blockers = 0
+            and available_at > statement_timestamp()
+            order by available_at, id
+            limit 1
+          ) as job
+        )
+      )
+    ) end as at
+    from first_jobs as level
+  ),
+  next as materialized (
+    select min(at) as at, min(at) filter (where at > statement_timestamp()) as later_at
+    from (
+      select greatest(time.at, opens_at) as at
+      from starting
+      cross join lateral (values (at), (later_at)) as time (at)
+      where time.at is not null
+      union all
+      select (select at from conversion where at > statement_timestamp())
+    ) as times
+  ),
+  duty as materialized (
+    select array_remove(
+      array[case
+      when exists (
+        select given.queue, given.key, waiting.id
+        from ordering_key as given
+        cross join lateral (
+          select id
+          from {jobs}
+          where finished_at is null
+          and blockers = 1
+          and ordering_key is not null
+          and (queue, ordering_key) >= (given.queue, given.key)
+          and (queue, ordering_key) <= (given.queue, given.key)
+          order by queue, ordering_key, id
+          limit 1
+        ) as waiting
+        where (
+          select id
+          from {jobs}
+          where finished_at is null
+          and blockers = 0
+          and ordering_key is not null
+          and (queue, ordering_key) >= (given.queue, given.key)
+          and (queue, ordering_key) <= (given.queue, given.key)
+          order by queue, ordering_key
+          limit 1
+        ) is null
+      ) then 'unblock' end,
+      case
+      when exists (
+        select
+        from wait as step
+        where case
+        when (
+          select id
+          from {jobs} as child
+          where child.parent_id = step.id and finished_at is null
+          order by child.id desc
+          limit 1
+        ) is not null then false
+        when (
+          select parent.status = 'queued'
+          and parent.available_at > statement_timestamp()
+          and parent.available_at in (
+            'infinity'::timestamptz,
+            (select due_at from {steps} where job_id = parent.id and ended_at is null order by due_at, id limit 1)
+          )
+          from {jobs} as parent
+          where id = step.job_id
+          limit 1
+        ) is not true then false
+        when not not (
+          (
+            coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
+          ) is true
+        ) then false
+        else (
+          select id
+          from (
+            select open.id, open.status
+            from rows
+            from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
+            cross join lateral (
+              select id, status
+              from {jobs}
+              where id = listed.id
+              and (
+                parent_id = step.id
+                or (
+                  name = (select step.children ->> 'name')
+                  and listed.key is not null
+                  and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                )
+              ) is true
+              and finished_at is null
+              limit 1
+            ) as open
+          ) as open
+          limit 1
+        ) is null end
+      ) then 'wake waiting jobs' end,
+      case
+      when exists (
+        select
+        from unnest($cancel_names::text::text[]) as given (name)
+        where (
+          (
+            select expires_at
+            from {processedKeys} as registered
+            where registered.name = given.name and registered.idempotency_key = ''
+            limit 1
+          ) > statement_timestamp() + interval '29 days'
+        ) is not true
+      )
+      or (
+        select found.*
+        from unnest($cancel_names::text::text[]) as given (name)
+        cross join lateral (
+          select id
+          from {jobs} as job
+          where job.name >= given.name
+          and job.name <= given.name
+          and job.outcome = 'cancelled'
+          and (job.followed_up_at is null or job.followed_up_at < job.cancel_requested_at)
+          and job.finished_at >= (
+            select processed_at
+            from {processedKeys} as registered
+            where registered.name = given.name and registered.idempotency_key = ''
+            limit 1
+          ) - interval '1 hour'
+          and (
+            job.lease_version = 0
+            or job.finished_at >= (select processed_at from {processedKeys} … 133 characters as in find_next_due)
+          )
+          and true
+          order by job.name, job.finished_at
+          limit 1
+        ) as found
+        limit 1
+      ) is not null then 'follow up cancelled jobs' end,
+      case
+      when (select at <= statement_timestamp() from conversion) then 'convert old rows' end]::text[],
+      null
+    ) as names,
+    $most::int is not null
+    and (
+      (select count(*) from ordering_key) = $most::int or (select count(*) from wait) = $most::int or false or false
+    ) as is_partial
+    where (select at <= statement_timestamp() from next) is not true
+  )
+  select json_build_object(
+    'schedules',
+    (select number from schedule),
+    'schedulesMs',
+    (
+      select case
+      when at < to_timestamp(8640000000000) then ceil(date_part('epoch', greatest(at, statement_timestamp())) * 1000)::bigint end
+      from schedule
+    ),
+    'nowMs',
+    case
+    when statement_timestamp() < to_timestamp(8640000000000) then ceil(date_part('epoch', greatest(statement_timestamp(), statement_timestamp())) * 1000)::bigint end,
+    'jobsMs',
+    case
+    when (case when cardinality(duty.names) > 0 then statement_timestamp() else next.at end) < to_timestamp(8640000000000) then ceil(
+      date_part(
+        'epoch',
+        greatest((case when cardinality(duty.names) > 0 then statement_timestamp() else next.at end), statement_timestamp())
+      ) * 1000
+    )::bigint end,
+    'laterMs',
+    case
+    when next.later_at < to_timestamp(8640000000000) then ceil(date_part('epoch', greatest(next.later_at, statement_timestamp())) * 1000)::bigint end,
+    'duties',
+    coalesce(duty.names, '{}'),
+    'isPartial',
+    duty.is_partial is true
+  )::text as found
+  from next
+  left join duty on true
+) as uncompiled
+limit 1000000
