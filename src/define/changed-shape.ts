@@ -1,3 +1,4 @@
+/** Schemas that also read values of an earlier shape. */
 import { type $ZodLazy, type $ZodType, clone, type input, type output } from "zod/v4/core";
 import {
   checkFunction,

@@ -1,3 +1,4 @@
+/** Copies a value as JSON, and says which part JSON or PostgreSQL cannot hold. */
 import { isObject, textFault, utf8Length } from "../base/options.js";
 import type { Issue } from "../errors.js";
 

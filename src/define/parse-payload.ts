@@ -1,3 +1,4 @@
+/** Checks payloads, results and messages by their schemas: before they are stored, and when they are read. */
 import { $ZodAsyncError, type $ZodIssue, type $ZodType, safeEncode, safeParse } from "zod/v4/core";
 import { isObject, type Properties } from "../base/options.js";
 import { type Issue, QueueError } from "../errors.js";

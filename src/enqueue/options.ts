@@ -1,3 +1,4 @@
+/** The options and keys of one enqueue, and their checks. */
 import {
   checkInteger,
   checkNumber,

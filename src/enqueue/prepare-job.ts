@@ -1,3 +1,4 @@
+/** Checks jobs against their definitions, and makes them ready to insert. */
 import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
 import { definitionOf } from "../define/define-jobs.js";
 import { firstNameOf } from "../define/earlier-names.js";

@@ -1,3 +1,4 @@
+/** The public types of the enqueue functions. */
 import type { PgExecutor, QueryOf, RequireTx } from "../db/executor.js";
 import type { JobMap, PayloadInput } from "../define/job-definition.js";
 import type { InsertedJob } from "../row/insert.js";

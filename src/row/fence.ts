@@ -1,6 +1,3 @@
-import type { Value } from "../db/executor.js";
-import { integerList } from "../db/statement.js";
-
 /**
  * Invariant: a worker writes about an attempt only while the job's row still stands at the claim that
  * began it (ADR 0001).
@@ -9,6 +6,8 @@ import { integerList } from "../db/statement.js";
  * both are given out again, to another job or to another claim of the same job. The time of the claim
  * tells these apart.
  */
+import type { Value } from "../db/executor.js";
+import { integerList } from "../db/statement.js";
 
 /** An attempt at a job, as every statement about it names it. */
 export interface Attempt {

@@ -1,3 +1,4 @@
+/** SQL that tells how a job has ended: by its error, or by what is left once its row is gone. */
 import { codeOf, type JobError, ofAnotherJob } from "../errors.js";
 import { hasStatus } from "./states.js";
 

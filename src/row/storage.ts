@@ -1,3 +1,4 @@
+/** The storage settings of the jobs table, which Drizzle cannot express. */
 import type { Executor } from "../db/executor.js";
 import { statement } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";

@@ -1,11 +1,10 @@
-import { BLOCKED, NEVER } from "./states.js";
-
 /**
  * The SET lists that change a job's state or its due time. Every `update` of the jobs table takes
  * them from here, and only chooses and locks the rows itself (docs/state-machine.md).
  *
  * Each parameter is SQL. A bare column is that of the row at hand, as it was before the update.
  */
+import { BLOCKED, NEVER } from "./states.js";
 
 /** A request to cancel wins: unless the job is done, it gets no other status, whether or not its worker has noticed. */
 export const unlessCancelled = (status: string): string =>

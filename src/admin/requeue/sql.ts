@@ -2,7 +2,7 @@
 import type { Executor, Value } from "../../db/executor.js";
 import { integerList, statementByShape, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { wakeFor } from "../../enqueue/new-job.js";
+import { wakeFor } from "../../enqueue/wake.js";
 import { outdatedParts } from "../../features/debounce/sql.js";
 import {
   hasRestarted,

@@ -2,7 +2,7 @@
 import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { IS_ALIVE, wakeFor } from "../../enqueue/new-job.js";
+import { IS_ALIVE, wakeFor } from "../../enqueue/wake.js";
 import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
 import { wakeForKeysOf } from "../../features/ordering/sql.js";
 import { CHILD_CANCELLED, wakeParents } from "../../features/steps/wake-sql.js";

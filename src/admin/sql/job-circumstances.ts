@@ -4,7 +4,7 @@ import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { PAUSED } from "../../engine/claim/request.js";
-import { IS_ALIVE } from "../../enqueue/new-job.js";
+import { IS_ALIVE } from "../../enqueue/wake.js";
 import {
   LIMIT_STATE,
   type LimitKeyState,

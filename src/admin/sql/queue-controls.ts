@@ -3,7 +3,7 @@ import type { Executor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { CONTROLS_CHANGED } from "../../engine/listen/sql.js";
-import { IS_ALIVE } from "../../enqueue/new-job.js";
+import { IS_ALIVE } from "../../enqueue/wake.js";
 import { instant } from "../../row/read.js";
 import { isReady } from "../../row/states.js";
 

@@ -1,6 +1,6 @@
 import { after, createRetryPause, monotonicMs, timing, within } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
-import { LOOK_HOLDS_MS } from "../../enqueue/new-job.js";
+import { LOOK_HOLDS_MS } from "../../enqueue/wake.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { Holdings } from "../hold/holdings.js";
 import type { JobLoops } from "../job-loops.js";

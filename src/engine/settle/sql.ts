@@ -6,7 +6,7 @@
 import { type Piece, runPieces, type Said } from "../../db/compose.js";
 import type { Executor, Value } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import { wakeFor } from "../../enqueue/new-job.js";
+import { wakeFor } from "../../enqueue/wake.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import type { NewJob } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";

@@ -15,7 +15,7 @@ import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wokenPart } from "../../engine/settle/sql.js";
-import { IS_ALIVE } from "../../enqueue/new-job.js";
+import { IS_ALIVE } from "../../enqueue/wake.js";
 import type { NewJob } from "../../row/insert.js";
 import { mayRead } from "../../row/installed.js";
 import { lacksFollowUp } from "../../row/states.js";

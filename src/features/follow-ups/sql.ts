@@ -15,8 +15,7 @@ import { IS_CHOSEN_AS_LOST, leaseError } from "../../engine/claim/scan-sql.js";
 import { leaseEnd, wordIndexes } from "../../engine/claim/sql.js";
 import type { FollowUpsSql, SettleItem } from "../../engine/settle/sql.js";
 import { insertRowsParts } from "../../enqueue/insert-rows.js";
-import { milliseconds } from "../../enqueue/new-job.js";
-import { fieldsOf, type NewJob, type Shape, shapeOfJobs } from "../../row/insert.js";
+import { fieldsOf, milliseconds, type NewJob, type Shape, shapeOfJobs } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";
 import { toFailing } from "../../row/transitions.js";
 

@@ -15,7 +15,7 @@ import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
-import { wakeFor } from "../../enqueue/new-job.js";
+import { wakeFor } from "../../enqueue/wake.js";
 import { hasEnded, hasLiveLease, hasStatus, isOpen, NEVER } from "../../row/states.js";
 import { firstWaitEnds, firstWaitIsFor } from "../../row/steps.js";
 import {

@@ -19,7 +19,7 @@ import type { TableNames } from "../../db/table-names.js";
 import type { ClaimPair } from "../../engine/claim/request.js";
 import { pairValues, requestedPairs } from "../../engine/claim/sql.js";
 import type { DuePiece } from "../../engine/next-due.js";
-import { wakeFor } from "../../enqueue/new-job.js";
+import { wakeFor } from "../../enqueue/wake.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import { firstOf, headLock, holderOf, openOf } from "../../row/heads.js";
 import { BLOCKED, hasNoLease, hasStatus, isBlocked, isDue, isReady } from "../../row/states.js";

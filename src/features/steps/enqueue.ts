@@ -10,8 +10,8 @@ import type { TableNames } from "../../db/table-names.js";
 import type { JobKey } from "../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parseMessage } from "../../define/parse-payload.js";
-import { IS_ALIVE } from "../../enqueue/new-job.js";
 import { messageKeyOf } from "../../enqueue/options.js";
+import { IS_ALIVE } from "../../enqueue/wake.js";
 import { QueueError } from "../../errors.js";
 import { NOTE_FIRST_SENT } from "../../row/insert.js";
 

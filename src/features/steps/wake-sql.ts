@@ -4,7 +4,7 @@ import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
-import { wakeFor } from "../../enqueue/new-job.js";
+import { wakeFor } from "../../enqueue/wake.js";
 import { isOpen } from "../../row/states.js";
 import {
   isLeftOver,
