@@ -105,7 +105,7 @@ export type RefusedJobs = ReadonlyMap<ClaimedJob, "cancel" | "release">;
  * adds its duties there. `createRun` lists these functions by hand. The hooks stand in the order of a job's way.
  */
 export interface WorkerFeature {
-  /** Runs before the first claim, as a part of the check of the database. If the server is away, the worker starts without it. */
+  /** Runs before the first claim, as a part of the check of the database. If the server is away, a duty has to make up for it. */
   beforeStart?(): Promise<void>;
   /** The job names whose cancel this worker is to be notified of. */
   readonly cancelNames?: readonly string[];

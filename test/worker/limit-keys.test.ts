@@ -1,4 +1,5 @@
 import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
 import {
   createQueue,
   defineJob,
@@ -11,9 +12,11 @@ import {
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import pg from "pg";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { recordLeases } from "../support/lease-audit.js";
+import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 
@@ -288,5 +291,41 @@ test("after an app has given up the limit, the jobs that are left run under the 
   await worker.start();
   await allDone();
   await worker.stop();
+  expect(await mostOfOneKey()).toBe(2);
+});
+
+test("workers that start while the database is away store their limit, or run under the stored one", async () => {
+  const proxy = await createTcpProxy(room.url);
+  const pool = new pg.Pool({ connectionString: proxy.url });
+  onTestFinished(() => pool.end().then(proxy.close));
+  const common = { db: drizzle(pool), instrumentation: [] };
+  const nothing = () => undefined;
+
+  proxy.refuse();
+  await using knowing = createWorker({
+    ...common,
+    queue,
+    only: ["note"],
+    handlers: { note: nothing },
+  });
+  await knowing.start();
+  proxy.resume();
+  await waitUntil(
+    "the limit is stored",
+    async () => (await room.rows("select from queue_limits where max_per_key = 2")).length === 1,
+  );
+  await knowing.stop();
+
+  await room.db.transaction((tx) => queue.enqueueMany(tx, ofTenant("acme", 12)));
+  proxy.refuse();
+  await using other = createWorker({
+    ...common,
+    queue: before,
+    handlers: { sync: nothing, note: nothing },
+  });
+  await other.start();
+  proxy.resume();
+  await allDone();
+  await other.stop();
   expect(await mostOfOneKey()).toBe(2);
 });

@@ -60,11 +60,28 @@ const confirmationOf = ({ claimUs, starts, jobs }: PendingClaim): Confirmation =
  * claim was within a rate limit, a duty confirms its starts once none of its jobs waits for a slot (`sql.ts`).
  */
 export function limitsWorker(
-  { tables, limits, connections, duties, over, loops }: WorkerContext,
+  { tables, limits, duties, over, loops }: WorkerContext,
   plan: ClaimPlans,
   planOptions: ClaimPlanOptions,
 ): WorkerFeature {
+  let isStored = false;
   const pending = new Set<PendingClaim>();
+
+  const store = async (): Promise<void> => {
+    const stored = await storeKeyLimits(over("aside"), tables, limits);
+    isStored = true;
+    for (const inherited of inheritedPlans(planOptions, limits, stored)) plan.add(inherited);
+  };
+
+  // If the server was away at the start, this duty tries until the server answers.
+  duties.add({
+    name: "store limits",
+    async run() {
+      if (!isStored) await store().then(loops.notice);
+      return Infinity;
+    },
+    hasWork: () => !isStored,
+  });
 
   const send = async (): Promise<void> => {
     const decided = [...pending].filter(isDecided);
@@ -99,10 +116,7 @@ export function limitsWorker(
   });
 
   return {
-    async beforeStart() {
-      const stored = await storeKeyLimits(connections.main, tables, limits);
-      for (const inherited of inheritedPlans(planOptions, limits, stored)) plan.add(inherited);
-    },
+    beforeStart: store,
     beforeRun(jobs, { request, answer, sentAtMs }) {
       const { limit }: LimitedRequest = request;
       if (!limit?.starts || answer.jobs.length === 0) return;
