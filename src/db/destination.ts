@@ -87,8 +87,8 @@ interface Watcher {
 }
 
 /** On `globalThis`, since an app may have bundled the entries of this package apart. */
-const KEY = Symbol.for("drizzle-queue.database-use");
-const shared = globalThis as { [KEY]?: Set<Watcher> };
+const WATCHERS = Symbol.for("drizzle-queue.database-use");
+const shared = globalThis as { [WATCHERS]?: Set<Watcher> };
 
 /** What a Drizzle database has in common with its transactions: its dialect. */
 export const databaseOf = (target: object): object =>
@@ -104,7 +104,7 @@ export const databaseOf = (target: object): object =>
  * @returns A function that ends it.
  */
 export function watchUse(db: object | undefined, onUse: () => void): () => void {
-  const watchers = (shared[KEY] ??= new Set());
+  const watchers = (shared[WATCHERS] ??= new Set());
   const watcher = { database: db && databaseOf(db), onUse };
   watchers.add(watcher);
   return () => void watchers.delete(watcher);
@@ -112,7 +112,7 @@ export function watchUse(db: object | undefined, onUse: () => void): () => void 
 
 /** Tells those who watch that a statement is about to be sent. */
 export function tellOfUse(target: object): void {
-  const watchers = shared[KEY];
+  const watchers = shared[WATCHERS];
   if (watchers === undefined || watchers.size === 0) return;
   const used = databaseOf(target);
   const isOnlyOne = new Set([...watchers].flatMap(({ database }) => database ?? [])).size === 1;

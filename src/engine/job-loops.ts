@@ -1,3 +1,4 @@
+/** Wires the claim loop and the settle loop of a worker to its holdings and its features. */
 import { monotonicMs } from "../base/time.js";
 import type { ClaimAnswer } from "./claim/answer.js";
 import { type ClaimLoop, createClaimLoop, sendClaims } from "./claim/loop.js";
@@ -122,7 +123,7 @@ export function createJobLoops(
         }),
       isHeld: held.has,
       async giveBack(attempts) {
-        const given = { settlement: GIVEN_BACK, recordsKey: false };
+        const given = { settlement: GIVEN_BACK, recordsIdempotencyKey: false };
         await settle(
           over("short"),
           attempts.map((attempt) => ({ ...attempt, ...given })),

@@ -15,15 +15,15 @@ import { toJson } from "../define/json-value.js";
 import { QueueError } from "../errors.js";
 import type { BacklogGuard } from "../features/backlog/enqueue.js";
 import type { InsertedJob, NewJob } from "../row/insert.js";
-import { insertInBatch } from "./in-driver-batch.js";
+import { insertInDriverBatch } from "./in-driver-batch.js";
 import { insertOrFindMany } from "./insert-many.js";
 import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
 import type { EnqueueOptions } from "./options.js";
-import { type Admission, findDuplicates, prepareBatch, prepareJob } from "./prepare-job.js";
+import { type Admission, findDuplicates, prepareEnqueueBatch, prepareJob } from "./prepare-job.js";
 import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
 
 /** What the enqueue functions need. */
-export interface EnqueueParts extends Admission, BatchParts {
+export interface EnqueueParts extends Admission, InsertParts {
   readonly idleWorkersIn: (db: PgExecutor) => IdleWorkerCache;
 }
 
@@ -41,7 +41,7 @@ export function createEnqueue<M extends JobMap>(parts: EnqueueParts): Enqueue<M>
     },
     async enqueueMany(tx: PgExecutor, items: readonly EnqueueItem<JobMap>[]) {
       requireTransaction("enqueueMany", tx);
-      return insertBatch(parts, tx, prepareBatch(parts, items));
+      return insertEnqueueBatch(parts, tx, prepareEnqueueBatch(parts, items));
     },
     async enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
       if (typeof (db as Partial<PgExecutor> | undefined)?.execute !== "function") {
@@ -57,9 +57,9 @@ export function createEnqueue<M extends JobMap>(parts: EnqueueParts): Enqueue<M>
           db,
         );
       const job = prepareJob(parts, name, payload, options);
-      parts.backlogs?.checkInBatch(job);
+      parts.backlogs?.checkInDriverBatch(job);
       tellOfUse(db);
-      return unsentQuery(db, insertInBatch(parts.tables, job));
+      return unsentQuery(db, insertInDriverBatch(parts.tables, job));
     },
   };
   return functions as unknown as Enqueue<M>;
@@ -78,7 +78,7 @@ async function insertOne(
   if (inserted.conflict)
     throw new QueueError(
       "IDEMPOTENCY_CONFLICT",
-      `${keyTaken(job.name)}, that of job ${inserted.id}. Use another key.`,
+      `${idempotencyKeyTaken(job.name)}, that of job ${inserted.id}. Use another key.`,
     );
   return report(parts, job, inserted, inserted.created);
 }
@@ -92,7 +92,7 @@ function requireTransaction(who: string, tx: unknown): void {
 }
 
 /** What it takes to insert jobs that have been checked. */
-export interface BatchParts {
+export interface InsertParts {
   readonly maxPayloadBytes: number;
   readonly tables: TableNames;
   /** Undefined if no backlog has a limit, and for the jobs of a step, which are never refused. */
@@ -102,15 +102,15 @@ export interface BatchParts {
 }
 
 /** Inserts jobs that have been checked, all or none, and answers in their order. */
-export const insertBatch = (
-  parts: BatchParts,
+export const insertEnqueueBatch = (
+  parts: InsertParts,
   tx: PgExecutor,
   jobs: readonly NewJob[],
 ): Promise<readonly Enqueued[]> => insertFollowed(parts, tx, jobs, insertMany);
 
 /** Inserts jobs, with the trace context that a tracer gives them. */
 const insertFollowed = <
-  P extends BatchParts,
+  P extends InsertParts,
   J extends readonly NewJob[],
   T extends EnqueuedJob | readonly EnqueuedJob[],
 >(
@@ -137,7 +137,7 @@ const insertFollowed = <
   );
 
 async function insertMany(
-  parts: BatchParts,
+  parts: InsertParts,
   tx: PgExecutor,
   jobs: readonly NewJob[],
 ): Promise<readonly Enqueued[]> {
@@ -158,13 +158,13 @@ async function insertMany(
 }
 
 /** Says that a job's idempotency key belongs to another input. */
-export const keyTaken = (name: string | undefined): string =>
+export const idempotencyKeyTaken = (name: string | undefined): string =>
   `Job "${name}": its idempotency key belongs to another input`;
 
 function refuseConflicts(jobs: readonly NewJob[], indexes: readonly number[]): void {
   const issues = indexes.map((index) => ({
     path: [index],
-    message: keyTaken(jobs[index]?.name),
+    message: idempotencyKeyTaken(jobs[index]?.name),
   }));
   const [first] = issues;
   if (first === undefined) return;
@@ -178,17 +178,17 @@ function refuseConflicts(jobs: readonly NewJob[], indexes: readonly number[]): v
 
 /** Tells of an enqueue, and gives its answer. */
 function report(
-  { emit }: BatchParts,
+  { emit }: InsertParts,
   { name, presentName = name, queue, idempotencyKey: key }: NewJob,
   { id, status }: InsertedJob,
   created: boolean,
 ): Enqueued {
   emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });
   const answer = { id, name: presentName, created, status };
-  return key === null ? answer : withKey(answer, key);
+  return key === null ? answer : withIdempotencyKey(answer, key);
 }
 
-const KEY = Symbol.for("drizzle-queue.idempotency-key");
+const IDEMPOTENCY_KEY = Symbol.for("drizzle-queue.idempotency-key");
 
 /**
  * Notes the idempotency key of a job in what an enqueue answers. Not to be listed, logged or sent.
@@ -196,9 +196,9 @@ const KEY = Symbol.for("drizzle-queue.idempotency-key");
  * A worker may delete the job as soon as it is done. The key then tells its result from that of an earlier job of
  * the same id.
  */
-const withKey = <T extends object>(answer: T, key: string): T =>
-  Object.defineProperty(answer, KEY, { value: key });
+const withIdempotencyKey = <T extends object>(answer: T, key: string): T =>
+  Object.defineProperty(answer, IDEMPOTENCY_KEY, { value: key });
 
 /** Reads it. Undefined if there is none, or if the answer was copied. */
-export const keyNotedIn = (answer: object): string | undefined =>
-  (answer as { readonly [KEY]?: string })[KEY];
+export const idempotencyKeyNotedIn = (answer: object): string | undefined =>
+  (answer as { readonly [IDEMPOTENCY_KEY]?: string })[IDEMPOTENCY_KEY];

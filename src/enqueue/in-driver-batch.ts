@@ -2,7 +2,7 @@
 import type { Statement } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { NewJob, Shape } from "../row/insert.js";
-import { batchParts, batchStatement, WAKE_FOR_WRITTEN } from "./insert-many.js";
+import { enqueueBatchParts, enqueueBatchStatement, WAKE_FOR_WRITTEN } from "./insert-many.js";
 import {
   fitsSingleInsert,
   insertKeyless,
@@ -40,9 +40,9 @@ select coalesce((select id from inserted), ${contended("clock")}) as id, true as
 from (select statement_timestamp() as clock) as now`;
 
 /** For a job that does not fit the single insert. The condition only makes the server wake the workers. */
-const AS_ROWS = batchStatement(
+const AS_ROWS = enqueueBatchStatement(
   (shape) => `
-with ${batchParts(shape)}
+with ${enqueueBatchParts(shape)}
 select case
     when known_hash <> hash then ${conflict("place")}
     else coalesce(known_id::text, (select id::text from written), ${contended("place")})
@@ -65,5 +65,5 @@ const ALONE = jobStatement(
  * It answers one row: `id`, and `created`, which is false if another job has the idempotency key
  * or was replaced.
  */
-export const insertInBatch = (tables: TableNames, job: NewJob): Statement =>
+export const insertInDriverBatch = (tables: TableNames, job: NewJob): Statement =>
   fitsSingleInsert(job) ? ALONE(tables, job, "now") : AS_ROWS(tables, [job]);

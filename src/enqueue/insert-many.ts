@@ -119,8 +119,8 @@ export const WAKE_FOR_WRITTEN = wakeFor(
 );
 
 /** The parts that write the jobs of a batch: see `insertRowsParts`. */
-export const batchParts = (shape: Shape, gate?: Gate): string =>
-  insertRowsParts(shape, { given: batchRows, kind: "batch", gate });
+export const enqueueBatchParts = (shape: Shape, gate?: Gate): string =>
+  insertRowsParts(shape, { given: enqueueBatchRows, kind: "batch", gate });
 
 /**
  * SQL that inserts a batch. It answers with one row, whatever the number of jobs. An id is left empty
@@ -129,10 +129,10 @@ export const batchParts = (shape: Shape, gate?: Gate): string =>
 export function insertJobsSql(shape: Shape, gate?: Gate): string {
   if (gate === undefined && !shape.includes("keyed") && !shape.includes("ordered"))
     return `
-with ${keylessPart(shape, batchRows(shape))}
+with ${keylessPart(shape, enqueueBatchRows(shape))}
 select (select string_agg(id::text, ',' order by id) from written) as drawn, ${WAKE_FOR_WRITTEN} as woken`;
   return `
-with ${batchParts(shape, gate)}
+with ${enqueueBatchParts(shape, gate)}
 select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from added) as drawn,
   (select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash)) from item
     where known_id is not null)::text as known,
@@ -144,7 +144,7 @@ select (select string_agg(case when id in (select id from written) then id::text
  *
  * @param lastWords The end of its names.
  */
-export function batchStatement(
+export function enqueueBatchStatement(
   textOf: (shape: Shape) => string,
   lastWords = "jobs",
 ): (tables: TableNames, jobs: readonly NewJob[], moreValues?: Values) => Statement {
@@ -154,13 +154,13 @@ export function batchStatement(
   );
   return (tables, jobs, moreValues) =>
     bind(tables, shapeOfJobs(jobs), {
-      ...batchValues(jobs),
+      ...enqueueBatchValues(jobs),
       jobsTable: tables.jobs,
       ...moreValues,
     });
 }
 
-const INSERT_JOBS = batchStatement(insertJobsSql);
+const INSERT_JOBS = enqueueBatchStatement(insertJobsSql);
 
 /** One round. It waits for transactions that are inserting the same keys, key by key in a fixed order. */
 export async function insertJobs(
@@ -214,14 +214,14 @@ const option = (name: string, type: string): string =>
   `coalesce((other->>'${name}')::${type}, $${name}::${type})`;
 
 function fieldOfJob(field: Field): string {
-  const { name, type, inBatch } = field;
-  if (inBatch === "listed") return name;
-  if (inBatch === "usual") return option(name, type);
-  return inBatch === "shared" ? parameterOf(field) : `(other->>'${name}')::${type}`;
+  const { name, type, inEnqueueBatch } = field;
+  if (inEnqueueBatch === "listed") return name;
+  if (inEnqueueBatch === "usual") return option(name, type);
+  return inEnqueueBatch === "shared" ? parameterOf(field) : `(other->>'${name}')::${type}`;
 }
 
-/** SQL that turns the values of {@link batchValues} into rows, one for each job, as `Rows` describes them. */
-function batchRows(shape: Shape): string {
+/** SQL that turns the values of {@link enqueueBatchValues} into rows, one for each job, as `Rows` describes them. */
+function enqueueBatchRows(shape: Shape): string {
   const columns = [
     ...fieldsOf(shape).map((field) => `${fieldOfJob(field)} as ${field.column}`),
     `${firstDueAt("(other->>'runAt')", option("delayMs", "float8"))} as due_at`,
@@ -236,8 +236,8 @@ function batchRows(shape: Shape): string {
     with ordinality as given (payload, other, place)`;
 }
 
-const namesOf = (inBatch: Field["inBatch"]): readonly (keyof NewJob)[] =>
-  FIELDS.filter((field) => field.inBatch === inBatch).map(({ name }) => name);
+const namesOf = (inEnqueueBatch: Field["inEnqueueBatch"]): readonly (keyof NewJob)[] =>
+  FIELDS.filter((field) => field.inEnqueueBatch === inEnqueueBatch).map(({ name }) => name);
 
 /** The options that each job says for itself, unless they are null. */
 const OWN_OPTIONS = [...namesOf(undefined), "runAt", "maxDelayMs", "input"] as const;
@@ -246,8 +246,8 @@ const NO_OWN_OPTIONS = Object.fromEntries(OWN_OPTIONS.map((name) => [name, null]
 /** The options in which a job may differ from the first one. */
 const OPTIONS = [...namesOf("usual"), "delayMs", ...OWN_OPTIONS] as const;
 
-/** The values of a batch, for {@link batchRows}. */
-function batchValues(jobs: readonly NewJob[]): Values {
+/** The values of a batch, for {@link enqueueBatchRows}. */
+function enqueueBatchValues(jobs: readonly NewJob[]): Values {
   const usual = { ...(jobs[0] as NewJob), ...NO_OWN_OPTIONS };
   const others = jobs.map((job) => differences(job, usual));
   return {

@@ -12,7 +12,7 @@ import {
   insertSql,
   type NewJob,
   parameterOf,
-  rowsOfKey,
+  rowsOfIdempotencyKey,
   type Shape,
   type Source,
   shapeOfJobs,
@@ -110,7 +110,7 @@ const returning = {
 export const insertKeyless = (shape: Shape, when: When): string =>
   insertSql(shape, fromParameters(when), returning[when]);
 
-const known = rowsOfKey("$name::text", "$idempotencyKey::text");
+const known = rowsOfIdempotencyKey("$name::text", "$idempotencyKey::text");
 
 /**
  * The parts `known` and `inserted`: they insert a job with an idempotency key, or find the job that has the key.

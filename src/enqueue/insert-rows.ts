@@ -1,7 +1,7 @@
 /** SQL that inserts jobs which come as the rows of a query: those of an enqueue batch, and follow-ups. */
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
 import { blockersOf } from "../row/heads.js";
-import { hashOf, insertSql, rowsOfKey, type Shape, type Source } from "../row/insert.js";
+import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, type Source } from "../row/insert.js";
 import { BLOCKED, DEBOUNCED } from "../row/states.js";
 
 /** Jobs that come as the rows of a query: a batch, or the follow-ups of a settling statement. */
@@ -29,7 +29,7 @@ export interface Gate {
   readonly isOpen: string;
 }
 
-const known = rowsOfKey("given.name", "given.idempotency_key");
+const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
 
 /**
  * Looks up each idempotency key by itself. A join would be planned for 100 rows, which is
@@ -63,10 +63,10 @@ const withBlockers = (jobs: string): string => `
  * Every transaction inserts its idempotency keys in the same order. Otherwise two could wait for
  * each other.
  */
-const BY_KEY = 'name collate "C", idempotency_key collate "C"';
+const BY_IDEMPOTENCY_KEY = 'name collate "C", idempotency_key collate "C"';
 
 /** Without ids that were drawn before, the jobs of an ordering key have to be inserted in their order. */
-const BY_ORDERING_KEY = `ordering_key collate "C" nulls first, case when ordering_key is not null then place end, ${BY_KEY}`;
+const BY_ORDERING_KEY = `ordering_key collate "C" nulls first, case when ordering_key is not null then place end, ${BY_IDEMPOTENCY_KEY}`;
 
 const FROM_ROWS: Source = {
   read: ({ column }) => column,
@@ -96,7 +96,12 @@ function addedOf(shape: Shape, kind: Rows["kind"], jobs: string): string {
 function insertAdded(shape: Shape, kind: Rows["kind"]): string {
   const source: Source =
     kind === "batch"
-      ? { ...FROM_ROWS, blockers: "blockers", more: { id: "id" }, from: `added order by ${BY_KEY}` }
+      ? {
+          ...FROM_ROWS,
+          blockers: "blockers",
+          more: { id: "id" },
+          from: `added order by ${BY_IDEMPOTENCY_KEY}`,
+        }
       : { ...FROM_ROWS, from: `added order by ${BY_ORDERING_KEY}` };
   if (!shape.includes("debounced")) return insertSql(shape, source, returned(shape));
   const hash = `case when max_delay is null then hash else ${DEBOUNCED} end`;

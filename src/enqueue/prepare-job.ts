@@ -93,7 +93,7 @@ const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
  * The longest JSON text of a batch. PostgreSQL's jsonb ends at 256 MB, and may need six bytes for a
  * character (`1,`).
  */
-const MAX_BATCH_LENGTH = 40 * 1024 * 1024;
+const MAX_ENQUEUE_BATCH_LENGTH = 40 * 1024 * 1024;
 
 /**
  * Checks the jobs of a batch and makes them ready to insert. Synchronous.
@@ -101,7 +101,7 @@ const MAX_BATCH_LENGTH = 40 * 1024 * 1024;
  * @throws {QueueError} as `prepareJob` does, naming the index of the job, or when the batch is too
  * large.
  */
-export function prepareBatch(
+export function prepareEnqueueBatch(
   admission: Admission,
   items: readonly EnqueueItem<JobMap>[],
 ): readonly NewJob[] {
@@ -109,21 +109,21 @@ export function prepareBatch(
   let length = 0;
   // Not `items.map()`, which would skip holes in the array.
   return Array.from(items, (item: EnqueueItem<JobMap>, index) => {
-    const job = inBatch(index, () => {
+    const job = namingIndex(index, () => {
       refuseUnknownOptions("job", item, ["name", "payload", "options"]);
       return prepareJob(admission, item.name, item.payload, item.options);
     });
     length += job.payload.length + (job.input?.length ?? 0);
-    if (length <= MAX_BATCH_LENGTH) return job;
+    if (length <= MAX_ENQUEUE_BATCH_LENGTH) return job;
     throw new QueueError(
       "INVALID_PAYLOAD",
-      `enqueueMany(), job ${index}: the batch has more than ${MAX_BATCH_LENGTH} characters. Split it.`,
+      `enqueueMany(), job ${index}: the batch has more than ${MAX_ENQUEUE_BATCH_LENGTH} characters. Split it.`,
     );
   });
 }
 
 /** Adds the index of the job to an error. */
-function inBatch(index: number, prepare: () => NewJob): NewJob {
+function namingIndex(index: number, prepare: () => NewJob): NewJob {
   try {
     return prepare();
   } catch (error) {
@@ -137,7 +137,7 @@ function inBatch(index: number, prepare: () => NewJob): NewJob {
 }
 
 /** The jobs of a batch that repeat an earlier job. */
-export interface BatchDuplicates {
+export interface EnqueueBatchDuplicates {
   /** The jobs without repetitions, in order. */
   readonly unique: readonly NewJob[];
   /** For each job of the batch, the index in `unique` of the job that stands for it. */
@@ -150,20 +150,20 @@ export interface BatchDuplicates {
  * Finds the jobs of a batch that share a name and an idempotency key, and debounced jobs that share
  * an ordering key. Of debounced jobs, the last one counts.
  */
-export function findDuplicates(jobs: readonly NewJob[]): BatchDuplicates {
+export function findDuplicates(jobs: readonly NewJob[]): EnqueueBatchDuplicates {
   const unique: NewJob[] = [];
   const conflicts: number[] = [];
-  const firstOfKey = new Map<string, number>();
-  const lastOfKey = new Map<string, number>();
+  const firstOfIdempotencyKey = new Map<string, number>();
+  const lastOfOrderingKey = new Map<string, number>();
   const add = (job: NewJob): number => {
-    if (job.orderingKey !== null) lastOfKey.set(orderOf(job), unique.length);
+    if (job.orderingKey !== null) lastOfOrderingKey.set(orderOf(job), unique.length);
     return unique.push(job) - 1;
   };
   const uniqueIndexes = jobs.map((job, index) => {
     if (job.maxDelayMs !== null) {
       // It replaces only the last job of its ordering key, so that it does not overtake a job in
       // between.
-      const last = lastOfKey.get(orderOf(job));
+      const last = lastOfOrderingKey.get(orderOf(job));
       if (last === undefined || unique[last]?.name !== job.name) return add(job);
       unique[last] = job;
       return last;
@@ -171,9 +171,9 @@ export function findDuplicates(jobs: readonly NewJob[]): BatchDuplicates {
     if (job.idempotencyKey === null) return add(job);
     // A name contains no NUL, so the NUL separates name and key.
     const identity = `${job.name}\0${job.idempotencyKey}`;
-    const first = firstOfKey.get(identity) ?? unique.length;
+    const first = firstOfIdempotencyKey.get(identity) ?? unique.length;
     const earlier = unique[first];
-    if (earlier === undefined) firstOfKey.set(identity, add(job));
+    if (earlier === undefined) firstOfIdempotencyKey.set(identity, add(job));
     else if (!sameInput(earlier, job)) conflicts.push(index);
     return first;
   });

@@ -2,7 +2,7 @@
 import type { TableNames } from "../db/table-names.js";
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
 import { blockersOf } from "../row/heads.js";
-import { hashOf, insertSql, rowsOfKey, type Shape } from "../row/insert.js";
+import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape } from "../row/insert.js";
 import { DEBOUNCED, NEVER_CHECKED } from "../row/states.js";
 import { tooLate, wakeForOne } from "./wake.js";
 
@@ -54,12 +54,12 @@ const checkKey = (key: string): string =>
     `${key} must be null or have 1 to 512 bytes`,
   );
 
-/** Numbers are hashed in their shortest form. Each statement is planned at each call: a plan that was kept from an empty table would read the whole table later. */
+/** Numbers are hashed in their shortest form. Each statement is planned at each call: a query plan that was kept from an empty table would read the whole table later. */
 const FUNCTION_SETTINGS = "set plan_cache_mode = force_custom_plan set extra_float_digits = 1";
 
 /**
  * Finds whether the queue has a limit for each key. Only a caller with a limit key needs the privilege
- * for that: workers put a job without a key into its line by themselves, a little later.
+ * for that: workers put a job without a limit key into its line by themselves, a little later.
  */
 const FIND_PER_KEY = `
   begin
@@ -149,7 +149,7 @@ interface SqlFunction {
   readonly round: string;
 }
 
-const known = rowsOfKey("$name", "$idempotency_key");
+const known = rowsOfIdempotencyKey("$name", "$idempotency_key");
 
 /** Its parameters never change: other ones would make a second function of this name, and each call would be ambiguous. */
 const ENQUEUE: SqlFunction = {
@@ -261,8 +261,8 @@ end
   // In one pass, since the name of a table may look like a mark.
   const text = body.replaceAll(
     /\$(\w+)|\{([a-z]\w*)\}/g,
-    (_, argument: string | undefined, place: keyof TableNames) =>
-      argument === undefined ? tables[place] : `${name}.${argument}`,
+    (_, argument: string | undefined, table: keyof TableNames) =>
+      argument === undefined ? tables[table] : `${name}.${argument}`,
   );
   let tag = "body";
   while (text.includes(`$${tag}$`)) tag += "_";

@@ -40,7 +40,7 @@ export const fenceValues = ({ id, leaseVersion, claimedUs }: Attempt): Record<st
  *
  * In the order of their ids, the attempts of one claim mostly stand together. Each such run is named once, and
  * `width_bucket` finds a row's run by halves. To look each attempt up in a list took a sixteenth of a settling
- * statement. As a join, under a plan that was made on an empty table, it read the whole table.
+ * statement. As a join, under a query plan that was made on an empty table, it read the whole table.
  */
 export function fenceOfList(list: string): string {
   // In subqueries, or the texts would be parsed again for each row.
@@ -54,8 +54,8 @@ export function fenceOfList(list: string): string {
 /** The values of {@link fenceOfList}, for attempts of which no two have one id. */
 export function listValues(list: string, attempts: readonly Attempt[]): Record<string, Value> {
   const sorted = attempts.toSorted((a, b) => a.id - b.id);
-  const firsts = sorted.filter(({ leaseVersion, claimedUs }, place) => {
-    const before = sorted[place - 1];
+  const firsts = sorted.filter(({ leaseVersion, claimedUs }, index) => {
+    const before = sorted[index - 1];
     return before?.leaseVersion !== leaseVersion || before.claimedUs !== claimedUs;
   });
   return {

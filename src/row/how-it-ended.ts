@@ -47,7 +47,7 @@ export function failureOf(chain: ErrorChain | null | undefined): JobFailure {
 export interface WantedJob {
   readonly id: string;
   /** A condition on `name` and `idempotency_key` of a processed key. Ids come again if their sequence was set back. */
-  readonly isItsKey: string;
+  readonly isItsProcessedKey: string;
   /** The same for an entry of the journal, which may have no key. */
   readonly isItsEntry: string;
 }
@@ -65,11 +65,14 @@ export interface WantedJob {
  *
  * @param readsJournal A statement that names the journal is refused to a role without a grant on it.
  */
-export function deletedJob({ id, isItsKey, isItsEntry }: WantedJob, readsJournal: boolean): string {
+export function deletedJob(
+  { id, isItsProcessedKey, isItsEntry }: WantedJob,
+  readsJournal: boolean,
+): string {
   const processed = `
     select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
     from (
-      select name, result, count(*) over () as fitting from {processedKeys} where job_id = ${id} and ${isItsKey}
+      select name, result, count(*) over () as fitting from {processedKeys} where job_id = ${id} and ${isItsProcessedKey}
     ) as processed
     where fitting = 1`;
   const journaled = `select name, outcome, null, false, created_at from {journal} where id = ${id} and ${isItsEntry}`;

@@ -1,6 +1,6 @@
 /**
  * Every job gets its row by {@link insertSql}: a single one, those of a batch, a follow-up, and one
- * from the SQL function. So an option that has a line in {@link FIELDS} is stored on each of these ways.
+ * from the SQL function. So an option that has an entry in {@link FIELDS} is stored on each of these ways.
  */
 import { BLOCKED } from "./states.js";
 import { lineCheckedAt } from "./transitions.js";
@@ -110,22 +110,28 @@ export interface Field {
    * - `shared`: once, since all jobs of a batch have the same value.
    * - `listed`: in a list of its own, so that PostgreSQL parses it only once.
    */
-  readonly inBatch?: "usual" | "shared" | "listed";
+  readonly inEnqueueBatch?: "usual" | "shared" | "listed";
 }
 
 /** Every property of a new job that is stored. */
 export const FIELDS: readonly Field[] = [
-  { name: "queue", column: "queue", type: "text", inBatch: "usual" },
-  { name: "name", column: "name", type: "text", inBatch: "usual" },
-  { name: "payload", column: "payload", type: "jsonb", inBatch: "listed" },
-  { name: "priority", column: "priority", type: "smallint", inBatch: "usual" },
-  { name: "maxAttempts", column: "max_attempts", type: "integer", inBatch: "usual" },
+  { name: "queue", column: "queue", type: "text", inEnqueueBatch: "usual" },
+  { name: "name", column: "name", type: "text", inEnqueueBatch: "usual" },
+  { name: "payload", column: "payload", type: "jsonb", inEnqueueBatch: "listed" },
+  { name: "priority", column: "priority", type: "smallint", inEnqueueBatch: "usual" },
+  { name: "maxAttempts", column: "max_attempts", type: "integer", inEnqueueBatch: "usual" },
   { name: "orderingKey", column: "ordering_key", type: "text", feature: "ordered" },
   { name: "idempotencyKey", column: "idempotency_key", type: "text", feature: "keyed" },
   { name: "holdsKey", column: "holds_key", type: "boolean", feature: "ruled" },
   { name: "sequenceNumber", column: "sequence_number", type: "bigint", feature: "ruled" },
   // No column of the table: `line_checked_at` follows from it.
-  { name: "isPerKey", column: "is_per_key", type: "boolean", feature: "perKey", inBatch: "usual" },
+  {
+    name: "isPerKey",
+    column: "is_per_key",
+    type: "boolean",
+    feature: "perKey",
+    inEnqueueBatch: "usual",
+  },
   { name: "limitKey", column: "fair_key", type: "text", feature: "limited" },
   // No column of the table: `start_by` follows from it.
   { name: "startWithinMs", column: "start_within_ms", type: "float8", feature: "expiring" },
@@ -134,9 +140,15 @@ export const FIELDS: readonly Field[] = [
     column: "trace_context",
     type: "jsonb",
     feature: "traced",
-    inBatch: "shared",
+    inEnqueueBatch: "shared",
   },
-  { name: "parentId", column: "parent_id", type: "bigint", feature: "child", inBatch: "shared" },
+  {
+    name: "parentId",
+    column: "parent_id",
+    type: "bigint",
+    feature: "child",
+    inEnqueueBatch: "shared",
+  },
 ];
 
 /** The fields that jobs of this shape store. */
@@ -166,7 +178,10 @@ export const hashOf = (json: string): string =>
  * The two tables that know an idempotency key, each with its condition: the job's row, and the row of the processed key
  * until it expires. Each has at most one such row.
  */
-export function rowsOfKey(name: string, key: string): { jobs: string; processedKeys: string } {
+export function rowsOfIdempotencyKey(
+  name: string,
+  key: string,
+): { jobs: string; processedKeys: string } {
   const match = `where name = ${name} and idempotency_key = ${key}`;
   return {
     jobs: `{jobs} ${match}`,

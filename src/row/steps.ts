@@ -62,7 +62,7 @@ export const childIds = (step: string): string => `(${step}.children ->> 'ids'):
 export const childCount = (step: string): string => `(${step}.children ->> 'count')::int`;
 
 /** SQL for the idempotency keys of these jobs, as a set in the same order. Empty if none of them has one. */
-export const childKeys = (step: string): string =>
+export const childIdempotencyKeys = (step: string): string =>
   `jsonb_array_elements_text(${step}.children -> 'keys')`;
 
 /** SQL for how these jobs have ended, as a jsonb array. The step's `value` holds it as one JSON string. Null if nothing is stored. */
@@ -70,7 +70,7 @@ export const childEnds = (value: string): string => `(${value} #>> '{}')::jsonb`
 
 /** SQL for these jobs as a table `listed`, with `id`, `key` and `place`. */
 export const listedChildren = (step: string): string =>
-  `rows from (unnest(${childIds(step)}), ${childKeys(step)}) with ordinality as listed(id, key, place)`;
+  `rows from (unnest(${childIds(step)}), ${childIdempotencyKeys(step)}) with ordinality as listed(id, key, place)`;
 
 /**
  * SQL for whether the row at hand of the jobs table is the job `listed`. A job whose row is gone may have left its id to

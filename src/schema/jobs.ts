@@ -129,7 +129,7 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_failed_idx`)
       .on(job.queue, job.name, job.finishedAt, job.id)
       .where(sql`outcome = 'failed'`),
-    // The line of each limit key: its due jobs. Jobs without a key have a line of their own.
+    // The line of each limit key: its due jobs. Jobs without a limit key have a line of their own.
     // All columns are written as expressions: drizzle-kit 0.31 reads them so if one is, and each
     // `push` would build the index anew.
     index(`${tableName}_in_line_idx`)
@@ -249,7 +249,7 @@ function jobsColumns() {
     followedUpAt: instant("followed_up_at"),
     // Only so many jobs of a queue and limit key run at once.
     limitKey: text("fair_key"),
-    // In a queue with `perKey`: the job stands in the line of its key if it was due at this time.
+    // In a queue with `perKey`: the job stands in the line of its limit key if it was due at this time.
     lineCheckedAt: instant("line_checked_at"),
     // Why a queued job is not due. Null: it waits for its own `runAt`.
     waitsFor: text("waits_for").$type<WaitsFor>(),

@@ -48,7 +48,7 @@ export function defineLimitsTable<Name extends string>(
     starts: jsonb("starts").$type<number[]>().notNull().default([]),
     // How many jobs of each limit key may run.
     maxPerKey: integer("max_per_key"),
-    // The key that was served last, for each priority. The next claim begins behind it.
+    // The limit key that had the last turn, for each priority. The next claim begins behind it.
     turns: jsonb("turns").$type<Record<string, string>>().notNull().default({}),
     // The times in `starts` whose handlers may not have been called yet, each with the latest time of that call.
     pendingStarts: jsonb("pending_starts").$type<Record<string, number>>().notNull().default({}),

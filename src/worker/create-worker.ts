@@ -245,12 +245,12 @@ interface RunningWorkers {
  * On `globalThis`, since a hot reload loads this module again. It contains only texts, so it keeps
  * no worker in memory.
  */
-const KEY = Symbol.for("drizzle-queue.running-workers");
+const RUNNING_WORKERS = Symbol.for("drizzle-queue.running-workers");
 
 const runningWorkers = (): RunningWorkers => {
-  const global = globalThis as { [KEY]?: RunningWorkers };
-  global[KEY] ??= { byWork: new Map(), names: new WeakMap() };
-  return global[KEY];
+  const global = globalThis as { [RUNNING_WORKERS]?: RunningWorkers };
+  global[RUNNING_WORKERS] ??= { byWork: new Map(), names: new WeakMap() };
+  return global[RUNNING_WORKERS];
 };
 
 /**

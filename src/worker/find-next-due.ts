@@ -64,7 +64,7 @@ export type Look = "quick" | "full";
 /** So many keys and so many waits a quick look reads. */
 const FEW = 50;
 
-/** What the features add to the question. A feature that holds jobs back, or has a duty that jobs wait for, has a line here. */
+/** What the features add to the question. A feature that holds jobs back, or has a duty that jobs wait for, has an entry here. */
 export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
   limitsDue(options.limits),
   unreadableDue(options.staysAwayMs),

@@ -79,7 +79,7 @@ test("two hundred and fifty errors with a stack are settled at a fixed cost for 
       id,
       leaseVersion: 1,
       claimedUs: 0,
-      recordsKey: false,
+      recordsIdempotencyKey: false,
       settlement: {
         way: "end",
         status: "queued",

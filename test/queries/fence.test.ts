@@ -61,7 +61,11 @@ test.for([1, 2, 3])(
     expect(await renewLeases(executor, tables, leases)).toEqual(lost);
     const { unsettled } = await settleJobs(tables, FEATURE_SQL)(
       executor,
-      attempts.map((attempt) => ({ ...attempt, settlement: { way: "remove" }, recordsKey: false })),
+      attempts.map((attempt) => ({
+        ...attempt,
+        settlement: { way: "remove" },
+        recordsIdempotencyKey: false,
+      })),
     );
     expect(unsettled).toEqual(lost);
     expect((await database.pool.query("select from queue_jobs")).rowCount).toBe(

@@ -60,7 +60,7 @@ const ending = (
   leaseVersion: 1,
   claimedUs: 0,
   settlement: { way: "end", status, ...nothing },
-  recordsKey: false,
+  recordsIdempotencyKey: false,
   followUp: followUp(change),
 });
 const send = (items: readonly SettleItem[]) => settle(executor, items);

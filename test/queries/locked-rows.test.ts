@@ -67,7 +67,13 @@ async function countWhere(condition: string): Promise<number> {
 const settle = (settlement: Settlement) =>
   settleAll(
     executor,
-    ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0, settlement, recordsKey: false })),
+    ids.map((id) => ({
+      id,
+      leaseVersion: 1,
+      claimedUs: 0,
+      settlement,
+      recordsIdempotencyKey: false,
+    })),
   );
 
 const ended = {

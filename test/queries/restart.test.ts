@@ -61,7 +61,9 @@ async function hear(key = "ada"): Promise<unknown> {
 
 async function restart(received = waits, payload = "1", of = attempt) {
   const settlement = { way: "restart", payload, received } as const;
-  const { unsettled } = await settle(executor, [{ ...of, settlement, recordsKey: false }]);
+  const { unsettled } = await settle(executor, [
+    { ...of, settlement, recordsIdempotencyKey: false },
+  ]);
   return unsettled.get(of.id);
 }
 

@@ -29,7 +29,7 @@ test("one session prepares settling statements that differ only at the end of a 
       leaseVersion: 1,
       claimedUs: 0,
       settlement,
-      recordsKey: true,
+      recordsIdempotencyKey: true,
       journalWorker: "w",
     }));
     const { unsettled } = await settle(executor, items);

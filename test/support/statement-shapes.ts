@@ -5,7 +5,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
 import { oldJobs } from "../../src/engine/prune/sql.js";
 import { type SettleItem, settleJobs } from "../../src/engine/settle/sql.js";
-import { insertInBatch } from "../../src/enqueue/in-driver-batch.js";
+import { insertInDriverBatch } from "../../src/enqueue/in-driver-batch.js";
 import { insertJobs } from "../../src/enqueue/insert-many.js";
 import { insertOrFind } from "../../src/enqueue/insert-one.js";
 import { insertIfRoom } from "../../src/features/backlog/sql.js";
@@ -99,7 +99,7 @@ const INSERTS: readonly Call[] = [
   ...[PLAIN, KEYED, DEBOUNCED].map(
     (job): Call =>
       (executor) =>
-        executor.run(insertInBatch(tables, job)),
+        executor.run(insertInDriverBatch(tables, job)),
   ),
   ...[undefined, 1].map((maxBytes): Call => {
     const check = { queue: "default", maxJobs: 1, maxBytes, refuses: true, known: undefined };
@@ -138,7 +138,7 @@ export const CALLS: readonly Call[] = [
     (item): Call =>
       (executor) =>
         settleJobs(tables, FEATURE_SQL)(executor, [
-          { id: 1, leaseVersion: 1, claimedUs: 0, recordsKey: false, ...item },
+          { id: 1, leaseVersion: 1, claimedUs: 0, recordsIdempotencyKey: false, ...item },
         ]),
   ),
   (executor) => oldJobs(tables, FEATURE_SQL, { ...DONE, keepsJournal: true }).remove(executor, [1]),

@@ -169,15 +169,15 @@ export const STATEMENTS: readonly (readonly [
       ),
   ],
   ...[true, false].map(
-    (hasKey) =>
+    (hasIdempotencyKey) =>
       [
-        hasKey ? "guard with a key" : "guard",
+        hasIdempotencyKey ? "guard with a key" : "guard",
         (executor: Executor, ids: readonly number[]) =>
           guardJob(tables).run(executor, {
             id: ids[0] ?? 0,
             leaseVersion: 1,
             claimedUs: 0,
-            hasKey,
+            hasIdempotencyKey,
             result: null,
           }),
       ] as const,
@@ -246,7 +246,7 @@ const item = (id: number, settlement: Settlement) => ({
   leaseVersion: 1,
   claimedUs: 0,
   settlement,
-  recordsKey: settlement.way === "complete" || settlement.way === "remove",
+  recordsIdempotencyKey: settlement.way === "complete" || settlement.way === "remove",
 });
 const followUpOf = (id: number): NewJob => ({
   name: "note",

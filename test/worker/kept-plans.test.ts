@@ -31,13 +31,13 @@ afterEach(async () => {
 });
 
 /** Commits a new job that is held at version 1. The first commit of a pool has no `closeWith`. */
-async function commit(leaseVersion = 1, hasKey = false) {
+async function commit(leaseVersion = 1, hasIdempotencyKey = false) {
   const { rows } = await database.pool.query(
     `insert into queue_jobs (queue, name, payload, status, started_at, lease_version, lease_until, idempotency_key)
      values ('default', 'job', '{}', 'running', 'epoch', 1, now() + '1 hour', $1) returning id::int`,
-    [hasKey ? crypto.randomUUID() : null],
+    [hasIdempotencyKey ? crypto.randomUUID() : null],
   );
-  const attempt = { id: rows[0].id, leaseVersion, claimedUs: 0, hasKey, result: null };
+  const attempt = { id: rows[0].id, leaseVersion, claimedUs: 0, hasIdempotencyKey, result: null };
   const db = drizzle(pool);
   await writingTransact(driverOf("test", db), async () => false)(
     db,
@@ -50,8 +50,8 @@ async function commit(leaseVersion = 1, hasKey = false) {
   );
 }
 
-async function commitMany(count: number, hasKey = false) {
-  for (let n = 0; n < count; n += 1) await commit(1, hasKey);
+async function commitMany(count: number, hasIdempotencyKey = false) {
+  for (let n = 0; n < count; n += 1) await commit(1, hasIdempotencyKey);
 }
 
 const count = async (from: string) => (await pool.query(`select from ${from}`)).rowCount;
@@ -62,12 +62,15 @@ const uses = async () =>
     )
   ).rows.map((row) => row.uses);
 
-test.each([false, true])("a busy session keeps its plans, with a key: %s", async (hasKey) => {
-  await commitMany(10, hasKey);
-  expect(await count("pg_prepared_statements where generic_plans > 0")).toBe(2);
-  expect(await count("queue_jobs where status = 'done'")).toBe(9);
-  expect(await count("queue_processed_keys")).toBe(hasKey ? 9 : 0);
-});
+test.each([false, true])(
+  "a busy session keeps its plans, with a key: %s",
+  async (hasIdempotencyKey) => {
+    await commitMany(10, hasIdempotencyKey);
+    expect(await count("pg_prepared_statements where generic_plans > 0")).toBe(2);
+    expect(await count("queue_jobs where status = 'done'")).toBe(9);
+    expect(await count("queue_processed_keys")).toBe(hasIdempotencyKey ? 9 : 0);
+  },
+);
 
 test("a kept guard refuses an outdated attempt, and is used again", async () => {
   await commitMany(10);

@@ -88,7 +88,7 @@ function notRunning(circumstances: JobCircumstances): readonly JobReason[] {
   const reasons = [
     lost(circumstances),
     suspect(circumstances),
-    keyHeld(circumstances) ?? blocked(circumstances),
+    orderingKeyHeld(circumstances) ?? blocked(circumstances),
     paused(circumstances),
     ...(waits.length > 0 ? waits : [scheduled(circumstances)]),
     unserved(circumstances),
@@ -173,7 +173,7 @@ function holdsKey({ job, holderId }: JobCircumstances): readonly JobReason[] {
   return [{ reason: "holds_key", text }];
 }
 
-function keyHeld({ holderId }: JobCircumstances): JobReason | undefined {
+function orderingKeyHeld({ holderId }: JobCircumstances): JobReason | undefined {
   if (holderId === null) return undefined;
   const text = `Job ${holderId} has failed and holds its ordering key. Requeue, cancel or skip that job.`;
   return { reason: "key_held", text };

@@ -21,7 +21,7 @@ const plain = (name: string, value: string | number | null): Fact | null =>
 const code = (name: string, text: string | null): Fact | null =>
   text === null ? null : { name, text, word: { kind: "code", text } };
 
-/** The facts of a job, for the command line and the dashboard. A new column of the stored job gets its line here. */
+/** The facts of a job, for the command line and the dashboard. A new column of the stored job gets its entry here. */
 export function jobFacts(
   job: StoredJobDetails,
   parent: Pick<StoredJobDetails, "id" | "name" | "status"> | null,

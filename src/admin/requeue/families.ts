@@ -14,8 +14,8 @@ import {
 } from "../../row/states.js";
 import {
   childEnds,
+  childIdempotencyKeys,
   childIds,
-  childKeys,
   HAS_LOST,
   isListedChild,
   isOwnStep,
@@ -126,7 +126,7 @@ const children = (readsJournal: boolean): string => `
     'areGone', bool_or(child.id is not null or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${isJournaled}` : ""}) is not true
   )
   from rows from (
-    unnest(${childIds("step")}), ${childKeys("step")}, jsonb_array_elements(${childEnds("step.value")})
+    unnest(${childIds("step")}), ${childIdempotencyKeys("step")}, jsonb_array_elements(${childEnds("step.value")})
   ) as listed(id, key, recorded)
   left join lateral (
     select id, status from {jobs} where ${isListedChild("step")} and not ${IS_REPLACED} limit 1

@@ -216,13 +216,15 @@ function objectionsTo(families: Families, members: Members): readonly Objection[
         : gaveUpAfter(job).map((step) => ({ answer: "gave_up", job, step })),
     );
   const beginAnew = where((action) => action !== "resume" && action !== "keep");
-  const waits = beginAnew.flatMap((job) => forgottenWaits(job, members).filter(hasDoneKeys));
-  const keysTaken: readonly Objection[] =
+  const waits = beginAnew.flatMap((job) =>
+    forgottenWaits(job, members).filter(hasDoneIdempotencyKeys),
+  );
+  const idempotencyKeysTaken: readonly Objection[] =
     waits.length > 0 ? [{ answer: "keys_taken", waits, mayBeUndone: beginAnew.some(mayUndo) }] : [];
-  return [...handled.slice(0, 1), ...gaveUpAfterSteps.slice(0, 1), ...keysTaken];
+  return [...handled.slice(0, 1), ...gaveUpAfterSteps.slice(0, 1), ...idempotencyKeysTaken];
 }
 
-const hasDoneKeys = ({ children }: FamilyWait): boolean =>
+const hasDoneIdempotencyKeys = ({ children }: FamilyWait): boolean =>
   children !== null && children.doneWithKey.length > 0;
 
 /**
@@ -237,7 +239,7 @@ const mayUndo = ({ waits, error, isFollowedUp }: FamilyJob): boolean =>
       (wait.hasFailed && wait.wentOn) ||
       (error?.name === "FailJob" &&
         error.step === undefined &&
-        hasDoneKeys(wait) &&
+        hasDoneIdempotencyKeys(wait) &&
         wait.wentOnWell),
   );
 

@@ -54,7 +54,7 @@ export interface LentClient {
  * first row tells the number of the server's process as `backend`.
  */
 export function lendClient(client: Client, opening: () => readonly Sql[]): LentClient {
-  const plans = KeptQueryPlans.begin(client);
+  const queryPlans = KeptQueryPlans.begin(client);
   let isFirst = true;
   let opened: Promise<Row | undefined> | undefined;
   let closing: readonly Sql[] = [];
@@ -63,11 +63,11 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
 
   /** Without values, since a text with several statements may have none. */
   const send = (statements: readonly Sql[]): Promise<unknown> =>
-    plans.send(statements, (text) => client.query({ text }));
+    queryPlans.send(statements, (text) => client.query({ text }));
 
   const readOpened = (answer: unknown): Row | undefined => {
     const row = firstRow(answer);
-    plans.noteSession(Number(row?.["backend"]) === client.processID);
+    queryPlans.noteSession(Number(row?.["backend"]) === client.processID);
     return row;
   };
 
@@ -164,7 +164,7 @@ async function queryAfter(
  */
 const PERIOD_MS = 3_000;
 
-const plansOfClients = new WeakMap<object, KeptQueryPlans>();
+const queryPlansOfClients = new WeakMap<object, KeptQueryPlans>();
 
 /**
  * The statements that we have prepared in one session of the app's pool. Planning is more than half of what the guard
@@ -182,12 +182,12 @@ class KeptQueryPlans {
 
   /** Gives the query plans of a client, on which a transaction is about to begin. */
   static begin(client: object): KeptQueryPlans {
-    const plans = plansOfClients.get(client) ?? new KeptQueryPlans();
-    plansOfClients.set(client, plans);
+    const queryPlans = queryPlansOfClients.get(client) ?? new KeptQueryPlans();
+    queryPlansOfClients.set(client, queryPlans);
     const nowMs = monotonicMs();
-    plans.#isInUse = plans.#isAllowed === true && nowMs < plans.#periodEndsMs;
-    if (!plans.#isInUse) plans.#periodEndsMs = nowMs + PERIOD_MS;
-    return plans;
+    queryPlans.#isInUse = queryPlans.#isAllowed === true && nowMs < queryPlans.#periodEndsMs;
+    if (!queryPlans.#isInUse) queryPlans.#periodEndsMs = nowMs + PERIOD_MS;
+    return queryPlans;
   }
 
   /** Notes whether the client has a session of the server to itself. One "no" holds for good. */

@@ -31,7 +31,7 @@ export const recordProcessedKeys = (source: string): string => `
 /** The attempt that a commit completes. */
 export interface GuardedAttempt extends Attempt {
   /** Whether the job may have an idempotency key to record. */
-  readonly hasKey: boolean;
+  readonly hasIdempotencyKey: boolean;
   /** The result as JSON text, or null. */
   readonly result: string | null;
   /** What its handler has reported last. */
@@ -103,7 +103,7 @@ const OR_ERROR = {
 /** Creates the guard for a set of tables. */
 export function guardJob(tables: TableNames, processedKeysMs: number | null = null): Guard {
   const bound = (statements: typeof ALONE, attempt: GuardedAttempt): Statement =>
-    statements[attempt.hasKey ? "withKey" : "withoutKey"](tables, {
+    statements[attempt.hasIdempotencyKey ? "withKey" : "withoutKey"](tables, {
       ...fenceValues(attempt),
       result: attempt.result,
       progress: attempt.progress === undefined ? null : JSON.stringify(attempt.progress),

@@ -76,7 +76,7 @@ async function complete(
     id,
     leaseVersion,
     claimedUs,
-    hasKey: idempotencyKey !== null,
+    hasIdempotencyKey: idempotencyKey !== null,
     result: resultText(held, result),
     progress: held.progress,
   };

@@ -1,3 +1,4 @@
+/** The jobs that a worker holds, from their claim to `afterEnd`, where everything begins that follows the end of an attempt. */
 import type { QueueEvent } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Outcome } from "../attempt/outcome.js";
@@ -99,8 +100,10 @@ export function createHoldings(
   const handedOver = new Map<HeldJob, Outcome>();
 
   /**
-   * The one way by which a claimed job leaves this worker. The features free its ordering key and its room in a limit,
-   * wake its parent, and count it.
+   * The one way by which a claimed job leaves this worker. The hooks are in the `worker.ts` of these features: `ordering`
+   * frees the job's ordering key, `limits` claims for the room that is free now, `steps` wakes the job's parent, `activity`
+   * counts the job, and `follow-ups` looks for the follow-up of a cancelled job. The follow-up of a failed job is enqueued
+   * earlier, by the statement that settles. `prune/maintenance.ts` deletes kept rows later.
    */
   const afterEnd = (
     job: ClaimedJob,

@@ -1,4 +1,7 @@
-/** Translates the outcome of an attempt: into the settlement that is written, and the event that follows. */
+/**
+ * Translates the outcome of an attempt: into the settlement that is written, and the event that follows.
+ * `outcomes.ts` sends the settlement by the statement of `sql.ts`. Then `afterEnd` in `hold/holdings.ts` tells listeners and features.
+ */
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
 import { attemptEventError, type EventError } from "../../base/read-error.js";
 import { monotonicMs } from "../../base/time.js";
@@ -131,13 +134,13 @@ export const isAttemptEnd = (event: QueueEvent): event is AttemptEndEvent =>
 export const countedAs = ({ type }: AttemptEndEvent): CountedEnd | undefined =>
   END_EVENTS.get(type);
 
-/** Says in SQL's terms how an attempt ended; nothing for what is written already. */
+/** Says in SQL's terms how an attempt ended. Undefined if `commit` has left nothing to write. */
 export function settleItemOf(
   held: HeldJob,
   outcome: Outcome,
   { retention, journalWorker, followUpOf }: SettleRules,
 ): SettleItem | undefined {
-  // A step waits for its result.
+  // The row of a child is kept, since a step of its parent waits for the result.
   const isChild = held.job.parentId !== null;
   const settlement = endingOf(outcome).settlement(held, outcome, isChild ? "keep" : retention);
   if (settlement === undefined) return undefined;
@@ -148,14 +151,14 @@ export function settleItemOf(
     settlement,
     journalWorker,
     progress: held.progress,
-    recordsKey:
+    recordsIdempotencyKey:
       outcome.kind === "done" && outcome.by === "handler" && held.job.idempotencyKey !== null,
   };
   if (held.definition.whenFailed === undefined || !mayFail(outcome)) return item;
   return { ...item, followUp: followUpOf?.(held, outcome.error) };
 }
 
-/** What is left to other workers fails too, once that has lasted for long. */
+/** A job that is left to other workers fails too, if none of them can read its payload for a day. */
 const mayFail = (outcome: Outcome): outcome is Extract<Outcome, { kind: "fail" | "release" }> =>
   outcome.kind === "fail" || (outcome.kind === "release" && outcome.error !== undefined);
 

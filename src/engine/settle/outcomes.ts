@@ -9,7 +9,7 @@ import { type SettleRules, settleItemOf } from "./endings.js";
 import {
   BUSY_MS,
   createRefusedOutcomes,
-  type SettleBatch,
+  type OutcomeGroup,
   type Settling,
   stillOurs,
   textLength,
@@ -27,18 +27,18 @@ export interface Outcomes {
   /** Takes the outcome of a held job. */
   add(held: HeldJob, outcome: Outcome): void;
   /** Takes the outcomes that are to be sent now. */
-  take(nowMs: number): SettleBatch | undefined;
+  take(nowMs: number): OutcomeGroup | undefined;
   /** Takes the outcomes that may leave with a claim, since no other outcome has to go before them. */
-  takeAlong(nowMs: number): SettleBatch | undefined;
+  takeAlong(nowMs: number): OutcomeGroup | undefined;
   /** When there is something to send, on the local clock. */
   nextMs(): number;
-  answered(batch: SettleBatch, unsettled: ReadonlyMap<number, SettleAnswer>): void;
+  answered(group: OutcomeGroup, unsettled: ReadonlyMap<number, SettleAnswer>): void;
   /**
    * Takes back the outcomes of a statement that errored.
    *
    * @returns Whether to send on at once: the outcomes were cut up, or the refused one was set apart.
    */
-  errored(batch: SettleBatch, error: unknown): boolean;
+  errored(group: OutcomeGroup, error: unknown): boolean;
   /** The worker stops: outcomes that wait for a lock, or for a trigger to be mended, are tried now. */
   hurry(): void;
   size(): number;
@@ -76,7 +76,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
   /** The outcomes whose rows were locked. */
   let busy: Settling[] = [];
 
-  /** That a commit has succeeded is told before its row goes. */
+  /** `add` has reported a committed job already, before the job's row is deleted. */
   const finish = ({ held, outcome }: Settling): void => {
     if (outcome.kind !== "committed") onSettled(held, outcome);
   };
@@ -127,8 +127,8 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     Math.min(refused.nextMs(), gatheredMs(), ...busy.map(({ notBeforeMs }) => notBeforeMs));
 
   /** Takes as many outcomes as one statement carries. */
-  const takeTogether = (nowMs: number): SettleBatch | undefined => {
-    const batch: Settling[] = [];
+  const takeTogether = (nowMs: number): OutcomeGroup | undefined => {
+    const group: Settling[] = [];
     const later: Settling[] = [];
     /** An answer names the job, not the attempt: those of two attempts go one after the other. */
     const ids = new Set<number>();
@@ -136,15 +136,15 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     const due = busy.filter(({ notBeforeMs }) => notBeforeMs <= nowMs);
     for (const settling of stillOurs([...due, ...gathered])) {
       const { id } = settling.held.job;
-      if (batch.length < MAX_OUTCOMES && length < MAX_LENGTH && !ids.has(id)) {
-        batch.push(settling);
+      if (group.length < MAX_OUTCOMES && length < MAX_LENGTH && !ids.has(id)) {
+        group.push(settling);
         ids.add(id);
         length += textLength(settling);
       } else later.push(settling);
     }
     busy = stillOurs(busy.filter(({ notBeforeMs }) => notBeforeMs > nowMs));
     gathered = later;
-    return batch.length > 0 ? batch : undefined;
+    return group.length > 0 ? group : undefined;
   };
 
   const size = (): number => gathered.length + busy.length + refused.size();
@@ -172,17 +172,17 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     },
     takeAlong: (nowMs) => (nowMs < refused.nextMs() ? takeTogether(nowMs) : undefined),
     nextMs,
-    answered(batch, unsettled) {
-      for (const settling of batch) answer(settling, unsettled.get(settling.held.job.id));
+    answered(group, unsettled) {
+      for (const settling of group) answer(settling, unsettled.get(settling.held.job.id));
       // The trigger works again, at least for this one.
-      if (batch.some(({ isFaulty }) => isFaulty)) gathered.push(...refused.takeFaulty());
+      if (group.some(({ isFaulty }) => isFaulty)) gathered.push(...refused.takeFaulty());
     },
-    errored(batch, error) {
-      const remedy = refused.add(batch, error);
+    errored(group, error) {
+      const remedy = refused.add(group, error);
       if (remedy !== "none") return remedy === "at once";
       const isUnanswered = mayHaveBeenSent(error) && !isAnswered(error);
-      for (const settling of batch) settling.isResent ||= isUnanswered;
-      gathered.unshift(...batch);
+      for (const settling of group) settling.isResent ||= isUnanswered;
+      gathered.unshift(...group);
       return false;
     },
     hurry() {
@@ -247,15 +247,15 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
   let isFinishing = false;
   let isOver = false;
 
-  const settle = async (batch: SettleBatch, send: SettleLoopOptions["send"]): Promise<void> => {
-    const items = batch.map(({ item }) => item);
+  const settle = async (group: OutcomeGroup, send: SettleLoopOptions["send"]): Promise<void> => {
+    const items = group.map(({ item }) => item);
     try {
       const settled = await send(items);
       pause.succeeded();
-      outcomes.answered(batch, settled.unsettled);
+      outcomes.answered(group, settled.unsettled);
       options.onSettled(items, settled);
     } catch (error) {
-      if (!outcomes.errored(batch, error)) options.onError(error, pause.errored());
+      if (!outcomes.errored(group, error)) options.onError(error, pause.errored());
     }
   };
 
@@ -264,10 +264,10 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
     if (isAlong && !outcomes.fillsStatement()) return alarm.sleep(Number.POSITIVE_INFINITY);
     const nowMs = monotonicMs();
     if (nowMs < pause.untilMs()) return alarm.sleep(pause.untilMs() - nowMs);
-    const batch = outcomes.take(nowMs);
-    if (batch === undefined) return alarm.sleep(outcomes.nextMs() - nowMs);
+    const group = outcomes.take(nowMs);
+    if (group === undefined) return alarm.sleep(outcomes.nextMs() - nowMs);
     isSending = true;
-    await settle(batch, options.send);
+    await settle(group, options.send);
     isSending = false;
   };
 
@@ -284,10 +284,10 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
     sendAlong(send) {
       const nowMs = monotonicMs();
       if (isAlong || isSending !== outcomes.fillsStatement() || nowMs < pause.untilMs()) return;
-      const batch = outcomes.takeAlong(nowMs);
-      if (batch === undefined) return;
+      const group = outcomes.takeAlong(nowMs);
+      if (group === undefined) return;
       isAlong = true;
-      void settle(batch, send).then(() => {
+      void settle(group, send).then(() => {
         isAlong = false;
         alarm.ring();
       });

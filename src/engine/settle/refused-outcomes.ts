@@ -33,7 +33,7 @@ export interface Settling {
 }
 
 /** Outcomes that leave in one statement. */
-export type SettleBatch = readonly Settling[];
+export type OutcomeGroup = readonly Settling[];
 
 /**
  * Outcomes that the server has refused, or that somebody holds up: they go apart from the others, so that
@@ -45,11 +45,11 @@ export interface RefusedOutcomes {
    *
    * @returns Whether to send on `at once` or `later`. `none` if the outcomes are not to blame, and were not taken.
    */
-  add(batch: SettleBatch, error: unknown): "at once" | "later" | "none";
+  add(group: OutcomeGroup, error: unknown): "at once" | "later" | "none";
   /** Takes the outcomes that are to be sent by themselves now: a part of a refused statement, or one that was put off. */
-  take(nowMs: number): SettleBatch | undefined;
+  take(nowMs: number): OutcomeGroup | undefined;
   /** Takes all outcomes that a trigger of the app could not take. */
-  takeFaulty(): SettleBatch;
+  takeFaulty(): OutcomeGroup;
   nextMs(): number;
   /** Has the outcomes that were put off tried now. */
   hurry(): void;
@@ -116,25 +116,25 @@ export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedO
     parts.push([settling]);
   };
 
-  const setApart = (batch: SettleBatch, error: unknown): void => {
-    const [only] = batch;
-    if (batch.length > 1 || only === undefined) parts.push(...cutUp(batch));
+  const setApart = (group: OutcomeGroup, error: unknown): void => {
+    const [only] = group;
+    if (group.length > 1 || only === undefined) parts.push(...cutUp(group));
     else if (isHurried && isSequenceBehind(error)) giveBack(only, error);
-    else if (waits(batch, error)) putOff(only, error);
+    else if (waits(group, error)) putOff(only, error);
     else reduce(only, error);
   };
 
   /** Whether a trigger of the app is to blame that takes nothing any more. */
-  const isGeneral = (batch: SettleBatch, error: unknown): boolean =>
-    isTriggerFault(error) && batch.length > 1 && faulty.size() >= MOST_FAULTY;
+  const isGeneral = (group: OutcomeGroup, error: unknown): boolean =>
+    isTriggerFault(error) && group.length > 1 && faulty.size() >= MOST_FAULTY;
 
   return {
-    add(batch, error) {
-      const isOfOne = isFaultOfOne(batch, error) && !isGeneral(batch, error);
+    add(group, error) {
+      const isOfOne = isFaultOfOne(group, error) && !isGeneral(group, error);
       // Outcomes that took too long go in parts. A row that alone takes too long to delete stays for now.
-      const isLong = isTooLong(error) && (batch.length > 1 || batch.every(isDelete));
+      const isLong = isTooLong(error) && (group.length > 1 || group.every(isDelete));
       if (!isOfOne && !isLong) return "none";
-      setApart(batch, error);
+      setApart(group, error);
       return isOfOne ? "at once" : "later";
     },
     take(nowMs) {
@@ -176,25 +176,25 @@ function createPutOff() {
 }
 
 /** Whether one of these outcomes is to blame. */
-const isFaultOfOne = (batch: SettleBatch, error: unknown): boolean =>
-  isDataError(error) || waits(batch, error);
+const isFaultOfOne = (group: OutcomeGroup, error: unknown): boolean =>
+  isDataError(error) || waits(group, error);
 
 /** Whether an outcome is to wait, and to be tried again as it is. */
-const waits = (batch: SettleBatch, error: unknown): boolean =>
+const waits = (group: OutcomeGroup, error: unknown): boolean =>
   isLockTimeout(error) ||
   isTriggerFault(error) ||
   isSequenceBehind(error) ||
-  mayNotEnqueue(batch, error);
+  mayNotEnqueue(group, error);
 
 /** The role of the workers may change jobs and not add any: what has a follow-up waits until somebody mends that. */
-const mayNotEnqueue = (batch: SettleBatch, error: unknown): boolean =>
-  isPermissionDenied(error) && batch.some(({ item }) => item.followUp !== undefined);
+const mayNotEnqueue = (group: OutcomeGroup, error: unknown): boolean =>
+  isPermissionDenied(error) && group.some(({ item }) => item.followUp !== undefined);
 
 /** Cuts into as many parts as each has rows. So few statements find the bad row, also where each try waits for its lock. */
-function cutUp(batch: SettleBatch): Settling[][] {
-  const size = Math.floor(Math.sqrt(batch.length));
-  return Array.from({ length: Math.ceil(batch.length / size) }, (_, part) =>
-    batch.slice(part * size, (part + 1) * size),
+function cutUp(group: OutcomeGroup): Settling[][] {
+  const size = Math.floor(Math.sqrt(group.length));
+  return Array.from({ length: Math.ceil(group.length / size) }, (_, part) =>
+    group.slice(part * size, (part + 1) * size),
   );
 }
 
@@ -211,8 +211,8 @@ function refusal(error: unknown): unknown {
 export const BUSY_MS = 25;
 
 /** Leaves out the jobs that another worker has taken while their outcomes waited. */
-export const stillOurs = (batch: SettleBatch): Settling[] =>
-  batch.filter(({ held, outcome }) => held.phase !== "over" || outcome.kind === "committed");
+export const stillOurs = (group: OutcomeGroup): Settling[] =>
+  group.filter(({ held, outcome }) => held.phase !== "over" || outcome.kind === "committed");
 
 /** How much text an outcome sends, in characters. */
 export function textLength({ item: { settlement } }: Settling): number {

@@ -29,7 +29,7 @@ export type Settlement =
   | { readonly way: "remove"; readonly result?: string }
   /** Already done by `commit`; only the row is to go. */
   | { readonly way: "discard" }
-  /** Queued again until what it waits for has come, or its time is over, in so many milliseconds. */
+  /** Queued again until a message or a child wakes the job, or for `dueInMs`. The SQL is `SETTLE_WAIT` of `features/steps`. */
   | { readonly way: "wait"; readonly dueInMs: number }
   /** Queued again with this payload and without its steps, to begin from the top. */
   | ({ readonly way: "restart" } & Restart)
@@ -70,7 +70,7 @@ export type End = Extract<Settlement, { way: "end" }>;
 export interface SettleItem extends Attempt {
   readonly settlement: Settlement;
   /** Whether its idempotency key is to be recorded with it, if it has one. */
-  readonly recordsKey: boolean;
+  readonly recordsIdempotencyKey: boolean;
   /** The job that is to be enqueued if this one becomes `failed`. */
   readonly followUp?: NewJob | undefined;
   /** What its handler has reported last. */
@@ -150,7 +150,7 @@ export interface FollowUpsSql extends Pick<Piece, "name" | "values"> {
 /** The text of a statement is a function of its shape. It has a part for each way that occurs in its items. */
 interface SettleShape {
   readonly ways: readonly Way[];
-  readonly recordsKeys: boolean;
+  readonly recordsIdempotencyKeys: boolean;
   /** Whether a job has a result, for its row or its idempotency key to keep. */
   readonly keepsResults: boolean;
   /** Whether the handler of a job has reported its progress. */
@@ -179,7 +179,9 @@ export function settlePiece(
 ): Piece {
   const shape: SettleShape = {
     ways: waysOf(items),
-    recordsKeys: items.some((item) => item.recordsKey && makesDone(item.settlement.way)),
+    recordsIdempotencyKeys: items.some(
+      (item) => item.recordsIdempotencyKey && makesDone(item.settlement.way),
+    ),
     keepsResults: items.some(({ settlement }) => "result" in settlement),
     keepsProgress: items.some(({ progress }) => progress !== undefined),
     followUps: features.followUps(items),
@@ -191,7 +193,7 @@ export function settlePiece(
       ...(shape.keepsJournal ? ["journal"] : []),
       ...ways,
       ...(followUps ? [followUps.name] : []),
-      ...(shape.recordsKeys ? ["keys"] : []),
+      ...(shape.recordsIdempotencyKeys ? ["keys"] : []),
       ...(shape.keepsResults ? ["results"] : []),
       ...(shape.keepsProgress ? ["progress"] : []),
     ].join("_"),
@@ -252,7 +254,7 @@ const ITEM = {
   text: (field: Field): string => `((select by_id from said) -> job.id::text ->> '${field}')`,
 };
 
-const KEY_COLUMNS = "name, idempotency_key, input_hash, result, status";
+const PROCESSED_KEY_COLUMNS = "name, idempotency_key, input_hash, result, status";
 const NEW_RESULT = `coalesce(${ITEM.json("result")}, result)`;
 const NEW_PROGRESS =
   "progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)";
@@ -266,8 +268,10 @@ function settleParts(shape: SettleShape, features: FeatureSql): string {
   if (shape.keepsResults || ways.some((way) => way === "restart" || mayFail(way)))
     parts.unshift(FIELDS);
   parts.push(...ways.filter(isOfFeature).flatMap((way) => features[way](ITEM).parts ?? []));
-  if (shape.recordsKeys) {
-    const done = ways.filter(makesDone).map((way) => `select id, ${KEY_COLUMNS} from ${way}_job`);
+  if (shape.recordsIdempotencyKeys) {
+    const done = ways
+      .filter(makesDone)
+      .map((way) => `select id, ${PROCESSED_KEY_COLUMNS} from ${way}_job`);
     parts.push(`recorded as (${recordProcessedKeys(`(${done.join(" union all ")}) as job`)})`);
   }
   if (followUps) parts.push(followUps.parts(ways.filter(mayFail).map((way) => `${way}_job`)));
@@ -332,9 +336,9 @@ function returned(way: Way, shape: SettleShape, features: FeatureSql): string {
   const columns =
     way === "remove" && shape.keepsResults
       ? `name, idempotency_key, input_hash, ${NEW_RESULT} as result, status`
-      : KEY_COLUMNS;
+      : PROCESSED_KEY_COLUMNS;
   if (shape.keepsJournal && deletes(way)) return `id, ${columns}, ${features.journal.columns}`;
-  return shape.recordsKeys || way === "end" ? `id, ${columns}` : "id";
+  return shape.recordsIdempotencyKeys || way === "end" ? `id, ${columns}` : "id";
 }
 
 /** The part that gives a {@link SettleAnswer} for each item that was not settled as it was told. */

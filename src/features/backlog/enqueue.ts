@@ -22,7 +22,7 @@ export interface BacklogGuard {
   /** The same for one job. */
   one(db: PgExecutor, job: NewJob, insert: () => Promise<InsertedJob>): Promise<InsertedJob>;
   /** @throws {QueueError} `INVALID_OPTION` when the job may have to be refused: the answer to `db.batch` goes to the app alone. */
-  checkInBatch(job: NewJob): void;
+  checkInDriverBatch(job: NewJob): void;
 }
 
 /** A queue with a limit, in one database. */
@@ -115,7 +115,7 @@ export function createBacklogGuard(
     // One job is always answered, be it by a conflict.
     one: async (db, job, insert) =>
       (await many(db, [job], async () => [await insert()]))[0] as InsertedJob,
-    checkInBatch({ name, queue }) {
+    checkInDriverBatch({ name, queue }) {
       if (limits[queue]?.waiting?.whenFull !== "refuse") return;
       throw new QueueError(
         "INVALID_OPTION",

@@ -1,7 +1,7 @@
 /** Measures backlogs, and inserts jobs in the same statement if there is room. */
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import { answersOf, batchStatement, insertJobsSql } from "../../enqueue/insert-many.js";
+import { answersOf, enqueueBatchStatement, insertJobsSql } from "../../enqueue/insert-many.js";
 import type { InsertedJob, NewJob, Shape } from "../../row/insert.js";
 import { hasStatus, isBlocked, isReady } from "../../row/states.js";
 
@@ -64,8 +64,11 @@ function checkedInsertSql(shape: Shape, bytes: string): string {
 }
 
 // A role that only enqueues may not read payloads, and need not unless bytes are limited.
-const WITHIN_JOBS = batchStatement((shape) => checkedInsertSql(shape, "0"), "jobs_within_count");
-const WITHIN_BYTES = batchStatement(
+const WITHIN_JOBS = enqueueBatchStatement(
+  (shape) => checkedInsertSql(shape, "0"),
+  "jobs_within_count",
+);
+const WITHIN_BYTES = enqueueBatchStatement(
   (shape) => checkedInsertSql(shape, PAYLOAD_BYTES),
   "jobs_within_bytes",
 );

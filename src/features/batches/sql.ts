@@ -41,7 +41,7 @@ export async function holdBatch(
 /** A job of a handler batch that is done. */
 export interface CompletedItem extends Attempt {
   /** Whether the job may have an idempotency key to record. */
-  readonly hasKey: boolean;
+  readonly hasIdempotencyKey: boolean;
   /** The result as JSON text, or null. */
   readonly result: string | null;
   /** What its handler has reported last. */
@@ -87,7 +87,8 @@ export async function completeBatch(
 ): Promise<BatchAnswer> {
   const reports = items.flatMap(({ id, progress }) => (progress ? [[id, progress]] : []));
   const results = items.flatMap(({ id, result }) => (result === null ? [] : `"${id}":${result}`));
-  const isFull = reports.length + results.length > 0 || items.some(({ hasKey }) => hasKey);
+  const isFull =
+    reports.length + results.length > 0 || items.some(({ hasIdempotencyKey }) => hasIdempotencyKey);
   const values = {
     ...listValues("batch", items),
     results: `{${results.join(",")}}`,

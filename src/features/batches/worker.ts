@@ -328,7 +328,14 @@ function completedItems(
     const result = resultText(Member.heldOf(member), results[index], maxResultBytes);
     const { job, progress } = Member.heldOf(member);
     const { id, leaseVersion, claimedUs, idempotencyKey } = job;
-    return { id, leaseVersion, claimedUs, hasKey: idempotencyKey !== null, result, progress };
+    return {
+      id,
+      leaseVersion,
+      claimedUs,
+      hasIdempotencyKey: idempotencyKey !== null,
+      result,
+      progress,
+    };
   });
 }
 

@@ -6,6 +6,9 @@
  * - `sql.ts` holds the limits of a queue in each claim, and tells drains and resting workers when a job may start.
  * - `turns-sql.ts` holds the limit of each limit key, and `turns-plan.ts` decides when such a claim leaves.
  * - `operate.ts` shows how far a limit is used.
+ *
+ * A further limit for each limit key, such as a rate, is a field of `KeyLimit` and is checked in `checkKeyLimit`. What it has to
+ * remember belongs in the queue's row (`schema/limits.ts`). The head of `turns-sql.ts` names the parts of the claim that it needs.
  */
 import { checkInteger, invalidOption, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { JobMap } from "../../define/job-definition.js";

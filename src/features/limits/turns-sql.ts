@@ -16,7 +16,7 @@
  * which names the jobs that were started (`sql.ts`). Their own rows tell which of them run, and with which limit key.
  *
  * Any limit of a single limit key has three parts here: the part `per_key` counts its use, {@link roomOf} applies it, and
- * {@link CLAIM_IN_TURNS} notes it in the queue's row and tells the worker. `fullKeys` in `sql.ts` says when it lets a job start.
+ * {@link CLAIM_IN_TURNS} notes it in the queue's row and tells the worker. `fullKeys` in `sql.ts` says when the limit lets a job start.
  */
 
 import type { Value } from "../../db/executor.js";

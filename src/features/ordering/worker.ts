@@ -39,8 +39,10 @@ export function orderingWorker(
   heads = unblockHeads(context.tables, hasOrderRules(context.jobs)),
 ): OrderingWorker {
   const { jobs, names, over, loops, capacity } = context;
-  const usesKeys = names.some((name) => jobs[name]?.orderingKey !== undefined);
-  const intervalMs = usesKeys ? context.settings.pollIntervalMs * POLLS_PER_SEARCH : RARE_SEARCH_MS;
+  const usesOrderingKeys = names.some((name) => jobs[name]?.orderingKey !== undefined);
+  const intervalMs = usesOrderingKeys
+    ? context.settings.pollIntervalMs * POLLS_PER_SEARCH
+    : RARE_SEARCH_MS;
   /** The ordering keys to try now. */
   let keys = new Map<string, OrderingKey>();
   /** The ordering keys to try once more, the earliest first. */
@@ -159,7 +161,7 @@ export function orderingWorker(
     },
     // A job of some ordering key may have ended elsewhere, so a search follows as soon as it may.
     onWake() {
-      if (!usesKeys) return;
+      if (!usesOrderingKeys) return;
       pauseMs = 0;
       searchAtMs = Math.min(searchAtMs, restedAtMs);
       ring();

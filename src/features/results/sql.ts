@@ -71,7 +71,7 @@ const openWriters = `
 /** A job whose row is gone. `$known` has the name of each job, and its idempotency key if that is known, by the id. */
 const GONE = {
   id: "gone.id",
-  isItsKey: `(known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))`,
+  isItsProcessedKey: `(known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))`,
   isItsEntry: "(known ->> 1 is null or idempotency_key = known ->> 1)",
 };
 

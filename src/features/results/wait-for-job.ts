@@ -14,7 +14,7 @@ import { definitionOf } from "../../define/define-jobs.js";
 import { firstNameOf, presentNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition } from "../../define/job-definition.js";
 import { readResult } from "../../define/parse-payload.js";
-import { keyNotedIn } from "../../enqueue/enqueue.js";
+import { idempotencyKeyNotedIn } from "../../enqueue/enqueue.js";
 import { QueueError } from "../../errors.js";
 import { failureOf } from "../../row/how-it-ended.js";
 import type { AnswerParts, JobEnd, JobReference, WaitOptions } from "./define.js";
@@ -38,7 +38,12 @@ export async function waitForJob(
   const definition = definitionOf(parts.jobs, name);
   const isItsName = (stored: string): boolean =>
     stored === name || definition.earlierNames?.includes(stored) === true;
-  const asked = { id, name: firstNameOf(definition, name), key: keyNotedIn(job), wantsAll: false };
+  const asked = {
+    id,
+    name: firstNameOf(definition, name),
+    key: idempotencyKeyNotedIn(job),
+    wantsAll: false,
+  };
   const refuseMissing = async (): Promise<never> => {
     await refuseHidden(drizzleExecutor(db), parts.tables, "jobs", "unreadable");
     throw notKnown(id, name);

@@ -100,7 +100,7 @@ const namedWeekdays = (field: string): string =>
 
 /**
  * Refuses a pattern of AWS or Quartz that croner would read with another meaning. Both need a `?`
- * for the day or the weekday, and its place tells them apart.
+ * for the day or the weekday, and the field that has it tells them apart.
  *
  * @throws {QueueError} `INVALID_OPTION`, with the pattern that was meant.
  */
@@ -111,14 +111,14 @@ export function refuseOtherDialect(option: string, cron: unknown): void {
     .replace(/^cron\((.*)\)$/, "$1")
     .split(/\s+/);
   if (fields.filter((field) => field === "?").length !== 1) return;
-  const place = fields.indexOf("?");
-  if (fields.length === 6 && (place === 2 || place === 4))
+  const index = fields.indexOf("?");
+  if (fields.length === 6 && (index === 2 || index === 4))
     throw new QueueError(
       "INVALID_OPTION",
       `${option} is written as for AWS, whose six fields end with the year. Here six begin with the seconds. Write "${translated(["0", ...fields])}".`,
     );
   const weekdays = fields[5] ?? "";
-  if (fields.length === 7 && place === 3 && namedWeekdays(weekdays) !== weekdays)
+  if (fields.length === 7 && index === 3 && namedWeekdays(weekdays) !== weekdays)
     throw new QueueError(
       "INVALID_OPTION",
       `${option} is written as for Quartz, whose weekday 1 is Sunday. Here it is Monday. Write "${translated(fields)}".`,
@@ -127,8 +127,8 @@ export function refuseOtherDialect(option: string, cron: unknown): void {
 
 /** The seven fields of Quartz as a pattern of ours, with five fields if these are enough. */
 function translated(fields: readonly string[]): string {
-  const all = fields.map((field, place) =>
-    (place === 5 ? namedWeekdays(field) : field).replace("?", "*"),
+  const all = fields.map((field, index) =>
+    (index === 5 ? namedWeekdays(field) : field).replace("?", "*"),
   );
   return (all[0] === "0" && all[6] === "*" ? all.slice(1, 6) : all).join(" ");
 }

@@ -1,6 +1,12 @@
 import type { JobsToPrune } from "../../engine/prune/sql.js";
 import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
-import { childCount, childEnds, childIds, childKeys, isListedChild } from "../../row/steps.js";
+import {
+  childCount,
+  childEnds,
+  childIdempotencyKeys,
+  childIds,
+  isListedChild,
+} from "../../row/steps.js";
 
 /**
  * A step that has waited for jobs keeps how they ended: an array of {@link ChildEnd}, stored as one JSON string.
@@ -64,7 +70,7 @@ const inRange = `
 /** A child whose row is gone. The subquery runs once: without it, the whole list would be read again for each child. */
 const GONE = {
   id: "case when job.id is null then listed.id end",
-  isItsKey: "name = (select wait.children ->> 'name') and idempotency_key = listed.key",
+  isItsProcessedKey: "name = (select wait.children ->> 'name') and idempotency_key = listed.key",
   isItsEntry:
     "name = (select wait.children ->> 'name') and idempotency_key is not distinct from listed.key",
 };
@@ -82,7 +88,7 @@ const oneByOne = (readsJournal: boolean): string => `
       and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
     job.id is null and listed.earlier -> 'isTooLarge' is not null as was_too_large
   from rows from (
-    unnest(${childIds("wait")}), ${childKeys("wait")}, jsonb_array_elements(${childEnds("wait.value")})
+    unnest(${childIds("wait")}), ${childIdempotencyKeys("wait")}, jsonb_array_elements(${childEnds("wait.value")})
   ) with ordinality as listed(id, key, earlier, place)
   left join lateral (
     select id, finished_at, outcome, result, last_error, ${thrown} as thrown from {jobs} where ${isListedChild("wait")} limit 1

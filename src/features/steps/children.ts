@@ -6,7 +6,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import type { WorkerContext } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import { insertBatch } from "../../enqueue/enqueue.js";
+import { insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import type { Enqueued } from "../../enqueue/types.js";
 import { wakeFor } from "../../enqueue/wake.js";
@@ -103,7 +103,7 @@ export function createEnqueueChildren(context: WorkerContext): EnqueueChildren {
         const executor = drizzleExecutor(tx);
         const step = await write(executor);
         const ofStep = jobs.map((job) => ({ ...job, parentId: step.id }));
-        const inserted = await insertBatch(parts, tx, ofStep);
+        const inserted = await insertEnqueueBatch(parts, tx, ofStep);
         const created = inserted.filter((job) => job.created).length;
         // The id of a job that is done may be known by its processed key alone, and be another job's by now.
         const awaited = inserted.filter(({ status }) => status !== "done");

@@ -1,4 +1,4 @@
-/** The types of `step`, and of the values that steps give back. */
+/** The types of `step`, and of the values that steps give back. `worker.ts` tells how a job waits and comes back. */
 import { type Duration, isObject } from "../../base/options.js";
 import type { JsonCheck, NotJson } from "../../define/define-job.js";
 import type {

@@ -1,3 +1,4 @@
+/** The sleeps and other waits of one run: which are open, and when the handler is given their ends. */
 import { inBackground, monotonicMs } from "../../base/time.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { EndedStep, NewStep, RacedWait, StoredWait, WrittenStep } from "./sql.js";

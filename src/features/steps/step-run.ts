@@ -1,3 +1,4 @@
+/** One run of a handler that takes steps, and the outcome with which that run ends. */
 import { inBackground, monotonicMs } from "../../base/time.js";
 import type { CommitEffect } from "../../engine/attempt/commit.js";
 import { type Outcome, outcomeOf } from "../../engine/attempt/outcome.js";

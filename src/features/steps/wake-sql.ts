@@ -1,4 +1,7 @@
-/** The statements of a worker's background work: they wake jobs whose waits are over, and delete old steps and messages. */
+/**
+ * The statements of a worker's background work: they wake jobs that wait for messages or for other jobs, and delete old steps
+ * and messages. Nothing here wakes a job from `step.sleep`: that job becomes due by itself (`SETTLE_WAIT` in `sql.ts`).
+ */
 
 import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";

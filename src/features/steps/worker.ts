@@ -1,4 +1,15 @@
-/** What steps add to a worker: the steps of each run, the duty that wakes waiting jobs, and pruning. */
+/**
+ * What steps add to a worker: the steps of each run, the duty that wakes waiting jobs, and pruning.
+ *
+ * How a job sleeps or waits, and comes back:
+ *
+ * 1. `step.sleep` (`create-steps.ts`) writes a wait. Once the handler only waits, `step-run.ts` ends the run with the outcome `wait`.
+ * 2. `SETTLE_WAIT` (`sql.ts`) queues the job, due when its first wait is over. No worker holds the job from then on.
+ * 3. A sleep needs no wake-up: an ordinary claim takes the job when it is due. A message or the end of a child makes the job due
+ *    earlier (`wake-sql.ts`).
+ * 4. The handler runs from the top. Ended steps give their stored values (`known-steps.ts`), and `run-waits.ts` ends the waits
+ *    that are over.
+ */
 
 import { createOneAtATime } from "../../base/one-at-a-time.js";
 import { createRetryPause, jittered, monotonicMs } from "../../base/time.js";
@@ -12,8 +23,7 @@ import { createEnqueueChildren, findDeadlockedSteps } from "./children.js";
 import { CHILDREN_TO_PRUNE } from "./children-sql.js";
 import { createSteps, type RunSteps } from "./create-steps.js";
 import { MESSAGE_SENT } from "./enqueue.js";
-import type { StepStatements } from "./known-steps.js";
-import type { StepsParts } from "./known-steps.js";
+import type { StepStatements, StepsParts } from "./known-steps.js";
 import type { WrittenStep } from "./sql.js";
 import { changeSteps, endWaits, loadSteps, writeStep } from "./sql.js";
 import {

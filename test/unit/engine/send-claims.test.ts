@@ -12,7 +12,7 @@ const item: SettleItem = {
   leaseVersion: 1,
   claimedUs: 0,
   settlement: { way: "complete" },
-  recordsKey: false,
+  recordsIdempotencyKey: false,
 };
 
 const CLOCK = { said: '"clock",{"nowUs":0,"tookMs":1,"nextDueUs":null,"isFull":false}' };

@@ -40,7 +40,7 @@ export function open(options: ContenderOptions): Contender {
       if (held.length > 0)
         await settle(
           executor,
-          held.map((job) => ({ ...job, settlement, recordsKey: false })),
+          held.map((job) => ({ ...job, settlement, recordsIdempotencyKey: false })),
         );
       const read = await claimJobs(executor, tableNames(), {
         workerId: `${hostname()}:${process.pid}:0`,

@@ -125,8 +125,8 @@ export const settles =
   async () => {
     if (hold.version === 0) return;
     // Whose job a commit has completed has its key recorded by it.
-    const recordsKey = settlement.way !== "discard";
-    const item = { ...attemptOf(hold), settlement, recordsKey };
+    const recordsIdempotencyKey = settlement.way !== "discard";
+    const item = { ...attemptOf(hold), settlement, recordsIdempotencyKey };
     await settle(executorOf(session), [item]);
   };
 
@@ -144,7 +144,11 @@ export function releaseSteps(session: Session): Step[] {
     },
     async () => {
       if (found.length === 0) return;
-      const items = found.map((job) => ({ ...job, settlement: GIVEN_BACK, recordsKey: false }));
+      const items = found.map((job) => ({
+        ...job,
+        settlement: GIVEN_BACK,
+        recordsIdempotencyKey: false,
+      }));
       await settle(executorOf(session), items);
     },
   ];
@@ -192,7 +196,7 @@ export function commitSteps(session: Session, hold: Hold): Step[] {
       ),
     ),
     unlessIdle(async () => {
-      const attempt = { ...attemptOf(hold), hasKey: true, result: null };
+      const attempt = { ...attemptOf(hold), hasIdempotencyKey: true, result: null };
       const answer = await guard.run(executorOf(session), attempt);
       hold.guard = answer === "held" ? "held" : "refused";
     }),

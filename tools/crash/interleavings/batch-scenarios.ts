@@ -35,7 +35,11 @@ function batchSteps(session: Session, holds: readonly Hold[]): Step[] {
         );
     },
     async () => {
-      const items = held.map((job) => ({ ...attemptOf(job), hasKey: true, result: null }));
+      const items = held.map((job) => ({
+        ...attemptOf(job),
+        hasIdempotencyKey: true,
+        result: null,
+      }));
       isComplete =
         items.length > 0 &&
         (await completeBatch(executorOf(session), tables, items, null)).isComplete;

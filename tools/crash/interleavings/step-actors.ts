@@ -72,7 +72,7 @@ export const looks =
   };
 
 const settlesSo = (session: Session, hold: Hold, settlement: Settlement): Promise<unknown> => {
-  const item = { ...attemptOf(hold), settlement, recordsKey: false };
+  const item = { ...attemptOf(hold), settlement, recordsIdempotencyKey: false };
   return settle(executorOf(session), [item]);
 };
 

@@ -132,7 +132,7 @@ export function createRealQueue(client: pg.Client): RealQueue {
     },
     async commit(hold) {
       await client.query("begin isolation level read committed");
-      const attempt = { ...attemptOf(hold), hasKey: true, result: null };
+      const attempt = { ...attemptOf(hold), hasIdempotencyKey: true, result: null };
       try {
         await client.query(`${plainText(guard.withCommit(attempt) ?? "")}; commit`);
         return "held";
@@ -187,7 +187,7 @@ async function orConflict(enqueue: () => Promise<EnqueueAnswer>): Promise<Enqueu
 const settleItem = (attempt: Attempt, end: ModelEnd): SettleItem => ({
   ...attempt,
   settlement: SETTLEMENTS[end],
-  recordsKey: end === "complete" || end === "remove",
+  recordsIdempotencyKey: end === "complete" || end === "remove",
 });
 
 const claimRequest = ({ free, prefetch, scans, suspectedCrashers }: Claim) => ({

@@ -161,7 +161,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a batch of outcomes is dropped on a transient error",
-    changes: [["gathered.unshift(...batch);", ""]],
+    changes: [["gathered.unshift(...group);", ""]],
     expects: ["I12"],
   },
   {
@@ -201,7 +201,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "nobody frees the next job of an ordering key",
-    changes: [['«context.duties.add({» name: UNBLOCK_DUTY', "((_) => () => {})({"]],
+    changes: [["«context.duties.add({» name: UNBLOCK_DUTY", "((_) => () => {})({"]],
     expects: ["I12"],
   },
   {

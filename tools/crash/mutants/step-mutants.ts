@@ -72,8 +72,8 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
     changes: [
       ["waiting.childEnded(parentId)", "undefined"],
       [
-        "  if (shape.recordsKeys) {",
-        `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (shape.recordsKeys) {`,
+        "  if (shape.recordsIdempotencyKeys) {",
+        `  if (ways.includes("complete")) parts.push(\`${WAKE_INSIDE}\`);\n  if (shape.recordsIdempotencyKeys) {`,
       ],
     ],
     expects: ["I12"],

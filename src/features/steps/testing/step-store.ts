@@ -2,7 +2,7 @@
 import type { Executor } from "../../../db/executor.js";
 import type { GuardedTransaction } from "../../../engine/attempt/guarded-transaction.js";
 import type { Restart } from "../../../engine/settle/sql.js";
-import { keyTaken } from "../../../enqueue/enqueue.js";
+import { idempotencyKeyTaken } from "../../../enqueue/enqueue.js";
 import { type Admission, findDuplicates } from "../../../enqueue/prepare-job.js";
 import { QueueError } from "../../../errors.js";
 import type { Attempt } from "../../../row/fence.js";
@@ -263,13 +263,13 @@ export function createStepStore(admission: Admission): StepStore {
       ]);
       if (conflicts.length > 0) {
         steps = steps.filter(({ id }) => id !== step.id);
-        throw new QueueError("IDEMPOTENCY_CONFLICT", `${keyTaken(added.name)}.`);
+        throw new QueueError("IDEMPOTENCY_CONFLICT", `${idempotencyKeyTaken(added.name)}.`);
       }
       const before = children.length;
       children = unique.map(
-        (job, place) =>
-          children[place] ?? {
-            id: firstChild() + place,
+        (job, index) =>
+          children[index] ?? {
+            id: firstChild() + index,
             job,
             dueAtMs: dueAtMsOf(job, nowMs()),
             end: undefined,
@@ -277,9 +277,9 @@ export function createStepStore(admission: Admission): StepStore {
             event: 0,
           },
       );
-      const places = uniqueIndexes.slice(before);
-      change(step.id, { jobs: places.map((place) => firstChild() + place) });
-      return { step, hadSome: places.some((place) => place < before) };
+      const indexes = uniqueIndexes.slice(before);
+      change(step.id, { jobs: indexes.map((index) => firstChild() + index) });
+      return { step, hadSome: indexes.some((index) => index < before) };
     },
     begin() {
       leaseVersion += 1;
