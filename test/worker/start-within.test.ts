@@ -196,6 +196,15 @@ describe("a late job fails unrun", () => {
     expect(await room.job(inTime.id)).toMatchObject({ status: "queued" });
   });
 
+  test("when it was put off for good", async () => {
+    const parked = await enqueue("code");
+    await room.rows("update queue_jobs set available_at = 'infinity'");
+    await pass(parked);
+    await using _ = await start();
+    await expectMissed(parked);
+    expect(ran).toEqual([]);
+  });
+
   test("behind its ordering key, which goes on in its order", async () => {
     const head = await enqueue("plain", { key: "a", does: "hang" });
     const [late, next] = [

@@ -20,7 +20,7 @@ import {
   microsecondsOf,
 } from "../../row/fence.js";
 import { hasLiveLease, hasStatus, isFromSql, isOpen } from "../../row/states.js";
-import { toFailing } from "../../row/transitions.js";
+import { dueAt, toFailing } from "../../row/transitions.js";
 
 /** A debounce from SQL knows no definition and cannot move the deadline, so the job that it replaces has none. */
 const IS_LATE = `(start_by <= statement_timestamp() and (${isFromSql()}) is not true)`;
@@ -87,7 +87,9 @@ export const MOST_TAKEN = 50;
 const TAKE_LATE_JOBS = statement(
   "take_late_jobs",
   `update {jobs} as job
-  set ${toFailing("statement_timestamp() + interval '30 seconds'")}, attempts = greatest(attempts, 1)
+  set ${toFailing("statement_timestamp() + interval '30 seconds'")}, attempts = greatest(attempts, 1),
+    -- A claimed job is due. Somebody may have put this one off to 'infinity', which has no number.
+    ${dueAt("least(available_at, statement_timestamp())")}
   where id = any(array(${waitingJobs("id", IS_LATE)} limit ${MOST_TAKEN} for no key update skip locked))
   returning ${claimedRow("null::jsonb")}, ${microsecondsOf("started_at")}::text as claimed_us`,
 );

@@ -35,7 +35,10 @@ expired_leases = least(expired_leases + (lease_until is not null)::int, 32767),
 lease_version = lease_version + 1,
 locked_by = null,
 started_at = statement_timestamp(),
-attempts = greatest(attempts, 1)
+attempts = greatest(attempts, 1),
+available_at = least(available_at, statement_timestamp()),
+waits_for = null,
+unshifted_at = null
 where id = any(
   array(
     select id
