@@ -86,6 +86,8 @@ function handlersOn({ queue: { FailJob, SnoozeJob } }: Release): Handlers {
       if (key === "sleep") await step.sleep("nap", { days: 1 });
       if (key === "message") await step.waitFor("go", key, { days: 1 });
       if (key === "children") await step.job("plain", { key }, { delayMs: DAY_MS });
+      if (key === "keyed child")
+        await step.job("plain", { key }, { delayMs: DAY_MS, idempotencyKey: key });
       log.push(`last ${key}`);
     },
     async parent({ payload: runAt, step }) {
@@ -352,6 +354,17 @@ test("a far job of this release runs when 0.2.0 is told to run it now, and not w
     status: "queued",
     availableAt: new Date("2320-06-01Z"),
   });
+});
+
+test("a child of 0.2.0 keeps its due time if its parent begins anew before the conversion", async () => {
+  const { db } = database;
+  const parent = await oldApp.enqueueNow(db, "durable", { key: "keyed child" });
+  await workOff(previous);
+  await admin.cancel(db, parent.id);
+  expect(await admin.requeue(db, parent.id, { anew: true })).toBe("requeued");
+  await convert();
+  const [{ at }] = await rowsOf("select available_at as at from queue_jobs where name = 'plain'");
+  expect(Math.round((Number(at) - Date.now()) / DAY_MS)).toBe(1);
 });
 
 describe("the conversion", () => {

@@ -14,6 +14,7 @@ import { firstOf, keepsOutNewHeads } from "../../row/heads.js";
 import { mayRead } from "../../row/installed.js";
 import { hasEnded, hasEndedBadly, isDue, isOpen } from "../../row/states.js";
 import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";
+import { noParent } from "../../row/true-times.js";
 import { lockedItems, tellOfCancelled } from "../sql/change-jobs.js";
 
 /**
@@ -192,7 +193,7 @@ const jobChanges = `
     update {jobs} as job
     set ${block("id in (select id from overtaken)")},
       ${dueAt("statement_timestamp()", "null", `id in (${idsOf("'wake'")})`)},
-      parent_id = case when id in (${idsOf("'keep'")}) then ${newParent} else parent_id end
+      parent_id = case when id in (${idsOf("'keep'")}) then coalesce(${newParent}, ${noParent()}) else parent_id end
     where ${isOpen()} and id = any(array(
       select id from overtaken union ${idsOf("'wake', 'keep'")} except ${idsOf("'replace'")}
     ))

@@ -2362,7 +2362,14 @@ moved as (
   when id in (select id from chosen where action in ('wake')) then null
   else unshifted_at end,
   parent_id = case
-  when id in (select id from chosen where action in ('keep')) then ((select by_id from parent_of) ->> job.id::text)::bigint
+  when id in (select id from chosen where action in ('keep')) then coalesce(
+    ((select by_id from parent_of) ->> job.id::text)::bigint,
+    case
+    when (
+      length(limit_key) > 0
+      or (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs)
+    ) then parent_id end
+  )
   else parent_id end
   where finished_at is null
   and id = any(
@@ -2567,7 +2574,7 @@ parent_of as materialized (select jsonb_object_agg(id, parent_id) a … 112 char
 requeued as (update {jobs} as job set status = 'queue … 537 characters as in requeue_jobs),
 replaced as (update {jobs} as job set cancel_requeste … 964 characters as in requeue_jobs),
 overtaken as materialized (select head_id as id from overtaking whe … 141 characters as in requeue_jobs),
-moved as (update {jobs} as job set blockers = case … 826 characters as in requeue_jobs),
+moved as (update {jobs} as job set blockers = case … 1021 characters as in requeue_jobs),
 wait as materialized (select id, action from jsonb_to_recordse … 159 characters as in requeue_jobs),
 forgetting as materialized (select distinct id, action = 'rewind' as … 207 characters as in requeue_jobs),
 forgotten as materialized (select id from wait where action = 'forg … 211 characters as in requeue_jobs),
