@@ -39,6 +39,7 @@ export function claimedInTest(
     parentId: null,
     isRecovered: false,
     hasErrored: false,
+    hasDeadline: false,
   };
 }
 

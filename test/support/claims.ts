@@ -29,6 +29,7 @@ export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {
     parentId: null,
     isRecovered: false,
     hasErrored: false,
+    hasDeadline: false,
     ...change,
   };
 }

@@ -15,6 +15,8 @@ interface Extras {
   readonly parentId: number | null;
   /** Whether an error of an earlier attempt is on record. That attempt may not have counted. */
   readonly hasErrored: boolean;
+  /** Whether the job has to start by a certain time. */
+  readonly hasDeadline: boolean;
 }
 
 /** A job as a claim hands it to its worker. */
@@ -114,6 +116,7 @@ const EXTRAS: Readonly<Record<keyof Extras, Extra>> = {
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
   hasErrored: { column: "last_error", value: "true" },
+  hasDeadline: { column: "start_by", value: "true" },
 };
 
 const hasExtras = [...new Set(Object.values(EXTRAS).map(({ column }) => `${column} is not null`))];
@@ -193,6 +196,7 @@ function readJob(said: Said, words: readonly string[], claimedUs: number): Claim
     traceContext: null,
     parentId: null,
     hasErrored: false,
+    hasDeadline: false,
   };
   return row[13] === undefined ? job : Object.assign(job, row[13]);
 }

@@ -1,6 +1,6 @@
 /**
  * Fails the jobs that have not started within their `startWithin`. Each is checked just before its handler is called, and
- * a duty finds those that no claim reaches. A worker that serves no such job has neither.
+ * a duty finds the late jobs that no claim reaches.
  */
 import { jittered, monotonicMs } from "../../base/time.js";
 import { presentNameOf } from "../../define/earlier-names.js";
@@ -41,15 +41,23 @@ interface Checked {
   readonly admitted: HandlerBatch;
 }
 
-/** Wraps the function that runs a job, so that the server decides whether a job with a deadline may still start. */
+/**
+ * Wraps the function that runs a job, so that the server decides whether a job with a deadline may still start.
+ *
+ * The row tells whether there is a deadline, and not the definition. During a deploy a worker's definition may lack the
+ * option. If that worker left the deadline in the row, another one would fail the job in its retry or its sleep.
+ */
 export function runningInTime(context: WorkerContext, runJob: RunJob): RunJob {
-  if (namesWithStartWithin(context.jobs, context.names).length === 0) return runJob;
-  /** The jobs of a handler batch share one statement. */
-  const checks = new WeakMap<HandlerBatch, Promise<Checked>>();
+  /** The jobs of a handler batch share one statement. Null if none of them has a deadline. */
+  const checks = new WeakMap<HandlerBatch, Promise<Checked> | null>();
+  const checkOf = (batch: HandlerBatch): Promise<Checked> | null => {
+    if (!checks.has(batch))
+      checks.set(batch, batch.jobs.some(hasDeadline) ? checkDeadlines(context, batch.jobs) : null);
+    return checks.get(batch) ?? null;
+  };
   return (held, batch, holdings) => {
-    if (held.definition.startWithinMs === null) return runJob(held, batch, holdings);
-    const check = (batch && checks.get(batch)) ?? checkDeadlines(context, batch?.jobs ?? [held]);
-    if (batch !== undefined) checks.set(batch, check);
+    const check = batch ? checkOf(batch) : hasDeadline(held) && checkDeadlines(context, [held]);
+    if (!check) return runJob(held, batch, holdings);
     return check.then(({ refused, admitted }) => {
       const outcome = refused.get(held);
       if (outcome === undefined) return runJob(held, batch && admitted, holdings);
@@ -60,6 +68,8 @@ export function runningInTime(context: WorkerContext, runJob: RunJob): RunJob {
     });
   };
 }
+
+const hasDeadline = ({ job }: HeldJob): boolean => job.hasDeadline;
 
 /** Never rejects. */
 async function checkDeadlines(context: WorkerContext, jobs: readonly HeldJob[]): Promise<Checked> {
@@ -101,7 +111,7 @@ async function giveBack(
 /** How soon the duty goes on if too many outcomes wait to be written, in milliseconds. */
 const AGAIN_MS = 50;
 
-/** Adds the duty that fails late jobs. It searches with each poll, and needs no slot. */
+/** Adds the duty that fails late jobs. It searches with each poll, and needs no slot. A worker that serves no job with `startWithin` does without it. */
 export function failLateJobs(context: WorkerContext, holdings: Holdings): void {
   const { tables, settings } = context;
   const names = namesWithStartWithin(context.jobs, context.names);

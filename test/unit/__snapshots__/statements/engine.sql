@@ -86,7 +86,8 @@ claimed as (
     or ordering_key is not null
     or trace_context is not null
     or parent_id is not null
-    or last_error is not null then '{' || concat_ws(
+    or last_error is not null
+    or start_by is not null then '{' || concat_ws(
       ',',
       case
       when idempotency_key is not null then '"idempotencyKey":' || to_json(idempotency_key)::text end,
@@ -108,7 +109,9 @@ claimed as (
       case
       when parent_id is not null then '"parentId":' || to_json(parent_id)::text end,
       case
-      when last_error is not null then '"hasErrored":' || to_json(true)::text end
+      when last_error is not null then '"hasErrored":' || to_json(true)::text end,
+      case
+      when start_by is not null then '"hasDeadline":' || to_json(true)::text end
     ) || '}' end
   ) as said
 ),
@@ -217,7 +220,7 @@ ranked as materialized (
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
-claimed as (update only {jobs} as job set status = ' … 1943 characters as in claim),
+claimed as (update only {jobs} as job set status = ' … 2048 characters as in claim),
 clock as (
   select concat_ws(
     ',',
@@ -353,7 +356,7 @@ claimed as (
       where may_wait
     )
   )
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said
 ),
 clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in claim)
 select said
@@ -411,7 +414,8 @@ returning concat_ws(
   or ordering_key is not null
   or trace_context is not null
   or parent_id is not null
-  or last_error is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 768 characters as in claim) || '}' end
+  or last_error is not null
+  or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 849 characters as in claim) || '}' end
 ) as said,
 (extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
 
@@ -434,7 +438,7 @@ claimed as (
   started_at = statement_timestamp(),
   priority = priority
   where ctid = any(array( (select ctid from ranked limit $f … 174 characters as in claim)
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said
 ),
 gathered as (select string_agg(said, '],[0,') as said from claimed),
 clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in claim)
@@ -1539,7 +1543,7 @@ claimed as (
       where may_wait
     )
   )
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said,
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said,
   id,
   status
 ),
@@ -1949,7 +1953,7 @@ claimed as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from chosen where not is_lost))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said,
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said,
   id,
   status
 ),
@@ -2029,7 +2033,8 @@ recovered as (
     or ordering_key is not null
     or trace_context is not null
     or parent_id is not null
-    or last_error is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 768 characters as in claim) || '}' end
+    or last_error is not null
+    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 849 characters as in claim) || '}' end
   ) as said,
   id,
   status
@@ -2253,8 +2258,8 @@ chosen as materialized (select id, is_lost from ranked where nth … 167 charact
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
-claimed as (update {jobs} as job set status = 'runni … 1820 characters as in limited_claim_in_turns),
-recovered as (update {jobs} as job set status = case w … 3216 characters as in limited_claim_in_turns),
+claimed as (update {jobs} as job set status = 'runni … 1925 characters as in limited_claim_in_turns),
+recovered as (update {jobs} as job set status = case w … 3321 characters as in limited_claim_in_turns),
 clock as (
   select concat_ws(
     ',',
@@ -2781,7 +2786,7 @@ claimed as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from chosen where not is_lost))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1414 characters as in claim) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said
 ),
 recovered as (
   update {jobs} as job
@@ -2813,7 +2818,7 @@ recovered as (
   when jsonb_array_length(error_history) >= 10 then error_history - 0
   else error_history end || (jsonb_strip_nulls(jsonb_build_object('at … 306 characters as in limited_claim_in_turns)
   where id = any(array(select id from chosen where is_lost))
-  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1423 characters as in limited_claim_in_turns) as said
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1528 characters as in limited_claim_in_turns) as said
 ),
 clock as (
   select concat_ws(
@@ -2865,7 +2870,7 @@ chosen as materialized (select id, is_lost from ranked where nth … 153 charact
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
-claimed as (update {jobs} as job set status = 'runni … 1808 characters as in scan),
+claimed as (update {jobs} as job set status = 'runni … 1913 characters as in scan),
 recovered as (
   update {jobs} as job
   set status = case
@@ -2899,7 +2904,7 @@ recovered as (
   and (
     attempts >= max_attempts and cancel_requested_at is null and name in (select unnest($followed::text::text[]))
   ) is not true
-  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1423 characters as in limited_claim_in_turns) as said
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1528 characters as in limited_claim_in_turns) as said
 ),
 clock as (select concat_ws(',', '"clock"', json_bu … 1410 characters as in scan),
 failing as (
@@ -2941,7 +2946,8 @@ failing as (
     or ordering_key is not null
     or trace_context is not null
     or parent_id is not null
-    or last_error is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 768 characters as in claim) || '}' end
+    or last_error is not null
+    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 849 characters as in claim) || '}' end
   ) as said
 )
 select said

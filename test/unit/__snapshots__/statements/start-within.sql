@@ -74,7 +74,8 @@ returning concat_ws(
   or ordering_key is not null
   or trace_context is not null
   or parent_id is not null
-  or last_error is not null then '{' || concat_ws(
+  or last_error is not null
+  or start_by is not null then '{' || concat_ws(
     ',',
     case
     when idempotency_key is not null then '"idempotencyKey":' || to_json(idempotency_key)::text end,
@@ -96,7 +97,9 @@ returning concat_ws(
     case
     when parent_id is not null then '"parentId":' || to_json(parent_id)::text end,
     case
-    when last_error is not null then '"hasErrored":' || to_json(true)::text end
+    when last_error is not null then '"hasErrored":' || to_json(true)::text end,
+    case
+    when start_by is not null then '"hasDeadline":' || to_json(true)::text end
   ) || '}' end
 ) as said,
 (extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
