@@ -154,9 +154,9 @@ describe("a paused queue", () => {
       await admin.resumeQueue(room.db, "mails");
       await room.spy.next("queue.resumed");
       isResumed = true;
-      await waitUntil("all are done", async () =>
-        (await statuses("letter")).every((status) => status === "done"),
-      );
+      // Not by the rows: to read 3,000 of them again and again takes the time in which the worker would run them.
+      await waitUntil("all are done", () => room.spy.all("job.done").length === 3_000);
+      expect(new Set(await statuses("letter"))).toEqual(new Set(["done"]));
       expect(count).toBeLessThan(3_000);
       expect(started).toHaveLength(3_000);
     },
