@@ -1,6 +1,7 @@
 import type { Bench, Benchmark } from "./benchmark.js";
 import type { Entry } from "./contender.js";
 import { lineOf, measure, table } from "./drain-benchmarks.js";
+import { withRelease } from "./entries.js";
 
 /** How many jobs a handler takes at once. */
 const SIZE = 100;
@@ -13,22 +14,24 @@ function writing(bench: Bench, pattern: RegExp, name: string, settings: Entry["s
   return { ...entry, name, family: `${entry.family}_writes`, settings };
 }
 
+const peers = (bench: Bench): readonly Entry[] => [
+  writing(bench, /^pg-boss, batch/, `pg-boss, transactional batches of ${SIZE}`, {
+    writes: true,
+    work: { batchSize: SIZE, localConcurrency: bench.concurrency, burstWhenBatchFull: true },
+  }),
+  writing(bench, /^BullMQ on PostgreSQL$/, "BullMQ on PostgreSQL, one by one", { writes: true }),
+];
+
 /** How fast a full queue is emptied by handlers that take many jobs, and write a row for each of them. */
 export const batches: Benchmark = {
   name: "batches",
   title: "Batch handlers, one row written for each job",
   async run(bench) {
     const { jobs, concurrency } = bench;
-    const entries = [
-      writing(bench, /^drizzle-queue, rows kept \(default\)$/, OUR_BATCHES, { batch: SIZE }),
-      writing(bench, /^pg-boss, batch/, `pg-boss, transactional batches of ${SIZE}`, {
-        writes: true,
-        work: { batchSize: SIZE, localConcurrency: concurrency, burstWhenBatchFull: true },
-      }),
-      writing(bench, /^BullMQ on PostgreSQL$/, "BullMQ on PostgreSQL, one by one", {
-        writes: true,
-      }),
-    ];
+    const ours = writing(bench, /^drizzle-queue, rows kept \(default\)$/, OUR_BATCHES, {
+      batch: SIZE,
+    });
+    const entries = bench.release ? withRelease(ours, bench.release) : [ours, ...peers(bench)];
     const runs = await measure(
       bench,
       entries.map((entry) => lineOf(entry, jobs, 0)),

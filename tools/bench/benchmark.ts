@@ -1,4 +1,5 @@
 import type { Entry } from "./contender.js";
+import type { Release } from "./entries.js";
 import type { BenchServer } from "./server.js";
 import type { Store } from "./store.js";
 
@@ -12,6 +13,8 @@ export interface Benchmark {
 
 /** What a benchmark works with. */
 export interface Bench {
+  /** The earlier release to compare with, in place of the peers. */
+  readonly release: Release | undefined;
   readonly server: BenchServer;
   /** Entries that were asked for and can run here: without a Redis server, none that needs one. */
   entries(pattern?: RegExp): readonly Entry[];

@@ -58,11 +58,12 @@ export async function buildContenders(): Promise<string> {
     entryPoints: ["bench-process.ts", "enqueue-process.ts", "steps-process.ts", ...contenders],
     splitting: true,
   });
-  // The same program on each earlier release.
+  // The same programs on each earlier release.
   for (const release of RELEASES)
     await build({
       ...options,
-      entryPoints: { [`contenders/release-${release}`]: "contenders/drizzle-queue.ts" },
+      entryPoints: ["contenders/drizzle-queue.ts", "contenders/tenants.ts"],
+      entryNames: `contenders/[name]-${release}`,
       alias: { "drizzle-queue": `drizzle-queue-${release}` },
     });
   return outdir;

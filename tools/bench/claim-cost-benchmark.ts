@@ -44,17 +44,17 @@ const running = (count: number): string => `
     'running', 1, 1, now() + interval '1 day', 'somebody', now()
   from generate_series(1, ${count}) as number`;
 
-/** As `step.sleep` leaves them: due a hundred years after the time that is meant. */
+/** As `step.sleep` leaves them. */
 const sleeping = (count: number): string => `
   with job as (
     insert into queue_jobs (queue, name, payload, available_at, attempts, lease_version, started_at)
-    select 'default', 'bench', '{"n": 0, "note": ""}', now() + interval '876576 hours' + interval '1 hour' + number * interval '1 second',
+    select 'default', 'bench', '{"n": 0, "note": ""}', now() + interval '1 hour' + number * interval '1 second',
       0, 1, now()
     from generate_series(1, ${count}) as number
     returning id, available_at
   )
   insert into queue_steps (job_id, kind, name, due_at)
-  select id, 'sleep', 'nap', available_at - interval '876576 hours' from job`;
+  select id, 'sleep', 'nap', available_at from job`;
 
 const unknown = (count: number): string => `
   insert into queue_jobs (queue, name, payload, available_at)

@@ -2,6 +2,7 @@ import { type Bench, type Benchmark, figure, interleave, type Result, ratio } fr
 import { startChild } from "./child.js";
 import type { Entry } from "./contender.js";
 import { type DrainRun, drainOnce } from "./drain.js";
+import { withRelease } from "./entries.js";
 import { sleep } from "./live.js";
 import { prepare } from "./prepare.js";
 
@@ -24,11 +25,10 @@ export const commits: Benchmark = {
     const plain = defaultEntry(bench);
     const lines = [
       { label: "completed by the worker", entry: plain, runs: [] as DrainRun[] },
-      {
-        label: BY_COMMIT,
-        entry: { ...plain, family: "ours_commit", settings: { commit: true } },
-        runs: [] as DrainRun[],
-      },
+      ...withRelease(
+        { ...plain, name: BY_COMMIT, family: "ours_commit", settings: { commit: true } },
+        bench.release,
+      ).map((entry) => ({ label: entry.name, entry, runs: [] as DrainRun[] })),
       {
         label: BARE_TRANSACTION,
         entry: { ...plain, family: "bare_commit", module: "contenders/bare-commit.ts" },

@@ -74,7 +74,7 @@ export const enqueueAlone: Benchmark = {
   async run(bench): Promise<Result> {
     const contestants = [
       ...bench.entries(EACH).map((entry) => ({
-        label: entry.name.replace(/,.*/, ""),
+        label: entry.name.replace(/, (rows kept \(default\)|default)/, ""),
         measure: () => measureAlone(bench, entry),
         runs: [] as Measured[],
       })),

@@ -111,7 +111,11 @@ export type Release = (typeof RELEASES)[number];
 export const onRelease = (entry: Entry, release: Release): Entry => ({
   ...entry,
   name: `${entry.name}, ${release}`,
-  module: `contenders/release-${release}.ts`,
+  module: entry.module.replace(/\.ts$/, `-${release}.ts`),
   family: `${entry.family}_earlier`,
   settings: { ...entry.settings, migrations: `test/promises/fixtures/${release}/drizzle` },
 });
+
+/** An entry of ours, and the same on the earlier release if there is one to compare with. */
+export const withRelease = (entry: Entry, release: Release | undefined): readonly Entry[] =>
+  release === undefined ? [entry] : [entry, onRelease(entry, release)];

@@ -60,6 +60,7 @@ export function openBench(
   return {
     ...sizes,
     storeOf,
+    release,
     entries(pattern = /./) {
       const matching = all.filter(({ name }) => pattern.test(name) && only.test(name));
       if (release === undefined) return matching;

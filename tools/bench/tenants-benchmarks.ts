@@ -1,6 +1,7 @@
 import { type Bench, type Benchmark, figure, interleave, type Result } from "./benchmark.js";
 import type { Entry } from "./contender.js";
 import { type DrainRun, drainOnce } from "./drain.js";
+import { withRelease } from "./entries.js";
 import { DELAY_COLUMNS, type Delays, delayCells, delays, sleep, withLive } from "./live.js";
 
 /** An entry whose jobs are of so many tenants. */
@@ -22,7 +23,9 @@ export const drainTenants: Benchmark = {
   async run(bench): Promise<Result> {
     const [entry] = bench.entries(/^drizzle-queue, done: 0$/);
     if (entry === undefined) throw new Error("There is no entry that deletes what is done.");
-    const entries = [entry, ofTenants(entry, 1_000, 3), ofTenants(entry, 10, 3)];
+    const entries = [entry, ofTenants(entry, 1_000, 3), ofTenants(entry, 10, 3)].flatMap((one) =>
+      withRelease(one, bench.release),
+    );
     const runs = new Map<Entry, DrainRun[]>(entries.map((one) => [one, []]));
     await interleave(entries, bench.rounds, async (one, round) => {
       const run = await drainOnce(bench, one, { jobs: bench.jobs, handlerMs: 0, capMs: CAP_MS });
@@ -51,8 +54,15 @@ export const drainTenants: Benchmark = {
 const JOBS_OF_BIG = 1_000_000;
 const SECONDS = 30;
 
-/** Jobs of one tenant, as an enqueue leaves them: due five centuries late. */
+/** Jobs of one tenant, as an enqueue leaves them. */
 const BIG = `
+  insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
+  select 'default', 'bench', '{"n": -1, "note": "a small payload"}', 'big', now(),
+    now() - interval '1 hour' + number * interval '1 microsecond'
+  from generate_series(1, ${JOBS_OF_BIG}) as number`;
+
+/** The same jobs as 0.2.0 stores them: due five centuries late. */
+const BIG_OF_RELEASE = `
   insert into queue_jobs (queue, name, payload, limit_key, available_at)
   select 'default', 'bench', '{"n": -1, "note": "a small payload"}', 'big',
     now() - interval '1 hour' + 5 * interval '876576 hours' + number * interval '1 microsecond'
@@ -66,12 +76,15 @@ export const fairTurns: Benchmark = {
   async run(bench): Promise<Result> {
     const [kept] = bench.entries(/^drizzle-queue, rows kept \(default\)$/);
     if (kept === undefined) throw new Error("There is no entry with defaults.");
-    const entry = ofTenants(kept, 9, 3);
-    const lines = [
-      { label: "alone", fill: "", runs: [] as Delays[] },
-      { label: "beside 1,000,000 waiting jobs", fill: BIG, runs: [] as Delays[] },
-    ];
-    await interleave(lines, bench.rounds, async ({ label, fill, runs }, round) => {
+    const ours = ofTenants(kept, 9, 3);
+    const lines = withRelease(ours, bench.release).flatMap((entry) => {
+      const [of, big] = entry === ours ? ["", BIG] : [`, ${bench.release}`, BIG_OF_RELEASE];
+      return [
+        { label: `alone${of}`, entry, fill: "", runs: [] as Delays[] },
+        { label: `beside 1,000,000 waiting jobs${of}`, entry, fill: big, runs: [] as Delays[] },
+      ];
+    });
+    await interleave(lines, bench.rounds, async ({ label, entry, fill, runs }, round) => {
       const measured = await measure(bench, entry, fill);
       runs.push(measured);
       const { p50, p99 } = measured;
