@@ -301,12 +301,17 @@ describe("the statements of docs/schema.md and docs/operating.md", () => {
       return rows[0] as Record<string, unknown> | undefined;
     };
 
-    const waiting = await insert("priority", "5");
+    const waiting = await insert("start_by", "now()");
     await database.pool.query(byHand("update queue_jobs set status = 'cancelled'"), [waiting]);
     expect(await row(waiting)).toMatchObject({ status: "cancelled", outcome: "cancelled" });
 
     await database.pool.query(byHand("update queue_jobs set status = 'queued'"), [waiting]);
-    expect(await row(waiting)).toMatchObject({ status: "queued", outcome: null, attempts: 0 });
+    expect(await row(waiting)).toMatchObject({
+      status: "queued",
+      outcome: null,
+      attempts: 0,
+      start_by: null,
+    });
 
     const running = await insert("status, lease_until", "'running', now() + interval '1 minute'");
     await database.pool.query(byHand("update queue_jobs set cancel_requested_at"), [running]);
