@@ -58,6 +58,8 @@ export interface StoredJobDetails extends StoredJob {
   readonly limitKey: string | null;
   /** The producer's number, by which it runs among the jobs of its ordering key. Null if it has none. */
   readonly sequenceNumber: number | null;
+  /** By when it must start, if it has `startWithin`. Null once its handler was called, and after a requeue. */
+  readonly startBy: Date | null;
   /** The latest ten errors, the oldest first. Errors from before a requeue are among them. */
   readonly errors: readonly StoredError[];
   /** Whether it has taken steps, or a step of another job has enqueued it. `listSteps` tells more. */

@@ -256,7 +256,7 @@ function jobsColumns() {
     // A copy of `available_at` in the years in which 0.2.0 hides jobs. It marks the time as true.
     unshiftedAt: instant("unshifted_at"),
     // By when the job must have started. Null once its handler was called.
-    startBy: instant("start_by"),
+    startBy: dueTime("start_by"),
   };
 }
 

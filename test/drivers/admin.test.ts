@@ -30,6 +30,7 @@ test.each(DATABASES)(
       orderingKey: null,
       limitKey: null,
       sequenceNumber: null,
+      startBy: null,
       isBlocked: false,
       createdAt: expect.any(Date),
       availableAt: at,

@@ -10,10 +10,12 @@ import {
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
+import { queueJobs } from "drizzle-queue/schema";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type WorkerSettings } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { jobFacts } from "../../src/admin/report/job-facts.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
@@ -272,6 +274,24 @@ describe("a late job fails unrun", () => {
     expect(await drain.now()).toMatchObject({ failed: 1, done: 1, nextDueAt: null });
   });
 
+  test("when its schedule is caught up too late, while a job without startWithin runs", async () => {
+    // Daily, so the latest occurrence is eleven to twelve hours old.
+    const cron = `59 ${(new Date().getUTCHours() + 12) % 24} * * *`;
+    const schedules = {
+      code: { job: "code", cron, payload: {} },
+      plain: { job: "plain", cron, payload: {} },
+    } as const;
+    await room.db.transaction((tx) => queue.schedule(tx, "code", {}, { key: "ada", cron }));
+    await room.pool.query(`
+      insert into queue_schedules (name, last_due_at) select unnest('{code, plain}'::text[]), now() - interval '1 day';
+      update queue_user_schedules set last_due_at = now() - interval '1 day', next_due_at = now()`);
+    const options = { queue, db: room.db, handlers, instrumentation: room.spy.listener };
+    await createDrain({ ...options, schedules, userSchedules: true, maxDurationMs: 20_000 }).now();
+    expect(ran).toHaveLength(1);
+    const late = { name: "code", error: { code: MISSED } };
+    expect(told).toMatchObject([late, late]);
+  });
+
   test("in drainJobs, where a delay does not count", async () => {
     const late = await enqueue("code");
     const delayed = await queue.enqueueNow(room.db, "code", {}, { delayMs: 3_600_000 });
@@ -322,6 +342,18 @@ describe("a job goes on", () => {
     await isDone(job);
     expect(ran).toEqual([job.id]);
   });
+});
+
+test.for(["0050", "2300"])("operators and Drizzle see a deadline in the year %s", async (year) => {
+  const runAt = new Date(`${year}-01-01T08:00:00Z`);
+  const startBy = new Date(`${year}-01-01T08:05:00Z`);
+  const { id } = await queue.enqueueNow(room.db, "code", {}, { runAt });
+  const job = await admin.getJob(room.db, id);
+  expect(job).toMatchObject({ startBy });
+  expect(job && jobFacts(job, null, new Date())).toContainEqual(
+    expect.objectContaining({ name: "start by", word: { kind: "time", at: startBy } }),
+  );
+  expect(await room.db.select().from(queueJobs)).toMatchObject([{ startBy }]);
 });
 
 test("a role that may not move the deadline of a debounced job is told its grant", async () => {

@@ -46,6 +46,7 @@ export function jobFacts(
     time("enqueued", job.createdAt),
     plain("waits for", waitsFor && WAITS_FOR_TEXTS[waitsFor]),
     time("due", isNever(availableAt) ? null : availableAt),
+    time("start by", job.startBy),
     time("started", job.startedAt),
     time("ended", job.finishedAt),
     code("worker", job.lockedBy),

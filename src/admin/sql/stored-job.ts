@@ -15,7 +15,13 @@ import {
   type StoredJob,
   type StoredJobDetails,
 } from "../../row/read.js";
-import { isBlocked, shownDueAt, shownLimitKey, shownWaitsFor } from "../../row/states.js";
+import {
+  isBlocked,
+  isFromSql,
+  shownDueAt,
+  shownLimitKey,
+  shownWaitsFor,
+} from "../../row/states.js";
 import { isOwnStep } from "../../row/steps.js";
 import type { JobState, WaitsFor } from "../../row/types.js";
 
@@ -34,6 +40,7 @@ export const HAS_STEPS = `(parent_id is not null
 /** The further columns of {@link StoredJobDetails}, of the table `job`. */
 const storedJobDetails = `
   ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
+  case when (${isFromSql()}) is not true then date_part('epoch', start_by) * 1000 end as start_by,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**
@@ -73,6 +80,7 @@ interface DetailsJson extends JobJson {
   readonly has_steps: boolean;
   readonly limit_key: string | null;
   readonly sequence_number: number | null;
+  readonly start_by: number | string | null;
 }
 
 /** Reads a row whose column `job` is the JSON text of {@link storedJobColumns}. */
@@ -88,6 +96,7 @@ function readStoredJobDetails(row: Row): StoredJobDetails {
     limitKey,
     errors: (errors ?? []).map(readStoredError),
     hasSteps,
+    startBy: instantOrNull(json.start_by),
   };
   return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };
 }

@@ -15,12 +15,14 @@ import { schedulerDriverOf } from "../../db/drivers/driver-of.js";
 import { watchAppPool } from "../../db/drivers/node-postgres.js";
 import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
+import { definitionOf } from "../../define/define-jobs.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { Enqueued } from "../../enqueue/types.js";
 import { QueueError } from "../../errors.js";
 import { checkDatabaseSleep } from "../rest/define.js";
 import { checkSchedules, type OccurrenceOptions, type Schedules } from "./define.js";
 import { createScheduleLoop, type ScheduleLoop } from "./loop.js";
+import { timeOfOccurrence } from "./occurrence-job.js";
 import type { UserScheduleQueue } from "./run-user-schedules.js";
 
 /** The parts of a queue that a scheduler needs. `createQueue` makes it. */
@@ -168,8 +170,12 @@ export function createScheduler<const M extends JobMap>(
       userSchedulesOf,
       databaseSleepMs,
       emit,
-      enqueue: (tx, { job, payloadAt, options: given }, dueMs) =>
-        inContext(() => queue.enqueue(tx as never, job as never, payloadAt(dueMs) as never, given)),
+      enqueue(tx, { job, payloadAt, options: given }, dueMs) {
+        const timed = { ...given, ...timeOfOccurrence(definitionOf(queue.jobs, job), dueMs) };
+        return inContext(() =>
+          queue.enqueue(tx as never, job as never, payloadAt(dueMs) as never, timed),
+        );
+      },
     });
     return { loop, unwatch, hasStarted: false };
   };

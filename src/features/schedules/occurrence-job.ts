@@ -1,8 +1,9 @@
-/** Makes the job of a user schedule for one occurrence, from the stored payload. */
+/** Makes the job of one occurrence. A user schedule makes it from its stored payload. */
 import { isObject } from "../../base/options.js";
 import { definitionOf } from "../../define/define-jobs.js";
-import type { JobMap } from "../../define/job-definition.js";
+import type { JobDefinition, JobMap } from "../../define/job-definition.js";
 import { parseStored } from "../../define/parse-payload.js";
+import type { EnqueueOptions } from "../../enqueue/options.js";
 import {
   type Admission,
   PARSED,
@@ -41,6 +42,16 @@ export const payloadAt = (
     : payload;
 
 /**
+ * The due time of an occurrence's job, as options of `enqueue`. A job with `startWithin` is due from its occurrence on, so
+ * a late scheduler gives it no more time. Any other job is due from its enqueue on, and overtakes no job that waits.
+ */
+export const timeOfOccurrence = (
+  { startWithinMs, debounce }: JobDefinition,
+  dueMs: number,
+): Pick<EnqueueOptions, "runAt"> =>
+  startWithinMs === null ? {} : { runAt: new Date(dueMs + (debounce?.delayMs ?? 0)) };
+
+/**
  * Makes the job of an occurrence. The payload may have been stored years ago, so it is read as a
  * worker will read it, and goes into the job as it is.
  *
@@ -51,7 +62,8 @@ export function occurrenceJob(jobs: JobMap, pattern: JobPattern, dueMs: number):
   const { name, settings } = pattern;
   const payload = payloadAt(pattern, dueMs);
   const stored = JSON.stringify(payload);
-  const read = parseStored(definitionOf(jobs, name), JSON.parse(stored));
+  const definition = definitionOf(jobs, name);
+  const read = parseStored(definition, JSON.parse(stored));
   if (!read.ok) {
     const issues = read.issues
       .slice(0, 5)
@@ -63,7 +75,8 @@ export function occurrenceJob(jobs: JobMap, pattern: JobPattern, dueMs: number):
     );
   }
   const parsed = { output: read.output, stored, input: stored };
-  return { name, payload, options: { ...settings.options, [PARSED]: parsed } };
+  const options = { ...settings.options, ...timeOfOccurrence(definition, dueMs), [PARSED]: parsed };
+  return { name, payload, options };
 }
 
 /**

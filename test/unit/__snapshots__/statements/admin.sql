@@ -756,6 +756,8 @@ from (
     ) is not null
   ) as has_steps,
   case
+  when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
+  case
   when jsonb_typeof(error_history) = 'array' then error_history end as errors
   from {jobs} as job
   where id = $id::bigint
