@@ -44,7 +44,7 @@ const PACKAGES = {
 };
 
 /** Who may load a `node:` module. An enqueue also runs where there are none. */
-const ON_NODE = "(engine|worker|testing|cli)/|db/session|features/steps/";
+const ON_NODE = "(engine|worker|testing|cli)/|features/steps/";
 
 const NPM = ["npm", "npm-dev", "npm-peer", "npm-optional", "npm-no-pkg", "npm-unknown"];
 const AT_RUN_TIME = { dependencyTypesNot: ["type-only"] };

@@ -1,5 +1,4 @@
 /** Finds out whether a pooler shares the sessions of our connections. */
-import { randomBytes } from "node:crypto";
 import { after, timing, withDeadline } from "../base/time.js";
 import {
   type Driver,
@@ -98,7 +97,7 @@ const proveOwn = (
  * away between transactions.
  */
 async function hearsWhileIdle(link: DriverConnection, other: DriverConnection): Promise<boolean> {
-  const channel = `drizzle_queue_check_${randomBytes(8).toString("hex")}`;
+  const channel = `drizzle_queue_check_${crypto.randomUUID().slice(-12)}`;
   let hear = (_hasHeard: boolean): void => {};
   const heard = new Promise<boolean>((resolve) => {
     hear = resolve;

@@ -94,6 +94,10 @@ export function textList(texts: readonly (string | null)[]): string {
 export const readIntegers = (text: unknown): readonly number[] =>
   typeof text === "string" ? text.split(",").map(Number) : [];
 
+/** Reads a column that holds JSON as text. Null if the column is null, or there is no row. */
+export const readJson = <T>(text: unknown): T | null =>
+  typeof text === "string" ? JSON.parse(text) : null;
+
 /**
  * Writes the values of a statement into its text, so that it can be sent together with others.
  *

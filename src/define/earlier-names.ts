@@ -1,4 +1,4 @@
-/** The names that a renamed job has had (ADR 0037). */
+/** The names that a renamed job has had (ADR 0026). */
 import { checkText, invalidOption } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { JobDefinition, JobMap } from "./job-definition.js";

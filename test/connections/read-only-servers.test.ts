@@ -283,6 +283,12 @@ test.skipIf(!hasPgBouncer())(
     const { begin, end } = setBy(`database ${database.name}`);
     await begin();
     await spy.next("server.read_only", undefined, 15_000);
+    // The worker asks beside a claim. If the server is still planning that claim, it would see the new job.
+    const atWork = `select from pg_stat_activity
+      where datname = current_database() and backend_type = 'client backend' and state <> 'idle' and pid <> pg_backend_pid()`;
+    await waitUntil("the last claim is over", () =>
+      asAdmin(async (client) => (await client.query(atWork)).rowCount === 0),
+    );
     const { id } = await asAdmin((client) => queue.enqueueNow(drizzle(client), "work", {}));
     const sinceMs = performance.now();
     await waitUntil("it has had time to claim", () => performance.now() - sinceMs > 2_000);

@@ -156,7 +156,7 @@ describe.each(["neon-http", "neon-http-v1"])("through HTTP, on %s", (fixture) =>
     expect(second.rows).toEqual([{ ...first.rows[0], created: false }]);
     expect(
       await room.rows(
-        "select payload, limit_key is not null as has_key from queue_jobs order by id",
+        "select payload, fair_key is not null as has_key from queue_jobs order by id",
       ),
     ).toEqual([
       { payload: { n: 2 }, has_key: false },

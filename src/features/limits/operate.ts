@@ -3,7 +3,7 @@ import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { timeText } from "../../admin/report/texts.js";
 import { checkInteger, refuseUnknownOptions } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import { readJson, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { hasNoLease, shownDueAt, shownLimitKey } from "../../row/states.js";
 import { runningOf, startsOf } from "./sql.js";
@@ -75,7 +75,7 @@ export async function limitKeyState(
   id: number,
 ): Promise<LimitKeyState | null> {
   const [row] = await executor.run(KEY_STATE(tables, { id }));
-  return JSON.parse(String(row?.["state"] ?? null));
+  return readJson(row?.["state"]);
 }
 
 /** The part of a job's circumstances that limits decide by. */

@@ -6,7 +6,7 @@
  * jobs tell whether they still run, so there is no count that could go wrong (ADR 0024).
  */
 import type { Executor } from "../../db/executor.js";
-import { integerList, statement, textList } from "../../db/statement.js";
+import { integerList, readJson, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { QueueLimits } from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
@@ -323,5 +323,5 @@ export async function storeKeyLimits(
   const queues = textList(keyed.map(({ queue }) => queue));
   const perKey = integerList(keyed.map(({ running }) => running));
   if (keyed.length > 0) await executor.run(STORE_KEY_LIMITS(tables, { queues, per_key: perKey }));
-  return JSON.parse(String(row?.["known"] ?? "{}"));
+  return readJson(row?.["known"]) ?? {};
 }

@@ -10,6 +10,7 @@
 import type { Executor } from "../../db/executor.js";
 import {
   readIntegers,
+  readJson,
   statement,
   statementByShape,
   textList,
@@ -242,7 +243,7 @@ export const unblockHeads = (tables: TableNames, hasRules = false): UnblockHeads
     const { queue, key } = after ?? { queue: "", key: "" };
     const values = { ...valuesOf(claims), after_queue: queue, after_key: key, limit };
     const [row] = await executor.run(SEARCH_HEADS(tables, hasRules, values));
-    const last: readonly [string, string] | null = JSON.parse(String(row?.["last"] ?? null));
+    const last: readonly [string, string] | null = readJson(row?.["last"]);
     return {
       seen: Number(row?.["seen"]),
       freed: Number(row?.["freed"]),

@@ -7,8 +7,7 @@ import {
 } from "../../engine/hold/held-job.js";
 import { errorKind, StepFailedError } from "../../errors.js";
 import { chainOf, copyError, type ErrorCopy, errorOf, unlistedClassOf } from "./error-copy.js";
-import type { StepsParts } from "./known-steps.js";
-import type { KnownSteps } from "./known-steps.js";
+import type { KnownSteps, StepsParts } from "./known-steps.js";
 import type { NewError, StepName } from "./sql.js";
 import type { Interest, ValueOrder } from "./step-promises.js";
 import { idOf } from "./step-rules.js";
