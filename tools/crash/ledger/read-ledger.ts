@@ -73,7 +73,7 @@ export function readLedger(folder: string): Ledger {
     acks: all<AckEntry>("acked-"),
     attempts: all<AttemptEntry>("attempts-"),
     fleet: one<FleetEntry>("fleet.jsonl"),
-    audit: one<AuditEntry>("audit.jsonl"),
+    audit: withoutWithdrawn(one<AuditEntry>("audit.jsonl")),
     effects: one<EffectEntry>("effects.jsonl"),
     outside: one<EffectEntry>("outside.jsonl"),
     steps: one<StepEntry>("steps.jsonl"),
@@ -83,4 +83,22 @@ export function readLedger(folder: string): Ledger {
     final,
     folder,
   };
+}
+
+/**
+ * Leaves out the rows that one transaction has inserted and deleted, since no other transaction has seen them.
+ *
+ * `enqueueMany` withdraws its jobs in this way if a race for an idempotency key has put them out of order. If it told the
+ * id of such a row, I1 would miss that job.
+ */
+export function withoutWithdrawn(audit: readonly AuditEntry[]): readonly AuditEntry[] {
+  const insertedBy = new Map(
+    audit.filter(({ op }) => op === "INSERT").map(({ jobId, xid }) => [jobId, xid]),
+  );
+  const withdrawn = new Set(
+    audit
+      .filter(({ op, jobId, xid }) => op === "DELETE" && insertedBy.get(jobId) === xid)
+      .map(({ jobId }) => jobId),
+  );
+  return audit.filter(({ jobId }) => !withdrawn.has(jobId));
 }
