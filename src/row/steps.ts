@@ -20,13 +20,18 @@ export type StepKind = "step" | "sleep" | "message" | "jobs" | "retry" | "error"
 export const isWait = (kind: unknown): boolean =>
   kind === "sleep" || kind === "message" || kind === "jobs" || kind === "retry";
 
+/** SQL for the same. The index of names then leaves out the job's other steps. */
+export const IS_WAIT = "kind in ('sleep', 'message', 'jobs', 'retry')";
+
+/** SQL for whether the job still waits for a row. */
+export const IS_OPEN_WAIT = `${IS_WAIT} and ended_at is null`;
+
 /** SQL for the name of the step to which a row belongs. The name of an error begins with its number. */
 export const STEP_NAME =
   "case when kind = 'error' then substr(name, strpos(name, ' ') + 1) else name end";
 
 /** SQL for whether a row is a wait or a pause that has lost a race, or is no longer reached. */
-export const HAS_LOST =
-  "(kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)";
+export const HAS_LOST = `(${IS_WAIT} and ended_at is not null and position is null)`;
 
 /** The jobs that a step has enqueued and waits for. */
 export interface StepChildren {

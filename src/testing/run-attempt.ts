@@ -29,7 +29,7 @@ import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps } from "../features/steps/create-steps.js";
 import type { StepsParts } from "../features/steps/known-steps.js";
-import { createStepStore, NOWHERE, type StepStore } from "../features/steps/testing/step-store.js";
+import { createStepStore, type StepStore } from "../features/steps/testing/step-store.js";
 import type { NewJob } from "../row/insert.js";
 import type { Progress } from "../row/types.js";
 import type { WorkerQueue } from "../worker/options.js";
@@ -107,7 +107,6 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     maxResultBytes,
     errorClasses: queue.errorClasses,
     unlistedClasses: new Set(),
-    connection: NOWHERE,
     deadline: () => ({ atMs: Number.POSITIVE_INFINITY, wholeMs: Number.POSITIVE_INFINITY }),
     statements: store.statements,
     transact: store.recording(transaction.transact),

@@ -3,7 +3,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { endWaits, loadSteps } from "../../src/features/steps/sql.js";
+import { stepStatements } from "../../src/features/steps/statements.js";
 import { jsonbBytes } from "../../src/features/steps/testing/stored-step.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
@@ -29,6 +29,7 @@ async function createParent() {
     jobId,
   );
   const executor = drizzleExecutor(drizzle(database.pool));
+  const { load, endWaits } = stepStatements(executor, tables, false);
   const attempt = { id: jobId, leaseVersion: 1, claimedUs: 0 };
   return {
     stepId,
@@ -38,8 +39,8 @@ async function createParent() {
         { name: "page", ...children },
         stepId,
       ),
-    ends: async () => (await endWaits(executor, tables, attempt, { position: 1 }))?.[0]?.value,
-    stored: async () => (await loadSteps(executor, tables, attempt))?.ended[0]?.value,
+    ends: async () => (await endWaits({ attempt, position: 1 }))?.[0]?.value,
+    stored: async () => (await load({ attempt }))?.ended[0]?.value,
     /** How many pages it takes to end the wait. */
     async pagesRead() {
       let pages = Number.NaN;
@@ -48,9 +49,9 @@ async function createParent() {
         const { rows } = await database.pool.query(explained, [...values]);
         const [{ Plan: plan }] = rows[0]["QUERY PLAN"];
         pages = plan["Shared Hit Blocks"] + plan["Shared Read Blocks"];
-        return [{ held: 0 }];
+        return [{ nth: 1, answer: "lost" }];
       };
-      await endWaits({ ...executor, run }, tables, attempt, { position: 1 });
+      await stepStatements({ run }, tables, false).endWaits({ attempt, position: 1 });
       return pages;
     },
   };

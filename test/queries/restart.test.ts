@@ -3,7 +3,8 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { endWaits, POSITIONS_OF_LOOK, writeStep } from "../../src/features/steps/sql.js";
+import { POSITIONS_OF_LOOK } from "../../src/features/steps/end-waits-sql.js";
+import { stepStatements } from "../../src/features/steps/statements.js";
 import type { Attempt } from "../../src/row/fence.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
@@ -43,19 +44,24 @@ async function claim(): Promise<void> {
 
 const send = (value: string, key = "ada") => rows(SEND, key, value);
 
+const statements = () => stepStatements(executor, tables, false);
+
 /** Begins a wait, and gives its message if there is one. */
 async function hear(key = "ada"): Promise<unknown> {
   const nth = Object.keys(waits).length;
   const name = `wait ${nth}`;
   waits[name] = true;
-  await writeStep(executor, tables, attempt, {
-    kind: "message",
-    name,
-    position: null,
-    message: "mail",
-    key,
+  await statements().write({
+    attempt,
+    step: {
+      kind: "message",
+      name,
+      position: null,
+      message: "mail",
+      key,
+    },
   });
-  return (await endWaits(executor, tables, attempt, { position: 1 + nth * POSITIONS_OF_LOOK }))?.[0]
+  return (await statements().endWaits({ attempt, position: 1 + nth * POSITIONS_OF_LOOK }))?.[0]
     ?.value;
 }
 
@@ -82,7 +88,7 @@ const untilListed = (count: number) =>
     .toBe(count);
 
 test("a restart changes payload and steps at once, and nothing when it is sent again", async () => {
-  await writeStep(executor, tables, attempt, { kind: "step", name: "done", position: 1 });
+  await statements().write({ attempt, step: { kind: "step", name: "done", position: 1 } });
   await hear();
   expect(await restart({}, '{"round":2}')).toBeUndefined();
   const all = () =>
@@ -94,7 +100,7 @@ test("a restart changes payload and steps at once, and nothing when it is sent a
 
   expect(await restart({}, '{"round":2}')).toBe("settled");
   expect(
-    await writeStep(executor, tables, attempt, { kind: "step", name: "late", position: 2 }),
+    await statements().write({ attempt, step: { kind: "step", name: "late", position: 2 } }),
   ).toBeUndefined();
   expect(await all()).toEqual(after);
 });
@@ -131,10 +137,10 @@ test("of the waits that the last run has skipped, those count as heard after whi
   expect([await hear(), await hear()]).toEqual(["a", undefined]);
   await send("b");
   await claim();
-  expect(await endWaits(executor, tables, attempt, { position: 10_000 })).toMatchObject([
+  expect(await statements().endWaits({ attempt, position: 10_000 })).toMatchObject([
     { value: "b" },
   ]);
-  await writeStep(executor, tables, attempt, { kind: "step", name: "last", position: 20_000 });
+  await statements().write({ attempt, step: { kind: "step", name: "last", position: 20_000 } });
   await nextRound({});
   expect([await hear(), await hear()]).toEqual(["b", undefined]);
 });

@@ -41,6 +41,7 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   REQUEUE_JOBS: BOTH,
   SEARCH_HEADS: BOTH,
   UNBLOCK_HEADS: BOTH,
+  WRITE_STEPS: BOTH,
 };
 
 type Call = (executor: Executor) => Promise<unknown>;

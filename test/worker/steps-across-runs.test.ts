@@ -218,7 +218,9 @@ test("a step is called once though the answer to its record is lost", async () =
     ...given: unknown[]
   ) {
     const answer = send.apply(this, given);
-    if ((given[0] as pg.QueryConfig).name !== "drizzle_queue_write_next_step") return answer;
+    const { name, values } = given[0] as pg.QueryConfig;
+    if (name !== "drizzle_queue_write_steps" || !values?.includes('{"second"}') || lost > 0)
+      return answer;
     lost += 1;
     return answer.then(() => Promise.reject(new Error("Connection terminated unexpectedly")));
   } as never);

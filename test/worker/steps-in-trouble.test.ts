@@ -147,13 +147,7 @@ test("a step that is done is recorded, though its job's row is locked for longer
   await room.db.transaction(async (tx) => {
     await tx.execute(`select from queue_jobs where id = ${id} for no key update`);
     lock();
-    // The first try has given up by then: statements of workers wait for a lock for half a second.
-    await waitUntil("a statement waits", async () => {
-      const rows = await room.rows(
-        "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'",
-      );
-      return rows.length > 0 || undefined;
-    });
+    // Statements of workers wait for a lock for half a second at most.
     await tx.execute("select pg_sleep(0.8)");
   });
   expect(await resultOf(id)).toBe("1");

@@ -7,11 +7,7 @@ import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
 import { expect, test, vi } from "vitest";
 import { z } from "zod";
-import type { Executor } from "../../src/db/executor.js";
-import type { NewStep } from "../../src/features/steps/sql.js";
-import { stepStatements } from "../../src/features/steps/worker.js";
-import type { Attempt } from "../../src/row/fence.js";
-import { queue, useFlows } from "./flow.js";
+import { useFlows } from "./flow.js";
 
 const app = useFlows();
 const MIB = 1_048_576;
@@ -116,32 +112,4 @@ test("the values of a job may have 64 MiB, and one that was refused does not cou
 
 test("they may have more if payloads may, as in 0.2.0", async () => {
   expect(await runAfter63MiB(100_000)).toMatchObject({ kind: "done" });
-});
-
-test("a worker sends loads and large values one at a time, and all else at once", async () => {
-  const sent: string[] = [];
-  const answers: (() => void)[] = [];
-  const executor = (over: string): Executor =>
-    ({
-      run({ name }) {
-        sent.push(`${name.includes("load") ? "load" : "write"} over ${over}`);
-        return new Promise((resolve) => void answers.push(() => resolve([])));
-      },
-    }) as Executor;
-  const [own, tx] = [executor("own"), executor("tx")];
-  const statements = stepStatements(queue.tables, false, own);
-  const attempt: Attempt = { id: 1, leaseVersion: 1, claimedUs: 1 };
-  const small: NewStep = { kind: "step", name: "a", position: 1, value: "1" };
-  const large: NewStep = { ...small, value: "1".repeat(100_000) };
-  void statements.load(own, attempt);
-  void statements.load(own, attempt);
-  void statements.write(own, attempt, large);
-  void statements.write(own, attempt, small);
-  void statements.write(tx, attempt, large);
-  expect(sent.splice(0)).toEqual(["load over own", "write over own", "write over tx"]);
-  for (const next of ["load over own", "write over own"]) {
-    for (const answer of answers) answer();
-    await new Promise(setImmediate);
-    expect(sent.splice(0)).toEqual([next]);
-  }
 });

@@ -47,6 +47,8 @@ export class HeldJob {
   readonly definition: JobDefinition;
   /** When the lease was asked for last; it ends `leaseMs` later, on the local monotonic clock. */
   leasedAtMs: number;
+  /** Until when its steps leave its row alone, since a renewal has found that locked and is tried again. */
+  renewalFirstUntilMs = 0;
   /** Since when the job waits as a prefetched one. 0 if it never did. */
   waitsSinceMs = 0;
   /** Until when its handler may be called, if its queue has a rate limit. */

@@ -29,6 +29,8 @@ const RENEW_SHARE = 1 / 3;
 const JOIN_SHARE = 1 / 6;
 /** The pause after renewals that errored. */
 const PAUSE = { firstMs: 2 * TICK_MS, maxMs: 1_000 };
+/** How long steps leave a row to the next try of its renewal, in milliseconds. If that try hangs, they go on. */
+const FIRST_MS = 4 * TICK_MS;
 /** The most leases in one statement; those that are nearest to their end go first. */
 const MAX_RENEWALS = 1_000;
 /** The date may jump ahead of the monotonic clock by so much, in milliseconds: less is no risk to any lease. */
@@ -145,6 +147,7 @@ export function createLeaseKeeper(
 
   const apply = (held: HeldJob, answer: RenewAnswer | undefined, sentAtMs: number): void => {
     if (held.phase === "over") return;
+    held.renewalFirstUntilMs = answer === "busy" ? monotonicMs() + FIRST_MS : 0;
     switch (answer) {
       case undefined:
         held.leasedAtMs = sentAtMs;

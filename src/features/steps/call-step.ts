@@ -21,7 +21,8 @@ import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../err
 import type { StepOptions, StepTry } from "./define.js";
 import { copyError } from "./error-copy.js";
 import type { StepsParts, WriteEnd } from "./known-steps.js";
-import type { EndedStep, NewStep } from "./sql.js";
+import type { EndedStep } from "./load-sql.js";
+import type { NewStep } from "./sql.js";
 import type { StoredFailure } from "./step-errors.js";
 import type { Interest } from "./step-promises.js";
 import { idOf } from "./step-rules.js";

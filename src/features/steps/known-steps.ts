@@ -3,32 +3,16 @@ import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import type { WorkerContext } from "../../engine/context.js";
 import { attemptError, type HeldJob } from "../../engine/hold/held-job.js";
-import type { Attempt } from "../../row/fence.js";
 import type { StepKind } from "../../row/steps.js";
 import { isWait } from "../../row/steps.js";
 import type { EnqueueChildren } from "./children.js";
+import { type Look, POSITIONS_OF_LOOK } from "./end-waits-sql.js";
+import type { EndedStep } from "./load-sql.js";
 import type { RunWaits } from "./run-waits.js";
-import type { EndedStep, JobSteps, NewStep, StepChanges, WriteHints, WrittenStep } from "./sql.js";
-import { POSITIONS_OF_LOOK } from "./sql.js";
+import type { NewStep, StepChanges, StepWrite, WrittenStep } from "./sql.js";
+import type { StepStatements } from "./statements.js";
 import type { ValueOrder } from "./step-promises.js";
 import { idOf, misused, mostValueBytes, resend, untilMended } from "./step-rules.js";
-
-/** The statements on steps, for one set of tables. */
-export interface StepStatements {
-  load(executor: Executor, attempt: Attempt): Promise<JobSteps | undefined>;
-  findDeadlocked(executor: Executor, jobId: number): Promise<readonly string[]>;
-  write(
-    executor: Executor,
-    attempt: Attempt,
-    step: NewStep & WriteHints,
-  ): Promise<WrittenStep | undefined>;
-  change(executor: Executor, attempt: Attempt, changes: StepChanges): Promise<boolean>;
-  endWaits(
-    executor: Executor,
-    attempt: Attempt,
-    position: number,
-  ): Promise<readonly EndedStep[] | undefined>;
-}
 
 /** What the steps of all runs share, in a worker or in a test. */
 export interface StepsParts
@@ -43,8 +27,6 @@ export interface StepsParts
     | "deadline"
     | "emit"
   > {
-  /** The worker's own connection. */
-  readonly connection: Executor;
   readonly statements: StepStatements;
   readonly enqueue: EnqueueChildren;
   /** The names of classes that are not among `errorClasses`, as far as this worker has warned of them. */
@@ -78,7 +60,7 @@ export class KnownSteps {
   readonly #ended = new Map<string, EndedStep>();
   /** The highest position that the function had got when it took each step. */
   readonly #afterPositions = new Map<string, number>();
-  /** A run sends one statement at a time, so that 1,000 steps at once hold up no claim and no renewal. */
+  /** A run asks for one statement at a time: a shared one has one item for each job, and may be overtaken if it is put off. */
   readonly #oneAtATime = createOneAtATime();
   /** The look at the waits that has not begun yet. */
   #nextLook: Promise<readonly string[]> | undefined;
@@ -181,21 +163,18 @@ export class KnownSteps {
    * job is cancelled: that rolls it back.
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
-    const { connection, statements } = this.#parts;
+    const { statements } = this.#parts;
     const afterPosition = this.afterPositionOf(step.kind, step.name);
-    let sent = 0;
-    const write = (over: Executor): Promise<WrittenStep | undefined> => {
-      sent += 1;
-      return statements.write(over, this.#held.job, {
-        ...step,
-        afterPosition,
-        isNext: this.#hasWritten && sent === 1,
-        isBesideWaits: step.position !== null && this.#waits.hasOpen(),
-      });
-    };
+    const asOfNow = (): StepWrite => ({
+      attempt: this.#held.job,
+      step,
+      afterPosition,
+      isNext: this.#hasWritten,
+      isBesideWaits: step.position !== null && this.#waits.hasOpen(),
+    });
     const written = await (executor === undefined
-      ? this.#oneAtATime(() => resend(this.#held, () => write(connection)))
-      : write(executor));
+      ? this.#oneAtATime(() => this.#send(statements.write, asOfNow()))
+      : statements.writeIn(executor, asOfNow()));
     if (written === undefined) throw this.#lost();
     if (written.isCancelled) this.#held.abort("JOB_CANCELLED", "it was cancelled.");
     if (written.isCancelled && executor !== undefined) this.#held.signal.throwIfAborted();
@@ -214,7 +193,9 @@ export class KnownSteps {
    * @param more Asked right before this statement is sent, since an earlier one may write the same. Its `onWritten` is
    * called before the next statement.
    */
-  change(more: () => Omit<StepChanges, "raced"> & { onWritten?(): void }): Promise<void> {
+  change(
+    more: () => Pick<StepChanges, "errors" | "forgotten"> & { onWritten?(): void },
+  ): Promise<void> {
     return this.#oneAtATime(async () => {
       const { onWritten, ...changes } = more();
       await this.#change(changes);
@@ -238,25 +219,21 @@ export class KnownSteps {
     return this.#nextLook;
   }
 
-  async #change({ errors, forgotten }: Omit<StepChanges, "raced">): Promise<void> {
-    const { connection, statements } = this.#parts;
+  async #change({ errors, forgotten }: Pick<StepChanges, "errors" | "forgotten">): Promise<void> {
     const raced = this.#waits.raced();
     if (raced.length + errors.length + forgotten.length === 0) return;
-    const changes: StepChanges = { errors, forgotten, raced };
-    if (!(await resend(this.#held, () => statements.change(connection, this.#held.job, changes))))
-      throw this.#lost();
+    const changes: StepChanges = { attempt: this.#held.job, errors, forgotten, raced };
+    if (!(await this.#send(this.#parts.statements.change, changes))) throw this.#lost();
     this.#waits.noteRacedWritten(raced);
   }
 
   async #look(position: number): Promise<readonly string[]> {
-    const { connection, statements } = this.#parts;
+    const look: Look = { attempt: this.#held.job, position };
     this.#waits.isLooking = true;
     let ended: readonly EndedStep[] | undefined;
     try {
       if (this.#waits.hasRaced) await this.#change({ errors: [], forgotten: [] });
-      ended = await resend(this.#held, () =>
-        statements.endWaits(connection, this.#held.job, position),
-      );
+      ended = await this.#send(this.#parts.statements.endWaits, look);
     } catch (error) {
       this.#waits.mayHaveMissed = true;
       throw error;
@@ -289,8 +266,8 @@ export class KnownSteps {
   async #load(): Promise<void> {
     this.#held.isDurable = true;
     this.#held.onDurable?.();
-    const { connection, statements } = this.#parts;
-    const steps = await resend(this.#held, () => statements.load(connection, this.#held.job));
+    const { statements } = this.#parts;
+    const steps = await this.#send(statements.load, { attempt: this.#held.job });
     if (steps === undefined) throw this.#lost();
     const { ended, waits, startId } = steps;
     for (const step of ended.filter(({ kind }) => !isWait(kind))) this.#noteLoaded(step);
@@ -306,9 +283,12 @@ export class KnownSteps {
     if (!this.#waits.hasOpen("jobs")) return;
     // The enqueue of a step has checked that its children do not wait for its job. That may have changed by a requeue, or
     // when the job became the head of its ordering key. After both the job runs, and comes here.
-    this.#waits.noteDeadlocked(
-      await resend(this.#held, () => statements.findDeadlocked(connection, this.#held.job.id)),
-    );
+    this.#waits.noteDeadlocked(await this.#send(statements.findDeadlocked, this.#held.job.id));
+  }
+
+  /** Each try sends the same item, by which the gathering knows one that was refused before. */
+  #send<Item, Answer>(statement: (item: Item) => Promise<Answer>, item: Item): Promise<Answer> {
+    return resend(this.#held, () => statement(item));
   }
 
   #lost(): Error {

@@ -1,7 +1,8 @@
 /** The sleeps and other waits of one run: which are open, and when the handler is given their ends. */
 import { inBackground, monotonicMs } from "../../base/time.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import type { EndedStep, NewStep, RacedWait, StoredWait, WrittenStep } from "./sql.js";
+import type { EndedStep, StoredWait } from "./load-sql.js";
+import type { NewStep, RacedWait, WrittenStep } from "./sql.js";
 import type { Interest, RunWork, ValueOrder } from "./step-promises.js";
 import { idOf, misused } from "./step-rules.js";
 

@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { checkText } from "../../base/options.js";
 import { eventError } from "../../base/read-error.js";
-import { after, jittered, monotonicMs } from "../../base/time.js";
+import { after, jittered, monotonicMs, pause } from "../../base/time.js";
 import { isAnswered, isLockTimeout, isSequenceBehind } from "../../db/sql-errors.js";
 import { storedText } from "../../define/parse-payload.js";
 import type { HandOver } from "../../engine/attempt/outcome.js";
@@ -167,15 +167,20 @@ function pauseUnlessAborted(ms: number, signal: AbortSignal): Promise<void> {
 
 /** How soon a statement without an answer is sent again, in milliseconds. */
 const RESEND_MS = 100;
-/** The longest pause where somebody has locked the row of the job. */
+/** The longest pause after a statement has waited for a lock in vain. */
 const LOCKED_MS = 2_500;
+/** How often a statement that lets a renewal go first checks whether that is through. */
+const RENEWAL_CHECK_MS = 10;
 
 /**
  * Sends a statement that may be sent twice, until there is an answer or the lease has run out. That somebody
- * has locked the row of the job is no answer: what the step has done must not be done again for it.
+ * has locked a row is no answer: what the step has done must not be done again for it.
+ *
+ * A renewal that has found the job's row locked goes first. Shared statements may keep that row locked most of the time.
  */
 export async function resend<T>(held: HeldJob, send: () => Promise<T>): Promise<T> {
   for (let pauseMs = RESEND_MS; ; ) {
+    while (monotonicMs() < held.renewalFirstUntilMs) await pause(RENEWAL_CHECK_MS);
     try {
       return await send();
     } catch (error) {
@@ -183,7 +188,7 @@ export async function resend<T>(held: HeldJob, send: () => Promise<T>): Promise<
       if (isFinal || monotonicMs() >= leaseEndMs(held)) throw error;
       // Each try keeps the worker's connection waiting for the lock.
       if (isAnswered(error)) pauseMs = Math.min(LOCKED_MS, pauseMs * 5);
-      await new Promise((resolve) => setTimeout(resolve, jittered(pauseMs)));
+      await pause(jittered(pauseMs));
     }
   }
 }

@@ -8,8 +8,9 @@ import { errorKind } from "../../errors.js";
 import type { StepKind } from "../../row/steps.js";
 import type { StepsParts } from "./known-steps.js";
 import { KnownSteps } from "./known-steps.js";
+import type { EndedStep } from "./load-sql.js";
 import { RunWaits } from "./run-waits.js";
-import type { EndedStep, NewStep, WrittenStep } from "./sql.js";
+import type { NewStep, WrittenStep } from "./sql.js";
 import { StepErrors } from "./step-errors.js";
 import { type Interest, RunWork, raceSteps, StepPromises, ValueOrder } from "./step-promises.js";
 import {

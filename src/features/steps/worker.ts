@@ -11,21 +11,17 @@
  *    that are over.
  */
 
-import { createOneAtATime } from "../../base/one-at-a-time.js";
 import { createRetryPause, jittered, monotonicMs } from "../../base/time.js";
-import type { Executor } from "../../db/executor.js";
-import type { TableNames } from "../../db/table-names.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
 import type { Pass, Pruner } from "../../engine/prune/pruning.js";
-import { createEnqueueChildren, findDeadlockedSteps } from "./children.js";
+import { createEnqueueChildren } from "./children.js";
 import { CHILDREN_TO_PRUNE } from "./children-sql.js";
 import { createSteps, type RunSteps } from "./create-steps.js";
 import { MESSAGE_SENT } from "./enqueue.js";
-import type { StepStatements, StepsParts } from "./known-steps.js";
-import type { WrittenStep } from "./sql.js";
-import { changeSteps, endWaits, loadSteps, writeStep } from "./sql.js";
+import type { StepsParts } from "./known-steps.js";
+import { stepStatements } from "./statements.js";
 import {
   CHILD_CANCELLED,
   deliverMessages,
@@ -50,19 +46,21 @@ const MESSAGE_DAYS = 30;
 /** Creates the steps of one worker. */
 export function stepsWorker(context: WorkerContext): StepsWorker {
   const { tables, settings } = context;
-  const connection = context.connections.main;
   const waiting = createWaitingJobs(context);
-  const statements = stepStatements(tables, settings.retention.keepsJournal, connection);
+  const statements = stepStatements(
+    context.connections.main,
+    tables,
+    settings.retention.keepsJournal,
+  );
   const enqueue = createEnqueueChildren(context);
   const parts: StepsParts = {
     ...context,
-    connection,
     unlistedClasses: new Set(),
     statements: {
       ...statements,
       // Only a step that is taken counts: a copy of a handler's context asks for `step` too.
-      async load(executor, attempt) {
-        const steps = await statements.load(executor, attempt);
+      async load(load) {
+        const steps = await statements.load(load);
         waiting.use();
         return steps;
       },
@@ -103,36 +101,6 @@ function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass
     }
     for (let goesOn = true; goesOn && !pruner.isStopped(); )
       goesOn = (await pruneMessages(pruner.connection, tables, MESSAGE_DAYS)) > 0;
-  };
-}
-
-/** A value of more characters keeps the connection busy for longer than a claim does. */
-const LARGE_VALUE = 65_536;
-
-/**
- * Prepares the statements on steps for one worker.
- *
- * Loads and large values go over its own connection one at a time. The steps of a job may take a second to read. If
- * many such statements were sent at once, claims would wait behind them all, and the last would miss their deadline.
- */
-export function stepStatements(
-  tables: TableNames,
-  keepsJournal: boolean,
-  connection: Executor,
-): StepStatements {
-  const oneAtATime = createOneAtATime();
-  return {
-    load: (executor, attempt) => oneAtATime(() => loadSteps(executor, tables, attempt)),
-    findDeadlocked: (executor, id) => findDeadlockedSteps(executor, tables, id),
-    write(executor, attempt, step) {
-      const write = (): Promise<WrittenStep | undefined> =>
-        writeStep(executor, tables, attempt, step);
-      const isLarge = (step.value?.length ?? 0) > LARGE_VALUE;
-      return executor === connection && isLarge ? oneAtATime(write) : write();
-    },
-    change: (executor, attempt, changes) => changeSteps(executor, tables, attempt, changes),
-    endWaits: (executor, attempt, position) =>
-      endWaits(executor, tables, attempt, { position, readsJournal: keepsJournal }),
   };
 }
 

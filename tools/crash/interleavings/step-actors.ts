@@ -1,9 +1,14 @@
+import type { Executor } from "../../../src/db/executor.js";
+import { type Answers, LOCKED } from "../../../src/db/gathering.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
+import { endWaits } from "../../../src/features/steps/end-waits-sql.js";
 import { SEND_MESSAGE } from "../../../src/features/steps/enqueue.js";
-import { endWaits, loadSteps, type NewStep, writeStep } from "../../../src/features/steps/sql.js";
+import { loadSteps } from "../../../src/features/steps/load-sql.js";
+import { type NewStep, writeStep, writeSteps } from "../../../src/features/steps/sql.js";
 import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
+import type { Attempt } from "../../../src/row/fence.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 import {
   attemptOf,
@@ -52,12 +57,35 @@ export const commits =
   () =>
     client.query("commit");
 
+/**
+ * Sends a shared statement for one job. If the job's row is locked, a worker tries again after pauses. An actor waits
+ * for the lock instead, which the walk can see.
+ */
+async function answerTo<Answer>(
+  session: Session,
+  hold: Hold,
+  send: (executor: Executor, attempt: Attempt) => Promise<Answers<Answer>>,
+): Promise<Answer> {
+  for (;;) {
+    const [answer] = await send(executorOf(session), attemptOf(hold));
+    if (answer !== LOCKED) return answer as Answer;
+    await session.client.query("select from queue_jobs where id = $1 for no key update", [
+      hold.jobId,
+    ]);
+  }
+}
+
+const stepsOf = (session: Session, hold: Hold) =>
+  answerTo(session, hold, (executor, attempt) => loadSteps(executor, tables, [{ attempt }]));
+
 /** Writes a step of the job, in a transaction that stays open. */
 const writes =
   (session: Session, hold: StepHold, step: NewStep): Step =>
   async () => {
     await session.client.query("begin");
-    const written = await writeStep(executorOf(session), tables, attemptOf(hold), step);
+    const written = await answerTo(session, hold, (executor, attempt) =>
+      writeSteps(executor, tables, [{ attempt, step }]),
+    );
     if (written !== undefined && step.position === null) hold.open += 1;
   };
 
@@ -65,7 +93,10 @@ const writes =
 export const looks =
   (session: Session, hold: StepHold): Step =>
   async () => {
-    const ended = await endWaits(executorOf(session), tables, attemptOf(hold), { position: 1 });
+    const found = await answerTo(session, hold, (executor, attempt) =>
+      endWaits(executor, tables, [{ attempt, position: 1 }], false),
+    );
+    const ended = found?.ended;
     if (ended === undefined) return;
     hold.open -= ended.length;
     hold.hasHeard ||= ended.some(({ value }) => value !== undefined);
@@ -110,8 +141,7 @@ export const goesOn =
   };
 
 async function readsSteps(session: Session, hold: StepHold): Promise<void> {
-  const { waits = [], ended = [] } =
-    (await loadSteps(executorOf(session), tables, attemptOf(hold))) ?? {};
+  const { waits = [], ended = [] } = (await stepsOf(session, hold)) ?? {};
   hold.open = waits.filter(({ state }) => state === "open").length;
   hold.hasHeard = ended.some(({ kind, value }) => kind === "message" && value !== undefined);
   if (hold.open > 0) await looks(session, hold)();
@@ -197,7 +227,7 @@ export function effectSteps(session: Session, hold: StepHold): Step[] {
   let isOver = false;
   return [
     async () => {
-      const steps = await loadSteps(executorOf(session), tables, attemptOf(hold));
+      const steps = await stepsOf(session, hold);
       isOver = steps === undefined || steps.ended.length > 0;
       if (isOver) return;
       await session.client.query("begin");
@@ -209,7 +239,10 @@ export function effectSteps(session: Session, hold: StepHold): Step[] {
     async () => {
       if (isOver) return;
       const step: NewStep = { kind: "step", name: "write", position: 1 };
-      const written = await writeStep(executorOf(session), tables, attemptOf(hold), step);
+      const written = await writeStep(executorOf(session), tables, {
+        attempt: attemptOf(hold),
+        step,
+      });
       isOver = written === undefined;
       if (isOver) await session.client.query("rollback");
     },

@@ -23,7 +23,7 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
   {
     name: "a lease is renewed whatever the version",
     changes: [
-      ['and ${fenceOf("item.version", "item.claimed_us")}', ""],
+      ['where id = item.id «and ${fenceOf("item.version", "item.claimed_us")}»', ""],
       ['and ${fenceOf("lease.version", "lease.claimed_us")}', ""],
     ],
     expects: ["F1"],

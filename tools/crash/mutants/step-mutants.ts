@@ -12,7 +12,7 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     name: "a step is recorded whatever the version",
     changes: [
       [
-        'as is_cancelled from {jobs} where id = $id::bigint «and ${FENCE} and ${hasStatus("running")} and ${hasLiveLease()}»',
+        'as is_cancelled${columns} from {jobs} where id = $id::bigint «and ${FENCE} and ${hasStatus("running")} and ${hasLiveLease()}»',
         "and status = 'running'",
       ],
     ],
@@ -85,7 +85,7 @@ export const STEP_RACE_MUTANTS: readonly RaceMutant[] = [
       [
         "step.value::text as value,",
         `coalesce(step.value::text, (
-          select 'true' from {messages} where name = $message::text and key = $key::text limit 1
+          select 'true' from {messages} where name = step.message and key = step.key limit 1
         )) as value,`,
       ],
       [

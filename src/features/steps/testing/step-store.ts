@@ -12,8 +12,8 @@ import { createTestClock, type TestClock } from "../../../testing/test-clock.js"
 import type { StepOfCancelled } from "../cancelled-sql.js";
 import { type EnqueueChildren, prepareChildren } from "../children.js";
 import type { ChildEnd } from "../children-sql.js";
-import type { StepStatements } from "../known-steps.js";
 import type { NewStep, StepName, WrittenStep } from "../sql.js";
+import type { StepStatements } from "../statements.js";
 import { ended, isOpen, type StoredStep, stepsOfCancelled, withinLimit } from "./stored-step.js";
 
 /** A job that a step has enqueued. */
@@ -79,9 +79,9 @@ export const dueAtMsOf = ({ runAt, delayMs }: NewJob, nowMs: number): number =>
   runAt === null ? nowMs + delayMs : Date.parse(runAt);
 
 /** There is nothing to send a statement to. */
-export const NOWHERE: Executor = { run: () => Promise.resolve([]) };
+const NOWHERE: Executor = { run: () => Promise.resolve([]) };
 
-/** Creates a store for a job that has taken no step yet. It does what the statements of `../sql.ts` do. */
+/** Creates a store for a job that has taken no step yet. It does what `../statements.ts` does. */
 export function createStepStore(admission: Admission): StepStore {
   let steps: readonly StoredStep[] = [];
   let children: readonly StoredChild[] = [];
@@ -204,7 +204,8 @@ export function createStepStore(admission: Admission): StepStore {
       }),
     // Its children take no steps, and wait for no key.
     findDeadlocked: () => Promise.resolve([]),
-    async write(executor, attempt, step) {
+    write: (write) => statements.writeIn(NOWHERE, write),
+    async writeIn(executor, { attempt, step }) {
       if (!isHeld(attempt)) return undefined;
       const before = steps.find(isNamed(step));
       if (before === undefined) return add(executor, step);
@@ -213,8 +214,8 @@ export function createStepStore(admission: Admission): StepStore {
       change(before.id, next);
       return written({ ...before, ...next });
     },
-    async change(executor, attempt, { errors, forgotten, raced }) {
-      if (!isHeld(attempt)) return false;
+    async change({ attempt, errors, forgotten, raced }) {
+      if (!isHeld(attempt)) return undefined;
       const stored = errors.map(
         ({ name, position, value }): NewStep => ({
           kind: "error",
@@ -225,7 +226,7 @@ export function createStepStore(admission: Admission): StepStore {
       );
       for (const gone of [...forgotten, ...stored])
         steps = steps.filter((step) => !isNamed(gone)(step));
-      for (const error of stored) add(executor, error);
+      for (const error of stored) add(NOWHERE, error);
       for (const { isLost, racesLost, ...wait } of raced) {
         const step = steps.find(isNamed(wait));
         if (step !== undefined)
@@ -239,7 +240,7 @@ export function createStepStore(admission: Admission): StepStore {
       }
       return true;
     },
-    async endWaits(_, attempt, position) {
+    async endWaits({ attempt, position }) {
       if (!isHeld(attempt)) return undefined;
       const over = endOpen().map((step, nth) => ({ ...step, position: position + nth }));
       for (const step of over) change(step.id, step);

@@ -47,28 +47,46 @@ select (
 ) as told
 
 -- change_steps
-with held as materialized (
-  select id,
-  created_at,
-  attempts > 1
-  or expired_leases > 0 as has_failures,
-  cancel_requested_at is not null as is_cancelled
-  from {jobs}
-  where id = $id::bigint
-  and lease_version = $version::int
-  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
-  and status = 'running'
-  and lease_until > statement_timestamp()
-  for no key update
+with item as materialized (
+  select *
+  from unnest($job_id::text::bigint[], $version::text::int[], $claimed_us::text::float8[], $changes::text::jsonb[]) with ordinality as item(job_id, version, claimed_us, changes, nth)
 ),
-progressed as (
-  update {jobs} as job
-  set attempts = 1, expired_leases = 0
-  where id in (select id from held where has_failures) and false
+tried as materialized (
+  select item.*,
+  job.*,
+  case
+  when job.created_at is null then coalesce(
+    (
+      select 'locked'
+      from {jobs}
+      where id = item.job_id
+      and lease_version = item.version
+      and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+      and status = 'running'
+      and lease_until > statement_timestamp()
+      limit 1
+    ),
+    'lost'
+  ) end as answer
+  from item
+  left join lateral (
+    select created_at,
+    cancel_requested_at is not null as is_cancelled,
+    attempts > 1
+    or expired_leases > 0 as has_failures
+    from {jobs}
+    where id = item.job_id
+    and lease_version = item.version
+    and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
+    and status = 'running'
+    and lease_until > statement_timestamp()
+    for no key update skip locked
+  ) as job on true
 ),
+held as not materialized (select * from tried where answer is null),
 stored as (
   insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, has_failed, started_at, ended_at)
-  select id,
+  select job_id,
   created_at,
   'error',
   name,
@@ -79,7 +97,7 @@ stored as (
   statement_timestamp() - "startedAgoMs" * interval '1 millisecond',
   statement_timestamp() - "endedAgoMs" * interval '1 millisecond'
   from held,
-  jsonb_to_recordset($errors::text::jsonb) as error(
+  jsonb_to_recordset(changes -> 'errors') as error(
     name text,
     position int,
     "afterPosition" int,
@@ -97,8 +115,24 @@ stored as (
   ended_at = excluded.ended_at
 ),
 forgotten as (
-  delete from {steps} as step using jsonb_to_recordset($forgotten::text::jsonb) as gone(kind text, name text)
-  where job_id = $id::bigint and step.kind = gone.kind and step.name = gone.name and exists (select from held)
+  delete from {steps}
+  where id = any(
+    array(
+      select id
+      from (
+        select step.id, entry.*
+        from held
+        cross join lateral jsonb_to_recordset(changes -> 'forgotten') as entry(kind text, name text)
+        cross join lateral ( select id from {steps} where job_id = held.job_id and kind = entry.kind and name = entry.name limit 1 ) as step
+      ) as gone
+    )
+  )
+),
+wait as materialized (
+  select step.id, entry.*
+  from held
+  cross join lateral jsonb_to_recordset(changes -> 'raced') as entry(kind text, name text, "isLost" boolean, "racesLost" int)
+  cross join lateral ( select id from {steps} where job_id = held.job_id and kind = entry.kind and name = entry.name limit 1 ) as step
 ),
 raced as (
   update {steps} as step
@@ -110,11 +144,11 @@ raced as (
   message_id = null,
   value = case
   when message is null then value end
-  from jsonb_to_recordset($raced::text::jsonb) as wait(kind text, name text, "isLost" boolean, "racesLost" int)
-  where job_id = $id::bigint and step.kind = wait.kind and step.name = wait.name and exists (select from held)
+  from wait
+  where step.id = wait.id and step.id = any(array(select id from wait))
 )
-select id::text as id
-from held
+select nth::int, answer
+from tried
 
 -- deliver_messages
 with fresh as materialized (
@@ -185,343 +219,415 @@ from (
 ) as counted
 
 -- end_waits
-with open as materialized ( select * from {steps} where job_id = $id::bigint and ended_at is null and kind <> 'start' ),
-heard as materialized (
-  select wait.id, message.id as message_id, message.value, message.sent_at as at
-  from (
-    select id, message, key, row_number() over (partition by message, key order by id) as nth
-    from open
-    where message is not null
-  ) as wait
-  cross join lateral (
-    select id, value, sent_at
-    from {messages} as message
-    where message.name = wait.message
-    and message.key = wait.key
-    and message.sent_at >= (
-      select greatest(
-        (select created_at from {jobs} where id = $id::bigint),
-        (select started_at from {steps} where job_id = $id::bigint and kind = 'start')
-      )
-    )
-    and message.id > coalesce(
-      (
-        (
-          select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
-          from {steps} as start
-          where start.job_id = $id::bigint and start.kind = 'start'
-        ) ->> 'upTo'
-      )::bigint,
-      0
-    )
-    and message.id not in (
-      select message_id
-      from {steps}
-      where job_id = $id::bigint and message_id is not null
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $first_position::text::int[],
+    $until::text::int[],
+    $after::text::bigint[]
+  ) with ordinality as item(job_id, version, claimed_us, first_position, until, after, nth)
+  where nth <= (
+    with recursive fitting as (
+      select 1 as nth, 0::bigint as before
       union all
-      select jsonb_array_elements_text(
-        (select start.value -> 'taken' -> jsonb_b … 160 characters as in end_waits) -> 'ids'
-      )::bigint
-    )
-    order by message.id offset wait.nth - 1
-    limit 1
-  ) as message
-),
-ready as materialized (
-  select id, children, value, (open.children ->> 'count')::int > 100 as is_large
-  from open
-  where children is not null
-  and (
-    select id
-    from {jobs} as child
-    where child.parent_id = open.id and finished_at is null
-    order by child.id desc
-    limit 1
-  ) is null
-),
-large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > $after::bigint ),
-answered as materialized (
-  select wait.id, ends.value, ends.has_failed, ends.at
-  from (select * from ready where not is_large or id = (select id from large)) as wait
-  cross join lateral (
-    select to_jsonb(
-      concat(
-        '[',
-        string_agg(
-          case
-          when status <> 'done' then concat(
-            '{"id":',
-            id,
-            ',"status":"',
-            status,
-            '","error":',
-            coalesce(to_json(error), 'null'),
-            ',"thrown":' || thrown::text,
-            '}'
-          )
-          when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
-          when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
-          else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
-          ','
-          order by place
-        ),
-        ']'
+      select nth + 1,
+      before + (
+        select coalesce(sum(coalesce((step.children ->> 'count')::int, 1)), 0)
+        from {steps} as step
+        where job_id = (select $job_id::text::bigint[])[nth]
+        and kind in ('sleep', 'message', 'jobs', 'retry')
+        and ended_at is null
       )
-    ) as value,
-    bool_or(status <> 'done') is true as has_failed,
-    max(at) as at
-    from (
-      select id as place,
-      id,
-      finished_at as at,
-      last_error as error,
-      outcome as status,
-      result,
-      false as is_result_gone,
-      false as is_too_large,
-      case
-      when status = 'failed'
-      and error_history is not null then (
-        with recursive chain as (
-          select error_history -> -1 as error, 0 as depth
-          union all
-          select error -> 'cause', depth + 1
-          from chain
-          where error -> 'cause' is not null and depth < 5
-        )
-        select json_strip_nulls(
-          json_agg(
-            json_build_object(
-              'name',
-              coalesce(left(error ->> 'name', 100), 'Error'),
-              'message',
-              left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
-              'code',
-              left(error ->> 'code', 100),
-              'step',
-              left(error ->> 'step', 1024)
-            )
-            order by depth
+      from fitting
+      where before < 500 and nth < (select cardinality($job_id::text::bigint[]))
+    )
+    select max(nth)
+    from fitting
+    where before < 500
+  )
+),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+seen as materialized (
+  select nth, ends.*
+  from held
+  cross join lateral (
+    with open as materialized (
+      select *
+      from {steps}
+      where job_id = held.job_id and kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is null
+    ),
+    heard as materialized (
+      select wait.id, wait.kind, wait.name, message.id as message_id, message.value, message.sent_at as at
+      from (
+        select id, job_id, kind, name, message, key, row_number() over (partition by message, key order by id) as nth
+        from open
+        where message is not null
+      ) as wait
+      cross join lateral (
+        select id, value, sent_at
+        from {messages} as message
+        where message.name = wait.message
+        and message.key = wait.key
+        and message.sent_at >= (
+          select greatest(
+            (select created_at from {jobs} where id = wait.job_id),
+            (select started_at from {steps} where job_id = wait.job_id and kind = 'start')
           )
         )
-        from chain
-        where error ->> 'message' is not null
-      ) end as thrown
-      from {jobs}
-      where id between (select (wait.children #>> '{range,0}')::bigint)
-      and (select (wait.children #>> '{range,1}')::bigint)
-      and parent_id = wait.id
-      and coalesce(pg_column_size(result), 0) <= 512
-      and pg_column_compression(result) is null
-    ) as child
-    having count(status) = (wait.children ->> 'count')::int
-    union all
-    select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
-    bool_or(status <> 'done') is true as has_failed,
-    max(at) as at
-    from (
-      with found as materialized (
-        select listed.place,
-        listed.id,
-        job.finished_at as at,
-        job.last_error as error,
-        job.thrown,
-        case
-        when job.id is not null then job.outcome
-        when listed.earlier ->> 'status' = 'done' then 'done'
-        else coalesce(deleted.status, 'deleted') end as status,
-        case
-        when job.id is not null then job.result
-        else coalesce(deleted.result, listed.earlier -> 'result') end as result,
-        job.id is null
-        and deleted.has_result is not true
-        and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
-        job.id is null
-        and listed.earlier -> 'isTooLarge' is not null as was_too_large
-        from rows
+        and message.id > coalesce(
+          (
+            (
+              select start.value -> 'taken' -> jsonb_build_array(wait.message, wait.key)::text
+              from {steps} as start
+              where start.job_id = wait.job_id and start.kind = 'start'
+            ) ->> 'upTo'
+          )::bigint,
+          0
+        )
+        and message.id not in (
+          select message_id
+          from {steps}
+          where job_id = wait.job_id and message_id is not null
+          union all
+          select jsonb_array_elements_text(
+            (select start.value -> 'taken' -> jsonb_b … 160 characters as in end_waits) -> 'ids'
+          )::bigint
+        )
+        order by message.id offset wait.nth - 1
+        limit 1
+      ) as message
+    ),
+    ready as materialized (
+      select id, kind, name, children, value, (open.children ->> 'count')::int > 100 as is_large
+      from open
+      where children is not null
+      and (
+        select id
+        from {jobs} as child
+        where child.parent_id = open.id and finished_at is null
+        order by child.id desc
+        limit 1
+      ) is null
+    ),
+    large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > held.after ),
+    answered as materialized (
+      select wait.id, wait.kind, wait.name, ends.value, ends.has_failed, ends.at
+      from (select * from ready where not is_large or id = (select id from large)) as wait
+      cross join lateral (
+        select to_jsonb(
+          concat(
+            '[',
+            string_agg(
+              case
+              when status <> 'done' then concat(
+                '{"id":',
+                id,
+                ',"status":"',
+                status,
+                '","error":',
+                coalesce(to_json(error), 'null'),
+                ',"thrown":' || thrown::text,
+                '}'
+              )
+              when is_result_gone then concat('{"id":', id, ',"status":"done","isResultGone":true}')
+              when is_too_large then concat('{"id":', id, ',"status":"done","isTooLarge":true}')
+              else concat('{"id":', id, ',"status":"done","result":', coalesce(result, 'null'), '}') end,
+              ','
+              order by place
+            ),
+            ']'
+          )
+        ) as value,
+        bool_or(status <> 'done') is true as has_failed,
+        max(at) as at
         from (
-          unnest((wait.children ->> 'ids')::bigint[]),
-          jsonb_array_elements_text(wait.children -> 'keys'),
-          jsonb_array_elements((wait.value #>> '{}')::jsonb)
-        ) with ordinality as listed(id, key, earlier, place)
-        left join lateral (
-          select id,
-          finished_at,
-          outcome,
+          select id as place,
+          id,
+          finished_at as at,
+          last_error as error,
+          outcome as status,
           result,
-          last_error,
+          false as is_result_gone,
+          false as is_too_large,
           case
           when status = 'failed'
-          and error_history is not null then (with recursive chain as ( select error_h … 550 characters as in end_waits) end as thrown
-          from {jobs}
-          where id = listed.id
-          and (
-            parent_id = wait.id
-            or (
-              name = (select wait.children ->> 'name')
-              and listed.key is not null
-              and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+          and error_history is not null then (
+            with recursive chain as (
+              select error_history -> -1 as error, 0 as depth
+              union all
+              select error -> 'cause', depth + 1
+              from chain
+              where error -> 'cause' is not null and depth < 5
             )
-          ) is true
-          limit 1
-        ) as job on true
-        left join lateral (
-          select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-          from (
-            select name, result, count(*) over () as fitting
-            from {processedKeys}
-            where job_id = case
-            when job.id is null then listed.id end
-            and name = (select wait.children ->> 'name')
-            and idempotency_key = listed.key
-          ) as processed
-          where fitting = 1
-          limit 1
-        ) as deleted on true
-      )
-      select *,
-      was_too_large
-      or exists (
-        select
-        from (select sum(octet_length(result::text)) over (rows unbounded preceding) as bytes from found) as so_far
-        where bytes > 33554432
-      ) as is_too_large
-      from found
-    ) as child
-    having count(status) = (wait.children ->> 'count')::int
-    limit 1
+            select json_strip_nulls(
+              json_agg(
+                json_build_object(
+                  'name',
+                  coalesce(left(error ->> 'name', 100), 'Error'),
+                  'message',
+                  left(error ->> 'message', (select case when (wait.children ->> 'count')::int > 100 then 200 else 2000 end)),
+                  'code',
+                  left(error ->> 'code', 100),
+                  'step',
+                  left(error ->> 'step', 1024)
+                )
+                order by depth
+              )
+            )
+            from chain
+            where error ->> 'message' is not null
+          ) end as thrown
+          from {jobs}
+          where id between (select (wait.children #>> '{range,0}')::bigint)
+          and (select (wait.children #>> '{range,1}')::bigint)
+          and parent_id = wait.id
+          and coalesce(pg_column_size(result), 0) <= 512
+          and pg_column_compression(result) is null
+        ) as child
+        having count(status) = (wait.children ->> 'count')::int
+        union all
+        select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
+        bool_or(status <> 'done') is true as has_failed,
+        max(at) as at
+        from (
+          with found as materialized (
+            select listed.place,
+            listed.id,
+            job.finished_at as at,
+            job.last_error as error,
+            job.thrown,
+            case
+            when job.id is not null then job.outcome
+            when listed.earlier ->> 'status' = 'done' then 'done'
+            else coalesce(deleted.status, 'deleted') end as status,
+            case
+            when job.id is not null then job.result
+            else coalesce(deleted.result, listed.earlier -> 'result') end as result,
+            job.id is null
+            and deleted.has_result is not true
+            and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
+            job.id is null
+            and listed.earlier -> 'isTooLarge' is not null as was_too_large
+            from rows
+            from (
+              unnest((wait.children ->> 'ids')::bigint[]),
+              jsonb_array_elements_text(wait.children -> 'keys'),
+              jsonb_array_elements((wait.value #>> '{}')::jsonb)
+            ) with ordinality as listed(id, key, earlier, place)
+            left join lateral (
+              select id,
+              finished_at,
+              outcome,
+              result,
+              last_error,
+              case
+              when status = 'failed'
+              and error_history is not null then (with recursive chain as ( select error_h … 550 characters as in end_waits) end as thrown
+              from {jobs}
+              where id = listed.id
+              and (
+                parent_id = wait.id
+                or (
+                  name = (select wait.children ->> 'name')
+                  and listed.key is not null
+                  and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+                )
+              ) is true
+              limit 1
+            ) as job on true
+            left join lateral (
+              select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+              from (
+                select name, result, count(*) over () as fitting
+                from {processedKeys}
+                where job_id = case
+                when job.id is null then listed.id end
+                and name = (select wait.children ->> 'name')
+                and idempotency_key = listed.key
+              ) as processed
+              where fitting = 1
+              limit 1
+            ) as deleted on true
+          )
+          select *,
+          was_too_large
+          or exists (
+            select
+            from (select sum(octet_length(result::text)) over (rows unbounded preceding) as bytes from found) as so_far
+            where bytes > 33554432
+          ) as is_too_large
+          from found
+        ) as child
+        having count(status) = (wait.children ->> 'count')::int
+        limit 1
+      ) as ends
+    ),
+    over as materialized (
+      select id, kind, name, message_id, value, false as has_failed, at
+      from heard
+      union all
+      select id, kind, name, null, value, has_failed, at
+      from answered
+      union all
+      select id, kind, name, null, case when kind = 'retry' then value end, kind = 'message', due_at
+      from open
+      where due_at <= statement_timestamp()
+      and id not in (select id from heard)
+      and not (select has_more from large)
+    ),
+    earlier as materialized (
+      select kind, name, position, value
+      from {steps}
+      where job_id = held.job_id
+      and kind in ('sleep', 'message', 'jobs', 'retry')
+      and ended_at is not null
+      and position >= held.first_position
+      and position < held.until
+    )
+    select case when has_more then large.id end as next, told.*
+    from large
+    left join (
+      select id,
+      kind,
+      name,
+      message_id,
+      value,
+      has_failed,
+      held.first_position + (select count(*) from earlier) + row_number() over (order by at, id) - 1 as position
+      from over
+      union all
+      select null, kind, name, null, value, null, position
+      from earlier
+    ) as told on true
   ) as ends
 ),
-over as materialized (
-  select id, message_id, value, false as has_failed, at
-  from heard
-  union all
-  select id, null, value, has_failed, at
-  from answered
-  union all
-  select id, null, case when kind = 'retry' then value end, kind = 'message', due_at
-  from open
-  where due_at <= statement_timestamp()
-  and id not in (select id from heard)
-  and not (select has_more from large)
-),
-earlier as materialized (
-  select kind, name, position, value
-  from {steps}
-  where job_id = $id::bigint
-  and ended_at is not null
-  and kind not in ('step', 'error')
-  and position >= $position::int
-  and position < $until::int
-),
-held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
 progressed as (
   update {jobs} as job
   set attempts = 1, expired_leases = 0
-  where id in (select id from held where has_failures) and exists (select from over)
+  where id = any(array(select job_id from held where has_failures and nth in (select nth from seen where id is not null)))
 ),
 ended as (
   update {steps} as step
   set ended_at = statement_timestamp(),
-  position = $position::int + (select count(*) from earlier) + nth,
-  value = over.value,
-  message_id = over.message_id,
-  has_failed = over.has_failed
-  from (select *, row_number() over (order by at, id) - 1 as nth from over) as over
-  where step.id = over.id and exists (select from held)
-  returning step.kind, step.name, step.position, over.value
+  position = seen.position,
+  value = seen.value,
+  message_id = seen.message_id,
+  has_failed = seen.has_failed
+  from seen
+  where step.id = seen.id and step.id = any(array(select id from seen))
 )
-select (select count(*) from held)::int as held,
-case
-when has_more then large.id::text end as next,
+select nth::int,
+null as answer,
+next::text,
 kind,
 name,
-position,
+position::int,
 case
 when kind = 'jobs' then value #>> '{}'
 else value::text end as value
-from large
-left join (select * from earlier union all select * from ended) as told on true
+from seen
+union all
+select nth::int, answer, null, null, null, null, null
+from tried
+where answer is not null
 
 -- end_waits_by_journal
-with open as materialized ( select * from {steps} where job_id = $id::bigint and ended_at is null and kind <> 'start' ),
-heard as materialized (select wait.id, message.id as message_id … 1148 characters as in end_waits),
-ready as materialized (select id, children, value, (open.childr … 248 characters as in end_waits),
-large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > $after::bigint ),
-answered as materialized (
-  select wait.id, ends.value, ends.has_failed, ends.at
-  from (select * from ready where not is_large or id = (select id from large)) as wait
+with item as materialized (select * from unnest($job_id::text::bigi … 734 characters as in end_waits),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+seen as materialized (
+  select nth, ends.*
+  from held
   cross join lateral (
-    select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
-    bool_or(status <> 'done') is true as has_failed,
-    max(at) as at
-    from (select id as place, id, finished_at as a … 1014 characters as in end_waits) as child
-    having count(status) = (wait.children ->> 'count')::int
-    union all
-    select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
-    bool_or(status <> 'done') is true as has_failed,
-    max(at) as at
-    from (
-      with found as materialized (
-        select listed.place,
-        listed.id,
-        job.finished_at as at,
-        job.last_error as error,
-        job.thrown,
-        case
-        when job.id is not null then job.outcome
-        when listed.earlier ->> 'status' = 'done' then 'done'
-        else coalesce(deleted.status, 'deleted') end as status,
-        case
-        when job.id is not null then job.result
-        else coalesce(deleted.result, listed.earlier -> 'result') end as result,
-        job.id is null
-        and deleted.has_result is not true
-        and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
-        job.id is null
-        and listed.earlier -> 'isTooLarge' is not null as was_too_large
-        from rows
-        from (unnest((wait.children ->> 'ids')::bigint … 147 characters as in end_waits) with ordinality as listed(id, key, earlier, place)
-        left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
-        left join lateral (
-          select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-          from (select name, result, count(*) over () as … 206 characters as in end_waits) as processed
-          where fitting = 1
-          union all
-          select name, outcome, null, false, created_at
-          from {journal}
-          where id = case
-          when job.id is null then listed.id end
-          and name = (select wait.children ->> 'name')
-          and idempotency_key is not distinct from listed.key
-          limit 1
-        ) as deleted on true
-      )
-      select *,
-      was_too_large
-      or exists (select from (select sum(octet_length(res … 137 characters as in end_waits) as is_too_large
-      from found
-    ) as child
-    having count(status) = (wait.children ->> 'count')::int
-    limit 1
+    with open as materialized (select * from {steps} where job_id = hel … 119 characters as in end_waits),
+    heard as materialized (select wait.id, wait.kind, wait.name, me … 1190 characters as in end_waits),
+    ready as materialized (select id, kind, name, children, value,  … 260 characters as in end_waits),
+    large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > held.after ),
+    answered as materialized (
+      select wait.id, wait.kind, wait.name, ends.value, ends.has_failed, ends.at
+      from (select * from ready where not is_large or id = (select id from large)) as wait
+      cross join lateral (
+        select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
+        bool_or(status <> 'done') is true as has_failed,
+        max(at) as at
+        from (select id as place, id, finished_at as a … 1014 characters as in end_waits) as child
+        having count(status) = (wait.children ->> 'count')::int
+        union all
+        select to_jsonb(concat('[', string_agg( case when status … 470 characters as in end_waits) as value,
+        bool_or(status <> 'done') is true as has_failed,
+        max(at) as at
+        from (
+          with found as materialized (
+            select listed.place,
+            listed.id,
+            job.finished_at as at,
+            job.last_error as error,
+            job.thrown,
+            case
+            when job.id is not null then job.outcome
+            when listed.earlier ->> 'status' = 'done' then 'done'
+            else coalesce(deleted.status, 'deleted') end as status,
+            case
+            when job.id is not null then job.result
+            else coalesce(deleted.result, listed.earlier -> 'result') end as result,
+            job.id is null
+            and deleted.has_result is not true
+            and coalesce(listed.earlier -> 'result', listed.earlier -> 'isTooLarge') is null as is_result_gone,
+            job.id is null
+            and listed.earlier -> 'isTooLarge' is not null as was_too_large
+            from rows
+            from (unnest((wait.children ->> 'ids')::bigint … 147 characters as in end_waits) with ordinality as listed(id, key, earlier, place)
+            left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
+            left join lateral (
+              select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+              from (select name, result, count(*) over () as … 206 characters as in end_waits) as processed
+              where fitting = 1
+              union all
+              select name, outcome, null, false, created_at
+              from {journal}
+              where id = case
+              when job.id is null then listed.id end
+              and name = (select wait.children ->> 'name')
+              and idempotency_key is not distinct from listed.key
+              limit 1
+            ) as deleted on true
+          )
+          select *,
+          was_too_large
+          or exists (select from (select sum(octet_length(res … 137 characters as in end_waits) as is_too_large
+          from found
+        ) as child
+        having count(status) = (wait.children ->> 'count')::int
+        limit 1
+      ) as ends
+    ),
+    over as materialized (select id, kind, name, message_id, value … 378 characters as in end_waits),
+    earlier as materialized (select kind, name, position, value from  … 211 characters as in end_waits)
+    select case when has_more then large.id end as next, told.*
+    from large
+    left join (select id, kind, name, message_id, value … 246 characters as in end_waits) as told on true
   ) as ends
 ),
-over as materialized (select id, message_id, value, false as h … 342 characters as in end_waits),
-earlier as materialized (select kind, name, position, value from  … 191 characters as in end_waits),
-held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
-progressed as (update {jobs} as job set attempts = 1, e … 140 characters as in end_waits),
-ended as (update {steps} as step set ended_at = st … 399 characters as in end_waits)
-select (select count(*) from held)::int as held,
-case
-when has_more then large.id::text end as next,
+progressed as (update {jobs} as job set attempts = 1, e … 178 characters as in end_waits),
+ended as (update {steps} as step set ended_at = st … 245 characters as in end_waits)
+select nth::int,
+null as answer,
+next::text,
 kind,
 name,
-position,
+position::int,
 case
 when kind = 'jobs' then value #>> '{}'
 else value::text end as value
-from large
-left join (select * from earlier union all select * from ended) as told on true
+from seen
+union all
+select nth::int, answer, null, null, null, null, null
+from tried
+where answer is not null
 
 -- find_deadlock
 select null::text as name
@@ -856,34 +962,60 @@ select json_build_object(
 )::text as found
 
 -- load_steps
-with left_over as (
+with item as materialized (
+  select *
+  from unnest($job_id::text::bigint[], $version::text::int[], $claimed_us::text::float8[]) with ordinality as item(job_id, version, claimed_us, nth)
+  where nth <= (
+    with recursive fitting as (
+      select 1 as nth, 0::bigint as before
+      union all
+      select nth + 1,
+      before + (
+        select coalesce(sum(100 + octet_length(name) + coalesce(octet_length(value::text), 0)), 0)
+        from {steps} as step
+        where job_id = (select $job_id::text::bigint[])[nth] and true
+      )
+      from fitting
+      where before < 1000000 and nth < (select cardinality($job_id::text::bigint[]))
+    )
+    select max(nth)
+    from fitting
+    where before < 1000000
+  )
+),
+left_over as (
   delete from {steps} as step
-  where job_id = $id::bigint
+  where job_id = any(array(select job_id from item))
   and (coalesce(step.job_created_at, step.ended … 126 characters as in deliver_messages) is true
 )
-select step.id::text as id,
-kind,
-name,
-position,
-races_lost,
-ended_at is null as open,
-case
-when position is not null then case
-when kind = 'jobs' then value #>> '{}'
-else value::text end end as value,
-date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
-case
-when kind = 'step' then date_part('epoch', step.ended_at - step.started_at) * 1000 end as took
-from (
-  select
+select nth::int, case when job.id is null then 'lost' end as answer, step.*
+from item
+left join lateral (
+  select id
   from {jobs}
-  where id = $id::bigint
-  and lease_version = $version::int
-  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  where id = item.job_id
+  and lease_version = item.version
+  and started_at = 'epoch'::timestamptz + item.claimed_us * interval '1 microsecond'
   limit 1
-) as job
-left join {steps} as step on job_id = $id::bigint
-and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+) as job on true
+left join lateral (
+  select id::text,
+  kind,
+  name,
+  position,
+  races_lost,
+  ended_at is null as open,
+  case
+  when position is not null then case
+  when kind = 'jobs' then value #>> '{}'
+  else value::text end end as value,
+  date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
+  case
+  when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took
+  from {steps} as step
+  where job_id = job.id
+  and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages) offset 0
+) as step on true
 
 -- prune_messages
 delete from {messages}
@@ -1099,7 +1231,7 @@ from (select (select count(*) from woken)::int … 454 characters as in deliver_
 
 -- write_next_step
 with held as materialized (
-  select id, created_at, cancel_requested_at is not null as is_cancelled
+  select id as job_id, created_at, cancel_requested_at is not null as is_cancelled
   from {jobs}
   where id = $id::bigint
   and lease_version = $version::int
@@ -1109,7 +1241,7 @@ with held as materialized (
   for no key update
 )
 insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
-select id,
+select job_id,
 created_at,
 $kind::text,
 $name::text,
@@ -1122,11 +1254,24 @@ from held
 returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled
 
 -- write_step
-with held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
+with held as materialized (
+  select id as job_id,
+  created_at,
+  cancel_requested_at is not null as is_cancelled,
+  attempts > 1
+  or expired_leases > 0 as has_failures
+  from {jobs}
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  for no key update
+),
 progressed as (
   update {jobs} as job
   set attempts = 1, expired_leases = 0
-  where id in (select id from held where has_failures) and true
+  where id = any(array(select job_id from held where has_failures and true))
 )
 insert into {steps} as step (
   job_id,
@@ -1142,7 +1287,7 @@ insert into {steps} as step (
   message,
   key
 )
-select id,
+select job_id,
 created_at,
 $kind::text,
 $name::text,
@@ -1178,10 +1323,10 @@ step.value::text as value,
 (select is_cancelled from held) as cancelled
 
 -- write_step_beside_waits
-with held as materialized (select id, created_at, attempts > 1 or e … 359 characters as in change_steps),
-progressed as (update {jobs} as job set attempts = 1, e … 119 characters as in write_step)
+with held as materialized (select id as job_id, created_at, cancel_ … 369 characters as in write_step),
+progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step)
 insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
-select id,
+select job_id,
 created_at,
 $kind::text,
 $name::text,
@@ -1219,6 +1364,7 @@ exists (
   select
   from {steps} as wait
   where job_id = $id::bigint
+  and kind in ('sleep', 'message', 'jobs', 'retry')
   and ended_at is null
   and case
   when message is not null then (
@@ -1242,3 +1388,141 @@ exists (
     limit 1
   ) is null end
 ) as news
+
+-- write_steps
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $kind::text::text[],
+    $name::text::text[],
+    $position::text::int[],
+    $after_position::text::int[],
+    $value::text::text[],
+    $took_ms::text::float8[],
+    $due_in_ms::text::float8[],
+    $due_at::text::text[],
+    $message::text::text[],
+    $key::text::text[]
+  ) with ordinality as item(
+    job_id,
+    version,
+    claimed_us,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    took_ms,
+    due_in_ms,
+    due_at,
+    message,
+    key,
+    nth
+  )
+),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step),
+written as (
+  insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
+  select job_id,
+  created_at,
+  kind,
+  name,
+  position,
+  after_position,
+  value::jsonb,
+  statement_timestamp() - took_ms * interval '1 millisecond',
+  case
+  when position is not null then statement_timestamp() end,
+  coalesce(due_at::timestamptz, statement_timestamp() + due_in_ms * interval '1 millisecond'),
+  message,
+  key
+  from held
+  on conflict (job_id, kind, name) do update
+  set value = case
+  when step.kind = 'retry' then excluded.value
+  else step.value end,
+  position = case
+  when step.kind = 'retry' then excluded.position
+  else step.position end,
+  started_at = case
+  when step.kind = 'retry' then excluded.started_at
+  else step.started_at end,
+  ended_at = case
+  when step.kind = 'retry' then excluded.ended_at
+  else step.ended_at end,
+  due_at = case
+  when step.kind = 'retry' then excluded.due_at
+  else step.due_at end
+  returning step.id::text as id,
+  step.value::text as value,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  job_id
+)
+select nth::int, answer, written.id, written.value, due, is_cancelled as cancelled
+from tried full
+join written on written.job_id = case when answer is null then tried.job_id end
+
+-- write_steps_beside_waits
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $kind::text::text[],
+    $name::text::text[],
+    $position::text::int[],
+    $after_position::text::int[],
+    $value::text::text[],
+    $took_ms::text::float8[],
+    $due_in_ms::text::float8[],
+    $due_at::text::text[],
+    $message::text::text[],
+    $key::text::text[],
+    $is_beside_waits::text::boolean[]
+  ) with ordinality as item(
+    job_id,
+    version,
+    claimed_us,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    took_ms,
+    due_in_ms,
+    due_at,
+    message,
+    key,
+    is_beside_waits,
+    nth
+  )
+),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step),
+written as (insert into {steps} as step (job_id, job … 1080 characters as in write_steps)
+select nth::int,
+answer,
+written.id,
+written.value,
+due,
+is_cancelled as cancelled ,
+case
+when is_beside_waits then exists (
+  select
+  from {steps} as wait
+  where job_id = written.job_id
+  and kind in ('sleep', 'message', 'jobs', 'retry')
+  and ended_at is null
+  and case
+  when message is not null then (select id from ( select id, value, sent_ … 882 characters as in write_step_beside_waits) is not null
+  when children is not null then (select id from {jobs} as child where chi … 117 characters as in write_step_beside_waits) is null end
+) end as news
+from tried full
+join written on written.job_id = case when answer is null then tried.job_id end

@@ -117,11 +117,11 @@ class Game {
         return isDead() ? never() : act(...values);
       };
     const troubled = Object.entries(statements).map(([name, send]) => [name, point(send)]);
-    const write: typeof statements.write = (...values) =>
+    const writeIn: typeof statements.writeIn = (...values) =>
       // The step of jobs is written in the transaction that enqueues them.
-      (values[2].kind === "jobs" ? statements.write : point(statements.write))(...values);
+      (values[1].step.kind === "jobs" ? statements.writeIn : point(statements.writeIn))(...values);
     Object.assign(store, {
-      statements: { ...Object.fromEntries(troubled), write },
+      statements: { ...Object.fromEntries(troubled), writeIn },
       enqueue: point(enqueue),
     });
     const world: World = {

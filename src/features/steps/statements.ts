@@ -1,0 +1,60 @@
+/** The statements that a run sends. Those of all runs of a worker are gathered, and go over its own connection (ADR 0028). */
+import type { Executor } from "../../db/executor.js";
+import { createGathering } from "../../db/gathering.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { OfAttempt } from "./attempts-sql.js";
+import { findDeadlockedSteps } from "./children.js";
+import { endWaits, type Found, type Look } from "./end-waits-sql.js";
+import { type EndedStep, type JobSteps, loadSteps } from "./load-sql.js";
+import {
+  changeSteps,
+  changesText,
+  type StepChanges,
+  type StepWrite,
+  type WrittenStep,
+  writeStep,
+  writeSteps,
+} from "./sql.js";
+
+/** The statements on steps, for one set of tables. An answer is undefined if the attempt does not hold its job any more. */
+export interface StepStatements {
+  readonly load: (load: OfAttempt) => Promise<JobSteps | undefined>;
+  readonly findDeadlocked: (jobId: number) => Promise<readonly string[]>;
+  readonly write: (write: StepWrite) => Promise<WrittenStep | undefined>;
+  /** Writes a step in a transaction of the app. */
+  readonly writeIn: (executor: Executor, write: StepWrite) => Promise<WrittenStep | undefined>;
+  readonly change: (changes: StepChanges) => Promise<true | undefined>;
+  /** Gives the waits that are over, in the order of their ends. */
+  readonly endWaits: (look: Look) => Promise<readonly EndedStep[] | undefined>;
+}
+
+/** Prepares the statements on steps for one worker. */
+export function stepStatements(
+  connection: Executor,
+  tables: TableNames,
+  keepsJournal: boolean,
+): StepStatements {
+  const lookOnce = createGathering<Look, Found | undefined>((looks) =>
+    endWaits(connection, tables, looks, keepsJournal),
+  );
+  const lookAtAll = async (look: Look): Promise<readonly EndedStep[] | undefined> => {
+    const found = await lookOnce(look);
+    if (found === undefined) return undefined;
+    const ended = [...(look.soFar?.ended ?? []), ...found.ended];
+    return found.next === null ? ended : lookAtAll({ ...look, soFar: { ...found, ended } });
+  };
+  return {
+    load: createGathering((loads) => loadSteps(connection, tables, loads)),
+    findDeadlocked: (jobId) => findDeadlockedSteps(connection, tables, jobId),
+    write: createGathering(
+      (writes) => writeSteps(connection, tables, writes),
+      ({ step }) => step.name.length + (step.value?.length ?? 0),
+    ),
+    writeIn: (executor, write) => writeStep(executor, tables, write),
+    change: createGathering(
+      (changes) => changeSteps(connection, tables, changes),
+      (changes) => changesText(changes).length,
+    ),
+    endWaits: lookAtAll,
+  };
+}
