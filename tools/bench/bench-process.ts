@@ -101,12 +101,14 @@ async function drain({ jobs, warmUp, handlerMs, capMs, profile }: DrainTask): Pr
   const finished = new Promise<void>((resolve) => {
     finish = resolve;
   });
+  const startClock = (): void => {
+    warm = { ms: performance.now(), cpuMs: cpuMs(), handled };
+    process.send?.({ event: "warm" });
+  };
   const count = (number: number): void => {
     if (firstMs === 0) firstMs = performance.now();
-    if (warm === undefined && (handled >= warmUp || performance.now() - firstMs > 1_000)) {
-      warm = { ms: performance.now(), cpuMs: cpuMs(), handled };
-      process.send?.({ event: "warm" });
-    }
+    if (warm === undefined && (handled >= warmUp || performance.now() - firstMs > 1_000))
+      startClock();
     seen[number] = 1;
     handled += 1;
     if (handled >= jobs) finish();
@@ -119,6 +121,7 @@ async function drain({ jobs, warmUp, handlerMs, capMs, profile }: DrainTask): Pr
   const beganMs = performance.now();
   const cap = setTimeout(finish, capMs);
   await contender.start(handlerMs === 0 ? count : waits);
+  if (warmUp === 0 && warm === undefined) startClock();
   await finished;
   clearTimeout(cap);
   const isComplete = handled >= jobs;

@@ -1,4 +1,5 @@
 import type { Entry } from "./contender.js";
+import type { Delay } from "./delay.js";
 import type { Release } from "./entries.js";
 import type { BenchServer } from "./server.js";
 import type { Store } from "./store.js";
@@ -8,6 +9,8 @@ export interface Benchmark {
   /** What `--only` takes. */
   readonly name: string;
   readonly title: string;
+  /** How much longer each round trip to the server takes, unless `--delay` is given. */
+  readonly delayMs?: number;
   run(bench: Bench): Promise<Result>;
 }
 
@@ -15,7 +18,11 @@ export interface Benchmark {
 export interface Bench {
   /** The earlier release to compare with, in place of the peers. */
   readonly release: Release | undefined;
+  /** With a delay, the server's `urlOf` and `connect` lead through it. */
   readonly server: BenchServer;
+  readonly delay: Delay | undefined;
+  /** Whether `--entries` lets an entry take part. */
+  readonly isChosen: (entry: Entry) => boolean;
   /** Entries that were asked for and can run here: without a Redis server, none that needs one. */
   entries(pattern?: RegExp): readonly Entry[];
   /** Where an entry keeps its jobs. */

@@ -8,6 +8,7 @@ import { dashboardPages } from "./dashboard-benchmark.js";
 import { databaseSleep } from "./database-sleep-benchmark.js";
 import { drainBusy, drainNoOp, openTransaction } from "./drain-benchmarks.js";
 import { enqueueAlone, enqueueInTransaction } from "./enqueue-benchmarks.js";
+import { constrained, functions, roundTrips } from "./far-benchmarks.js";
 import { idle } from "./idle-benchmark.js";
 import { lateCommits, latencyIdle, latencyLoaded, punctuality } from "./latency-benchmarks.js";
 import { memory, memoryOfPeers } from "./memory-benchmark.js";
@@ -55,6 +56,9 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(commits, 10_000, 3, 0.9),
   plan(batches, 100_000, 3, 1.5),
   plan(notifyCost, 0, 4, 1.6),
+  plan(functions, 100_000, 2, 3.5),
+  plan(constrained, 100_000, 2, 0.8),
+  plan(roundTrips, 0, 1, 0.3),
   plan(stepCost, 100_000, 3, 1.5),
   plan(claimCostAsleep, 100_000, 4, 1),
   plan(fanOut, 10_000, 3, 2),

@@ -22,7 +22,7 @@ function installLibrary(): void {
     compiler,
     "-p",
     "tsconfig.build.json",
-
+    "--noCheck",
     "--declaration",
     "false",
     "--outDir",
@@ -62,7 +62,7 @@ export async function buildContenders(): Promise<string> {
   for (const release of RELEASES)
     await build({
       ...options,
-      entryPoints: ["contenders/drizzle-queue.ts", "contenders/tenants.ts"],
+      entryPoints: ["contenders/drizzle-queue.ts", "contenders/kinds.ts"],
       entryNames: `contenders/[name]-${release}`,
       alias: { "drizzle-queue": `drizzle-queue-${release}` },
     });

@@ -2,8 +2,8 @@
 export interface Contender {
   /** Creates its tables. */
   install(): Promise<void>;
-  /** Enqueues jobs numbered from 0, as fast as it can. */
-  seed(count: number): Promise<void>;
+  /** Enqueues jobs numbered from `from`, or from 0, as fast as it can. */
+  seed(count: number, from?: number): Promise<void>;
   /** Enqueues one job in a transaction of its own, or as near to it as it comes. */
   enqueue?(number: number): Promise<void>;
   /** The same, in a transaction that commits only after `openMs`. */
@@ -36,8 +36,8 @@ export interface Entry {
   readonly database: "postgresql" | "redis";
   /** Whether a whole drain would take minutes: then it is measured by what it does in a few seconds. */
   readonly isSlow?: boolean;
-  /** What it promises and does with rows, for the report. */
-  readonly semantics: Semantics;
+  /** What it promises and does with rows, for the report's table of contenders. */
+  readonly semantics?: Semantics;
 }
 
 export interface Semantics {

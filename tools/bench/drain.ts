@@ -1,6 +1,7 @@
 import type { Bench } from "./benchmark.js";
 import { startChild } from "./child.js";
 import type { Entry } from "./contender.js";
+import { countStatements } from "./live.js";
 import { type BenchServer, between, type ServerCost } from "./server.js";
 
 /** What one drain of one contender came to. */
@@ -9,6 +10,8 @@ export interface DrainRun extends Statistics {
   readonly serverCpuUs: number;
   readonly nodeCpuUs: number;
   readonly walBytes: number;
+  /** Statements for each job, with `countsStatements`. */
+  readonly statements: number;
   readonly startMs: number;
   readonly handled: number;
   readonly isComplete: boolean;
@@ -28,6 +31,9 @@ export interface DrainOptions {
   readonly jobs: number;
   readonly handlerMs: number;
   readonly capMs: number;
+  /** How many jobs go before the clock starts. With 0 it starts with the worker. */
+  readonly warmUp?: number;
+  readonly countsStatements?: boolean;
   /** Another session keeps a transaction with a snapshot open meanwhile. */
   readonly holdsSnapshot?: boolean;
   /** Writes a processor profile of the worker to this file. */
@@ -41,12 +47,18 @@ const warmUpOf = (jobs: number): number => Math.min(5_000, Math.floor(jobs / 10)
 export async function drainOnce(
   bench: Bench,
   entry: Entry,
-  { jobs, holdsSnapshot = false, ...task }: DrainOptions,
+  {
+    jobs,
+    warmUp = warmUpOf(jobs),
+    holdsSnapshot = false,
+    countsStatements = false,
+    ...task
+  }: DrainOptions,
 ): Promise<DrainRun> {
   const database = "drain";
   const store = bench.storeOf(entry);
-  const warmUp = warmUpOf(jobs);
   await bench.seed(entry, database, jobs + warmUp);
+  if (countsStatements) await countStatements(bench, database);
   const { concurrency } = bench;
   const url = store.urlOf(database);
   const child = await startChild(entry, { url, concurrency, settings: entry.settings });
@@ -72,6 +84,7 @@ export async function drainOnce(
       handled,
       isComplete: result.isComplete,
       repeated: handled - result.distinct,
+      statements: countsStatements ? (await statementsIn(bench, database)) / handled : Number.NaN,
       ...(await statisticsOf(bench, entry, database, handled)),
     };
   } finally {
@@ -80,11 +93,26 @@ export async function drainOnce(
   }
 }
 
-async function holdSnapshot(server: BenchServer, database: string): Promise<() => Promise<void>> {
+/** Opens a transaction that holds a snapshot. Gives the function that ends it. */
+export async function holdSnapshot(
+  server: BenchServer,
+  database: string,
+): Promise<() => Promise<void>> {
   const client = await server.connect(database);
   await client.query("begin isolation level repeatable read");
   await client.query("select pg_current_xact_id(), count(*) from pg_class");
   return () => client.end();
+}
+
+/** Counts all statements but those by which the benchmark asks whether the drain is over. */
+async function statementsIn({ server }: Bench, database: string): Promise<number> {
+  const [counted] = await server.query<{ calls: number }>(
+    database,
+    `select sum(calls)::float8 as calls from pg_stat_statements
+    where dbid = (select oid from pg_database where datname = current_database())
+      and query not like '% as unfinished'`,
+  );
+  return counted?.calls ?? Number.NaN;
 }
 
 async function statisticsOf(

@@ -1,3 +1,4 @@
+import type { QueueLimit } from "drizzle-queue";
 import type { Entry, Semantics } from "./contender.js";
 
 const OURS: Omit<Semantics, "doneRows"> = {
@@ -41,6 +42,9 @@ const ours = (name: string, settings: Entry["settings"], module = OUR_MODULE) =>
     semantics: { ...OURS, doneRows: settings["done"] === undefined ? "kept" : "deleted" },
   });
 
+/** Ours, with nothing set. */
+export const DEFAULT_ENTRY = ours("drizzle-queue, rows kept (default)", {});
+
 /**
  * Every line of the drain tables; what a goal compares runs side by side, since a machine's
  * pace may change from one minute to the next. Concurrency is given to all alike; `settings` is what else is set. */
@@ -53,7 +57,7 @@ export const ENTRIES: readonly Entry[] = [
     settings: { localQueueSize: 500, completeJobBatchDelay: 0 },
     semantics: GRAPHILE,
   }),
-  ours("drizzle-queue, rows kept (default)", {}),
+  DEFAULT_ENTRY,
   postgres({
     name: "pg-boss, batch 500 × 4, burst",
     module: "peers/pg-boss.js",
@@ -102,6 +106,41 @@ export const REDIS_ENTRY: Entry = {
   database: "redis",
   semantics: BULLMQ,
 };
+
+/** What sets a kind of job apart from a plain one. */
+export interface Kind {
+  readonly does?: "three steps" | "sleep" | "message" | "child" | "step.commit";
+  readonly limit?: QueueLimit;
+  /** How many limit keys the jobs have among them. */
+  readonly limitKeys?: number;
+  /** How many ordering keys the jobs have among them. */
+  readonly orderingKeys?: number;
+}
+
+/** Gives an entry of ours whose jobs are of a kind. */
+export const ofKind = (name: string, kind: Kind, entry: Entry = DEFAULT_ENTRY): Entry => ({
+  ...entry,
+  name,
+  module: "contenders/kinds.ts",
+  family: `${kind.limit === undefined ? "free" : "limited"}_${kind.limitKeys ?? 0}_${kind.orderingKeys ?? 0}`,
+  settings: { ...entry.settings, ...kind },
+});
+
+const dbos = (poolSize: number, isQueued: boolean): Entry => ({
+  name: `DBOS, ${isQueued ? "from a queue" : "called directly"}, pool of ${poolSize}`,
+  module: "peers/dbos-drain.js",
+  family: isQueued ? "dbos_queued" : "dbos",
+  settings: { poolSize, isQueued },
+  database: "postgresql",
+});
+
+/** The settings of DBOS that are tried. The first is its default. */
+export const DBOS_ENTRIES: readonly Entry[] = [
+  dbos(10, false),
+  dbos(30, false),
+  dbos(100, false),
+  dbos(30, true),
+];
 
 /** The releases that the tests of the promises install, with their migrations. */
 export const RELEASES = ["0.1.0", "0.2.0"] as const;

@@ -1,5 +1,6 @@
 import { type Figure, figure, ratio } from "./benchmark.js";
 import { commitGoals } from "./commit-goals.js";
+import { farGoals } from "./far-goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
 import { readingGoals } from "./reading-goals.js";
 
@@ -22,6 +23,7 @@ const BATCH = "pg-boss, batch 500 × 4, burst";
 /** Every goal with what came out, from the outcomes that are there. */
 export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
   return [
+    ...farGoals(outcomes),
     ...drainGoals(outcomes),
     ...costGoals(outcomes),
     ...enqueueGoals(outcomes),

@@ -56,8 +56,8 @@ export function withAllLive<T>(
   return withLive(bench, next, 0, (live) => withAllLive(bench, entries, run, [...lives, live]));
 }
 
-/** For sessions that begin from now on; read only by the benchmark that counts statements. */
-async function countStatements({ server }: Bench, database: string): Promise<void> {
+/** For sessions that begin from now on; read only by the benchmarks that count statements. */
+export async function countStatements({ server }: Bench, database: string): Promise<void> {
   await server.query(database, "create extension pg_stat_statements");
   await server.query(database, `alter database ${database} set pg_stat_statements.track = 'top'`);
 }
@@ -66,6 +66,20 @@ async function countStatements({ server }: Bench, database: string): Promise<voi
 export async function untilHandled(worker: Child, count: number, withinMs: number): Promise<void> {
   const untilMs = performance.now() + withinMs;
   while ((await worker.call("handled")) < count && performance.now() < untilMs) await sleep(20);
+}
+
+/** Throws unless the workers together have started each of so many jobs once. */
+export async function checkEachRanOnce(workers: readonly Child[], count: number): Promise<void> {
+  const started = new Uint8Array(count);
+  let runs = 0;
+  for (const worker of workers) {
+    runs += await worker.call("handled");
+    for (const [number, at] of (await worker.call("startedAt")).entries())
+      if (at !== null) started[number] = 1;
+  }
+  const jobs = started.reduce((sum, one) => sum + one, 0);
+  if (jobs !== count || runs !== count)
+    throw new Error(`${jobs} of ${count} jobs have started, in ${runs} runs.`);
 }
 
 /** How long jobs took to start, in milliseconds. */

@@ -9,11 +9,13 @@ import type { Bench } from "./benchmark.js";
 import { BENCHMARKS, type Planned } from "./benchmarks.js";
 import { NODE } from "./child.js";
 import { RELEASES } from "./entries.js";
+import { goalsOf } from "./goals.js";
 import { resultTable } from "./markdown.js";
 import { describeMachine, type Outcome, readOutcomes, writeOutcome } from "./outcomes.js";
 import { startRedisServer } from "./redis-server.js";
-import { reportOf } from "./report.js";
-import { createSeeds, openBench } from "./seeds.js";
+import { goalsTable, reportOf } from "./report.js";
+import { runBenchmark } from "./run-benchmark.js";
+import { createSeeds } from "./seeds.js";
 import { startBenchServer } from "./server.js";
 
 const here = fileURLToPath(new URL(".", import.meta.url));
@@ -26,6 +28,7 @@ const { values: options } = parseArgs({
     rounds: { type: "string" },
     seconds: { type: "string", default: "300" },
     concurrency: { type: "string", default: "24" },
+    delay: { type: "string" },
     release: { type: "string" },
     "no-fsync": { type: "boolean", default: false },
     report: { type: "string" },
@@ -50,6 +53,7 @@ const HELP = `npm run bench -- [options]
   --rounds N        rounds, by turns (5)
   --seconds N       how long the soak goes on (300)
   --concurrency N   handlers at once (24)
+  --delay MS        add so much to each round trip to the server, for all contenders (0; some take 2)
   --release V       compare with an earlier release in place of the peers: ${RELEASES.join(" or ")}
   --no-fsync        do not wait for the disk
   --out FOLDER      where the figures go (tools/bench/dist/results; with --report tools/bench/results)
@@ -110,7 +114,7 @@ async function measureAll(planned: readonly Planned[]): Promise<void> {
   const seeds = createSeeds(server);
   try {
     for (const [index, one] of planned.entries()) {
-      const { name, title, run } = one.benchmark;
+      const { name, title } = one.benchmark;
       const size = sizeOf(one);
       const minutes =
         one.share === undefined ? "" : `, about ${one.share.minutes} min in the report`;
@@ -118,17 +122,17 @@ async function measureAll(planned: readonly Planned[]): Promise<void> {
       const machine = describeMachine(server, redis);
       const beganMs = performance.now();
       const { seconds, concurrency } = options;
-      const bench = openBench({
+      const result = await runBenchmark(one.benchmark, {
         server,
         redis,
         seeds,
         seconds: Number(seconds),
         concurrency: Number(concurrency),
         only: new RegExp(options.entries),
+        delayMs: options.delay === undefined ? undefined : Number(options.delay),
         release,
         ...size,
       });
-      const result = await run(bench);
       const tookSeconds = Math.round((performance.now() - beganMs) / 1_000);
       const description = {
         ...machine,
@@ -156,6 +160,8 @@ function commandOf(name: string): string {
 function keep(outcome: Outcome): void {
   writeOutcome(out, outcome);
   process.stdout.write(`\n## ${outcome.title}\n\n${resultTable(outcome.result)}\n`);
+  const goals = goalsOf([outcome]).filter(({ measured }) => measured !== undefined);
+  if (goals.length > 0) process.stdout.write(`\n${goalsTable(goals)}\n`);
   if (options.report !== undefined) writeReport(options.report);
 }
 

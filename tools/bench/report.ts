@@ -39,18 +39,23 @@ the figures of each table, with all rounds, are in \`tools/bench/results/\`. Tak
   in any app that has been deployed: it gives the jobs table its [storage settings](../../docs/schema.md#storage-settings). "Full pages" is without them, as where workers do not own the table.
 - What they promise differs: see [the contenders](#the-contenders) before comparing.`;
 
-function goalsSection(outcomes: readonly Outcome[]): string {
-  const rows = goalsOf(outcomes).map((goal) => [
+/** Writes goals as a table, each with what came out. */
+export function goalsTable(goals: readonly Goal[]): string {
+  const rows = goals.map((goal) => [
     goal.what,
     bound(goal),
     goal.measured === undefined ? "not measured" : withUnit(show(goal.measured), goal.unit),
     { true: "yes", false: "**no**", undefined: "" }[String(isReached(goal))] ?? "",
   ]);
+  return table(["what", "goal", "measured", "reached"], rows);
+}
+
+function goalsSection(outcomes: readonly Outcome[]): string {
   return `## Goals
 
 Set before the library was measured. Ratios are taken round by round.
 
-${table(["what", "goal", "measured", "reached"], rows)}`;
+${goalsTable(goalsOf(outcomes))}`;
 }
 
 function bound({ atLeast, atMost, unit }: Goal): string {
@@ -71,15 +76,21 @@ function outcomeSection({ title, run, result }: Outcome): string {
 
 /** What the contenders promise, side by side: a figure without it says little. */
 function contendersSection(outcomes: readonly Outcome[]): string {
-  const rows = [...ENTRIES, REDIS_ENTRY].map(({ name, settings, semantics: of }) => [
-    name,
-    of.fenced,
-    of.doneRows,
-    of.recovery,
-    of.enqueueInCallersTransaction,
-    of.typedPayload,
-    `\`${JSON.stringify(settings)}\``,
-  ]);
+  const rows = [...ENTRIES, REDIS_ENTRY].flatMap(({ name, settings, semantics: of }) =>
+    of === undefined
+      ? []
+      : [
+          [
+            name,
+            of.fenced,
+            of.doneRows,
+            of.recovery,
+            of.enqueueInCallersTransaction,
+            of.typedPayload,
+            `\`${JSON.stringify(settings)}\``,
+          ],
+        ],
+  );
   const head = [
     "",
     "settling is fenced",

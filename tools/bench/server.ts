@@ -73,11 +73,7 @@ export async function startBenchServer(isDurable: boolean): Promise<BenchServer>
   const programs = installedPrograms();
   const server = await startPostgresServer({ settings, programs });
   const urlOf = (database: string): string => server.url.replace(/\/postgres$/, `/${database}`);
-  const connect = async (database: string): Promise<pg.Client> => {
-    const client = new pg.Client({ connectionString: urlOf(database) });
-    await client.connect();
-    return client;
-  };
+  const connect = (database: string): Promise<pg.Client> => connectTo(urlOf(database));
   /** A copy lies on disk; jobs that were enqueued a while ago lie in the server's memory. */
   const warm = async (database: string): Promise<void> => {
     const client = await connect(database);
@@ -124,6 +120,13 @@ export async function startBenchServer(isDurable: boolean): Promise<BenchServer>
       await server.dispose();
     },
   };
+}
+
+/** Opens a connection. */
+export async function connectTo(connectionString: string): Promise<pg.Client> {
+  const client = new pg.Client({ connectionString });
+  await client.connect();
+  return client;
 }
 
 /** Each writes a few bytes to the log, so that its commit is waited for. */

@@ -1,17 +1,16 @@
 import { type Bench, type Benchmark, figure, interleave, type Result } from "./benchmark.js";
 import type { Entry } from "./contender.js";
 import { type DrainRun, drainOnce } from "./drain.js";
-import { withRelease } from "./entries.js";
+import { ofKind, withRelease } from "./entries.js";
 import { DELAY_COLUMNS, type Delays, delayCells, delays, sleep, withLive } from "./live.js";
 
 /** An entry whose jobs are of so many tenants. */
-const ofTenants = (entry: Entry, tenants: number, perKey: number): Entry => ({
-  ...entry,
-  name: `${entry.name}, ${tenants.toLocaleString("en-US")} tenants`,
-  module: "contenders/tenants.ts",
-  family: `${entry.family}_of_${tenants}`,
-  settings: { ...entry.settings, tenants, perKey },
-});
+const ofTenants = (entry: Entry, tenants: number, running: number): Entry =>
+  ofKind(
+    `${entry.name}, ${tenants.toLocaleString("en-US")} tenants`,
+    { limitKeys: tenants, limit: { perKey: { running } } },
+    entry,
+  );
 
 /** A drain takes this long at most. */
 const CAP_MS = 20_000;
@@ -23,7 +22,7 @@ export const drainTenants: Benchmark = {
   async run(bench): Promise<Result> {
     const [entry] = bench.entries(/^drizzle-queue, done: 0$/);
     if (entry === undefined) throw new Error("There is no entry that deletes what is done.");
-    const entries = [entry, ofTenants(entry, 1_000, 3), ofTenants(entry, 10, 3)].flatMap((one) =>
+    const entries = [ofTenants(entry, 1_000, 3), ofTenants(entry, 10, 3)].flatMap((one) =>
       withRelease(one, bench.release),
     );
     const runs = new Map<Entry, DrainRun[]>(entries.map((one) => [one, []]));
@@ -57,14 +56,14 @@ const SECONDS = 30;
 /** Jobs of one tenant, as an enqueue leaves them. */
 const BIG = `
   insert into queue_jobs (queue, name, payload, fair_key, line_checked_at, available_at)
-  select 'default', 'bench', '{"n": -1, "note": "a small payload"}', 'big', now(),
+  select 'default', 'bench', '{"n": 1000, "note": "a small payload"}', 'big', now(),
     now() - interval '1 hour' + number * interval '1 microsecond'
   from generate_series(1, ${JOBS_OF_BIG}) as number`;
 
 /** The same jobs as 0.2.0 stores them: due five centuries late. */
 const BIG_OF_RELEASE = `
   insert into queue_jobs (queue, name, payload, limit_key, available_at)
-  select 'default', 'bench', '{"n": -1, "note": "a small payload"}', 'big',
+  select 'default', 'bench', '{"n": 1000, "note": "a small payload"}', 'big',
     now() - interval '1 hour' + 5 * interval '876576 hours' + number * interval '1 microsecond'
   from generate_series(1, ${JOBS_OF_BIG}) as number`;
 

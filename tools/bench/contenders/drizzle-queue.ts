@@ -40,6 +40,7 @@ async function startFirstWorker(queue: BenchQueue, db: NodePgDatabase): Promise<
     const worker = createWorker({
       queue,
       db,
+      only: ["bench"],
       handlers: { bench: () => undefined },
       instrumentation: {
         event({ type }) {
@@ -68,20 +69,19 @@ export function openQueue(
       const { migrations } = settings;
       const migrationsFolder = typeof migrations === "string" ? migrations : MIGRATIONS;
       await migrate(db, { migrationsFolder });
-      if (settings["commit"] === true || settings["batch"] !== undefined)
-        await db.execute(sql`create table effects (n integer)`);
+      await db.execute(sql`create table effects (n integer)`);
       if (typeof settings["fillfactor"] === "number")
         await db.execute(
           sql.raw(`alter table queue_jobs set (fillfactor = ${settings["fillfactor"]})`),
         );
       else await startFirstWorker(queue, db);
     },
-    async seed(count) {
+    async seed(count, from = 0) {
       for (let first = 0; first < count; first += BATCH) {
         const size = Math.min(BATCH, count - first);
         const items = Array.from({ length: size }, (_, index) => ({
           name: "bench" as const,
-          payload: { n: first + index, note: "a small payload" },
+          payload: { n: from + first + index, note: "a small payload" },
           options: { queue: queues[index % queues.length] ?? "default" },
         }));
         await db.transaction((tx) => queue.enqueueMany(tx, items));

@@ -22,13 +22,13 @@ export function open({ url, concurrency, settings }) {
       await open().waitUntilReady();
       if (settings.writes) await rows().query("create table effects (n integer)");
     },
-    async seed(count) {
+    async seed(count, from = 0) {
       for (let first = 0; first < count; first += BATCH) {
         const length = Math.min(BATCH, count - first);
         await open().addBulk(
           Array.from({ length }, (_, index) => ({
             name: "bench",
-            data: { n: first + index, note: "a small payload" },
+            data: { n: from + first + index, note: "a small payload" },
           })),
         );
       }

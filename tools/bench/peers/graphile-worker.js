@@ -16,14 +16,14 @@ export function open({ url, concurrency, settings }) {
     async install() {
       await (await utils).migrate();
     },
-    async seed(count) {
+    async seed(count, from = 0) {
       const { addJobs } = await utils;
       for (let first = 0; first < count; first += BATCH) {
         const length = Math.min(BATCH, count - first);
         await addJobs(
           Array.from({ length }, (_, index) => ({
             identifier: "bench",
-            payload: { n: first + index, note: "a small payload" },
+            payload: { n: from + first + index, note: "a small payload" },
           })),
         );
       }

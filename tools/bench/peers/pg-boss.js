@@ -17,14 +17,14 @@ export function open({ url, concurrency, settings }) {
       await boss.createQueue(QUEUE);
       if (settings.writes) await asking.query("create table effects (n integer)");
     },
-    async seed(count) {
+    async seed(count, from = 0) {
       await begin();
       for (let first = 0; first < count; first += BATCH) {
         const length = Math.min(BATCH, count - first);
         await boss.insert(
           QUEUE,
           Array.from({ length }, (_, index) => ({
-            data: { n: first + index, note: "a small payload" },
+            data: { n: from + first + index, note: "a small payload" },
           })),
         );
       }

@@ -1,0 +1,105 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob, defineJobs, type Instrumentation } from "drizzle-queue";
+import { createWorker, defineHandlers, type Worker } from "drizzle-queue/worker";
+import pg from "pg";
+import { z } from "zod";
+import type { Contender, ContenderOptions } from "../contender.js";
+import type { Kind } from "../entries.js";
+import { type BenchQueue, openQueue, payload } from "./drizzle-queue.js";
+
+/** The size of the app's pool, which does not grow with the number of functions. */
+const POOL_SIZE = 26;
+
+/** Gives the jobs their keys in turn. Jobs with negative numbers have one more key. */
+const keyAmong =
+  (keys: number) =>
+  ({ n }: { readonly n: number }): string =>
+    n < 0 ? "slow" : `key ${n % keys}`;
+
+const queueOf = ({ limit, limitKeys, orderingKeys }: Kind) =>
+  createQueue({
+    jobs: defineJobs({
+      bench: defineJob({
+        payload,
+        ...(limitKeys !== undefined && { limitKey: keyAmong(limitKeys) }),
+        ...(orderingKeys !== undefined && { orderingKey: keyAmong(orderingKeys) }),
+      }),
+      child: defineJob({ payload: z.object({}) }),
+    }),
+    messages: { go: z.object({}) },
+    ...(limit !== undefined && { limits: { default: limit } }),
+  });
+
+/** Opens the library for jobs of one `Kind`. The benchmark's handler is the last thing that a job does. */
+export function open(options: ContenderOptions): Contender {
+  const { url, concurrency, settings } = options;
+  const kind: Kind = settings;
+  const queue = queueOf(kind);
+  const plain = openQueue(queue as unknown as BenchQueue, options);
+  const pool = new pg.Pool({ connectionString: url, max: POOL_SIZE, idleTimeoutMillis: 0 });
+  const db = drizzle(pool);
+  const checkOrder = kind.orderingKeys === undefined ? undefined : orderCheck(kind.orderingKeys);
+  let worker: Worker | undefined;
+
+  /** Sends each function its message once it waits, so that none finds the message there already. */
+  const sender: Instrumentation = {
+    event(event) {
+      if (event.type === "job.waits")
+        void db.transaction((tx) => queue.send(tx, "go", String(event.jobId), {}));
+    },
+  };
+
+  const handlersFor = (handler: (number: number) => Promise<void> | void) =>
+    defineHandlers(queue, db, {
+      async bench(context) {
+        const { n } = context.payload;
+        // The job -1 outlasts the benchmark, and those below it are a backlog that does.
+        if (n < 0) return sleep(n === -1 ? 86_400_000 : 100);
+        checkOrder?.(n);
+        const write = sql`insert into effects (n) values (${n})`;
+        if (kind.does === "three steps")
+          for (const name of ["a", "b", "c"]) await context.step(name, () => ({ n }));
+        if (kind.does === "sleep") await context.step.sleep("nap", { seconds: 0.01 });
+        if (kind.does === "message") await context.step.waitFor("go", String(context.job.id));
+        if (kind.does === "child") await context.step.job("child", {});
+        if (kind.does === "step.commit")
+          await context.step.commit("write", async (tx) => void (await tx.execute(write)));
+        return handler(n);
+      },
+      child: () => undefined,
+    });
+
+  return {
+    ...plain,
+    async start(handler) {
+      worker = createWorker({
+        queue,
+        db,
+        concurrency,
+        handlers: handlersFor(handler),
+        ...(kind.does === "message" && { instrumentation: sender }),
+        ...(settings["done"] === 0 && { retention: { done: 0 } }),
+      });
+      await worker.start();
+    },
+    async stop() {
+      await worker?.stop({ gracePeriodMs: 2_000 });
+      await pool.end();
+      await plain.stop();
+    },
+  };
+}
+
+/** Ends the process, and with it the benchmark, if a job of an ordering key starts out of turn. */
+function orderCheck(keys: number): (n: number) => void {
+  const next = Array.from({ length: keys }, (_, key) => key);
+  return (n) => {
+    if (next[n % keys] !== n) {
+      process.stderr.write(`Job ${n} started in place of job ${next[n % keys]}.\n`);
+      process.exit(1);
+    }
+    next[n % keys] = n + keys;
+  };
+}

@@ -1,0 +1,53 @@
+import { fork } from "node:child_process";
+import { once } from "node:events";
+import { fileURLToPath } from "node:url";
+import { figure } from "./benchmark.js";
+import { connectTo } from "./server.js";
+import type { Store } from "./store.js";
+
+/** A way to a server on which each round trip takes longer. */
+export interface Delay {
+  /** Gives the URL of a database by this way. */
+  readonly urlOf: (database: string) => string;
+  /** Counts the requests that have been answered so far. Those that are sent together are one. */
+  roundTrips(): Promise<number>;
+  dispose(): Promise<void>;
+}
+
+/** Starts a proxy that holds back the answers of a server of this run for `delayMs`. */
+export async function startDelay(store: Store, delayMs: number): Promise<Delay> {
+  const program = fileURLToPath(new URL("delay-process.ts", import.meta.url));
+  const proxy = fork(program, [new URL(store.urlOf("postgres")).port, String(delayMs)]);
+  const exited = once(proxy, "exit");
+  const nextMessage = async (): Promise<number> => (await once(proxy, "message"))[0];
+  const port = String(await nextMessage());
+  return {
+    urlOf: (database) => Object.assign(new URL(store.urlOf(database)), { port }).href,
+    roundTrips() {
+      proxy.send("count");
+      return nextMessage();
+    },
+    async dispose() {
+      proxy.disconnect();
+      await exited;
+    },
+  };
+}
+
+/** Measures what a delay really adds to a round trip to PostgreSQL, in milliseconds. */
+export async function measureAddedMs(server: Store, delay: Delay): Promise<number> {
+  const directMs = await roundTripMs(server.urlOf("postgres"));
+  return (await roundTripMs(delay.urlOf("postgres"))) - directMs;
+}
+
+async function roundTripMs(url: string): Promise<number> {
+  const client = await connectTo(url);
+  const took: number[] = [];
+  for (let count = 0; count < 100; count += 1) {
+    const beganMs = performance.now();
+    await client.query("select");
+    took.push(performance.now() - beganMs);
+  }
+  await client.end();
+  return figure(took).median;
+}

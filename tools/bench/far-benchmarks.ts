@@ -1,0 +1,148 @@
+/** What depends on the number of round trips, measured with the database 2 ms away. */
+import { type Bench, type Benchmark, figure, interleave, type Result } from "./benchmark.js";
+import type { Entry } from "./contender.js";
+import { type DrainOptions, type DrainRun, drainOnce } from "./drain.js";
+import { DBOS_ENTRIES, DEFAULT_ENTRY, ofKind, onRelease } from "./entries.js";
+import { checkEachRanOnce, type Live, sleep, untilHandled, withLive } from "./live.js";
+
+export const PLAIN: Entry = { ...DEFAULT_ENTRY, name: "plain jobs" };
+export const STEPS = ofKind("functions of three steps", { does: "three steps" });
+export const SLEEP = ofKind("functions that sleep once", { does: "sleep" });
+export const MESSAGE = ofKind("functions that wait for a message", { does: "message" });
+export const CHILD = ofKind("functions that wait for a child", { does: "child" });
+export const ONE_KEY = ofKind("jobs of one ordering key", { orderingKeys: 1 });
+export const RATE_LIMITED = ofKind("jobs of a rate-limited queue", {
+  limit: { starts: { count: 1_000, perMs: 10 } },
+});
+export const STEP_COMMIT = ofKind("`step.commit` with one query", { does: "step.commit" });
+
+/** Gives an entry on the release that the goals compare with. */
+export const before = (entry: Entry): Entry => onRelease(entry, "0.2.0");
+
+/** A line of a table. It drains a share of `--jobs`, which takes it some seconds. */
+type Line = readonly [entry: Entry, share: number, options?: Pick<DrainOptions, "warmUp">];
+
+/** The first runs of all functions come before any second one, so the whole drain is measured. */
+const WHOLE = { warmUp: 0 };
+
+const CAP_MS = 120_000;
+
+/** Drains the lines by turns, and throws unless each job has run once. */
+async function drainLines(bench: Bench, all: readonly Line[], notes: string[]): Promise<Result> {
+  const lines = all
+    .filter(([entry]) => bench.isChosen(entry))
+    .map(([entry, share, options]) => ({
+      entry,
+      task: { jobs: Math.ceil(bench.jobs * share), ...options },
+      runs: [] as DrainRun[],
+    }));
+  await interleave(lines, bench.rounds, async ({ entry, task, runs }, round) => {
+    const options = { ...task, handlerMs: 0, capMs: CAP_MS, countsStatements: true };
+    const run = await drainOnce(bench, entry, options);
+    if (!run.isComplete || run.repeated > 0)
+      throw new Error(`${entry.name}: ${run.handled} jobs ran, ${run.repeated} of them again.`);
+    runs.push(run);
+    const rate = Math.round(run.jobsPerSecond);
+    bench.progress(`round ${round + 1}/${bench.rounds}  ${entry.name}: ${rate} a second`);
+  });
+  const figures = ["jobsPerSecond", "statements", "serverCpuUs", "nodeCpuUs"] as const;
+  return {
+    columns: ["jobs", "jobs/s", "statements/job", "server CPU, µs/job", "node CPU, µs/job"],
+    rows: lines.map(({ entry, task, runs }) => ({
+      label: entry.name,
+      cells: [figure([task.jobs]), ...figures.map((of) => figure(runs.map((run) => run[of])))],
+    })),
+    notes: [`One process, concurrency ${bench.concurrency}, rows kept.`, ...notes],
+  };
+}
+
+/** How many durable functions one process ends in a second. */
+export const functions: Benchmark = {
+  name: "functions",
+  title: "200 functions at once, 2 ms away",
+  delayMs: 2,
+  run: (bench) =>
+    drainLines(
+      { ...bench, concurrency: 200 },
+      [
+        [PLAIN, 1],
+        [STEPS, 0.1],
+        ...DBOS_ENTRIES.map((entry): Line => [entry, 0.01]),
+        [SLEEP, 0.06, WHOLE],
+        [MESSAGE, 0.03, WHOLE],
+        [before(MESSAGE), 0.004, WHOLE],
+        [CHILD, 0.03, WHOLE],
+        [before(CHILD), 0.004, WHOLE],
+      ],
+      [
+        "A function counts as one job, with its child. Steps and children do nothing, and a sleep lasts 10 ms.",
+        "DBOS runs the functions of three steps. Its pool has 10 connections by default; that of the app has 26. If it is called directly, it records a function's start in place of a claim.",
+        "Functions that wait are measured from the worker's start on, without a warm-up. The worker's process sends each message in a transaction of its own, once its function waits.",
+      ],
+    ),
+};
+
+/** How fast jobs go that have to wait for each other. */
+export const constrained: Benchmark = {
+  name: "constrained",
+  title: "One ordering key, and a rate limit, 2 ms away",
+  delayMs: 2,
+  run: (bench) =>
+    drainLines(
+      bench,
+      [
+        [ONE_KEY, 0.005],
+        [before(ONE_KEY), 0.003],
+        [RATE_LIMITED, 0.08],
+      ],
+      ["Handlers do nothing. The rate limit is 1,000 starts in 10 ms, and is never reached."],
+    ),
+};
+
+/** How many jobs of a line are counted, one at a time. */
+const COUNTED_JOBS = 11;
+
+/** How long a worker gets to send what follows a job. */
+const AFTERMATH_MS = 150;
+
+/** How often one job waits for the database. */
+export const roundTrips: Benchmark = {
+  name: "round-trips",
+  title: "Round trips of one job",
+  delayMs: 2,
+  async run(bench): Promise<Result> {
+    const commit = {
+      ...DEFAULT_ENTRY,
+      name: "`commit` with one query",
+      settings: { commit: true },
+    };
+    const count = (entry: Entry): Promise<number> =>
+      withLive(bench, entry, 0, (live) => countRoundTrips(bench, live));
+    const ofPlainJob = await count(PLAIN);
+    const rows: Result["rows"][number][] = [];
+    for (const entry of [commit, STEP_COMMIT, STEPS].filter(bench.isChosen))
+      rows.push({ label: entry.name, cells: [figure([2 + (await count(entry)) - ofPlainJob])] });
+    return {
+      columns: ["round trips"],
+      rows,
+      notes: [
+        `A plain job's claim and outcome, and what the proxy counts beyond a plain job; median of ${COUNTED_JOBS} jobs that each find the worker idle.`,
+      ],
+    };
+  },
+};
+
+/** Gives the median, since a poll falls into the time of some jobs. */
+async function countRoundTrips({ delay }: Bench, { worker, producer }: Live): Promise<number> {
+  if (delay === undefined) throw new Error("Round trips are counted by the proxy of the delay.");
+  const counts: number[] = [];
+  for (let job = 0; job < COUNTED_JOBS; job += 1) {
+    const sent = await delay.roundTrips();
+    await producer.call("produce", { count: 1, first: job, perSecond: 1_000 });
+    await untilHandled(worker, job + 1, 10_000);
+    await sleep(AFTERMATH_MS);
+    counts.push((await delay.roundTrips()) - sent);
+  }
+  await checkEachRanOnce([worker], COUNTED_JOBS);
+  return figure(counts).median;
+}

@@ -1,0 +1,71 @@
+import { DBOS, DBOSClient } from "@dbos-inc/dbos-sdk";
+import pg from "pg";
+
+const QUEUE = "bench";
+/** By default a queue looks once a second. */
+const POLL_MS = 10;
+
+/**
+ * Runs functions of three steps, `concurrency` at once. With `isQueued` they wait in a queue of
+ * DBOS. Otherwise they are called directly, and only their number is stored beforehand.
+ *
+ * @param {import("../contender.js").ContenderOptions} options
+ */
+export function open({ url, concurrency, settings: { poolSize, isQueued } }) {
+  DBOS.setConfig({
+    name: "bench",
+    applicationVersion: "1",
+    systemDatabaseUrl: url,
+    systemDatabasePoolSize: poolSize,
+    logLevel: "warn",
+  });
+  const asking = new pg.Pool({ connectionString: url, max: 1 });
+  let handle;
+  const threeSteps = DBOS.registerWorkflow(
+    async (n) => {
+      for (const name of ["a", "b", "c"]) await DBOS.runStep(async () => ({ n }), { name });
+      await handle(n);
+    },
+    { name: "threeSteps" },
+  );
+  /** Calls `run` with each number below `count`, in so many lanes. */
+  const inLanes = (lanes, count, run) => {
+    const numbers = Array.from({ length: count }).keys();
+    const lane = async () => {
+      for (const number of numbers) await run(number);
+    };
+    return Promise.all(Array.from({ length: lanes }, lane));
+  };
+  return {
+    async install() {
+      await DBOS.launch();
+      await DBOS.shutdown();
+    },
+    async seed(count) {
+      await asking.query(`create table functions as select ${count} as count`);
+      if (!isQueued) return;
+      const client = await DBOSClient.create({ systemDatabaseUrl: url, applicationName: "bench" });
+      const options = { queueName: QUEUE, workflowName: "threeSteps", appVersion: "1" };
+      await inLanes(10, count, (number) => client.enqueue(options, number));
+      await client.destroy();
+    },
+    async start(handler) {
+      handle = handler;
+      await DBOS.launch();
+      const [{ count }] = (await asking.query("select count from functions")).rows;
+      const queue = { workerConcurrency: concurrency, minPollingIntervalMs: POLL_MS };
+      if (isQueued) await DBOS.registerQueue(QUEUE, queue);
+      else void inLanes(concurrency, count, threeSteps);
+    },
+    async isUnfinished() {
+      const { rows } = await asking.query(
+        "select exists (select from dbos.workflow_status where status in ('PENDING', 'ENQUEUED')) as unfinished",
+      );
+      return rows[0].unfinished;
+    },
+    async stop() {
+      await DBOS.shutdown();
+      await asking.end();
+    },
+  };
+}
