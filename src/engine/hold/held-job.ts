@@ -25,6 +25,8 @@ export interface WatchedSignal {
   /** @param step By default the step whose function calls this, if any. */
   noteUse(step?: string): void;
   isUsedBy(step: string): boolean;
+  /** Has the signal of a step abort with this one. */
+  passOnTo(controller: AbortController): void;
 }
 
 /** What the stored error of an attempt says of steps. */

@@ -27,7 +27,7 @@ import type { StoredFailure } from "./step-errors.js";
 import type { Interest } from "./step-promises.js";
 import { idOf } from "./step-rules.js";
 import type { StepRun } from "./step-run.js";
-import { noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
+import { createStepSignal, noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
 
 /** A step with a function: `step` or `step.commit`. */
 export interface StepCall {
@@ -62,7 +62,7 @@ export class Try {
       // Only a step that asks for it counts as one that an abort may cut short.
       get signal(): AbortSignal {
         noteSignalUse(held, step);
-        signal ??= AbortSignal.any([held.signal, own]);
+        signal ??= createStepSignal(held, own);
         return signal;
       },
     };

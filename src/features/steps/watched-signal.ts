@@ -79,6 +79,7 @@ class HandlerSignal implements WatchedSignal {
   readonly #held: HeldJob;
   readonly #controller = new AbortController();
   #steps: Set<string> | undefined;
+  #followers: AbortController[] | undefined;
   #isUsedOutside = false;
   #isAborting = false;
 
@@ -96,7 +97,14 @@ class HandlerSignal implements WatchedSignal {
     // The listeners of all steps are called from here, outside of their steps, and read the signal.
     this.#isAborting = true;
     this.#controller.abort(reason);
+    for (const follower of this.#followers ?? []) follower.abort(reason);
     this.#isAborting = false;
+  }
+
+  passOnTo(controller: AbortController): void {
+    const { abortReason } = this.#held;
+    if (abortReason === undefined) (this.#followers ??= []).push(controller);
+    else controller.abort(abortReason);
   }
 
   noteUse(step: string | undefined = stepAtHand(this.#held)): void {
@@ -118,6 +126,20 @@ export function takeSignal(held: HeldJob): AbortSignal {
   const watched = watchedOf(held);
   if (!showsUse()) watched.noteUse();
   return watched.signal;
+}
+
+/**
+ * Creates the signal of a step, which aborts with the handler's and with `timeout`.
+ *
+ * `AbortSignal.any` would not do. Node keeps such a signal as long as it has a listener and is not aborted, and many
+ * clients never remove theirs. Each attempt would then stay in memory for ever.
+ */
+export function createStepSignal(held: HeldJob, timeout: AbortSignal): AbortSignal {
+  const controller = new AbortController();
+  watchedOf(held).passOnTo(controller);
+  if (timeout.aborted) controller.abort(timeout.reason);
+  else timeout.addEventListener("abort", () => controller.abort(timeout.reason));
+  return controller.signal;
 }
 
 /** Notes that a step has taken its own signal, which aborts with the job's. */

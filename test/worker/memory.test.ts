@@ -1,0 +1,97 @@
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+import { sql } from "drizzle-orm";
+import { createQueue, defineJob, defineJobs, FailJob } from "drizzle-queue";
+import { createWorker, type HandlerFor } from "drizzle-queue/worker";
+import { afterAll, beforeAll, expect, test } from "vitest";
+import { z } from "zod";
+import { waitUntil } from "../support/wait-until.js";
+import { openRoom, type Room } from "./room.js";
+
+setFlagsFromString("--expose-gc");
+const collectGarbage = runInNewContext("gc") as () => void;
+
+const payload = z.object({ way: z.string() });
+const queue = createQueue({
+  jobs: defineJobs({
+    flow: defineJob({ payload, backoff: () => 0 }),
+    child: defineJob({ payload }),
+  }),
+  messages: { go: z.null() },
+});
+type Flow = HandlerFor<typeof queue, "flow", Room["db"]>;
+
+let room: Room;
+beforeAll(async () => {
+  room = await openRoom();
+});
+afterAll(() => room.close());
+
+/** Adds a listener that holds a value and is never removed, as many clients do. */
+const listen = (signal: AbortSignal, value: object): void =>
+  signal.addEventListener("abort", () => value);
+
+const WAYS: Record<string, Flow> = {
+  "a listener": ({ signal, payload }) => listen(signal, payload),
+  "a listener in a step": ({ step, payload }) =>
+    step("call", (_key, { signal }) => listen(signal, payload), { timeoutMs: 60_000 }),
+  "a step that times out": ({ step }) =>
+    step("call", () => new Promise<void>(() => {}), { timeoutMs: 1, maxAttempts: 2 }),
+  async commits({ step, commit }) {
+    await step.commit("write", async (tx) => void (await tx.execute(sql`select`)));
+    await commit((tx) => tx.execute(sql`select`));
+  },
+  async "a sleep"({ step, defer, payload }) {
+    defer(() => payload);
+    await step.sleep("nap", { seconds: 0.02 });
+  },
+  async "a message"({ step, job }) {
+    await step.commit("send", (tx) => queue.send(tx, "go", String(job.id), null));
+    await step.race([step.waitFor("go", String(job.id)), step.sleep("day", { days: 1 })]);
+  },
+  async "a child"({ step, payload }) {
+    await step.job("child", payload);
+  },
+  "a retry"({ job, progress }) {
+    progress({ note: "begun" });
+    if (job.attempt === 1) throw new Error("Once more.");
+  },
+  "a failure"() {
+    throw new FailJob("Never.");
+  },
+};
+
+const JOBS_OF_EACH_WAY = 20;
+/** A connection or a timer keeps the async context in which it was made, and so one attempt. */
+const MOST_KEPT = 10;
+
+test("a worker lets go of its attempts, whatever their handlers have used", async () => {
+  const payloads: WeakRef<z.infer<typeof payload>>[] = [];
+  const flow: Flow = (context) => {
+    payloads.push(new WeakRef(context.payload));
+    return WAYS[context.payload.way]?.(context);
+  };
+  const items = Object.keys(WAYS).flatMap((way) =>
+    Array.from({ length: JOBS_OF_EACH_WAY }, () => ({ name: "flow" as const, payload: { way } })),
+  );
+  await room.db.transaction((tx) => queue.enqueueMany(tx, items));
+  await using worker = createWorker({
+    queue,
+    db: room.db,
+    pollIntervalMs: 50,
+    instrumentation: { event: () => undefined },
+    handlers: { flow, child: () => undefined },
+  });
+  await worker.start();
+  await waitUntil(
+    "all jobs have ended",
+    async () => (await room.rows("select from queue_jobs where finished_at is null")).length === 0,
+    { timeoutMs: 25_000 },
+  );
+  expect(payloads.length).toBeGreaterThan(items.length);
+  const keptWays = (): readonly string[] => {
+    collectGarbage();
+    return payloads.flatMap((ref) => ref.deref()?.way ?? []);
+  };
+  await expect.poll(keptWays).toSatisfy((ways: readonly string[]) => ways.length <= MOST_KEPT);
+});
