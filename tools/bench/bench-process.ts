@@ -5,12 +5,15 @@
 import { writeFile } from "node:fs/promises";
 import { Session } from "node:inspector/promises";
 import process from "node:process";
+import { clockMs } from "./clock.js";
 import type { Contender, ContenderOptions } from "./contender.js";
 
 /** What the benchmark asks of a process. */
 export interface Calls {
   install(): Promise<void>;
   seed(count: number): Promise<void>;
+  /** The same, with jobs that are numbered from `from`. */
+  seedFrom(task: { readonly count: number; readonly from: number }): Promise<void>;
   drain(task: DrainTask): Promise<DrainResult>;
   /** Runs jobs until the process ends; `handled` and `startedAt` tell how it goes. */
   work(task: { readonly handlerMs: number }): Promise<void>;
@@ -45,6 +48,8 @@ export interface ProduceTask {
   /** The number of the first job; else 0. */
   readonly first?: number;
   readonly perSecond: number;
+  /** Enqueues so many jobs with each call. The other numbers then count calls. */
+  readonly jobsPerCall?: number;
   /** Keeps the transaction open for 5 ms to this long before it commits. */
   readonly openMs?: number;
   /** Lets each job become due this long after the call. */
@@ -154,9 +159,6 @@ async function startProfile(file: string): Promise<() => Promise<void>> {
   };
 }
 
-/** Monotonic, and the same in every process of the machine. */
-const clockMs = (): number => Number(process.hrtime.bigint() / 1_000n) / 1_000;
-
 const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
 async function timed(run: () => Promise<number>): Promise<Timed> {
@@ -167,7 +169,7 @@ async function timed(run: () => Promise<number>): Promise<Timed> {
 
 /** Arrivals come at random, as they do: what comes in step may always meet the same phase of a poll. */
 async function produce(task: ProduceTask): Promise<Produced[]> {
-  const { count, first = 0, perSecond, openMs, delayMs = 0 } = task;
+  const { count, first = 0, perSecond, jobsPerCall, openMs, delayMs = 0 } = task;
   const { enqueue, enqueueLate, enqueueAt } = contender;
   if (enqueue === undefined) throw new Error("This contender cannot enqueue single jobs.");
   const beganMs = clockMs();
@@ -175,7 +177,8 @@ async function produce(task: ProduceTask): Promise<Produced[]> {
   const one = async (number: number): Promise<Produced> => {
     const calledAt = clockMs();
     const dueAt = calledAt + delayMs;
-    if (delayMs > 0) await enqueueAt?.(number, new Date(Date.now() + delayMs));
+    if (jobsPerCall !== undefined) await contender.seed(jobsPerCall, number * jobsPerCall);
+    else if (delayMs > 0) await enqueueAt?.(number, new Date(Date.now() + delayMs));
     else if (openMs === undefined) await enqueue(number);
     else await enqueueLate?.(number, 5 + Math.random() * (openMs - 5));
     return { calledAt, dueAt, committedAt: clockMs() };
@@ -196,6 +199,7 @@ let handledCount = 0;
 const calls: Calls = {
   install: () => contender.install(),
   seed: (count) => contender.seed(count),
+  seedFrom: ({ count, from }) => contender.seed(count, from),
   drain,
   async work({ handlerMs }) {
     await contender.start((number) => {

@@ -25,6 +25,8 @@ export interface Bench {
   readonly isChosen: (entry: Entry) => boolean;
   /** Entries that were asked for and can run here: without a Redis server, none that needs one. */
   entries(pattern?: RegExp): readonly Entry[];
+  /** Runs something with a PostgreSQL server that nobody else uses. */
+  onOwnServer<T>(run: (bench: Bench) => Promise<T>): Promise<T>;
   /** Where an entry keeps its jobs. */
   storeOf(entry: Entry): Store;
   /** Jobs of a drain; what else is counted scales with it. */

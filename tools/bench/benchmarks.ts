@@ -6,7 +6,7 @@ import { claimCost, claimCostAsleep } from "./claim-cost-benchmark.js";
 import { commits, notifyCost } from "./commit-benchmarks.js";
 import { dashboardPages } from "./dashboard-benchmark.js";
 import { databaseSleep } from "./database-sleep-benchmark.js";
-import { drainBusy, drainNoOp, openTransaction } from "./drain-benchmarks.js";
+import { drainBusy, drainNoOp } from "./drain-benchmarks.js";
 import { enqueueAlone, enqueueInTransaction } from "./enqueue-benchmarks.js";
 import { constrained, functions, roundTrips } from "./far-benchmarks.js";
 import { idle } from "./idle-benchmark.js";
@@ -14,7 +14,8 @@ import { lateCommits, latencyIdle, latencyLoaded, punctuality } from "./latency-
 import { memory, memoryOfPeers } from "./memory-benchmark.js";
 import { polls } from "./polls-benchmark.js";
 import { processes } from "./processes-benchmark.js";
-import { soakOurs, soakPeers } from "./soak-benchmark.js";
+import { snapshot } from "./snapshot-benchmark.js";
+import { soak } from "./soak-benchmark.js";
 import { fanOut, stepCost, wakeUps } from "./steps-benchmarks.js";
 import { drainTenants, fairTurns } from "./tenants-benchmarks.js";
 
@@ -30,6 +31,8 @@ export interface Share {
 export interface Planned {
   readonly benchmark: Benchmark;
   readonly share?: Share;
+  /** Whether it is a run of an hour. Those leave most of the machine free, and run at the same time. */
+  readonly takesAnHour?: boolean;
 }
 
 const plan = (benchmark: Benchmark, jobs: number, rounds: number, minutes: number): Planned => ({
@@ -39,38 +42,37 @@ const plan = (benchmark: Benchmark, jobs: number, rounds: number, minutes: numbe
 
 /** All of them, in the report's order. */
 export const BENCHMARKS: readonly Planned[] = [
-  plan(drainNoOp, 100_000, 7, 7),
-  plan(drainBusy, 10_000, 2, 2),
-  plan(openTransaction, 40_000, 2, 1.5),
+  plan(drainNoOp, 100_000, 3, 5),
+  plan(drainBusy, 10_000, 2, 1.2),
   // From one process to the next the ratio changes by a quarter.
-  plan(enqueueInTransaction, 0, 5, 3),
+  plan(enqueueInTransaction, 0, 3, 2.3),
   plan(enqueueAlone, 30_000, 2, 1.5),
-  plan(latencyIdle, 0, 5, 9.5),
-  plan(latencyLoaded, 0, 2, 1.5),
+  plan(latencyIdle, 0, 3, 3.9),
+  plan(latencyLoaded, 0, 1, 1),
   plan(polls, 0, 1, 1),
-  plan(punctuality, 0, 2, 1.5),
-  plan(lateCommits, 0, 2, 1),
-  plan(idle, 0, 1, 1.5),
-  plan(processes, 10_000, 2, 1.2),
-  plan(claimCost, 100_000, 6, 2.2),
-  plan(commits, 10_000, 3, 0.9),
-  plan(batches, 100_000, 3, 1.5),
-  plan(notifyCost, 0, 4, 1.6),
+  plan(punctuality, 0, 1, 1),
+  plan(lateCommits, 0, 1, 0.5),
+  plan(idle, 0, 1, 2),
+  plan(processes, 100_000, 1, 1.3),
+  plan(claimCost, 100_000, 4, 2.2),
+  plan(commits, 10_000, 3, 1.7),
+  plan(batches, 100_000, 2, 1.3),
+  plan(notifyCost, 0, 3, 1.5),
   plan(functions, 100_000, 2, 3.5),
   plan(constrained, 100_000, 2, 0.8),
   plan(roundTrips, 0, 1, 0.3),
-  plan(stepCost, 100_000, 3, 1.5),
-  plan(claimCostAsleep, 100_000, 4, 1),
-  plan(fanOut, 10_000, 3, 2),
-  plan(wakeUps, 0, 2, 2.5),
-  plan(drainTenants, 50_000, 3, 2),
-  plan(fairTurns, 0, 2, 3.5),
+  plan(stepCost, 100_000, 3, 1.3),
+  plan(claimCostAsleep, 100_000, 3, 1),
+  plan(fanOut, 10_000, 3, 1.3),
+  plan(wakeUps, 0, 1, 1.4),
+  plan(drainTenants, 50_000, 2, 1.3),
+  plan(fairTurns, 0, 1, 1.5),
   plan(answers, 0, 5, 0.6),
-  plan(dashboardPages, 100_000, 5, 4),
-  plan(memory, 100_000, 1, 2.5),
-  plan(soakOurs, 0, 1, 5.2),
+  plan(dashboardPages, 100_000, 5, 2.5),
+  plan(memory, 100_000, 1, 1.7),
+  plan(snapshot, 0, 1, 5.6),
+  { benchmark: soak, takesAnHour: true },
   { benchmark: backlog },
   { benchmark: databaseSleep },
   { benchmark: memoryOfPeers },
-  { benchmark: soakPeers },
 ];

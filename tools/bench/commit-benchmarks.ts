@@ -16,18 +16,17 @@ function defaultEntry(bench: Bench): Entry {
 export const BARE_TRANSACTION = "no queue: a transaction that writes the row and updates another";
 export const BY_COMMIT = "completed by commit, one row written in each";
 
-/** How many jobs a second end under the guard of their lease: in batches, or each in a transaction of the app's own. */
+/** How many jobs a second end under the guard of their lease, each in a transaction of the app's own. */
 export const commits: Benchmark = {
   name: "commit",
-  title: "Fenced completions and commits",
+  title: "Jobs that end by `commit`",
   async run(bench): Promise<Result> {
     const jobs = Math.min(bench.jobs, 20_000);
     const plain = defaultEntry(bench);
     const lines = [
-      { label: "completed by the worker", entry: plain, runs: [] as DrainRun[] },
       ...withRelease(
         { ...plain, name: BY_COMMIT, family: "ours_commit", settings: { commit: true } },
-        bench.release,
+        bench.release ?? "0.2.0",
       ).map((entry) => ({ label: entry.name, entry, runs: [] as DrainRun[] })),
       {
         label: BARE_TRANSACTION,
@@ -56,7 +55,7 @@ export const commits: Benchmark = {
         cells: keys.map((key) => figure(runs.map((run) => run[key]))),
       })),
       notes: [
-        `${jobs} jobs, concurrency ${bench.concurrency}, rows kept. Each completion is guarded by the job's lease version; a commit holds its effect, the completion and the guard in one transaction.`,
+        `${jobs} jobs, concurrency ${bench.concurrency}, rows kept. A commit holds its effect, the completion and the check of the job's lease version in one transaction.`,
       ],
     };
   },

@@ -16,6 +16,15 @@ export const commitGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
     ),
   },
   {
+    what: "jobs that end by `commit`, against 0.2.0: no worse, within a noise of 5 %",
+    unit: "×",
+    atLeast: 0.95,
+    measured: ratio(
+      cellOf(outcomes, "commit", BY_COMMIT, "jobs/s"),
+      cellOf(outcomes, "commit", `${BY_COMMIT}, 0.2.0`, "jobs/s"),
+    ),
+  },
+  {
     what: "batches of 100, one row written for each job",
     unit: "jobs/s",
     atLeast: 20_000,

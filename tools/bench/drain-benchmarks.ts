@@ -8,6 +8,7 @@ import {
 } from "./benchmark.js";
 import type { Entry } from "./contender.js";
 import { type DrainOptions, type DrainRun, drainOnce } from "./drain.js";
+import { before } from "./entries.js";
 
 /** One line of a drain table: an entry under a condition. */
 interface Line {
@@ -80,12 +81,18 @@ export const drainNoOp: Benchmark = {
   title: "Drain, handlers that do nothing",
   async run(bench) {
     const { jobs, concurrency } = bench;
-    const lines = bench.entries().map((entry) => lineOf(entry, jobs, 0));
+    const lines = bench.entries().flatMap((entry) => {
+      const line = lineOf(entry, jobs, 0);
+      if (entry.name !== "drizzle-queue, done: 0") return [line];
+      const earlier = bench.release === undefined ? [lineOf(before(entry), jobs, 0)] : [];
+      return [...earlier, line, lineOf(entry, jobs, 0, true)];
+    });
     const runs = await measure(bench, lines);
     return table(runs, [
       `${jobs} jobs, one process, concurrency ${concurrency}; a copy of the same filled database for each run.`,
       "From the end of the warm-up (another tenth of the jobs, 5,000 at most; a second for those who take longer) to the last job's settlement.",
       "Server CPU: all of the server's processes. HOT updates: of the table that is updated most, the jobs table. Redis: its append-only file in place of WAL.",
+      "Transaction open: another session keeps a repeatable-read transaction open during the drain.",
       "ceiling: the library's own statements in a bare loop, one after the other, without the library: nothing is renewed, checked, validated or told.",
       "With rows kept, a completion enters the index of finished jobs and cannot be HOT; the HOT share of claims and renewals alone is that of `done: 0`.",
     ]);
@@ -99,7 +106,7 @@ export const drainBusy: Benchmark = {
   async run(bench) {
     const jobs = Math.min(bench.jobs, 20_000);
     const { concurrency } = bench;
-    const entries = bench.entries(/^(?!ceiling)/);
+    const entries = bench.entries(/queue, done: 0$|kept \(default\)|tuned|batch|^BullMQ/);
     const runs = await measure(
       bench,
       entries.map((entry) => lineOf(entry, jobs, 5)),
@@ -107,25 +114,6 @@ export const drainBusy: Benchmark = {
     const most = (concurrency / 5) * 1_000;
     return table(runs, [
       `${jobs} jobs, concurrency ${concurrency}: more than ${most} jobs/s cannot be, and setTimeout takes nearer to 6 ms.`,
-    ]);
-  },
-};
-
-/** A drain while some transaction holds a snapshot, so that nothing dead can be cleaned. */
-export const openTransaction: Benchmark = {
-  name: "open-transaction",
-  title: "Drain while a transaction stays open",
-  async run(bench) {
-    const { jobs } = bench;
-    const entries = bench.entries(
-      /^drizzle-queue, done: 0|^drizzle-queue.*kept \(default\)$|tuned|batch/,
-    );
-    const lines = entries.flatMap((entry) =>
-      [false, true].map((isHeld) => lineOf(entry, jobs, 0, isHeld)),
-    );
-    return table(await measure(bench, lines), [
-      `${jobs} jobs, handlers that do nothing, concurrency ${bench.concurrency}.`,
-      "One other session has a repeatable-read transaction open from before the drain until after it.",
     ]);
   },
 };

@@ -69,7 +69,6 @@ export const ENTRIES: readonly Entry[] = [
   ours("drizzle-queue, done: 0, full pages", { done: 0, fillfactor: 100 }),
   ours("drizzle-queue, rows kept, full pages", { fillfactor: 100 }),
   ours("ceiling, done: 0", { done: 0 }, "contenders/ceiling.ts"),
-  ours("ceiling, rows kept", {}, "contenders/ceiling.ts"),
   postgres({
     name: "graphile-worker, default",
     isSlow: true,
@@ -154,6 +153,9 @@ export const onRelease = (entry: Entry, release: Release): Entry => ({
   family: `${entry.family}_earlier`,
   settings: { ...entry.settings, migrations: `test/promises/fixtures/${release}/drizzle` },
 });
+
+/** Gives an entry on the release that the goals compare with. */
+export const before = (entry: Entry): Entry => onRelease(entry, "0.2.0");
 
 /** An entry of ours, and the same on the earlier release if there is one to compare with. */
 export const withRelease = (entry: Entry, release: Release | undefined): readonly Entry[] =>

@@ -2,7 +2,7 @@
 import { type Bench, type Benchmark, figure, interleave, type Result } from "./benchmark.js";
 import type { Entry } from "./contender.js";
 import { type DrainOptions, type DrainRun, drainOnce } from "./drain.js";
-import { DBOS_ENTRIES, DEFAULT_ENTRY, ofKind, onRelease } from "./entries.js";
+import { before, DBOS_ENTRIES, DEFAULT_ENTRY, ofKind } from "./entries.js";
 import { checkEachRanOnce, type Live, sleep, untilHandled, withLive } from "./live.js";
 
 export const PLAIN: Entry = { ...DEFAULT_ENTRY, name: "plain jobs" };
@@ -16,14 +16,14 @@ export const RATE_LIMITED = ofKind("jobs of a rate-limited queue", {
 });
 export const STEP_COMMIT = ofKind("`step.commit` with one query", { does: "step.commit" });
 
-/** Gives an entry on the release that the goals compare with. */
-export const before = (entry: Entry): Entry => onRelease(entry, "0.2.0");
-
 /** A line of a table. It drains a share of `--jobs`, which takes it some seconds. */
 type Line = readonly [entry: Entry, share: number, options?: Pick<DrainOptions, "warmUp">];
 
 /** The first runs of all functions come before any second one, so the whole drain is measured. */
 const WHOLE = { warmUp: 0 };
+
+/** Functions that begin together end together, so a warm-up takes all of the first ones. */
+const ONE_WAVE = { warmUp: 200 };
 
 const CAP_MS = 120_000;
 
@@ -59,7 +59,7 @@ async function drainLines(bench: Bench, all: readonly Line[], notes: string[]): 
 /** How many durable functions one process ends in a second. */
 export const functions: Benchmark = {
   name: "functions",
-  title: "200 functions at once, 2 ms away",
+  title: "200 functions at once",
   delayMs: 2,
   run: (bench) =>
     drainLines(
@@ -67,7 +67,7 @@ export const functions: Benchmark = {
       [
         [PLAIN, 1],
         [STEPS, 0.1],
-        ...DBOS_ENTRIES.map((entry): Line => [entry, 0.01]),
+        ...DBOS_ENTRIES.map((entry, index): Line => [entry, index === 0 ? 0.006 : 0.016, ONE_WAVE]),
         [SLEEP, 0.06, WHOLE],
         [MESSAGE, 0.03, WHOLE],
         [before(MESSAGE), 0.004, WHOLE],
@@ -85,7 +85,7 @@ export const functions: Benchmark = {
 /** How fast jobs go that have to wait for each other. */
 export const constrained: Benchmark = {
   name: "constrained",
-  title: "One ordering key, and a rate limit, 2 ms away",
+  title: "One ordering key, and a rate limit",
   delayMs: 2,
   run: (bench) =>
     drainLines(

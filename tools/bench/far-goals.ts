@@ -1,8 +1,7 @@
 import { type Figure, figure, ratio } from "./benchmark.js";
 import type { Entry } from "./contender.js";
-import { DBOS_ENTRIES } from "./entries.js";
+import { before, DBOS_ENTRIES, DEFAULT_ENTRY } from "./entries.js";
 import {
-  before,
   CHILD,
   MESSAGE,
   ONE_KEY,
@@ -15,7 +14,7 @@ import {
 import type { Goal } from "./goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
 
-/** What holds with the database 2 ms away. */
+/** What holds with the database 2 ms away. A goal names the delay that was really set. */
 export function farGoals(outcomes: readonly Outcome[]): readonly Goal[] {
   const rate = ({ name }: Entry, benchmark = "functions"): Figure | undefined =>
     asFigure(cellOf(outcomes, benchmark, name, "jobs/s"));
@@ -24,8 +23,15 @@ export function farGoals(outcomes: readonly Outcome[]): readonly Goal[] {
     .at(-1);
   const functions = rate(STEPS);
   const steps = functions && figure(functions.runs.map((perSecond) => perSecond * 3));
-  const times = (what: string, atLeast: number, measured: Figure | undefined): Goal => ({
-    what: `2 ms away: ${what}`,
+  const delayMs = (benchmark: string): number =>
+    outcomes.find(({ name }) => name === benchmark)?.run.delayMs ?? 2;
+  const times = (
+    what: string,
+    atLeast: number,
+    measured: Figure | undefined,
+    benchmark = "functions",
+  ): Goal => ({
+    what: `${delayMs(benchmark)} ms away: ${what}`,
     unit: "×",
     atLeast,
     measured,
@@ -35,6 +41,7 @@ export function farGoals(outcomes: readonly Outcome[]): readonly Goal[] {
       `${entry.name}, against 0.2.0`,
       atLeast,
       ratio(rate(entry, benchmark), rate(before(entry), benchmark)),
+      benchmark,
     );
   return [
     times(
@@ -47,8 +54,14 @@ export function farGoals(outcomes: readonly Outcome[]): readonly Goal[] {
     againstRelease(MESSAGE, 10),
     againstRelease(CHILD, 10),
     againstRelease(ONE_KEY, 2, "constrained"),
+    times(
+      "16 worker processes against one, each with 10 handlers of 50 ms",
+      13,
+      asFigure(cellOf(outcomes, "processes", DEFAULT_ENTRY.name, "16 against 1")),
+      "processes",
+    ),
     {
-      what: `round trips of a job with one ${STEP_COMMIT.name}`,
+      what: `round trips of a job with ${STEP_COMMIT.name}`,
       unit: "",
       atMost: 5,
       measured: asFigure(cellOf(outcomes, "round-trips", STEP_COMMIT.name, "round trips")),

@@ -3,6 +3,7 @@ import { commitGoals } from "./commit-goals.js";
 import { farGoals } from "./far-goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
 import { readingGoals } from "./reading-goals.js";
+import { snapshotGoals } from "./snapshot-goals.js";
 
 /** A figure that was set as a goal before it was measured. */
 export interface Goal {
@@ -24,6 +25,7 @@ const BATCH = "pg-boss, batch 500 × 4, burst";
 export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
   return [
     ...farGoals(outcomes),
+    ...snapshotGoals(outcomes),
     ...drainGoals(outcomes),
     ...costGoals(outcomes),
     ...enqueueGoals(outcomes),
@@ -73,6 +75,12 @@ function drainGoals(outcomes: readonly Outcome[]): readonly Goal[] {
   });
   return [
     times("`done: 0`, against graphile-worker best-tuned", OURS, TUNED, 2),
+    times(
+      "`done: 0`, against 0.2.0: no worse, within a noise of 5 %",
+      OURS,
+      `${OURS}, 0.2.0`,
+      0.95,
+    ),
     times("`done: 0`, against graphile-worker default", OURS, "graphile-worker, default", 15),
     times("rows kept, against graphile-worker best-tuned", KEPT, TUNED, 1.3),
     times("rows kept, against pg-boss batch", KEPT, BATCH, 2),
@@ -86,8 +94,8 @@ function costGoals(outcomes: readonly Outcome[]): readonly Goal[] {
   const wal = (row: string) => cellOf(outcomes, "drain", row, "WAL, bytes/job");
   const open = (row: string) =>
     ratio(
-      cellOf(outcomes, "open-transaction", `${row}, transaction open`, "jobs/s"),
-      cellOf(outcomes, "open-transaction", row, "jobs/s"),
+      cellOf(outcomes, "drain", `${row}, transaction open`, "jobs/s"),
+      cellOf(outcomes, "drain", row, "jobs/s"),
     );
   const history = outcomes
     .find(({ name }) => name === "claim-cost")
@@ -116,12 +124,6 @@ function costGoals(outcomes: readonly Outcome[]): readonly Goal[] {
       unit: "×",
       atMost: 1.3,
       measured: asFigure(history?.cells[1]),
-    },
-    {
-      what: "2 worker processes against 1, handlers of 5 ms",
-      unit: "×",
-      atLeast: 1.9,
-      measured: asFigure(cellOf(outcomes, "processes", OURS, "2 against 1")),
     },
     {
       what: "growth of a worker's heap from the first tenth of 1,000,000 jobs to the end",

@@ -92,7 +92,7 @@ export const latencyIdle: Benchmark = {
 };
 
 const TURN = 10;
-const TURNS = 15;
+const TURNS = 10;
 
 async function measureByTurns(lives: readonly Live[]): Promise<readonly Delays[]> {
   // Whatever is done once is not what is measured: the first jobs open connections, and are the first to run.
@@ -159,7 +159,7 @@ export const lateCommits: Benchmark = {
       rows: lines.map(({ entry, runs }) => ({ label: entry.name, cells: delayCells(runs) })),
       notes: [
         "3,500 jobs at 350 a second. A negative figure: started before the producer had heard of its commit.",
-        "The jobs begin 5 s after the rows died. The first scan over them is longer than any before, and holds up claims once, for as long as it takes: 0.3 to 0.5 s here.",
+        "The jobs begin 5 s after the rows died. The first scan over them is longer than any before, and holds up claims once, for as long as it takes.",
       ],
     };
   },

@@ -5,16 +5,21 @@ import { join } from "node:path";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
-import type { Bench } from "./benchmark.js";
 import { BENCHMARKS, type Planned } from "./benchmarks.js";
 import { NODE } from "./child.js";
 import { RELEASES } from "./entries.js";
 import { goalsOf } from "./goals.js";
 import { resultTable } from "./markdown.js";
-import { describeMachine, type Outcome, readOutcomes, writeOutcome } from "./outcomes.js";
+import {
+  describeMachine,
+  type Outcome,
+  readOutcomes,
+  removeOutcome,
+  writeOutcome,
+} from "./outcomes.js";
 import { startRedisServer } from "./redis-server.js";
 import { goalsTable, reportOf } from "./report.js";
-import { runBenchmark } from "./run-benchmark.js";
+import { runBenchmark, type Setup } from "./run-benchmark.js";
 import { createSeeds } from "./seeds.js";
 import { startBenchServer } from "./server.js";
 
@@ -26,7 +31,8 @@ const { values: options } = parseArgs({
     entries: { type: "string", default: "." },
     jobs: { type: "string" },
     rounds: { type: "string" },
-    seconds: { type: "string", default: "300" },
+    seconds: { type: "string" },
+    hour: { type: "boolean", default: false },
     concurrency: { type: "string", default: "24" },
     delay: { type: "string" },
     release: { type: "string" },
@@ -47,11 +53,12 @@ const HELP = `npm run bench -- [options]
   --only NAME       only this one; may be given several times, or several with commas
   --entries REGEX   only the contenders whose name fits
   --report FILE     measure what the report is made of, at its sizes, and write it; with --only,
-                    measure these again and keep what is there of the others
+                    measure these again: the report marks what is not of its main run
+  --hour            add the runs of an hour, which come last and run at the same time
   --render          measure nothing: write the report from the figures that are there
   --jobs N          jobs of a drain; other counts follow (100000)
   --rounds N        rounds, by turns (5)
-  --seconds N       how long the soak goes on (300)
+  --seconds N       how long a measurement of endurance goes on (60; runs of an hour 3600)
   --concurrency N   handlers at once (24)
   --delay MS        add so much to each round trip to the server, for all contenders (0; some take 2)
   --release V       compare with an earlier release in place of the peers: ${RELEASES.join(" or ")}
@@ -64,11 +71,13 @@ const say = (text: string): void => void process.stderr.write(`${text}\n`);
 const out = options.out ?? join(here, options.report === undefined ? "dist/results" : "results");
 
 function help(): string {
-  const lines = BENCHMARKS.map(({ benchmark: { name, title }, share }) => {
-    const minutes = share === undefined ? "on request" : `${share.minutes} min`;
+  const lines = BENCHMARKS.map(({ benchmark: { name, title }, share, takesAnHour }) => {
+    const otherwise = takesAnHour ? "--hour" : "on request";
+    const minutes = share === undefined ? otherwise : `${share.minutes} min`;
     return `  ${name.padEnd(17)} ${minutes.padEnd(11)} ${title}`;
   });
-  return `${HELP}Benchmarks, and how long each takes as part of the report:\n\n${lines.join("\n")}\n`;
+  const total = BENCHMARKS.reduce((sum, { share }) => sum + (share?.minutes ?? 0), 0);
+  return `${HELP}Benchmarks, and how long each takes as part of the report (${Math.round(total)} min in all):\n\n${lines.join("\n")}\n`;
 }
 
 /** The peers, and the Node that all run on, are no dependencies of the project. */
@@ -82,7 +91,10 @@ function installPeers(): void {
 
 function chosen(): readonly Planned[] {
   const names = options.only.flatMap((name) => name.split(","));
-  if (names.length === 0) return BENCHMARKS.filter(({ share }) => share !== undefined);
+  if (names.length === 0)
+    return BENCHMARKS.filter(
+      ({ share, takesAnHour }) => share !== undefined || (takesAnHour && options.hour),
+    );
   const known = BENCHMARKS.map(({ benchmark }) => benchmark.name);
   const unknown = names.find((name) => !known.includes(name));
   if (unknown !== undefined)
@@ -90,18 +102,25 @@ function chosen(): readonly Planned[] {
   return BENCHMARKS.filter(({ benchmark }) => names.includes(benchmark.name));
 }
 
+type Size = Pick<Setup, "jobs" | "rounds" | "seconds" | "concurrency" | "delayMs">;
+
 /** What was asked for on the command line, else what the report takes, else what is usual. */
-function sizeOf({ share }: Planned): Pick<Bench, "jobs" | "rounds"> {
-  const planned = options.report === undefined ? undefined : share;
+function sizeOf({ benchmark: { delayMs = 0 }, share, takesAnHour }: Planned): Size {
+  const usual = takesAnHour ? { rounds: 1, seconds: 3_600 } : { rounds: 5, seconds: 60 };
+  const planned = { jobs: 0, ...usual, ...(options.report !== undefined && share) };
   return {
-    jobs: Number(options.jobs ?? (planned?.jobs || 100_000)),
-    rounds: Number(options.rounds ?? planned?.rounds ?? 5),
+    jobs: Number(options.jobs ?? (planned.jobs || 100_000)),
+    rounds: Number(options.rounds ?? planned.rounds),
+    seconds: Number(options.seconds ?? planned.seconds),
+    concurrency: Number(options.concurrency),
+    delayMs: Number(options.delay ?? delayMs),
   };
 }
 
 async function measureAll(planned: readonly Planned[]): Promise<void> {
   installPeers();
-  const server = await startBenchServer(!options["no-fsync"]);
+  const startServer = () => startBenchServer(!options["no-fsync"]);
+  const server = await startServer();
   const redis = await startRedisServer(!options["no-fsync"]);
   say(
     `PostgreSQL ${server.version} of this run's own, a commit takes ${server.commitMs.toFixed(2)} ms`,
@@ -111,49 +130,35 @@ async function measureAll(planned: readonly Planned[]): Promise<void> {
       ? "No redis-server here: BullMQ on Redis is left out"
       : `Redis ${redis.version} of this run's own`,
   );
-  const seeds = createSeeds(server);
-  try {
-    for (const [index, one] of planned.entries()) {
-      const { name, title } = one.benchmark;
-      const size = sizeOf(one);
-      const minutes =
-        one.share === undefined ? "" : `, about ${one.share.minutes} min in the report`;
-      say(`\n[${index + 1}/${planned.length}] ${name}: ${title}${minutes}`);
-      const machine = describeMachine(server, redis);
-      const beganMs = performance.now();
-      const { seconds, concurrency } = options;
-      const result = await runBenchmark(one.benchmark, {
-        server,
-        redis,
-        seeds,
-        seconds: Number(seconds),
-        concurrency: Number(concurrency),
-        only: new RegExp(options.entries),
-        delayMs: options.delay === undefined ? undefined : Number(options.delay),
-        release,
-        ...size,
-      });
+  const only = new RegExp(options.entries);
+  const shared = { server, redis, startServer, release, only, seeds: createSeeds(server) };
+  const command = `npm run bench -- ${process.argv.slice(2).join(" ")}`;
+  const run = { ...describeMachine(server, redis), command };
+  const measure = async (one: Planned): Promise<void> => {
+    const { benchmark } = one;
+    const { name } = benchmark;
+    const size = sizeOf(one);
+    const title = `${benchmark.title}${size.delayMs > 0 ? `, ${size.delayMs} ms away` : ""}`;
+    say(`\n[${planned.indexOf(one) + 1}/${planned.length}] ${name}: ${title}`);
+    const beganMs = performance.now();
+    try {
+      const result = await runBenchmark(benchmark, { ...shared, ...size });
       const tookSeconds = Math.round((performance.now() - beganMs) / 1_000);
-      const description = {
-        ...machine,
-        ...size,
-        tookSeconds,
-        command: commandOf(name),
-        concurrency: Number(concurrency),
-      };
-      keep({ name, title, run: description, result });
+      keep({ name, title, run: { ...run, ...size, tookSeconds }, result });
+    } catch (error) {
+      // The others go on, since a report is made in one run.
+      say(`${name} has FAILED: ${(error as Error).stack}`);
+      removeOutcome(out, name);
+      process.exitCode = 1;
     }
+  };
+  try {
+    for (const one of planned) if (!one.takesAnHour) await measure(one);
+    await Promise.all(planned.filter(({ takesAnHour }) => takesAnHour).map(measure));
   } finally {
     await redis?.dispose();
     await server.dispose();
   }
-}
-
-function commandOf(name: string): string {
-  const args = process.argv.slice(2).join(" ");
-  return options.only.length > 0
-    ? `npm run bench -- ${args}`
-    : `npm run bench -- --only ${name} ${args}`.trim();
 }
 
 /** After each, so that a run that is broken off leaves what it has. */

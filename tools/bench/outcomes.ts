@@ -1,5 +1,5 @@
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, release, totalmem } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -20,14 +20,17 @@ export interface Outcome {
 
 /** What a run was made on, and with what. */
 export interface RunDescription {
+  /** When the run began. All outcomes of one run have the same. */
   readonly at: string;
   readonly tookSeconds: number;
   readonly command: string;
   readonly commit: string;
   readonly jobs: number;
   readonly rounds: number;
+  readonly seconds: number;
+  readonly delayMs: number;
   readonly concurrency: number;
-  /** Of the minute before: what else the machine was doing. */
+  /** Of the minute before the run: what else the machine was doing. */
   readonly loadBefore: number;
   readonly machine: {
     readonly processor: string;
@@ -57,7 +60,7 @@ function commitOf(): string {
   return change === "" ? commit : `${commit}-dirty`;
 }
 
-/** Says what a benchmark is about to be run on. */
+/** Says what a run is about to be made on. */
 export function describeMachine(server: BenchServer, redis: RedisServer | undefined) {
   const peers = JSON.parse(readFileSync(join(here, "peers/package.json"), "utf8"));
   return {
@@ -86,6 +89,11 @@ function firstLine(command: string, ...args: readonly string[]): string {
 export function writeOutcome(folder: string, outcome: Outcome): void {
   mkdirSync(folder, { recursive: true });
   writeFileSync(join(folder, `${outcome.name}.json`), `${JSON.stringify(outcome, null, 1)}\n`);
+}
+
+/** Removes what an earlier run has left of a benchmark. */
+export function removeOutcome(folder: string, name: string): void {
+  rmSync(join(folder, `${name}.json`), { force: true });
 }
 
 /** Reads those of these names that are there. */

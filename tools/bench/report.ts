@@ -1,25 +1,21 @@
-import { existsSync, readFileSync } from "node:fs";
-import { join } from "node:path";
-import { fileURLToPath } from "node:url";
-import { capacity } from "./capacity.js";
 import { ENTRIES, REDIS_ENTRY } from "./entries.js";
 import { type Goal, goalsOf, isReached } from "./goals.js";
 import { resultTable, short, show, table } from "./markdown.js";
-import type { Outcome } from "./outcomes.js";
+import type { Outcome, RunDescription } from "./outcomes.js";
 
-/** What is written by hand about where the time goes; part of the report if it is there. */
-const findingsFile = join(fileURLToPath(new URL(".", import.meta.url)), "findings.md");
-
-/** Writes the whole report from the outcomes that are there. */
+/**
+ * Writes the whole report from the outcomes that are there. It is the report of the run that has
+ * made most of them, and whatever another run has made is marked.
+ */
 export function reportOf(outcomes: readonly Outcome[], missing: readonly string[]): string {
+  const runs = outcomes.map(({ run }) => outcomes.filter((other) => other.run.at === run.at));
+  const own = runs.toSorted((a, b) => b.length - a.length)[0] ?? [];
   const parts = [
     INTRODUCTION,
-    goalsSection(outcomes),
-    ...outcomes.map(outcomeSection),
-    capacity(outcomes),
-    existsSync(findingsFile) ? readFileSync(findingsFile, "utf8").trim() : "",
-    contendersSection(outcomes),
-    machineSection(outcomes),
+    runSection(own),
+    goalsSection(outcomes, own),
+    ...outcomes.map((outcome) => outcomeSection(outcome, own.includes(outcome))),
+    contendersSection(own),
     missingSection(missing),
   ];
   return `${parts.filter((part) => part !== "").join("\n\n")}\n`;
@@ -27,8 +23,8 @@ export function reportOf(outcomes: readonly Outcome[], missing: readonly string[
 
 const INTRODUCTION = `# Performance
 
-drizzle-queue beside other job queues, each table in one run on one machine. Written by \`npm run bench -- --report tools/bench/performance.md\`;
-the figures of each table, with all rounds, are in \`tools/bench/results/\`. Take ratios from here, not rates: another machine has other rates.
+drizzle-queue beside other job queues, in one run on one machine. Take ratios from here, not rates: another machine has other rates.
+All rounds are in \`tools/bench/results/\`. [Findings](findings.md) says where the time goes, and [scaling](scaling.md) what follows for larger servers.
 
 - A figure is the median of its rounds, with the lowest and the highest in parentheses. Contenders take turns within each round, in another order each time.
 - All on the same PostgreSQL server with the same durability, the same Node, the same concurrency and the same small payload; drizzle-queue is the built
@@ -50,12 +46,18 @@ export function goalsTable(goals: readonly Goal[]): string {
   return table(["what", "goal", "measured", "reached"], rows);
 }
 
-function goalsSection(outcomes: readonly Outcome[]): string {
+function goalsSection(outcomes: readonly Outcome[], own: readonly Outcome[]): string {
+  const ownGoals = goalsOf(own);
+  const goals = goalsOf(outcomes).map((goal, index) =>
+    goal.measured !== undefined && ownGoals[index]?.measured === undefined
+      ? { ...goal, what: `${goal.what} (**from another run**)` }
+      : goal,
+  );
   return `## Goals
 
 Set before the library was measured. Ratios are taken round by round.
 
-${goalsTable(goalsOf(outcomes))}`;
+${goalsTable(goals)}`;
 }
 
 function bound({ atLeast, atMost, unit }: Goal): string {
@@ -67,12 +69,17 @@ function bound({ atLeast, atMost, unit }: Goal): string {
 const withUnit = (text: string, unit: string): string =>
   unit === "×" ? text.replace(/^([^ (]* ?[\d.,]+)/, "$1×") : `${text} ${unit}`.trim();
 
-function outcomeSection({ title, run, result }: Outcome): string {
+function outcomeSection({ title, run, result }: Outcome, isOwn: boolean): string {
+  const mark = isOwn
+    ? []
+    : [`**From another run**, not to be compared with other tables: ${originOf(run)}`, ""];
   const notes = result.notes.map((note) => `- ${note}`);
-  const minutes = (run.tookSeconds / 60).toFixed(1);
-  const made = `- \`${run.command}\`, ${run.rounds} rounds, ${run.at.slice(0, 16).replace("T", " ")} UTC, commit ${run.commit}, ${minutes} minutes; load average before it ${run.loadBefore}.`;
-  return [`## ${title}`, "", resultTable(result), "", ...notes, made].join("\n");
+  const rounds = run.rounds > 1 ? [`- ${run.rounds} rounds.`] : [];
+  return [`## ${title}`, "", ...mark, resultTable(result), "", ...notes, ...rounds].join("\n");
 }
+
+const originOf = ({ command, at, commit, machine }: RunDescription): string =>
+  `\`${command}\`, ${at.slice(0, 16).replace("T", " ")} UTC, commit ${commit}, on ${machine.processor} with ${machine.cores} cores.`;
 
 /** What the contenders promise, side by side: a figure without it says little. */
 function contendersSection(outcomes: readonly Outcome[]): string {
@@ -107,8 +114,8 @@ function contendersSection(outcomes: readonly Outcome[]): string {
   return `## The contenders\n\n${table(head, rows)}${redis}`;
 }
 
-function machineSection(outcomes: readonly Outcome[]): string {
-  const run = outcomes.toSorted((a, b) => a.run.at.localeCompare(b.run.at)).at(-1)?.run;
+function runSection(own: readonly Outcome[]): string {
+  const run = own[0]?.run;
   if (run === undefined) return "";
   const { machine, postgresql, redis } = run;
   const settings = (of: Readonly<Record<string, string>>): string =>
@@ -119,9 +126,8 @@ function machineSection(outcomes: readonly Outcome[]): string {
   return [
     "## Machine and versions",
     "",
-    "Of the latest of the measurements above. Tables of different days may come from machines whose speeds differ threefold.",
-    "",
-    `- ${machine.processor}, ${machine.cores} cores, ${machine.memoryGiB} GiB, Linux ${machine.kernel}. A commit that writes next to nothing takes ${short(machine.commitMs)} ms (median of 200, one client).`,
+    `- ${originOf(run)}`,
+    `- ${machine.memoryGiB} GiB, Linux ${machine.kernel}, load average ${run.loadBefore} before the run. A commit that writes next to nothing takes ${short(machine.commitMs)} ms (median of 200, one client).`,
     `- PostgreSQL ${postgresql.version}${postgresql.build === undefined ? "" : `, ${postgresql.build}`}: ${settings(postgresql.settings)}; everything else as it comes.`,
     ...(redis === null ? [] : [`- Redis ${redis.version}: ${settings(redis.settings)}.`]),
     `- Node ${run.node} for every contender. ${packages.join(", ")}.`,
@@ -130,5 +136,5 @@ function machineSection(outcomes: readonly Outcome[]): string {
 
 function missingSection(missing: readonly string[]): string {
   if (missing.length === 0) return "";
-  return `## Not measured yet\n\n${missing.map((title) => `- ${title}`).join("\n")}`;
+  return `## Not measured\n\n${missing.map((title) => `- ${title}`).join("\n")}`;
 }

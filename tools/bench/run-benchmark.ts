@@ -3,8 +3,8 @@ import type { Bench, Benchmark, Result } from "./benchmark.js";
 import type { Entry } from "./contender.js";
 import { type Delay, measureAddedMs, startDelay } from "./delay.js";
 import { ENTRIES, OUR_MODULE, onRelease, REDIS_ENTRY } from "./entries.js";
-import { fill, type Seeds } from "./seeds.js";
-import { connectTo } from "./server.js";
+import { createSeeds, fill, type Seeds } from "./seeds.js";
+import { type BenchServer, connectTo } from "./server.js";
 import type { Store } from "./store.js";
 
 /** The servers of a run, and what was asked of one benchmark. */
@@ -14,28 +14,35 @@ export interface Setup
   readonly seeds: Seeds;
   /** The names of the entries that take part. */
   readonly only: RegExp;
-  /** What `--delay` says, in place of the benchmark's own delay. */
-  readonly delayMs: number | undefined;
+  /** How much longer each round trip to a server takes. With 0 there is no proxy. */
+  readonly delayMs: number;
+  startServer(): Promise<BenchServer>;
 }
 
-/** Runs a benchmark. If it has a delay, all its contenders reach their server through that. */
-export async function runBenchmark(benchmark: Benchmark, setup: Setup): Promise<Result> {
-  const delayMs = setup.delayMs ?? benchmark.delayMs ?? 0;
-  if (delayMs === 0) return benchmark.run(openBench(setup));
-  const delay = await startDelay(setup.server, delayMs);
-  const redisDelay = setup.redis && (await startDelay(setup.redis, delayMs));
-  try {
-    const addedMs = await measureAddedMs(setup.server, delay);
-    const note = `A proxy holds back each answer of the server for ${delayMs} ms. It added ${addedMs.toFixed(2)} ms to a round trip (median of 100, idle).`;
+/** Runs a benchmark, and adds to its notes what its delay has come to. */
+export const runBenchmark = (benchmark: Benchmark, setup: Setup): Promise<Result> =>
+  withBench(setup, async (bench) => {
+    if (bench.delay === undefined) return benchmark.run(bench);
+    const addedMs = await measureAddedMs(setup.server, bench.delay);
+    const note = `A proxy holds back each answer of the server for ${setup.delayMs} ms. It added ${addedMs.toFixed(2)} ms to a round trip (median of 100, idle).`;
     progress(note);
-    const server = {
-      ...setup.server,
-      urlOf: delay.urlOf,
-      connect: (database: string) => connectTo(delay.urlOf(database)),
-    };
-    const redis = setup.redis && redisDelay && { ...setup.redis, urlOf: redisDelay.urlOf };
-    const result = await benchmark.run(openBench({ ...setup, server, redis }, delay));
+    const result = await benchmark.run(bench);
     return { ...result, notes: [...result.notes, note] };
+  });
+
+/** Opens what a benchmark works with. If there is a delay, all contenders reach their server through it. */
+async function withBench<T>(setup: Setup, run: (bench: Bench) => Promise<T>): Promise<T> {
+  if (setup.delayMs === 0) return run(openBench(setup));
+  const delay = await startDelay(setup.server, setup.delayMs);
+  const redisDelay = setup.redis && (await startDelay(setup.redis, setup.delayMs));
+  const server = {
+    ...setup.server,
+    urlOf: delay.urlOf,
+    connect: (database: string) => connectTo(delay.urlOf(database)),
+  };
+  const redis = setup.redis && redisDelay && { ...setup.redis, urlOf: redisDelay.urlOf };
+  try {
+    return await run(openBench({ ...setup, server, redis }, delay));
   } finally {
     await redisDelay?.dispose();
     await delay.dispose();
@@ -45,18 +52,23 @@ export async function runBenchmark(benchmark: Benchmark, setup: Setup): Promise<
 const progress = (text: string): void =>
   void process.stderr.write(`${new Date().toISOString().slice(11, 19)}  ${text}\n`);
 
-function openBench({ redis, seeds, only, ...given }: Setup, delay?: Delay): Bench {
+function openBench(setup: Setup, delay?: Delay): Bench {
+  const { server, redis, seeds, only, release } = setup;
   const all = [...ENTRIES, ...(redis === undefined ? [] : [REDIS_ENTRY])];
-  const { server, release } = given;
   const storeOf = (entry: Entry): Store =>
     entry.database === "redis" && redis !== undefined ? redis : server;
   const isChosen = ({ name }: Entry): boolean => only.test(name);
   return {
-    ...given,
+    ...setup,
     delay,
     storeOf,
     isChosen,
     progress,
+    async onOwnServer(run) {
+      const own = await setup.startServer();
+      const alone = { ...setup, server: own, redis: undefined, seeds: createSeeds(own) };
+      return withBench(alone, run).finally(() => own.dispose());
+    },
     entries(pattern = /./) {
       const matching = all.filter((entry) => pattern.test(entry.name) && isChosen(entry));
       if (release === undefined) return matching;

@@ -1,121 +1,104 @@
-import type pg from "pg";
+import { cpus } from "node:os";
 import type { Produced } from "./bench-process.js";
-import { type Bench, type Benchmark, type Cell, figure, type Result } from "./benchmark.js";
+import { type Bench, type Benchmark, figure, type Result } from "./benchmark.js";
+import { clockMs } from "./clock.js";
 import type { Entry } from "./contender.js";
-import { delays, type Live, sleep, untilHandled, withLive } from "./live.js";
-import { between } from "./server.js";
+import { holdSnapshot } from "./drain.js";
+import { type Live, sleep, summary, untilHandled, withLive } from "./live.js";
 
-const PER_SECOND = 800;
-/** The stretches that are shown one by one: does it get worse? */
-const PARTS = 5;
+export const SOAK_PER_SECOND = 800;
+export const SOAK_WINDOWS = 6;
 
-/** A steady stream while analytic transactions overlap, so that at no time all that is dead can be cleaned. */
-function soakBenchmark(name: string, title: string, pattern: RegExp): Benchmark {
-  return {
-    name,
-    title,
-    async run(bench): Promise<Result> {
-      const rows: Result["rows"][number][] = [];
-      for (const entry of bench.entries(pattern))
-        rows.push(...(await withLive(bench, entry, 0, (live) => soak(bench, entry, live))));
-      return {
-        columns: [
-          "p50, ms",
-          "p99, ms",
-          "longest, ms",
-          "server CPU, µs/job",
-          "worker CPU, µs/job",
-          "not started",
-        ],
-        rows,
-        notes: [
-          `${PER_SECOND} jobs a second for ${bench.seconds} s, each enqueued by itself; from the call to enqueue to the start. Measured once.`,
-          `Repeatable-read transactions of ${bench.seconds * 0.4} s each, a new one each ${bench.seconds * 0.2} s, each with a query that aggregates 1,000,000 numbers every 5 s.`,
-          "Server CPU: of enqueue, claim and settlement, and of the analytic queries.",
-        ],
-      };
-    },
-  };
+/** One by one, the enqueues of a single contender would take most of two cores. */
+const JOBS_PER_CALL = 20;
+
+/** The jobs of the first seconds open connections and compile code, and are not counted. */
+const WARM_UP_CALLS = 200;
+
+/** Whether a steady stream of plain jobs keeps flowing while no dead row can be cleaned. */
+export const soak: Benchmark = {
+  name: "soak",
+  title: `${SOAK_PER_SECOND} plain jobs a second while a snapshot is held`,
+  async run(bench): Promise<Result> {
+    const entries = bench.entries(/rows kept \(default\)|tuned|batch/);
+    const soaks = await Promise.all(
+      entries.map((entry) =>
+        bench.onOwnServer((own) => withLive(own, entry, 0, (live) => soakOne(own, entry, live))),
+      ),
+    );
+    return {
+      columns: ["p50, ms", "p99, ms", "backlog", "CPU, µs/job", "machine busy, %"],
+      rows: soaks.flatMap(({ rows }) => rows),
+      notes: [
+        `${bench.seconds} s in ${SOAK_WINDOWS} windows, after a warm-up. Jobs are enqueued ${JOBS_PER_CALL} at a time, at random moments; another session keeps a repeatable-read transaction open. Measured once.`,
+        "From the call to enqueue to the start; a job that never started counts until the end. Backlog: the jobs that waited at the end of the window. CPU: of server and worker, for each job that was due.",
+        "The contenders run at the same time, each on a server of its own. If the machine is nearly always busy, they have slowed each other down; `--entries` runs one alone.",
+        ...soaks.map(({ note }) => note),
+      ],
+    };
+  },
+};
+
+/** What has been used up to a moment, in milliseconds. */
+interface Reading {
+  readonly at: number;
+  readonly cpuMs: number;
+  readonly idleMs: number;
 }
 
-/** Ours, as part of the report. */
-export const soakOurs = soakBenchmark(
-  "soak",
-  "800 jobs a second under overlapping analytic transactions",
-  /^drizzle-queue, done: 0$/,
-);
-
-/** The others beside it, on request: one after the other, as long each. */
-export const soakPeers = soakBenchmark(
-  "soak-peers",
-  "800 jobs a second under overlapping analytic transactions: the others",
-  /tuned|batch/,
-);
-
-async function soak(bench: Bench, entry: Entry, { worker, producer, database }: Live) {
-  await sleep(2_500);
-  const partMs = (bench.seconds * 1_000) / PARTS;
-  const count = PER_SECOND * bench.seconds;
-  const producing = producer.call("produce", { count, perSecond: PER_SECOND });
-  const open: Promise<void>[] = [];
-  const costs: { readonly server: number; readonly node: number; readonly handled: number }[] = [];
-  for (let part = 0; part < PARTS; part += 1) {
-    const forMs = Math.min(2, PARTS - part) * partMs;
-    open.push(analyse(await bench.server.connect(database), forMs));
-    const before = await reading();
-    await sleep(partMs);
-    const after = await reading();
-    costs.push({
-      server: between(before.cost, after.cost).cpuMs,
-      node: after.node - before.node,
-      handled: after.handled - before.handled,
-    });
-    bench.progress(`${entry.name}: part ${part + 1}/${PARTS}, ${after.handled} jobs`);
-  }
-  const produced = await producing;
-  await untilHandled(worker, count, 10_000);
-  await Promise.all(open);
-  return rowsOf(entry, produced, await worker.call("startedAt"), costs);
-
-  async function reading() {
-    const [cost, usage, handled] = await Promise.all([
-      bench.server.cost(),
-      worker.call("usage"),
-      worker.call("handled"),
-    ]);
-    return { cost, node: usage.cpuMs, handled };
-  }
-}
-
-async function analyse(client: pg.Client, forMs: number): Promise<void> {
-  const untilMs = performance.now() + forMs;
-  await client.query("begin isolation level repeatable read");
-  while (performance.now() < untilMs) {
-    await client.query("select sum(number) from generate_series(1, 1000000) as number");
-    await sleep(Math.min(5_000, Math.max(0, untilMs - performance.now())));
-  }
-  await client.query("commit");
-  await client.end();
-}
-
-function rowsOf(
-  entry: Entry,
-  produced: readonly Produced[],
-  startedAt: readonly (number | null)[],
-  costs: readonly { readonly server: number; readonly node: number; readonly handled: number }[],
-): Result["rows"] {
-  const size = Math.ceil(produced.length / PARTS);
-  return costs.map(({ server, node, handled }, part) => {
-    const [from, to] = [part * size, (part + 1) * size];
-    const of = delays(produced.slice(from, to), startedAt.slice(from, to), "calledAt");
-    const figures = [
-      of.p50,
-      of.p99,
-      of.highest,
-      (server * 1_000) / handled,
-      (node * 1_000) / handled,
-    ];
-    const cells: Cell[] = [...figures.map((value) => figure([value])), String(of.missing)];
-    return { label: `${entry.name}, part ${part + 1} of ${PARTS}`, cells };
+async function soakOne(bench: Bench, entry: Entry, { worker, producer, database }: Live) {
+  const read = async (): Promise<Reading> => ({
+    cpuMs: (await bench.server.cost()).cpuMs + (await worker.call("usage")).cpuMs,
+    idleMs: cpus().reduce((sum, { times }) => sum + times.idle, 0) / cpus().length,
+    at: clockMs(),
   });
+  const stream = { perSecond: SOAK_PER_SECOND / JOBS_PER_CALL, jobsPerCall: JOBS_PER_CALL };
+  const warmUp = await producer.call("produce", { ...stream, count: WARM_UP_CALLS });
+  const release = await holdSnapshot(bench.server, database);
+  const count = Math.round(stream.perSecond * bench.seconds);
+  const producing = producer.call("produce", { ...stream, count, first: WARM_UP_CALLS });
+  const readings = [await read()];
+  for (let window = 1; window <= SOAK_WINDOWS; window += 1) {
+    await sleep((bench.seconds * 1_000) / SOAK_WINDOWS);
+    readings.push(await read());
+    bench.progress(`${entry.name}: window ${window}, ${await worker.call("handled")} jobs`);
+  }
+  const calls = [...warmUp, ...(await producing)];
+  const jobs = calls.length * JOBS_PER_CALL;
+  await untilHandled(worker, jobs, 10_000);
+  await release();
+  // A backlog may still be shrinking.
+  await worker.call("stop");
+  const startedAt = await worker.call("startedAt");
+  const started = startedAt.filter((at) => at !== null).length;
+  const again = (await worker.call("handled")) - started;
+  const endAt = clockMs();
+  const rows = readings.slice(1).map((to, index) => ({
+    label: `${entry.name}, window ${index + 1}`,
+    cells: figuresOf(calls, (job) => startedAt[job] ?? endAt, readings[index] ?? to, to).map(
+      (value) => figure([value]),
+    ),
+  }));
+  return { rows, note: `${entry.name}: ${jobs - started} jobs never started, ${again} ran twice.` };
+}
+
+/** Gives the figures of the window between two readings. */
+function figuresOf(
+  calls: readonly Produced[],
+  startOf: (job: number) => number,
+  from: Reading,
+  to: Reading,
+): readonly number[] {
+  const waitedMs: number[] = [];
+  let backlog = 0;
+  for (const [call, { calledAt }] of calls.entries()) {
+    if (calledAt >= to.at) break;
+    for (let job = call * JOBS_PER_CALL; job < (call + 1) * JOBS_PER_CALL; job += 1) {
+      if (calledAt >= from.at) waitedMs.push(startOf(job) - calledAt);
+      if (startOf(job) > to.at) backlog += 1;
+    }
+  }
+  const { p50, p99 } = summary(waitedMs, 0);
+  const cpuUs = ((to.cpuMs - from.cpuMs) * 1_000) / waitedMs.length;
+  return [p50, p99, backlog, cpuUs, 100 * (1 - (to.idleMs - from.idleMs) / (to.at - from.at))];
 }
