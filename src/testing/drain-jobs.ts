@@ -41,7 +41,7 @@ export interface DrainOptions<
    */
   readonly concurrency?: number | undefined;
   /**
-   * Whether time passes whenever nothing is due. It jumps to the next delay, retry, sleep or time-out,
+   * Whether time passes whenever nothing is due. It jumps to the next delay, retry, sleep, time-out or deadline,
    * and so does `Date` within handlers. Jobs in `waiting` then need a message.
    *
    * A job that is snoozed or enqueued for later during the call runs only if it is due before the end

@@ -1,6 +1,9 @@
 /**
  * The time of one call of `drainJobs`. The database's clock cannot be moved. So the clock of the handlers jumps to
  * what is due next, waits come as much nearer, and the jobs whose time has come are made due.
+ *
+ * A deadline of `startWithin` comes nearer only while its job is due. Until then it moves with the due time, so a jump
+ * over the times of many jobs makes none of them late.
  */
 import type { QueueEvent } from "../base/events.js";
 import type { Executor, PgDatabase } from "../db/executor.js";
@@ -9,7 +12,7 @@ import type { TableNames } from "../db/table-names.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import { PAUSED } from "../engine/claim/request.js";
 import type { Workload } from "../engine/workload.js";
-import { hasStatus, isDueLater, isOpen, shownWaitsFor } from "../row/states.js";
+import { hasStatus, isDue, isDueLater, isOpen, shownWaitsFor } from "../row/states.js";
 import { isOwnStep } from "../row/steps.js";
 import { dueAt } from "../row/transitions.js";
 import type { ServedJobs } from "../worker/find-next-due.js";
@@ -152,10 +155,15 @@ export function createDrainTime(db: PgDatabase, passes: boolean): DrainTime {
     },
     async jump(database, workload) {
       const { executor, tables } = database;
-      const jobs = await workload.whileIdle(() => look(database));
+      const seen = await workload.whileIdle(async () => ({
+        jobs: await look(database),
+        deadlines: passes ? await findNextDeadline(database) : [],
+      }));
       // A short delay has ended by itself. Its job runs, so the look has missed it.
-      if (jobs === undefined) return true;
-      const stops = chooseStops(jobs.flatMap(stopsOf).sort((a, b) => a.inMs - b.inMs));
+      if (seen === undefined) return true;
+      const { jobs, deadlines } = seen;
+      const all = [...jobs.flatMap(stopsOf), ...deadlines];
+      const stops = chooseStops(all.sort((a, b) => a.inMs - b.inMs));
       const last = stops.at(-1);
       if (last === undefined) return false;
       const ms = Math.max(0, Math.ceil(last.inMs));
@@ -255,6 +263,27 @@ async function listDueTimes(
   });
 }
 
+/** The job is due and has a deadline. If no worker takes it, it is paused, blocked or not served. */
+const IS_HELD_UP = `start_by > statement_timestamp() and ${isOpen()} and ${hasStatus("queued")} and ${isDue()}`;
+
+const NEXT_DEADLINE = statement(
+  "next_deadline",
+  `
+  select json_build_object(
+    'kind', 'wait', 'id', id, 'leaseVersion', lease_version, 'inMs', ${inMs("start_by - statement_timestamp()")}
+  )::text as found
+  from {jobs}
+  where ${IS_HELD_UP} and isfinite(start_by) and queue = any($queues::text::text[]) and name = any($names::text::text[])
+  order by start_by limit 1`,
+);
+
+/** The stop at which the next served job becomes late, if there is one. */
+async function findNextDeadline({ executor, tables, served }: TimedDatabase): Promise<Stop[]> {
+  const values = { queues: textList(served.queues), names: textList(served.names) };
+  const rows = await executor.run(NEXT_DEADLINE(tables, values));
+  return rows.map(({ found }): Stop => JSON.parse(String(found)));
+}
+
 const MAKE_DUE = statement(
   "make_due",
   `
@@ -267,7 +296,8 @@ const MAKE_DUE = statement(
     for no key update of job skip locked
   )
   update {jobs} as job
-  set ${dueAt("statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond'")}
+  set ${dueAt("statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond'")},
+    start_by = case when isfinite(available_at) then start_by - (available_at - statement_timestamp()) else start_by end
   from later where job.id = later.id
   returning job.id`,
 );
@@ -293,10 +323,14 @@ export async function makeDue(
   return (await executor.run(MAKE_DUE(tables, { ids, versions, count: jobs.length }))).length;
 }
 
-/** Lets time pass for the waits of jobs that do not run. The jobs still have to be made due. */
+/** Lets time pass for the waits and deadlines of jobs that do not run. The jobs still have to be made due. */
 const PASS_TIME = statement(
   "pass_time",
   `
+  with deadlines as (
+    update {jobs} set start_by = start_by - $ms::float8 * interval '1 millisecond'
+    where id = any(array(select id from {jobs} where ${IS_HELD_UP} for no key update skip locked))
+  )
   update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'
   -- A wait that has lost a race has no position either. It may open again.
   where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null`,

@@ -278,13 +278,52 @@ with later as materialized (
 ) update {jobs} as job
 set available_at = statement_timestamp() - ($count::int + 1 - later.place) * interval '1 microsecond',
 waits_for = null,
-unshifted_at = null
+unshifted_at = null,
+start_by = case
+when isfinite(available_at) then start_by - (available_at - statement_timestamp())
+else start_by end
 from later
 where job.id = later.id
 returning job.id
 
+-- next_deadline
+select json_build_object(
+  'kind',
+  'wait',
+  'id',
+  id,
+  'leaseVersion',
+  lease_version,
+  'inMs',
+  (date_part('epoch', start_by - statement_timestamp()) * 1000)
+)::text as found
+from {jobs}
+where start_by > statement_timestamp()
+and finished_at is null
+and status = 'queued'
+and available_at <= statement_timestamp()
+and isfinite(start_by)
+and queue = any($queues::text::text[])
+and name = any($names::text::text[])
+order by start_by
+limit 1
+
 -- pass_time
-update {steps}
+with deadlines as (
+  update {jobs}
+  set start_by = start_by - $ms::float8 * interval '1 millisecond'
+  where id = any(
+    array(
+      select id
+      from {jobs}
+      where start_by > statement_timestamp()
+      and finished_at is null
+      and status = 'queued'
+      and available_at <= statement_timestamp()
+      for no key update skip locked
+    )
+  )
+) update {steps}
 set due_at = due_at - $ms::float8 * interval '1 millisecond'
 where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null
 
