@@ -59,8 +59,9 @@ export function trueDueAt(job: string): string {
   end`;
 }
 
-/** The `parent_id` of a job that is taken from its parent. An old row keeps the id: only that tells that its time is shifted. */
-export const noParent = (): string => `case when ${isOldRow()} then parent_id end`;
+/** The `parent_id` of a job that is taken from its parent. An old row gets an id that no step has: only a parent tells that its time is shifted. */
+export const noParent = (): string =>
+  `case when parent_id is not null and ${isOldRow()} then 0 end`;
 
 /** The job's limit key, whichever release has written it. A row has both keys if this release has replaced its debounced job. */
 export const trueLimitKey = (job: string): string => `coalesce(${job}fair_key, ${job}limit_key)`;

@@ -243,6 +243,19 @@ describe("a job with the id of a deleted one", () => {
   });
 });
 
+test("a step with the id of a deleted one leaves a child of 0.2.0 its due time", async () => {
+  await room.rows("alter table queue_steps alter id restart");
+  const stray = await add("stray", LATER);
+  const { availableAt } = (await admin.getJob(room.db, stray)) ?? {};
+  // The lease keeps the row from being converted first.
+  await room.rows(`update queue_jobs set parent_id = 1, available_at = available_at + interval '876576 hours',
+    status = 'running', lease_until = now() + interval '1 hour'`);
+  await using worker = await start(({ step }) => step.job("keyed", "a"));
+  const id = await add("parent");
+  await worker.spy.next("job.done", ({ jobId }) => jobId === id);
+  expect(await admin.getJob(room.db, stray)).toMatchObject({ availableAt });
+});
+
 test("a step with the id of a deleted one does not wait for that one's children", async () => {
   await room.rows("alter table queue_steps alter id restart");
   await add("stray", LATER);

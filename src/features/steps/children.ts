@@ -14,6 +14,7 @@ import { firstOf } from "../../row/heads.js";
 import type { NewJob } from "../../row/insert.js";
 import { isOpen, isUnblocked } from "../../row/states.js";
 import { childIds, isOwnStep, type StepChildren } from "../../row/steps.js";
+import { noParent } from "../../row/true-times.js";
 import type { ChildOptions } from "./define.js";
 import type { WrittenStep } from "./sql.js";
 import { misused, resend } from "./step-rules.js";
@@ -179,7 +180,7 @@ const ADOPT_CHILDREN = statement(
   ),
   -- The step is new. Any other job that names its id is the child of an earlier step of that id (ADR 0001).
   disowned as (
-    update {jobs} set parent_id = null where id = any(array(
+    update {jobs} set parent_id = ${noParent()} where id = any(array(
       select id from {jobs}
       where parent_id = $id::bigint and ${isOpen()}
         and id not in (select unnest(($children::text::jsonb ->> 'ids')::bigint[]))

@@ -2,7 +2,16 @@
 with step as ( update {steps} set children = $children::text::jsonb where id = $id::bigint ),
 disowned as (
   update {jobs}
-  set parent_id = null
+  set parent_id = case
+  when parent_id is not null
+  and (
+    length(limit_key) > 0
+    or (
+      available_at >= '2110-01-01 00:00+00'
+      and available_at < '2640-01-01 00:00+00'
+      and available_at is distinct from unshifted_at
+    )
+  ) then 0 end
   where id = any(
     array(
       select id
@@ -714,11 +723,7 @@ from (
     where id = step.job_id
     and finished_at is null
     and case
-    when not (
-      available_at >= '2110-01-01 00:00+00'
-      and available_at < '2640-01-01 00:00+00'
-      and available_at is distinct from unshifted_at
-    ) then available_at
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in adopt_children) then available_at
     when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
     when lease_version > 0
     and available_at - case
