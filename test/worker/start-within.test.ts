@@ -88,6 +88,7 @@ const handlers = defineHandlers(queue, {
   async plain(context) {
     await run(context);
     if (context.payload.does === "parent") await context.step.job("limited", {});
+    if (context.payload.does === "nap") await context.step.sleep("nap", { minutes: 4 });
   },
   missed: ({ payload }) => void told.push(payload),
 });
@@ -109,6 +110,8 @@ const enqueue = (
   name: Exclude<keyof typeof queue.jobs, "missed">,
   given: z.input<typeof payload> = {},
 ) => queue.enqueueNow(room.db, name as "plain", given);
+const skipTime = () =>
+  drainJobs({ queue, db: room.db, handlers, runsScheduled: true, timeoutMs: 20_000 });
 const isDone = ({ id }: { readonly id: number }) =>
   room.spy.next("job.done", ({ jobId }) => jobId === id);
 const hasStarted = ({ id }: { readonly id: number }) =>
@@ -296,18 +299,68 @@ describe("a late job fails unrun", () => {
     const late = await enqueue("code");
     const delayed = await queue.enqueueNow(room.db, "code", {}, { delayMs: 3_600_000 });
     await pass(late);
-    await drainJobs({
-      queue,
-      db: room.db,
-      handlers,
-      runsScheduled: true,
-    });
+    await skipTime();
     expect(ran).toEqual([delayed.id]);
     expect(told).toMatchObject([{ id: late.id }]);
   });
+
+  test("in drainJobs, when the time that it skips behind an ordering key adds up", async () => {
+    await enqueue("plain", { key: "a", does: "nap" });
+    const inTime = await enqueue("code", { key: "a" });
+    const second = await enqueue("plain", { key: "a", does: "nap" });
+    const late = await enqueue("code", { key: "a" });
+    const delayed = await queue.enqueueNow(room.db, "code", { key: "a" }, { delayMs: 120_000 });
+    const report = await skipTime();
+    expect(report.failed).toMatchObject([{ id: late.id }, { id: delayed.id }]);
+    expect(ran).toContain(inTime.id);
+    // They have failed at their deadlines, before the second nap was over.
+    expect(report.done.at(-1)).toMatchObject({ id: second.id });
+  });
+
+  test("in drainJobs, which skips to the deadline of a paused job", async () => {
+    await admin.pauseQueue(room.db, "default");
+    const late = await enqueue("code");
+    expect((await drainJobs({ queue, db: room.db, handlers })).failed).toEqual([]);
+    expect((await skipTime()).failed).toMatchObject([{ id: late.id, error: { code: MISSED } }]);
+  });
+
+  test("and its activity has neither a wait nor a run", async () => {
+    await using worker = await startWithoutSearch();
+    const runAt = new Date(Date.now() - 600_000);
+    await expectMissed(await queue.enqueueNow(room.db, "code", {}, { runAt }));
+    await worker[Symbol.asyncDispose]();
+    expect(await admin.activity(room.db, { period: "day" })).toContainEqual(
+      expect.objectContaining({ name: "code", failed: 1, waitedMs: null, tookMs: null }),
+    );
+  });
+});
+
+test("explainJob tells the deadline, and that a late job will not start", async () => {
+  await using _ = await startWithoutSearch();
+  await admin.pauseQueue(room.db, "default");
+  const job = await enqueue("code");
+  expect(await admin.explainJob(room.db, job.id)).toMatchObject([
+    { reason: "paused" },
+    { reason: "deadline", text: expect.stringContaining("fails unless it starts by") },
+  ]);
+  await pass(job);
+  expect(await admin.explainJob(room.db, job.id)).toMatchObject([
+    { reason: "deadline", text: expect.stringContaining("It has not started by") },
+    { reason: "paused" },
+  ]);
 });
 
 describe("a job goes on", () => {
+  test("in drainJobs, which skips the delays of many jobs at once", async () => {
+    const items = Array.from({ length: 25 }, (_, hours) => ({
+      name: "code" as const,
+      payload: {},
+      options: { delayMs: hours * 3_600_000 },
+    }));
+    await room.db.transaction((tx) => queue.enqueueMany(tx, items));
+    expect((await skipTime()).done).toHaveLength(25);
+  });
+
   test.for(["retry", "snooze", "sleep"])("after a %s beyond its deadline", async (does) => {
     const job = await enqueue("code", { does });
     await using _ = await start();

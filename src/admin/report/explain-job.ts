@@ -24,6 +24,7 @@ import { isNever, timeText } from "./texts.js";
  * - `unreadable`: workers could not read its payload, and it waits for a worker that can.
  * - `limited`: the limit of its queue is reached, or that of its limit key.
  * - `due`: it starts when a worker has a free slot.
+ * - `deadline`: it fails unless it starts within its `startWithin`, or that time is over.
  * - `awaited`: a step of another job waits for it, or did.
  * - `handled`, `gave_up`, `replaced`: it has ended, and `requeueMany` would give this answer.
  * - `done`, `failed`, `cancelled`: it has ended.
@@ -43,6 +44,7 @@ export type JobReasonCode =
   | "unreadable"
   | "limited"
   | "due"
+  | "deadline"
   | "awaited"
   | "handled"
   | "gave_up"
@@ -86,6 +88,7 @@ function notRunning(circumstances: JobCircumstances): readonly JobReason[] {
     (step): JobReason => ({ reason: "waits", text: waitText(step, circumstances.now) }),
   );
   const reasons = [
+    late(circumstances),
     lost(circumstances),
     suspect(circumstances),
     orderingKeyHeld(circumstances) ?? blocked(circumstances),
@@ -98,7 +101,19 @@ function notRunning(circumstances: JobCircumstances): readonly JobReason[] {
   ];
   const found = reasons.filter((reason) => reason !== undefined);
   const isHindered = found.some(({ reason }) => reason !== "lost" && reason !== "suspect");
-  return isHindered ? found : [...found, due(circumstances)];
+  return [...found, ...(isHindered ? [] : [due(circumstances)]), ...deadline(circumstances)];
+}
+
+function late({ startBy, now }: JobCircumstances): JobReason | undefined {
+  if (startBy === null || startBy > now) return undefined;
+  const text = `It has not started by ${timeText(startBy, now)}, as its startWithin asks. A worker that serves it will fail it unrun.`;
+  return { reason: "deadline", text };
+}
+
+function deadline({ startBy, now }: JobCircumstances): readonly JobReason[] {
+  if (startBy === null || startBy <= now) return [];
+  const text = `It has startWithin, and fails unless it starts by ${timeText(startBy, now)}.`;
+  return [{ reason: "deadline", text }];
 }
 
 function awaited({ waits: { parent } }: JobCircumstances): readonly JobReason[] {

@@ -22,13 +22,15 @@ import { firstOf, holderOf } from "../../row/heads.js";
 import { instant, instantOrNull, type StoredJob } from "../../row/read.js";
 import { hasNoLease, isBlocked, isHolder, isReady, shownDueAt } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
-import { HAS_STEPS, readStoredJob, storedJobColumns } from "./stored-job.js";
+import { HAS_STEPS, readStoredJob, START_BY, storedJobColumns } from "./stored-job.js";
 
 /** A job, and everything that decides whether it runs, as of one moment. */
 export interface JobCircumstances {
   readonly job: StoredJob;
   /** The step that threw its last error. Null if none did. */
   readonly errorStep: string | null;
+  /** By when it must start. Null if it has no deadline. */
+  readonly startBy: Date | null;
   /** That moment on the database's clock. */
   readonly now: Date;
   /** When its queue was paused. Null if it is not paused. */
@@ -59,7 +61,7 @@ export const MOST_AHEAD = 10_000;
 
 const circumstancesText = `
   select to_json(found)::text as job from (
-    select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step,
+    select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step, ${START_BY} as start_by,
       date_part('epoch', statement_timestamp()) * 1000 as now,
       (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
       exists (
@@ -97,6 +99,7 @@ const JOB_CIRCUMSTANCES = statement("job_circumstances", withoutJit(circumstance
 /** The answer as JSON, beside the columns of the job. */
 interface CircumstancesJson {
   readonly error_step: string | null;
+  readonly start_by: number | string | null;
   readonly now: number;
   readonly paused_at: number | string | null;
   readonly is_served: boolean;
@@ -125,6 +128,7 @@ export async function jobCircumstances(
   return {
     job: readStoredJob(row),
     errorStep: json.error_step,
+    startBy: instantOrNull(json.start_by),
     now: instant(json.now),
     pausedAt: instantOrNull(json.paused_at),
     isServed: json.is_served,

@@ -37,10 +37,13 @@ export const storedJobColumns = `
 export const HAS_STEPS = `(parent_id is not null
   or (select id from {steps} as step where job_id = job.id and ${isOwnStep("step")} limit 1) is not null)`;
 
+/** SQL for {@link StoredJobDetails.startBy}, in milliseconds since 1970. */
+export const START_BY = `case when (${isFromSql()}) is not true then date_part('epoch', start_by) * 1000 end`;
+
 /** The further columns of {@link StoredJobDetails}, of the table `job`. */
 const storedJobDetails = `
   ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
-  case when (${isFromSql()}) is not true then date_part('epoch', start_by) * 1000 end as start_by,
+  ${START_BY} as start_by,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**

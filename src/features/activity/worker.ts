@@ -114,6 +114,8 @@ export function activityWorker(
       tally[countsAs] += 1;
       // No handler was called here if a scan has ended the job, or if its idempotency key was processed before.
       if (held === undefined || held.startedAtMs === 0) return;
+      // Nor was one called for a job that got its slot too late.
+      if (held.abortReason?.code === "START_DEADLINE_MISSED") return;
       const { startedAtMs, tookMs } = held;
       countIn(tally.took, tookMs ?? monotonicMs() - startedAtMs);
       // A job that was recovered had begun before.

@@ -39,6 +39,7 @@ const reasonsOf = (job: Partial<StoredJob>, around: Partial<JobCircumstances> = 
     head: null,
     holderId: null,
     errorStep: null,
+    startBy: null,
     limit: null,
     key: null,
     unreadable: null,

@@ -829,6 +829,8 @@ from (
     date_part('epoch', lease_until) * 1000 as lease_until,
     date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
     error_history -> -1 ->> 'step' as error_step,
+    case
+    when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
     date_part('epoch', statement_timestamp()) * 1000 as now,
     (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
     exists (
@@ -2367,10 +2369,11 @@ moved as (
   when id in (select id from chosen where action in ('keep')) then coalesce(
     ((select by_id from parent_of) ->> job.id::text)::bigint,
     case
-    when (
+    when parent_id is not null
+    and (
       length(limit_key) > 0
       or (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs)
-    ) then parent_id end
+    ) then 0 end
   )
   else parent_id end
   where finished_at is null
@@ -2576,7 +2579,7 @@ parent_of as materialized (select jsonb_object_agg(id, parent_id) a … 112 char
 requeued as (update {jobs} as job set status = 'queue … 537 characters as in requeue_jobs),
 replaced as (update {jobs} as job set cancel_requeste … 964 characters as in requeue_jobs),
 overtaken as materialized (select head_id as id from overtaking whe … 141 characters as in requeue_jobs),
-moved as (update {jobs} as job set blockers = case … 1021 characters as in requeue_jobs),
+moved as (update {jobs} as job set blockers = case … 1039 characters as in requeue_jobs),
 wait as materialized (select id, action from jsonb_to_recordse … 159 characters as in requeue_jobs),
 forgetting as materialized (select distinct id, action = 'rewind' as … 207 characters as in requeue_jobs),
 forgotten as materialized (select id from wait where action = 'forg … 211 characters as in requeue_jobs),
