@@ -19,7 +19,7 @@ import {
   type WorkerFeature,
   type WorkerSetup,
 } from "../engine/context.js";
-import { createDuties } from "../engine/duties.js";
+import { createDuties, type Duty } from "../engine/duties.js";
 import { createCapacity } from "../engine/hold/capacity.js";
 import { createHeldJobs } from "../engine/hold/held-job.js";
 import { createHoldings, type RunJob } from "../engine/hold/holdings.js";
@@ -130,7 +130,8 @@ export function createRun(given: WorkerSetup): Run {
         for (const feature of features) await feature.beforeStart?.();
       } catch (error) {
         if (isFatal(error)) throw error;
-        report("check tables", error);
+        report(CHECK_TABLES, error);
+        duties.add(checkLater(setup, connections.main));
       }
       if (isStopping(lifetime)) return;
       const forgotten = workerRow(tables).forgetDead(connections.main);
@@ -232,6 +233,22 @@ async function checkDatabase({ tables, settings }: WorkerSetup, executor: Execut
   const ofJournal = settings.retention.keepsJournal ? (["write the journal"] as const) : [];
   await requireInstalled(executor, tables, ["run jobs", ...ofJournal]);
   await refuseHidden(executor, tables, "jobs");
+}
+
+const CHECK_TABLES = "check tables";
+
+/** The duty of a worker whose database was away at the start. It repeats the check, and reports its error, until it passes. */
+function checkLater(setup: WorkerSetup, executor: Executor): Duty {
+  let hasPassed = false;
+  return {
+    name: CHECK_TABLES,
+    async run() {
+      if (!hasPassed) await checkDatabase(setup, executor);
+      hasPassed = true;
+      return Infinity;
+    },
+    hasWork: () => !hasPassed,
+  };
 }
 
 /** The leases of the served jobs, in milliseconds: that of the first, those that differ from it, and the shortest. */

@@ -199,6 +199,27 @@ describe("missing tables", () => {
   });
 });
 
+test("a worker that starts while the database is away checks its tables once that answers", async () => {
+  const database = await createDatabase();
+  // No statement of an idle worker names this column.
+  await database.pool.query("alter table queue_steps drop column after_position");
+  const proxy = await createTcpProxy(database.url);
+  proxy.refuse();
+  const pool = new pg.Pool({ connectionString: proxy.url });
+  const { worker, spy } = observedWorker(pool);
+  await worker.start();
+  proxy.resume();
+  const told = await spy.next(
+    "statement.errored",
+    ({ statement, error }) => statement === "check tables" && error.code === "TABLES_MISSING",
+  );
+  expect(told.error.message).toContain('"queue_steps" (after_position)');
+  await worker.stop();
+  await pool.end();
+  await proxy.close();
+  await database.drop();
+});
+
 test("a worker with a wrong address stops at once: no claim of it has ever reached a server", async () => {
   // Nobody listens at port 1.
   const pool = new pg.Pool({ connectionString: "postgres://postgres@127.0.0.1:1/app" });
