@@ -1,4 +1,4 @@
-import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { at, openScheduleRoom, type ScheduleRoom } from "../scheduler/scheduler-fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -34,32 +34,39 @@ describe("with many schedules", () => {
   });
 
   test("a slow turn does not put off what is due after it", async () => {
+    // The slow turn seems to take two hours: to the row of the hourly schedule, and to the local clock.
     await room.database.pool.query(`
-      create function be_slow() returns trigger language plpgsql as
-        $$ begin if new.name = 'keyed' then perform pg_sleep(1.2); end if; return new; end $$;
-      create trigger be_slow before insert on queue_jobs for each row execute function be_slow()`);
+      create function be_slow() returns trigger language plpgsql as $$ begin
+        update queue_schedules set last_due_at = last_due_at - interval '2 hours' where name = 'hourly';
+        return new;
+      end $$;
+      create trigger be_slow before insert on queue_jobs for each row
+        when (new.name = 'keyed') execute function be_slow()`);
+    const now = performance.now.bind(performance);
+    const wasSlow = () => room.spy.all("schedule.enqueued").some((e) => e.schedule === "slow");
+    const clock = vi
+      .spyOn(performance, "now")
+      .mockImplementation(() => now() + (wasSlow() ? 7_200_000 : 0));
+    onTestFinished(() => clock.mockRestore());
     const day = ({ dueAt }: { readonly dueAt: Date }) => ({ day: dueAt.toISOString() });
+    await room.moveBack("hourly", 0);
+    for (const name of ["first", "slow"]) await room.moveBack(name, 400 * 86_400);
     await room
       .create({
-        even: { ...tick, cron: "*/2 * * * * *" },
-        slow: { job: "keyed", cron: "*/4 * * * * *", payload: day },
+        first: yearly,
+        hourly: { ...tick, cron: "0 * * * *" },
+        slow: { ...yearly, job: "keyed", payload: day },
       })
       .start();
-    await waitUntil(
-      "two were slow",
-      async () => (await count("from queue_jobs where name = 'keyed'")) >= 2,
-    );
-    await waitUntil(
-      "others follow",
-      async () => (await count("from queue_jobs where name = 'note'")) >= 5,
-    );
-    const { rows } = await room.database.pool.query<{ late: number }>(
-      `select min(date_part('epoch', created_at - (payload->>'at')::timestamptz)) as late
-         from queue_jobs where name = 'note' group by date_part('epoch', (payload->>'at')::timestamptz)::bigint % 4`,
-    );
-    // Its turn comes first in its second; the one behind it takes 1.2 s. That would make every
-    // occurrence in such a second late, or every one after it; a busy machine makes only some late.
-    expect(Math.max(...rows.map(({ late }) => late))).toBeLessThan(0.8);
+    // A scheduler that lost the time of the slow turn would sleep for 30 s, which this wait does not outlast.
+    await waitUntil("the hourly one has run", () => room.spy.all("schedule.enqueued").length >= 3);
+    expect(room.spy.all("schedule.enqueued").map(({ schedule }) => schedule)).toEqual([
+      "first",
+      "slow",
+      "hourly",
+    ]);
+    // The turn before the slow one has committed by itself.
+    expect(await count("from (select distinct xmin::text from queue_jobs) as turns")).toBe(3);
     await room.clear();
     await room.database.pool.query("drop function be_slow cascade");
   });

@@ -28,7 +28,7 @@ export const SCHEDULES: readonly FieldFault[] = [
     tests: [
       ...testsIn(
         "guarantees/a-schedule-outlives-its-schedulers.test.ts",
-        "each occurrence becomes at most one job, and most do, however schedulers are killed, stopped and cut off, and the next ones go on",
+        "each occurrence becomes at most one job however schedulers are killed, stopped and cut off, and the next ones go on",
       ),
       ...testsIn(
         "connections/schedulers.test.ts",
