@@ -48,7 +48,9 @@ await channel.bindQueue(queue, exchange, "order.*");
 
 // The relay.
 await using broker = createBroker(url, exchange);
-await using worker = createWorker({ queue: outbox, db, handlers: relayTo(broker) });
+// Each event holds a slot until it is confirmed, and the broker confirms many with one write to its disk.
+const concurrency = 100;
+await using worker = createWorker({ queue: outbox, db, handlers: relayTo(broker), concurrency });
 await worker.start();
 
 // A real consumer stores these ids in the transaction that writes its effects.

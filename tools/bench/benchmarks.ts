@@ -7,6 +7,7 @@ import { commits, notifyCost } from "./commit-benchmarks.js";
 import { dashboardPages } from "./dashboard-benchmark.js";
 import { databaseSleep } from "./database-sleep-benchmark.js";
 import { drainBusy, drainNoOp } from "./drain-benchmarks.js";
+import { endToEnd } from "./end-to-end-benchmark.js";
 import { enqueueAlone, enqueueInTransaction } from "./enqueue-benchmarks.js";
 import { constrained, functions, roundTrips } from "./far-benchmarks.js";
 import { idle } from "./idle-benchmark.js";
@@ -14,8 +15,10 @@ import { lateCommits, latencyIdle, latencyLoaded, punctuality } from "./latency-
 import { memory, memoryOfPeers } from "./memory-benchmark.js";
 import { polls } from "./polls-benchmark.js";
 import { processes } from "./processes-benchmark.js";
+import { relay } from "./relay-benchmark.js";
 import { snapshot } from "./snapshot-benchmark.js";
 import { soak } from "./soak-benchmark.js";
+import { steadyMemory } from "./steady-memory-benchmark.js";
 import { fanOut, stepCost, wakeUps } from "./steps-benchmarks.js";
 import { drainTenants, fairTurns } from "./tenants-benchmarks.js";
 
@@ -56,6 +59,8 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(processes, 100_000, 1, 1.3),
   plan(claimCost, 100_000, 4, 2.2),
   plan(commits, 10_000, 3, 1.7),
+  plan(endToEnd, 100_000, 2, 1.5),
+  plan(relay, 50_000, 3, 1.5),
   plan(batches, 100_000, 2, 1.3),
   plan(notifyCost, 0, 3, 1.5),
   plan(functions, 100_000, 2, 3.5),
@@ -72,6 +77,7 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(memory, 100_000, 1, 1.7),
   plan(snapshot, 0, 1, 5.6),
   { benchmark: soak, takesAnHour: true },
+  { benchmark: steadyMemory, takesAnHour: true },
   { benchmark: backlog },
   { benchmark: databaseSleep },
   { benchmark: memoryOfPeers },

@@ -3,7 +3,9 @@ import { commitGoals } from "./commit-goals.js";
 import { farGoals } from "./far-goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
 import { readingGoals } from "./reading-goals.js";
+import { relayGoal } from "./relay-benchmark.js";
 import { snapshotGoals } from "./snapshot-goals.js";
+import { steadyMemoryGoal } from "./steady-memory-benchmark.js";
 
 /** A figure that was set as a goal before it was measured. */
 export interface Goal {
@@ -26,6 +28,8 @@ export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
   return [
     ...farGoals(outcomes),
     ...snapshotGoals(outcomes),
+    steadyMemoryGoal(outcomes),
+    relayGoal(outcomes),
     ...drainGoals(outcomes),
     ...costGoals(outcomes),
     ...enqueueGoals(outcomes),

@@ -1,0 +1,35 @@
+import { type ChannelModel, type ConfirmChannel, connect } from "amqplib";
+import type { Contender, ContenderOptions } from "../contender.js";
+import { EXCHANGE, eventOf, KEYS } from "../relay-events.js";
+
+/** Publishes the relay's events from memory. The next event of a key leaves when the one before is confirmed. */
+export function open({ settings }: ContenderOptions): Contender {
+  let connection: ChannelModel | undefined;
+  return {
+    install: async () => {},
+    seed: async () => {},
+    async start(handler) {
+      connection = await connect(String(settings["broker"]), { noDelay: true });
+      const channel = await connection.createConfirmChannel();
+      const publishKey = async (key: number): Promise<void> => {
+        for (let number = key; number < Number(settings["events"]); number += KEYS) {
+          await publish(channel, number);
+          await handler(number);
+        }
+      };
+      for (let key = 0; key < KEYS; key += 1) void publishKey(key);
+    },
+    isUnfinished: async () => false,
+    stop: async () => connection?.close(),
+  };
+}
+
+function publish(channel: ConfirmChannel, number: number): Promise<void> {
+  const event = eventOf(number);
+  const options = { messageId: event.id, contentType: "application/json", persistent: true };
+  return new Promise((resolve, reject) => {
+    channel.publish(EXCHANGE, event.type, Buffer.from(JSON.stringify(event)), options, (error) =>
+      error ? reject(error) : resolve(),
+    );
+  });
+}

@@ -1,0 +1,97 @@
+import { type Channel, connect } from "amqplib";
+import { hasRabbitMq, startRabbitMq } from "../../test/examples/rabbitmq-server.js";
+import { type Bench, type Benchmark, figure, interleave, type Result, ratio } from "./benchmark.js";
+import type { Entry } from "./contender.js";
+import { type DrainRun, drainOnce } from "./drain.js";
+import type { Goal } from "./goals.js";
+import { cellOf, type Outcome } from "./outcomes.js";
+import { checkArrivals, EXCHANGE, KEYS } from "./relay-events.js";
+
+const RELAY = "the relay of examples/relay";
+const BARE_PUBLISHER = "no queue: a publisher with the same window";
+
+/** How many events a second reach RabbitMQ through the queue, and how many without it. */
+export const relay: Benchmark = {
+  name: "relay",
+  title: "A relay to RabbitMQ, in order and with confirmations",
+  async run(bench): Promise<Result> {
+    if (!hasRabbitMq)
+      return { columns: [], rows: [], notes: ["Left out: rabbitmq-server is not installed."] };
+    const broker = await startRabbitMq();
+    try {
+      return await compare(bench, broker.url);
+    } finally {
+      await broker.dispose();
+    }
+  },
+};
+
+/** What the queue may cost on the way to the broker. */
+export const relayGoal = (outcomes: readonly Outcome[]): Goal => ({
+  what: `relay to RabbitMQ, ${KEYS} keys in order, against a bare publisher with the same window`,
+  unit: "×",
+  atLeast: 0.5,
+  measured: ratio(
+    cellOf(outcomes, relay.name, RELAY, "events/s"),
+    cellOf(outcomes, relay.name, BARE_PUBLISHER, "events/s"),
+  ),
+});
+
+async function compare(bench: Bench, broker: string): Promise<Result> {
+  const jobs = Math.min(bench.jobs, 50_000);
+  const warmUp = Math.floor(jobs / 10);
+  const events = jobs + warmUp;
+  const line = (name: string, family: string, module: string) => {
+    const settings = { broker, events };
+    const entry: Entry = { name, family, module, settings, database: "postgresql" };
+    return { entry, runs: [] as DrainRun[] };
+  };
+  const lines = [
+    line(RELAY, "relay", "contenders/relay.ts"),
+    line(BARE_PUBLISHER, "bare_publisher", "contenders/bare-publisher.ts"),
+  ];
+  const connection = await connect(broker);
+  const { version } = connection.connection.serverProperties;
+  const channel = await connection.createChannel();
+  await channel.assertExchange(EXCHANGE, "topic");
+  await channel.assertQueue(EXCHANGE);
+  await channel.bindQueue(EXCHANGE, EXCHANGE, "#");
+  await interleave(lines, bench.rounds, async ({ entry, runs }, round) => {
+    const task = { jobs, warmUp, handlerMs: 0, capMs: 300_000, countsStatements: true };
+    const run = await drainOnce(bench, entry, task);
+    checkArrivals(await takeAll(channel), events);
+    runs.push(run);
+    bench.progress(
+      `round ${round + 1}/${bench.rounds}  ${entry.name}: ${Math.round(run.jobsPerSecond)} events/s`,
+    );
+  }).finally(() => connection.close());
+  const keys = ["jobsPerSecond", "serverCpuUs", "nodeCpuUs", "statements"] as const;
+  return {
+    columns: ["events/s", "PostgreSQL CPU, µs/event", "node CPU, µs/event", "statements/event"],
+    rows: lines.map(({ entry, runs }) => ({
+      label: entry.name,
+      cells: keys.map((key) => figure(runs.map((run) => run[key]))),
+    })),
+    notes: [
+      `${jobs.toLocaleString("en-US")} persistent messages of ${KEYS} keys, to a durable classic queue of RabbitMQ ${version} on the same cores. The next event of a key leaves when the one before is confirmed.`,
+      "The relay's events are enqueued before the clock starts, and their rows are kept. The bare publisher makes its events in memory.",
+      "After each round the broker's queue is read: each event has arrived once, and in the order of its key.",
+    ],
+  };
+}
+
+/** Empties the broker's queue, and gives the numbers of its events. */
+async function takeAll(channel: Channel): Promise<readonly number[]> {
+  const { messageCount } = await channel.checkQueue(EXCHANGE);
+  const numbers: number[] = [];
+  if (messageCount === 0) return numbers;
+  await new Promise<void>((resolve, reject) => {
+    const take: Parameters<Channel["consume"]>[1] = (message) => {
+      if (message === null) return reject(new Error("The broker's queue was deleted."));
+      if (numbers.push(JSON.parse(String(message.content)).data) === messageCount) resolve();
+    };
+    channel.consume(EXCHANGE, take, { noAck: true, consumerTag: EXCHANGE }).catch(reject);
+  });
+  await channel.cancel(EXCHANGE);
+  return numbers;
+}

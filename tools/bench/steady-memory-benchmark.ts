@@ -1,0 +1,83 @@
+import { type Bench, type Benchmark, figure, type Result } from "./benchmark.js";
+import { type Child, startChild } from "./child.js";
+import type { Entry } from "./contender.js";
+import { DEFAULT_ENTRY } from "./entries.js";
+import type { Goal } from "./goals.js";
+import { untilHandled } from "./live.js";
+import { asFigure, cellOf, type Outcome } from "./outcomes.js";
+import { prepare } from "./prepare.js";
+
+const PER_SECOND = 10;
+const WINDOWS = 6;
+const ENTRY: Entry = { ...DEFAULT_ENTRY, module: "contenders/mixed.ts" };
+
+/** Whether a worker's memory stays level under a steady stream of steps and commits. */
+export const steadyMemory: Benchmark = {
+  name: "memory-steps",
+  title: "A worker's memory under a steady stream of steps and commits",
+  async run(bench): Promise<Result> {
+    const { server, concurrency } = bench;
+    await prepare(bench, ENTRY, "memory");
+    const options = { url: server.urlOf("memory"), concurrency, settings: ENTRY.settings };
+    const producer = await startChild(ENTRY, options);
+    const worker = await startChild(ENTRY, options, ["--expose-gc"]);
+    try {
+      await worker.call("work", { handlerMs: 0 });
+      return {
+        columns: ["functions so far", "heap, MiB", "resident, MiB", "cores in use"],
+        rows: await watchWindows(bench, producer, worker),
+        notes: [
+          `${PER_SECOND} functions a second for ${bench.seconds} s. Each takes two steps, one of them with a time-out and a listener on its signal, and a \`step.commit\`, and ends by \`commit\`. Of ten, one each retries a step, takes a message, sleeps, and waits for a child. Measured once.`,
+          "Heap: after a collection at the end of the window, with compiled code, which grows until all that runs is optimised. Cores: of producer, worker and server together.",
+        ],
+      };
+    } finally {
+      await producer.kill();
+      await worker.kill();
+      await server.drop("memory");
+    }
+  },
+};
+
+/** The first two windows are left out, since the compiler is still at work in them. */
+export function steadyMemoryGoal(outcomes: readonly Outcome[]): Goal {
+  const seconds = outcomes.find(({ name }) => name === steadyMemory.name)?.run.seconds ?? 3_600;
+  const [early, last] = [2, WINDOWS].map(
+    (window) => asFigure(cellOf(outcomes, steadyMemory.name, labelOf(window), "heap, MiB"))?.median,
+  );
+  return {
+    what: `growth of a worker's heap over the last two thirds of ${seconds} s of steps and commits`,
+    unit: "MiB",
+    atMost: 1,
+    measured: early === undefined || last === undefined ? undefined : figure([last - early]),
+  };
+}
+
+const labelOf = (window: number): string => `window ${window} of ${WINDOWS}`;
+
+async function watchWindows(bench: Bench, producer: Child, worker: Child): Promise<Result["rows"]> {
+  const read = async () => {
+    const usage = await worker.call("usage");
+    const othersMs = (await producer.call("usage")).cpuMs + (await bench.server.cost()).cpuMs;
+    return { ...usage, cpuMs: usage.cpuMs + othersMs, atMs: performance.now() };
+  };
+  const count = Math.ceil((PER_SECOND * bench.seconds) / WINDOWS);
+  const rows: Result["rows"][number][] = [];
+  let before = await read();
+  for (let window = 1; window <= WINDOWS; window += 1) {
+    // The numbers begin anew in each window, since the worker's process keeps a time for each number.
+    await producer.call("produce", { count, perSecond: PER_SECOND });
+    await untilHandled(worker, window * count, 60_000);
+    const handled = await worker.call("handled");
+    if (handled !== window * count)
+      throw new Error(`${handled} of ${window * count} functions have ended.`);
+    const now = await read();
+    const cores = (now.cpuMs - before.cpuMs) / (now.atMs - before.atMs);
+    const figures = [handled, now.heapBytes / 2 ** 20, now.rssBytes / 2 ** 20, cores];
+    const label = labelOf(window);
+    rows.push({ label, cells: figures.map((value) => figure([value])) });
+    bench.progress(`${label}: heap ${(now.heapBytes / 2 ** 20).toFixed(2)} MiB`);
+    before = now;
+  }
+  return rows;
+}
