@@ -24,7 +24,7 @@ import type { Arrivals, PausedQueues } from "./listen/arrivals.js";
 import type { Pass, Pruner } from "./prune/pruning.js";
 import type { CheckedRetention } from "./prune/retention.js";
 import type { SettleRules } from "./settle/endings.js";
-import type { Settled } from "./settle/sql.js";
+import type { Settled, SettleItem } from "./settle/sql.js";
 
 /** The settings of a worker with every default filled in. */
 export interface CheckedSettings {
@@ -115,6 +115,8 @@ export interface WorkerFeature {
   onWake?(isOneJob?: boolean): void;
   /** Adds to a claim that is about to leave. */
   beforeClaim?(request: ClaimRequest): ClaimRequest;
+  /** Adds to a claim that shares its statement with these outcomes. */
+  claimWithOutcomes?(request: ClaimRequest, items: readonly SettleItem[]): ClaimRequest;
   /** Checks the jobs of a claim before the worker holds them. If it rejects, the claim has errored. */
   checkClaim?(answer: ClaimAnswer): Promise<RefusedJobs>;
   /** Hears of a claim before its jobs are held. */

@@ -77,6 +77,11 @@ export function createJobLoops(
     over,
     settle,
     sendAlong,
+    withOutcomes: (request, items) =>
+      features.reduce(
+        (asked, feature) => feature.claimWithOutcomes?.(asked, items) ?? asked,
+        request,
+      ),
     onError,
   });
   const send = (request: ClaimRequest): Promise<() => ClaimAnswer> =>
@@ -97,6 +102,7 @@ export function createJobLoops(
     plan,
     send: checks.length === 0 ? send : sendAndCheck,
     room: holdings.room,
+    awaitedQueue: settling.awaitedQueue,
     reserve: context.capacity.reserve,
     onClaimed(whole, sentAtMs, request) {
       const refused = refusedIn.get(whole);

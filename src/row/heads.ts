@@ -73,6 +73,15 @@ export const lastWaitingOf = (queue: string, key: string): string => `
   where ${isBlocked()} and queue = ${queue} and ordering_key >= ${key} and ordering_key <= ${key}
   order by ordering_key desc, id desc limit 1`;
 
+/**
+ * SQL for the head of an ordering key, looked for from behind. While an old snapshot is held, each earlier head has left a dead
+ * entry, and the live one mostly lies behind those.
+ */
+export const headOf = (queue: string, key: string): string => `
+  select id from {jobs}
+  where ${isReady()} and queue = ${queue} and ordering_key >= ${key} and ordering_key <= ${key}
+  order by ordering_key desc limit 1`;
+
 /** SQL for all open jobs of an ordering key: its head, or the blocked jobs. Ask for them in the order of the index, as above. */
 export const openOf = (queue: string, key: string, blockers: 0 | typeof BLOCKED): string => `{jobs}
   where ${blockers === BLOCKED ? isBlocked() : isReady()} and ordering_key is not null
@@ -91,11 +100,13 @@ export const holderOf = (queue: string, key: string): string => `
  * about to make a head. In doubt it is blocked, and a worker unblocks it later (ADR 0020): a job
  * that is blocked by mistake costs time, while a job that is free by mistake breaks the order. A
  * transaction that sees old data is always in doubt.
+ *
+ * It looks from behind, where the newest jobs are. From the front it would step over all jobs that the key has run behind an old snapshot.
  */
 export const blockersOf = (queue: string, key: string): string => `
   case
-    when (${firstOf(queue, key, 0)}) is not null then ${BLOCKED}
-    when (${firstOf(queue, key, BLOCKED)}) is not null then ${BLOCKED}
+    when (${lastWaitingOf(queue, key)}) is not null then ${BLOCKED}
+    when (${headOf(queue, key)}) is not null then ${BLOCKED}
     when ${HAS_OLD_SNAPSHOT} then ${BLOCKED}
     when ${headsMade} >= ${MOST_HEADS} then ${BLOCKED}
     when ${countedHeadLock(queue, key)} then 0

@@ -43,6 +43,7 @@ export function createLoop(given: Partial<LoopOptions>) {
     plan: planFor(request),
     send: async () => () => claimAnswer(),
     room: () => room,
+    awaitedQueue: () => undefined,
     reserve(jobs) {
       reserved += jobs;
       return () => {

@@ -19,6 +19,7 @@ export const quietOutcomes = (): Outcomes =>
   createOutcomes({
     retention: "keep",
     hasJobs: () => false,
+    hasFreeSlot: () => true,
     onSettled: () => undefined,
     onLost: () => undefined,
     emit: undefined,

@@ -185,7 +185,7 @@ describe("jobs of one ordering key", () => {
     expect(await at.blockers()).toEqual([0, 0, 0, 0, 0]);
   });
 
-  test("hold up no others while it takes long to free one", async () => {
+  test("hold up no others once it has taken long to start one", async () => {
     // Stands for the dead entries of an index that an old snapshot keeps.
     await at.room.rows(`
       create function take_long() returns trigger language plpgsql as
@@ -199,10 +199,9 @@ describe("jobs of one ordering key", () => {
       await worker.start();
       await at.untilListening();
       await at.room.db.transaction(async (tx) => {
-        await queue.enqueue(tx, "move", { account: "a", n: 1 });
-        await queue.enqueue(tx, "move", { account: "a", n: 2 });
+        for (const n of [0, 1, 2]) await queue.enqueue(tx, "move", { account: "a", n });
       });
-      await at.untilDone(1);
+      await at.untilDone(2);
       await waitUntil("the next one is being freed", async () => {
         const rows = await at.room.rows(
           "select from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'",
@@ -210,9 +209,9 @@ describe("jobs of one ordering key", () => {
         return rows.length === 1;
       });
       await at.move(null, 3);
-      await at.untilDone(3);
+      await at.untilDone(4);
     }
-    expect(log.begun.map(({ n }) => n)).toEqual([1, 3, 2]);
+    expect(log.begun.map(({ n }) => n)).toEqual([0, 1, 3, 2]);
     await at.room.rows("drop function take_long cascade");
   });
 });

@@ -61,6 +61,8 @@ export interface ClaimLoopOptions {
   readonly send: SendClaim;
   /** There is no room while the worker stops. */
   readonly room: () => ClaimRoom;
+  /** The queue for whose next claim outcomes wait, if any. */
+  readonly awaitedQueue: (nowMs: number) => string | undefined;
   /** Reserves room for so many jobs. The function that it returns ends the reservation. */
   readonly reserve: (jobs: number) => () => void;
   /** Takes the jobs of a claim that was sent at `sentAtMs`. */
@@ -161,6 +163,8 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
   const step = async (): Promise<void> => {
     const nowMs = monotonicMs();
     if (nowMs < pause.untilMs()) return alarm.sleep(pause.untilMs() - nowMs);
+    const awaited = options.awaitedQueue(nowMs);
+    if (awaited !== undefined) plan.expect(nowMs, awaited);
     const present = room();
     const request = plan.next(nowMs, present);
     if (request === undefined) return alarm.sleep(plan.nextMs(present) - nowMs);
@@ -217,6 +221,8 @@ interface SendClaimsOptions {
   readonly over: (work: Work) => Connection;
   /** Has the waiting outcomes leave by `send`, if there are any. */
   readonly sendAlong: (send: (items: readonly SettleItem[]) => Promise<Settled>) => void;
+  /** Lets features add to a claim that leaves with these outcomes. If the two are sent apart after all, the claim goes without that. */
+  readonly withOutcomes: (request: ClaimRequest, items: readonly SettleItem[]) => ClaimRequest;
   readonly onError: (statement: string, error: unknown, retryInMs: number) => void;
 }
 
@@ -240,8 +246,10 @@ export function sendClaims(options: SendClaimsOptions): SendClaim {
     request: ClaimRequest,
   ) => {
     try {
-      const pieces = [settlePiece(items, featureSql, processedKeysMs), claimPiece(request, tables)];
-      const said = await runPieces(connection, tables, pieces);
+      const said = await runPieces(connection, tables, [
+        settlePiece(items, featureSql, processedKeysMs),
+        claimPiece(options.withOutcomes(request, items), tables),
+      ]);
       return {
         settled: readLater(() => readSettled(said())),
         claimed: () => readClaim(said(), request),
@@ -307,7 +315,7 @@ export async function claimJobs(
 }
 
 /** The piece of a statement that claims. */
-function claimPiece(request: ClaimRequest, tables: TableNames): Piece {
+export function claimPiece(request: ClaimRequest, tables: TableNames): Piece {
   const all = [kindOf(request), ...(request.extensions ?? [])];
   return {
     name: all.map(({ name }) => name).join("_") + (request.batchSizes ? "_batched" : ""),

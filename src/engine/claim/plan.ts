@@ -25,8 +25,8 @@ export interface ClaimPlan {
   scanFully(): void;
   /** The queues and priorities that claims look at, with their scan positions. */
   pairs(): readonly ClaimPair[];
-  /** A job is due at `dueMs`, and the claims that have left so far may not see it. */
-  expect(dueMs: number): void;
+  /** A job is due at `dueMs`, and the claims that have left so far may not see it. Without a queue: in any queue. */
+  expect(dueMs: number, queue?: string): void;
   /**
    * The priority of a job that was passed over, if any. Prefetched jobs that are not more urgent leave
    * the next free slot to that job. Otherwise it would wait for ever in a worker that always has prefetched jobs.
@@ -272,6 +272,13 @@ export function createClaimPlans(options: ClaimPlanOptions, own: readonly QueueP
   const plansOf = (queue: string): readonly QueuePlan[] =>
     ofQueues.filter((plan) => plan.queue === queue);
 
+  /** The plans that claim from a queue, or all plans. If all claimed for the job of one queue, it would wait for their claims. */
+  const claiming = (queue: string | undefined): readonly ClaimPlan[] => {
+    if (queue === undefined) return plans;
+    const isShared = shared !== undefined && !own.some((plan) => plan.queue === queue);
+    return isShared ? [...plansOf(queue), shared] : plansOf(queue);
+  };
+
   return {
     /** The plans claim in rotation, so that the backlog of one does not keep the others waiting. */
     next(nowMs, room) {
@@ -294,16 +301,11 @@ export function createClaimPlans(options: ClaimPlanOptions, own: readonly QueueP
     learn: (request, answer, nowMs) =>
       (senders.get(request) ?? shared)?.learn(request, answer, nowMs),
     forget: (request, error) => (senders.get(request) ?? shared)?.forget(request, error),
-    /** Only the plans of the queue wake. Otherwise each job would wait for the claims of all plans. */
-    wake(queue) {
-      if (queue === undefined) return plans.forEach((plan) => plan.wake());
-      for (const plan of plansOf(queue)) plan.wake();
-      if (!own.some((plan) => plan.queue === queue)) shared?.wake();
-    },
+    wake: (queue) => claiming(queue).forEach((plan) => plan.wake()),
     poll: () => plans.forEach((plan) => plan.poll()),
     scanFully: () => plans.forEach((plan) => plan.scanFully()),
     pairs: () => plans.flatMap((plan) => plan.pairs()),
-    expect: (dueMs) => plans.forEach((plan) => plan.expect(dueMs)),
+    expect: (dueMs, queue) => claiming(queue).forEach((plan) => plan.expect(dueMs)),
     yieldsTo() {
       let first: number | undefined;
       for (const plan of plans) {

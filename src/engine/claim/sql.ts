@@ -181,17 +181,24 @@ export const clock = (shape: ClaimShape, hasScanned: string): string => `
  */
 const splitsAtOnce = ", priority = priority";
 
-/** The due jobs of one pair that lie after its scan position and that nobody holds, without suspected crashers. */
-const afterPosition = (shape: ClaimShape): string => `
-      select ctid, id${shape.prefetch.columns}, available_at, priority, attempts = 0 and max_attempts > 1${shape.prefetch.ofRow} as may_wait
-      -- A table that inherits from this one has rows with the same ctids.
-      from only {jobs}
-      where ${claimable("request", shape)}
-        and (available_at, id) > (request.position_at, request.position_id)
+/** Whether a job may be prefetched: it has never been tried, and can spare an attempt. */
+export const MAY_WAIT = "attempts = 0 and max_attempts > 1";
+
+/** Whether a plain claim may start the job at hand, if that is open and not blocked. Suspected crashers are left to the scans. */
+export const isStartable = (shape: ClaimShape): string =>
+  `${isServed(shape)} and ${HAS_NO_LIMIT_KEY}
         and ${isDue()}
         and ${hasNoLease()}
         and attempts < max_attempts
-        and expired_leases < 2
+        and expired_leases < 2`;
+
+/** The due jobs of one pair that lie after its scan position and that nobody holds. */
+const afterPosition = (shape: ClaimShape): string => `
+      select ctid, id${shape.prefetch.columns}, available_at, priority, ${MAY_WAIT}${shape.prefetch.ofRow} as may_wait
+      -- A table that inherits from this one has rows with the same ctids.
+      from only {jobs}
+      where ${readyIn("request")} and ${isStartable(shape)}
+        and (available_at, id) > (request.position_at, request.position_id)
       order by available_at, id
       limit ${shape.room.seen}
       -- Without "skip locked" two workers would wait for each other's rows.

@@ -147,6 +147,7 @@ export function createHoldings(
   const outcomes = createOutcomes({
     ...rules,
     hasJobs: () => slots.hasJobs(),
+    hasFreeSlot: () => holdings.hasFreeSlot(),
     onSettled: settled,
     onLost: (held) => lose(held, "settle"),
     emit,

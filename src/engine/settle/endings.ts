@@ -20,6 +20,8 @@ export interface SettleRules {
   readonly journalWorker?: string | undefined;
   /** Makes the job that is to be enqueued if this one fails. */
   readonly followUpOf?: ((held: HeldJob, error: unknown) => NewJob | undefined) | undefined;
+  /** Whether the claims from a queue start the next job of an ordering key. */
+  readonly startsSuccessors?: ((queue: string) => boolean) | undefined;
 }
 
 /** What becomes of one kind of outcome. */
@@ -138,7 +140,7 @@ export const countedAs = ({ type }: AttemptEndEvent): CountedEnd | undefined =>
 export function settleItemOf(
   held: HeldJob,
   outcome: Outcome,
-  { retention, journalWorker, followUpOf }: SettleRules,
+  { retention, journalWorker, followUpOf, startsSuccessors }: SettleRules,
 ): SettleItem | undefined {
   // The row of a child is kept, since a step of its parent waits for the result.
   const isChild = held.job.parentId !== null;
@@ -154,8 +156,18 @@ export function settleItemOf(
     recordsIdempotencyKey:
       outcome.kind === "done" && outcome.by === "handler" && held.job.idempotencyKey !== null,
   };
+  if (outcome.kind === "done") return passingOn(item, held, startsSuccessors);
   if (held.definition.whenFailed === undefined || !mayFail(outcome)) return item;
   return { ...item, followUp: followUpOf?.(held, outcome.error) };
+}
+
+/** The item of a done job, with the ordering key that it passes on, if any. */
+function passingOn(
+  item: SettleItem,
+  { job: { queue, orderingKey: key } }: HeldJob,
+  startsSuccessors: SettleRules["startsSuccessors"],
+): SettleItem {
+  return key !== null && startsSuccessors?.(queue) ? { ...item, passesOn: { queue, key } } : item;
 }
 
 /** A job that is left to other workers fails too, if none of them can read its payload for a day. */

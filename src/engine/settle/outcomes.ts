@@ -30,6 +30,8 @@ export interface Outcomes {
   take(nowMs: number): OutcomeGroup | undefined;
   /** Takes the outcomes that may leave with a claim, since no other outcome has to go before them. */
   takeAlong(nowMs: number): OutcomeGroup | undefined;
+  /** The queue for whose next claim the gathered outcomes wait, since one of them passes its ordering key on. */
+  awaitedQueue(nowMs: number): string | undefined;
   /** When there is something to send, on the local clock. */
   nextMs(): number;
   answered(group: OutcomeGroup, unsettled: ReadonlyMap<number, SettleAnswer>): void;
@@ -50,6 +52,8 @@ export interface Outcomes {
 
 /** How long an outcome waits for others while handlers run, in milliseconds. */
 const GATHER_MS = 2;
+/** How long other jobs may be held up so that the next job of an ordering key starts with the outcome of the one before, in milliseconds. */
+export const SUCCESSOR_MS = 100;
 /** The most outcomes in one statement. */
 const MAX_OUTCOMES = 1_000;
 /** The most text in one statement, in characters; one outcome may have more. */
@@ -62,6 +66,8 @@ const MAX_BUSY_MS = 1_000;
 export interface OutcomesOptions extends SettleRules {
   /** Whether other jobs are about to end: an outcome then waits for theirs. */
   readonly hasJobs: () => boolean;
+  /** Whether a slot is free. Otherwise no claim may come for long. */
+  readonly hasFreeSlot: () => boolean;
   /** The outcome is written. */
   readonly onSettled: (held: HeldJob, outcome: Outcome) => void;
   /** The job is another's. */
@@ -70,9 +76,11 @@ export interface OutcomesOptions extends SettleRules {
 }
 
 export function createOutcomes(options: OutcomesOptions): Outcomes {
-  const { hasJobs, onSettled, onLost } = options;
+  const { hasJobs, hasFreeSlot, onSettled, onLost } = options;
   let gathered: Settling[] = [];
   let gatheringSinceMs = 0;
+  /** The queue of a gathered outcome that passes its ordering key on. */
+  let passingQueue: string | undefined;
   /** The outcomes whose rows were locked. */
   let busy: Settling[] = [];
 
@@ -118,9 +126,14 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     }
   };
 
+  /** The claim leaves at once, or when the one under way is answered. That one may hang. */
+  const awaitsClaimUntilMs = (): number => gatheringSinceMs + SUCCESSOR_MS;
+
   const gatheredMs = (): number => {
     if (gathered.length === 0) return Number.POSITIVE_INFINITY;
-    return gathered.length < MAX_OUTCOMES && hasJobs() ? gatheringSinceMs + GATHER_MS : 0;
+    if (gathered.length >= MAX_OUTCOMES) return 0;
+    if (passingQueue !== undefined && hasFreeSlot()) return awaitsClaimUntilMs();
+    return hasJobs() ? gatheringSinceMs + GATHER_MS : 0;
   };
 
   const nextMs = (): number =>
@@ -144,6 +157,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     }
     busy = stillOurs(busy.filter(({ notBeforeMs }) => notBeforeMs > nowMs));
     gathered = later;
+    passingQueue = undefined;
     return group.length > 0 ? group : undefined;
   };
 
@@ -155,6 +169,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
       const item = settleItemOf(held, outcome, options);
       if (item === undefined) return;
       if (gathered.length === 0) gatheringSinceMs = monotonicMs();
+      passingQueue ??= item.passesOn?.queue;
       gathered.push({
         held,
         outcome,
@@ -171,6 +186,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
       return apart !== undefined || nowMs < nextMs() ? apart : takeTogether(nowMs);
     },
     takeAlong: (nowMs) => (nowMs < refused.nextMs() ? takeTogether(nowMs) : undefined),
+    awaitedQueue: (nowMs) => (nowMs < awaitsClaimUntilMs() ? passingQueue : undefined),
     nextMs,
     answered(group, unsettled) {
       for (const settling of group) answer(settling, unsettled.get(settling.held.job.id));
@@ -221,6 +237,8 @@ export interface SettleLoop {
    * leave only if they fill a statement: otherwise jobs that end faster than the loop can write would pile up.
    */
   sendAlong(send: SettleLoopOptions["send"]): void;
+  /** The queue for whose next claim outcomes wait. Undefined as long as they could not leave with it. */
+  awaitedQueue(nowMs: number): string | undefined;
   /** The worker stops: no outcome is put off any more. */
   hurry(): void;
   finish(): void;
@@ -271,6 +289,9 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
     isSending = false;
   };
 
+  const maySendAlong = (nowMs: number): boolean =>
+    !isAlong && isSending === outcomes.fillsStatement() && nowMs >= pause.untilMs();
+
   const hurry = (): void => {
     outcomes.hurry();
     alarm.ring();
@@ -283,8 +304,7 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
     },
     sendAlong(send) {
       const nowMs = monotonicMs();
-      if (isAlong || isSending !== outcomes.fillsStatement() || nowMs < pause.untilMs()) return;
-      const group = outcomes.takeAlong(nowMs);
+      const group = maySendAlong(nowMs) ? outcomes.takeAlong(nowMs) : undefined;
       if (group === undefined) return;
       isAlong = true;
       void settle(group, send).then(() => {
@@ -292,6 +312,7 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
         alarm.ring();
       });
     },
+    awaitedQueue: (nowMs) => (maySendAlong(nowMs) ? outcomes.awaitedQueue(nowMs) : undefined),
     hurry,
     finish() {
       isFinishing = true;

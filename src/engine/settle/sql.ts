@@ -73,6 +73,8 @@ export interface SettleItem extends Attempt {
   readonly recordsIdempotencyKey: boolean;
   /** The job that is to be enqueued if this one becomes `failed`. */
   readonly followUp?: NewJob | undefined;
+  /** The ordering key of a done job, if a claim that takes this item along may start the next job of that key. */
+  readonly passesOn?: { readonly queue: string; readonly key: string } | undefined;
   /** What its handler has reported last. */
   readonly progress?: StoredProgress | undefined;
   /** The id of the worker, if it keeps a journal. The same in all items of a statement. */
@@ -210,6 +212,13 @@ export function settlePiece(
     },
   };
 }
+
+/** A query for the ids of the jobs that the piece of these items completes, for a later piece of its statement. */
+export const completedIds = (items: readonly SettleItem[]): string =>
+  waysOf(items)
+    .filter(makesDone)
+    .map((way) => `select id from ${way}_job`)
+    .join(" union all ");
 
 /** Reads the answer of a statement that settles. */
 export const readSettled = (said: readonly Said[]): Settled => ({

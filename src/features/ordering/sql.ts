@@ -68,6 +68,24 @@ const nextByRules = (queue: string, key: string): string => `
   from (${firstOf(queue, key, BLOCKED, "id, sequence_number")}) as oldest
   where (${holderOf(queue, key)}) is null`;
 
+/** SQL for the id of the blocked job that is to become the next head of an ordering key. */
+export const nextOf = (queue: string, key: string, hasRules: boolean): string =>
+  hasRules ? nextByRules(queue, key) : firstOf(queue, key, BLOCKED);
+
+/**
+ * SQL that locks the job `next.id` and its ordering key, `next.queue` and `next.key`. It gives no row if somebody has locked
+ * one of them: no later job may overtake this one.
+ *
+ * @param conditions Further conditions on the job. Each begins with `and`.
+ */
+export const lockedNext = (columns: string, conditions = ""): string => `
+      -- The conditions on the key matter too: with stale statistics, the query plan would search the
+      -- whole index of blocked jobs for their ids.
+      select ${columns} from {jobs}
+      where queue = next.queue and ordering_key = next.key and ${isBlocked()} and id = next.id${conditions}
+        and ${headLock("next.queue", "next.key")}
+      for no key update skip locked`;
+
 /**
  * Decides where an unblocked job gets its place among the due jobs: `in_front` jobs after the scan
  * position of this worker, counting only jobs that no worker holds.
@@ -110,7 +128,7 @@ const PLACE_OF_JOB = `coalesce((
 const nextHeads = (keys: string, hasRules: boolean): string => `
     select given.queue, given.key, waiting.id
     from ${keys} as given cross join lateral (
-      ${hasRules ? nextByRules("given.queue", "given.key") : firstOf("given.queue", "given.key", BLOCKED)}
+      ${nextOf("given.queue", "given.key", hasRules)}
     ) as waiting
     where (${firstOf("given.queue", "given.key", 0)}) is null`;
 
@@ -135,18 +153,9 @@ export const wakeForKeysOf = (jobs: string): string =>
 const unblockParts = (hasRules: boolean): string => `
   ${requestedPairs},
   next as materialized (${nextHeads("given", hasRules)}),
-  -- Only the first blocked job may be unblocked. If its row is locked, no later job may overtake
-  -- it.
   locked as materialized (
     select next.queue, next.key, job.id, job.priority, job.name = any($names::text::text[]) as is_served
-    from next left join lateral (
-      -- The conditions on the key matter too: with stale statistics, the query plan would search the
-      -- whole index of blocked jobs for their ids.
-      select id, priority, name from {jobs}
-      where queue = next.queue and ordering_key = next.key and ${isBlocked()} and id = next.id
-        and ${headLock("next.queue", "next.key")}
-      for no key update skip locked
-    ) as job on true
+    from next left join lateral (${lockedNext("id, priority, name")}) as job on true
   ),
   ${places},
   freed as (

@@ -1,14 +1,17 @@
 /**
- * Unblocks the next job of an ordering key: at once when the job before it ends in this worker, and otherwise by a search
- * through all ordering keys. The search also finds the jobs that were committed too late to be seen at once.
+ * Lets the next job of an ordering key run, in the first of these ways that applies:
+ *
+ * 1. The statement that completes a job starts its successor (`successors.ts`).
+ * 2. A duty unblocks the next job at once, when the job before it has ended in this worker.
+ * 3. The duty searches through all ordering keys. That also finds the jobs that were committed too late to be seen at once.
  */
 import { readError } from "../../base/read-error.js";
 import { jittered, monotonicMs } from "../../base/time.js";
-import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import { UncheckedClaimError } from "../../engine/claim/request.js";
 import type { RefusedJobs, WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { hasOrderRules } from "./define.js";
 import { type Claims, checkOrder, type OrderingKey, UNBLOCK_DUTY, unblockHeads } from "./sql.js";
+import { type AnswerWithSuccessors, successorHooks } from "./successors.js";
 
 interface OrderingWorker extends WorkerFeature {
   /** Frees the next job of this ordering key, if none is before it. */
@@ -43,8 +46,8 @@ export function orderingWorker(
   const intervalMs = usesOrderingKeys
     ? context.settings.pollIntervalMs * POLLS_PER_SEARCH
     : RARE_SEARCH_MS;
-  /** The ordering keys to try now. */
-  let keys = new Map<string, OrderingKey>();
+  /** The ordering keys to try now: by the id of the job that has ended, or else by their text. */
+  let keys = new Map<number | string, OrderingKey>();
   /** The ordering keys to try once more, the earliest first. */
   const later: { readonly key: OrderingKey; readonly dueMs: number }[] = [];
   /** Behind which ordering key the search goes on; null: it begins anew. */
@@ -148,16 +151,17 @@ export function orderingWorker(
     },
   });
 
-  const unblock = (key: OrderingKey): void => {
-    add(key);
-    ring();
-  };
-
   return {
-    unblock,
+    ...(usesOrderingKeys && successorHooks(context, (id) => keys.delete(id))),
+    unblock(key) {
+      add(key);
+      ring();
+    },
     ...(hasOrderRules(jobs) && { checkClaim: (answer) => checkClaim(context, answer) }),
-    afterEnd({ queue, orderingKey: key }) {
-      if (key !== null) unblock({ queue, key });
+    afterEnd({ id, queue, orderingKey: key }) {
+      if (key === null) return;
+      keys.set(id, { queue, key });
+      ring();
     },
     // A job of some ordering key may have ended elsewhere, so a search follows as soon as it may.
     onWake() {
@@ -172,9 +176,11 @@ export function orderingWorker(
 /** Checks claimed jobs against the order rules. A job that is not next is blocked again, or cancelled (ADR 0020). */
 async function checkClaim(
   { tables, over }: WorkerContext,
-  { jobs }: ClaimAnswer,
+  { jobs, successors }: AnswerWithSuccessors,
 ): Promise<RefusedJobs> {
-  const ordered = jobs.filter(({ orderingKey }) => orderingKey !== null);
+  // A successor was chosen by the rules, in the very statement that has started it.
+  const chosen = new Set(successors?.map(({ id }) => id));
+  const ordered = jobs.filter(({ id, orderingKey }) => orderingKey !== null && !chosen.has(id));
   if (ordered.length === 0) return new Map();
   const checked = checkOrder(over("short"), tables, ordered);
   const { mayStart, cancelled } = await checked.catch((cause: unknown) => {

@@ -12,6 +12,7 @@ function createTestOutcomes(retention: "keep" | 0 = "keep", hasJobs = false) {
   const outcomes = createOutcomes({
     retention,
     hasJobs: () => hasJobs,
+    hasFreeSlot: () => true,
     onSettled(job, outcome) {
       job.isDone ||= ENDINGS[outcome.kind].countsAs === "done";
       events.push(settledEvent(job, outcome));

@@ -44,6 +44,7 @@ function sender(answer: (name: string) => void) {
         () => settled.push("written"),
         () => settled.push("errored"),
       ),
+    withOutcomes: (asked) => asked,
     onError: (statement) => errors.push(statement),
   });
   return { send, sent, settled, errors };

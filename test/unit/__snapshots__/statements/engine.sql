@@ -28,11 +28,11 @@ ranked as materialized (
     and (name in (select unnest($names::text::text[]))) is true
     and fair_key is null
     and limit_key is null
-    and (available_at, id) > (request.position_at, request.position_id)
     and available_at <= statement_timestamp()
     and lease_until is null
     and attempts < max_attempts
     and expired_leases < 2
+    and (available_at, id) > (request.position_at, request.position_id)
     order by available_at, id
     limit $seen::int
     for no key update skip locked
@@ -206,11 +206,11 @@ ranked as materialized (
     ) is not true
     and fair_key is null
     and limit_key is null
-    and (available_at, id) > (request.position_at, request.position_id)
     and available_at <= statement_timestamp()
     and lease_until is null
     and attempts < max_attempts
     and expired_leases < 2
+    and (available_at, id) > (request.position_at, request.position_id)
     order by available_at, id
     limit $seen::int
     for no key update skip locked
@@ -305,11 +305,11 @@ ranked as materialized (
     and (name in (select unnest($names::text::text[]))) is true
     and fair_key is null
     and limit_key is null
-    and (available_at, id) > (request.position_at, request.position_id)
     and available_at <= statement_timestamp()
     and lease_until is null
     and attempts < max_attempts
     and expired_leases < 2
+    and (available_at, id) > (request.position_at, request.position_id)
     order by available_at, id
     limit $seen::int
     for no key update skip locked
@@ -1508,11 +1508,11 @@ ranked as materialized (
     and (name in (select unnest($names::text::text[]))) is true
     and fair_key is null
     and limit_key is null
-    and (available_at, id) > (request.position_at, request.position_id)
     and available_at <= statement_timestamp()
     and lease_until is null
     and attempts < max_attempts
     and expired_leases < 2
+    and (available_at, id) > (request.position_at, request.position_id)
     order by available_at, id
     limit ((select room from allowed) + $seen::int - $wanted::int)
     for no key update skip locked

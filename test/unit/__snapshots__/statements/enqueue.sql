@@ -109,22 +109,22 @@ when (
   select id
   from "public"."queue_jobs"
   where finished_at is null
-  and blockers = 0
-  and ordering_key is not null
-  and (queue, ordering_key) >= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
-  and (queue, ordering_key) <= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
-  order by queue, ordering_key
+  and blockers = 1
+  and queue = "queue_enqueue".queue
+  and ordering_key >= "queue_enqueue".ordering_key
+  and ordering_key <= "queue_enqueue".ordering_key
+  order by ordering_key desc, id desc
   limit 1
 ) is not null then 1
 when (
   select id
   from "public"."queue_jobs"
   where finished_at is null
-  and blockers = 1
-  and ordering_key is not null
-  and (queue, ordering_key) >= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
-  and (queue, ordering_key) <= ("queue_enqueue".queue, "queue_enqueue".ordering_key)
-  order by queue, ordering_key, id
+  and blockers = 0
+  and queue = "queue_enqueue".queue
+  and ordering_key >= "queue_enqueue".ordering_key
+  and ordering_key <= "queue_enqueue".ordering_key
+  order by ordering_key desc
   limit 1
 ) is not null then 1
 when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
@@ -355,22 +355,22 @@ when (
   select id
   from "public"."queue_jobs"
   where finished_at is null
-  and blockers = 0
-  and ordering_key is not null
-  and (queue, ordering_key) >= ("queue_debounce".queue, "queue_debounce".ordering_key)
-  and (queue, ordering_key) <= ("queue_debounce".queue, "queue_debounce".ordering_key)
-  order by queue, ordering_key
+  and blockers = 1
+  and queue = "queue_debounce".queue
+  and ordering_key >= "queue_debounce".ordering_key
+  and ordering_key <= "queue_debounce".ordering_key
+  order by ordering_key desc, id desc
   limit 1
 ) is not null then 1
 when (
   select id
   from "public"."queue_jobs"
   where finished_at is null
-  and blockers = 1
-  and ordering_key is not null
-  and (queue, ordering_key) >= ("queue_debounce".queue, "queue_debounce".ordering_key)
-  and (queue, ordering_key) <= ("queue_debounce".queue, "queue_debounce".ordering_key)
-  order by queue, ordering_key, id
+  and blockers = 0
+  and queue = "queue_debounce".queue
+  and ordering_key >= "queue_debounce".ordering_key
+  and ordering_key <= "queue_debounce".ordering_key
+  order by ordering_key desc
   limit 1
 ) is not null then 1
 when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
@@ -594,22 +594,22 @@ added as (
     select id
     from {jobs}
     where finished_at is null
-    and blockers = 0
-    and ordering_key is not null
-    and (queue, ordering_key) >= (added.queue, added.ordering_key)
-    and (queue, ordering_key) <= (added.queue, added.ordering_key)
-    order by queue, ordering_key
+    and blockers = 1
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc, id desc
     limit 1
   ) is not null then 1
   when (
     select id
     from {jobs}
     where finished_at is null
-    and blockers = 1
-    and ordering_key is not null
-    and (queue, ordering_key) >= (added.queue, added.ordering_key)
-    and (queue, ordering_key) <= (added.queue, added.ordering_key)
-    order by queue, ordering_key, id
+    and blockers = 0
+    and queue = added.queue
+    and ordering_key >= added.ordering_key
+    and ordering_key <= added.ordering_key
+    order by ordering_key desc
     limit 1
   ) is not null then 1
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
@@ -683,7 +683,7 @@ with listed as (select given.*, case when idempotency_ke … 1419 characters as 
 waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_ordered_job_of_driver_batch),
 replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_ordered_job_of_driver_batch),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
-added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
 inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select (
@@ -760,7 +760,7 @@ replaced as (
   returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
 ),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
-added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
 inserted as (
   insert into {jobs} as job (
     queue,
@@ -1217,22 +1217,22 @@ values (
     select id
     from {jobs}
     where finished_at is null
-    and blockers = 0
-    and ordering_key is not null
-    and (queue, ordering_key) >= ($queue::text, $orderingKey::text)
-    and (queue, ordering_key) <= ($queue::text, $orderingKey::text)
-    order by queue, ordering_key
+    and blockers = 1
+    and queue = $queue::text
+    and ordering_key >= $orderingKey::text
+    and ordering_key <= $orderingKey::text
+    order by ordering_key desc, id desc
     limit 1
   ) is not null then 1
   when (
     select id
     from {jobs}
     where finished_at is null
-    and blockers = 1
-    and ordering_key is not null
-    and (queue, ordering_key) >= ($queue::text, $orderingKey::text)
-    and (queue, ordering_key) <= ($queue::text, $orderingKey::text)
-    order by queue, ordering_key, id
+    and blockers = 0
+    and queue = $queue::text
+    and ordering_key >= $orderingKey::text
+    and ordering_key <= $orderingKey::text
+    order by ordering_key desc
     limit 1
   ) is not null then 1
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
@@ -1272,8 +1272,8 @@ values (
   statement_timestamp(),
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
   case
-  when (select id from {jobs} where finished_at  … 258 characters as in insert_now_ordered_job) is not null then 1
-  when (select id from {jobs} where finished_at  … 262 characters as in insert_now_ordered_job) is not null then 1
+  when (select id from {jobs} where finished_at  … 211 characters as in insert_now_ordered_job) is not null then 1
+  when (select id from {jobs} where finished_at  … 202 characters as in insert_now_ordered_job) is not null then 1
   when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
   when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
   when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext($queue::text || ' ' || $orderingKey::text))
@@ -1309,7 +1309,7 @@ with item as (
   ) given
   left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
 ),
-added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, ordering_key, available_at, created_at, blockers, id) overriding system value
   select queue,
@@ -1358,7 +1358,7 @@ with item as (
   ) given
   left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
 ),
-added as (select added.*, case when ordering_key i … 1504 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
 written as (
   insert into {jobs} as job (
     queue,

@@ -531,7 +531,7 @@ next as materialized (
   ) as waiting
   where (select id from {jobs} where finished_at  … 238 characters as in search_heads) is null
 ),
-locked as materialized (select next.queue, next.key, job.id, job … 454 characters as in search_heads),
+locked as materialized (select next.queue, next.key, job.id, job … 453 characters as in search_heads),
 places as materialized (select place.queue, place.priority, plac … 713 characters as in search_heads),
 freed as (update {jobs} as job set blockers = 0, a … 410 characters as in search_heads),
 woken as materialized (select (select count(pg_notify('{channel … 413 characters as in search_heads)
@@ -549,7 +549,7 @@ with given as materialized (
 ),
 request as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
 next as materialized (select given.queue, given.key, waiting.i … 594 characters as in search_heads),
-locked as materialized (select next.queue, next.key, job.id, job … 454 characters as in search_heads),
+locked as materialized (select next.queue, next.key, job.id, job … 453 characters as in search_heads),
 places as materialized (select place.queue, place.priority, plac … 713 characters as in search_heads),
 freed as (update {jobs} as job set blockers = 0, a … 410 characters as in search_heads),
 woken as materialized (select (select count(pg_notify('{channel … 413 characters as in search_heads)
@@ -570,7 +570,7 @@ from freed
 with given as materialized (select queue, key, place from unnest($ke … 129 characters as in unblock_heads),
 request as materialized (select queue, priority, rank, position_i … 343 characters as in search_heads),
 next as materialized (select given.queue, given.key, waiting.i … 1246 characters as in search_heads_by_rules),
-locked as materialized (select next.queue, next.key, job.id, job … 454 characters as in search_heads),
+locked as materialized (select next.queue, next.key, job.id, job … 453 characters as in search_heads),
 places as materialized (select place.queue, place.priority, plac … 713 characters as in search_heads),
 freed as (update {jobs} as job set blockers = 0, a … 410 characters as in search_heads),
 woken as materialized (select (select count(pg_notify('{channel … 413 characters as in search_heads)

@@ -26,7 +26,8 @@ export function linesAreKept({ audit }: Ledger, histories: Histories): Verdict {
     const line = createLine();
     for (const entry of entries) {
       if (isClaim(entry)) inquiry.look(line.wrongOfClaim(entry));
-      if (isFreeing(entry) || isHead(entry)) inquiry.look(line.wrongOfFreeing(entry));
+      if (isFreeing(entry) || isHead(entry) || isSuccessor(entry))
+        inquiry.look(line.wrongOfFreeing(entry));
       line.add(entry);
     }
   }
@@ -36,6 +37,9 @@ export function linesAreKept({ audit }: Ledger, histories: Histories): Verdict {
 /** Whether a job is free from its enqueue on. */
 const isHead = ({ op, new: now }: AuditEntry): boolean =>
   op === "INSERT" && now?.isBlocked === false;
+
+/** Whether a job is freed and taken at once. */
+const isSuccessor = (entry: AuditEntry): boolean => isClaim(entry) && entry.old?.isBlocked === true;
 
 interface OpenJob {
   /** Since when it waits, or waits again after a requeue. */

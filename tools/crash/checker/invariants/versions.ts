@@ -160,7 +160,8 @@ function isLegalForWorker(old: AuditedRow, now: AuditedRow): boolean {
 const isOpen = ({ status }: AuditedRow): boolean => status === "queued" || status === "running";
 
 function isLegalClaim(old: AuditedRow, now: AuditedRow): boolean {
-  if (!isOpen(old) || old.isBlocked) return false;
+  // A successor is unblocked by its claim. I8 judges whether it was its turn.
+  if (!isOpen(old) || now.isBlocked) return false;
   const isLost = old.status === "running";
   // What nobody wants any more is not run again where it was lost.
   if (now.status === "running" && now.lockedBy !== null)
