@@ -87,9 +87,10 @@ export function changesOf<A>(
 
 /**
  * How long to wait before locked jobs are tried again, in milliseconds. A statement of a worker
- * locks a row for a few milliseconds, and `commit` only during its last statement.
+ * locks a row for a few milliseconds, and `commit` only during its last statement. The tries are many, since
+ * a job that takes one quick step after the other is locked again and again.
  */
-const PAUSES_MS = [5, 20, 50, 100];
+const PAUSES_MS = [2, 3, 5, 10, 15, 20, 30, 40, 50];
 
 /**
  * Changes jobs, the oldest first. Answers in the order of the ids.

@@ -7,11 +7,10 @@ export function createOneAtATime(): <T>(run: () => Promise<T>) => Promise<T> {
   let last: Promise<unknown> | undefined;
   return (run) => {
     const ran = last === undefined ? run() : last.then(run);
-    const over: Promise<unknown> = ran
-      .catch(() => undefined)
-      .finally(() => {
-        if (last === over) last = undefined;
-      });
+    const end = (): void => {
+      if (last === over) last = undefined;
+    };
+    const over = ran.then(end, end);
     last = over;
     return ran;
   };

@@ -147,6 +147,7 @@ export class HeldJob {
 
   /** It has taken a step, and has all its attempts again. */
   resetAttempts(): void {
+    if (this.#job.attempts === 1 && this.#job.expiredLeases === 0) return;
     this.#job = { ...this.#job, attempts: 1, expiredLeases: 0 };
   }
 

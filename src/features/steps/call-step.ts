@@ -168,16 +168,18 @@ export function callStep(
         return write(value, executor);
       }, inTry);
     held.stepsAtWork += 1;
-    const ended = await followed(
-      parts.follow,
-      () => steps.end(name, work),
-      (begin) => ({ type: "step", ...eventAttempt(held), step: name, run: begin }),
-    ).finally(() => {
+    try {
+      const ended = await followed(
+        parts.follow,
+        () => steps.end(name, work),
+        (begin) => ({ type: "step", ...eventAttempt(held), step: name, run: begin }),
+      );
+      const tookMs = Math.round(monotonicMs() - startedAtMs);
+      emit?.({ type: "step.done", ...eventAttempt(held), step: name, durationMs: tookMs });
+      return ended;
+    } finally {
       held.stepsAtWork -= 1;
-    });
-    const tookMs = Math.round(monotonicMs() - startedAtMs);
-    emit?.({ type: "step.done", ...eventAttempt(held), step: name, durationMs: tookMs });
-    return ended;
+    }
   };
 
   /** How long to wait for the next try. Null if there is none. */

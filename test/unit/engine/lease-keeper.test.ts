@@ -3,6 +3,7 @@ import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { HeldJob } from "../../../src/engine/hold/held-job.js";
 import { createLeaseKeeper } from "../../../src/engine/hold/leases.js";
+import { resend } from "../../../src/features/steps/step-rules.js";
 import { claimedJob } from "../../support/claims.js";
 import { contextInTest, quietConnection } from "../../support/worker-context.js";
 
@@ -81,6 +82,32 @@ test("renewals that error are tried again ever later, and the lease is given up 
   expect((lost[0]?.[2] ?? 0) - startedAt).toBeGreaterThanOrEqual(9_000);
   expect((lost[0]?.[2] ?? 0) - startedAt).toBeLessThan(9_100);
 });
+
+test.for([
+  ["until it is through", () => Promise.resolve(new Map()), 3_070],
+  ["but not for long if it hangs", () => new Promise<never>(() => {}), 3_220],
+] as const)(
+  "a renewal that has found its row locked goes before steps, %s",
+  async ([, second, afterMs]) => {
+    const held = new HeldJob(
+      job,
+      defineJob({ payload: z.object({}), leaseMs: 9_000 }),
+      performance.now(),
+    );
+    const renew = vi
+      .fn<NonNullable<Parts[2]>>(second)
+      .mockResolvedValueOnce(new Map([[job.id, "busy"]]));
+    const keeper = keeperWith({ held: () => [held], renew });
+    keeper.watch();
+    await vi.advanceTimersByTimeAsync(3_010);
+    /** How many renewals were sent before the step. */
+    let renewals = 0;
+    void resend(held, async () => (renewals = renew.mock.calls.length));
+    await vi.advanceTimersByTimeAsync(afterMs - 3_010);
+    keeper.stop();
+    expect(renewals).toBe(2);
+  },
+);
 
 test("sleeps while nothing is held, and looks again when told of a job", async () => {
   let looks = 0;

@@ -64,9 +64,11 @@ export function unqualifiedNames(sent: SentStatements): string[] {
   });
 }
 
-/** The names of the expressions with which subqueries begin. */
+/** The names of the expressions of subqueries. */
 const innerPartsOf = (sql: string): readonly string[] =>
-  [...sql.matchAll(/\bwith (?:recursive )?(\w+) ?(?:as\b|\()/g)].map(([, name = ""]) => name);
+  [...sql.matchAll(/\bwith (?:recursive )?(\w+) ?(?:as\b|\()|, (\w+) as materialized\b/g)].map(
+    ([, first, further]) => first ?? further ?? "",
+  );
 
 /** Names that a subquery or a list was given: `(…) as bound`, `… lateral (…) known on true`. */
 const aliasesOf = (sql: string): ReadonlySet<string> =>

@@ -16,7 +16,7 @@ export function partsOf(sql: string): SqlPart[] {
   const parts: SqlPart[] = [];
   let rest = text.slice(start[0].length);
   for (;;) {
-    const head = /^,? ?(\w+)(?: \([\w, ]+\))? as (?:materialized )?\(/.exec(rest);
+    const head = /^,? ?(\w+)(?: \([\w, ]+\))? as (?:(?:not )?materialized )?\(/.exec(rest);
     if (head === null) return [...parts, { name: "", text: rest.trim() }];
     const from = head[0].length;
     const length = bracketed(rest.slice(from));

@@ -252,6 +252,28 @@ export function effectSteps(session: Session, hold: StepHold): Step[] {
   ];
 }
 
+/**
+ * Records a step in one statement with that of another job, which the session has just claimed. The record stays
+ * uncommitted for a while, as that of a slow statement.
+ */
+export function sharedSteps(session: Session, hold: Hold): Step[] {
+  const step: NewStep = { kind: "step", name: "shared", position: 1 };
+  const other = idle();
+  const claimsOther = async (): Promise<void> => {
+    await session.client.query(
+      `insert into public.queue_jobs (queue, name, payload) values ('default', 'effect', '{"no": 2}')`,
+    );
+    await claims(session, other, ["effect"])();
+  };
+  const writesBoth = (): Promise<unknown> =>
+    writeSteps(
+      executorOf(session),
+      tables,
+      [other, hold].map((each) => ({ attempt: attemptOf(each), step })),
+    );
+  return [claimsOther, atOnce(begins(session), writesBoth), commits(session)];
+}
+
 /** The lease runs out, and another worker goes on with the job. */
 export const takesOver = (session: Session, hold: StepHold): Step =>
   atOnce(expires(session), goesOn(session, hold));

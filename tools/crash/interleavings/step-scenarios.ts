@@ -10,6 +10,7 @@ import {
   hasChildren,
   registers,
   sendSteps,
+  sharedSteps,
   takesOver,
   waitSteps,
   withSteps,
@@ -100,6 +101,18 @@ export const STEP_PAIRS: readonly Scenario[] = [
           ...effectSteps(at(sessions)(1), next),
           endsRun(at(sessions)(1), next),
         ]),
+      ];
+    },
+  },
+  {
+    name: "a statement that two jobs share, and whoever takes over one of them",
+    job: "leaf",
+    who: ["first", "second"],
+    actors(sessions, held) {
+      const next = withSteps(idle());
+      return [
+        actor("holder", sharedSteps(at(sessions)(0), held)),
+        actor("successor", [takesOver(at(sessions)(1), next), endsRun(at(sessions)(1), next)]),
       ];
     },
   },

@@ -20,6 +20,17 @@ export const STEP_ORDER_MUTANTS: readonly OrderMutant[] = [
     scenario: "a step's writes, and the same step of whoever takes over",
   },
   {
+    name: "one job's fence counts for all that share its statement",
+    changes: [
+      [
+        "as has_failures from {jobs} where «${isHeld}» for no key update skip locked",
+        "id = item.job_id and exists (select from item, {jobs} where ${isHeld})",
+      ],
+    ],
+    expects: ["D2"],
+    scenario: "a statement that two jobs share, and whoever takes over one of them",
+  },
+  {
     name: "the end of a run that waits overwrites the mark of a wake-up",
     changes: [["when ${WAS_WOKEN}", "when false"]],
     expects: ["I12"],

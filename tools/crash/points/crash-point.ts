@@ -48,21 +48,25 @@ const SETTLES_END = /(^|_)end(?!_waits)/;
 
 const IN_TURNS = /^limited_claim_in_turns/;
 
-/** The first such record of a job is one of its fallback, also if a run was lost before that. */
+/** The records that runs share. Those of the durable job are its dice, the two steps of its fallback, and a pause. */
+const WRITES_STEPS = /^write_steps$/;
+
+/** The first record of the job's fallback. */
 export const FALLBACK_POINT: CrashPoint = {
   name: "steps: next record",
   by: "worker",
-  statement: /^write_next_step/,
+  statement: WRITES_STEPS,
+  nth: 2,
 };
 
 /** What workers send for jobs that take steps, and apps that send messages. */
 const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: whether there are any", by: "worker", statement: /^steps_in_use/ },
   { name: "steps: load", by: "worker", statement: /^load_steps/ },
-  { name: "steps: first record", by: "worker", statement: /^write_step/ },
+  { name: "steps: first record", by: "worker", statement: WRITES_STEPS },
   FALLBACK_POINT,
-  { name: "steps: pause between two tries", by: "worker", statement: /^write_step$/, nth: 2 },
-  { name: "steps: record beside a wait", by: "worker", statement: /^write_step_beside_waits/ },
+  { name: "steps: pause between two tries", by: "worker", statement: WRITES_STEPS, nth: 4 },
+  { name: "steps: record beside a wait", by: "worker", statement: /^write_steps_beside_waits/ },
   { name: "steps: store a caught error", by: "worker", statement: /^change_steps/ },
   { name: "steps: store a final failure", by: "worker", statement: /^change_steps/, nth: 2 },
   { name: "steps: end the loser of a race", by: "worker", statement: /^change_steps/, nth: 3 },
