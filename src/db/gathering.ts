@@ -1,5 +1,5 @@
 /**
- * Lets many callers share statements, so that a round trip serves all of them (ADR 0028).
+ * Lets many callers share statements, so that a round trip serves all of them (ADR 0050).
  *
  * Invariant: one statement is under way at a time. What is asked for meanwhile leaves together when that has ended.
  * Nothing waits for a statement to fill up, and no item keeps another one from its answer.
@@ -53,7 +53,7 @@ export function createGathering<Item extends object, Answer>(
   const takeGathered = (): Group => {
     let length = 0;
     const tooMany = gathered.findIndex(({ item }, count) => {
-      length += lengthOf(item);
+      length += refused.has(item) ? Number.POSITIVE_INFINITY : lengthOf(item);
       return count === MOST_ITEMS || (count > 0 && length > MOST_LENGTH);
     });
     return gathered.splice(0, tooMany === -1 ? gathered.length : tooMany);
@@ -96,8 +96,7 @@ export function createGathering<Item extends object, Answer>(
   };
 
   const add = (asked: Asked<Item, Answer>): void => {
-    if (refused.has(asked.item)) parts.push([asked]);
-    else gathered.push(asked);
+    gathered.push(asked);
     if (!isAtWork) void work();
   };
 

@@ -120,13 +120,13 @@ test("an item whose row stays locked is sent ever more rarely, and holds up no o
   expect(written).toEqual([1]);
 });
 
-test("a refused item is found by halves, and goes alone when it is asked for again", async () => {
+test("a refused item is found by halves, and goes alone and in its turn when it is asked for again", async () => {
   const { ask, sent } = gatherFor();
   const bad = { ...plain(-1), isBad: true };
   for (const item of [bad, ...plains(7)]) void ask(item);
   await vi.runAllTimersAsync();
   expect(sizesOf(sent.splice(0))).toEqual([8, 4, 2, 1, 1, 2, 4]);
-  for (const item of [bad, ...plains(7)]) void ask(item);
+  for (const item of [...plains(3), bad, ...plains(4)]) void ask(item);
   await vi.runAllTimersAsync();
-  expect(sizesOf(sent)).toEqual([1, 7]);
+  expect(sizesOf(sent)).toEqual([3, 1, 4]);
 });
