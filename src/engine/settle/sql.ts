@@ -153,10 +153,13 @@ export interface FollowUpsSql extends Pick<Piece, "name" | "values"> {
 interface SettleShape {
   readonly ways: readonly Way[];
   readonly recordsIdempotencyKeys: boolean;
-  /** Whether a job has a result, for its row or its idempotency key to keep. */
-  readonly keepsResults: boolean;
-  /** Whether the handler of a job has reported its progress. */
-  readonly keepsProgress: boolean;
+  /**
+   * Whether the results and the progress of jobs are written, if they have any.
+   *
+   * One flag serves both, and it is always set if the items have several ways. Each flag doubles the number of statements,
+   * and a connection keeps each statement that it has sent, at more than half a megabyte of the server's memory.
+   */
+  readonly keepsDetails: boolean;
   readonly followUps: FollowUpsSql | undefined;
   /** Whether deleted rows move to the journal. Rows that end and stay then keep `locked_by`, for when they move. */
   readonly keepsJournal: boolean;
@@ -179,25 +182,26 @@ export function settlePiece(
   features: FeatureSql,
   processedKeysMs: number | null,
 ): Piece {
+  const ways = waysOf(items);
+  const followUps = features.followUps(items);
   const shape: SettleShape = {
-    ways: waysOf(items),
+    ways,
     recordsIdempotencyKeys: items.some(
       (item) => item.recordsIdempotencyKey && makesDone(item.settlement.way),
     ),
-    keepsResults: items.some(({ settlement }) => "result" in settlement),
-    keepsProgress: items.some(({ progress }) => progress !== undefined),
-    followUps: features.followUps(items),
+    keepsDetails:
+      ways.length > 1 ||
+      items.some(({ settlement, progress }) => "result" in settlement || progress !== undefined),
+    followUps,
     keepsJournal: items[0]?.journalWorker !== undefined,
   };
-  const { ways, followUps } = shape;
   return {
     name: [
       ...(shape.keepsJournal ? ["journal"] : []),
       ...ways,
       ...(followUps ? [followUps.name] : []),
       ...(shape.recordsIdempotencyKeys ? ["keys"] : []),
-      ...(shape.keepsResults ? ["results"] : []),
-      ...(shape.keepsProgress ? ["progress"] : []),
+      ...(shape.keepsDetails ? ["details"] : []),
     ].join("_"),
     text: () => settleParts(shape, features),
     results: () => [
@@ -274,7 +278,7 @@ const DELAY_REASON = `case when ${ITEM.json("error")} is null then 'snooze' else
 function settleParts(shape: SettleShape, features: FeatureSql): string {
   const { ways, followUps } = shape;
   const parts = ways.flatMap((way) => wayParts(way, shape, features));
-  if (shape.keepsResults || ways.some((way) => way === "restart" || mayFail(way)))
+  if (shape.keepsDetails || ways.some((way) => way === "restart" || mayFail(way)))
     parts.unshift(FIELDS);
   parts.push(...ways.filter(isOfFeature).flatMap((way) => features[way](ITEM).parts ?? []));
   if (shape.recordsIdempotencyKeys) {
@@ -309,7 +313,7 @@ function wayParts(way: Way, shape: SettleShape, features: FeatureSql): readonly 
       and ${hasStatus(way === "discard" ? "done" : "running")}
     for ${deletes(way) ? "update" : "no key update"} skip locked
   )`;
-  const progress = shape.keepsProgress && way !== "leave" ? `, ${NEW_PROGRESS}` : "";
+  const progress = shape.keepsDetails && way !== "leave" ? `, ${NEW_PROGRESS}` : "";
   const write = deletes(way)
     ? "delete from only {jobs} as job"
     : ` update only {jobs} as job set ${setOf(way, shape, features)}${progress}`;
@@ -323,12 +327,12 @@ function wayParts(way: Way, shape: SettleShape, features: FeatureSql): readonly 
 
 function setOf(
   way: Way,
-  { keepsJournal, keepsResults }: SettleShape,
+  { keepsJournal, keepsDetails }: SettleShape,
   features: FeatureSql,
 ): string {
   if (isOfFeature(way)) return features[way](ITEM).set;
   if (way === "complete")
-    return `${toDone(keepsJournal)}${keepsResults ? `, result = ${NEW_RESULT}` : ""}`;
+    return `${toDone(keepsJournal)}${keepsDetails ? `, result = ${NEW_RESULT}` : ""}`;
   return `${endAttempt(ITEM.text("status"), keepsJournal)},
       ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS}`, DELAY_REASON, `${DELAY_MS} is not null`)},
       attempts = attempts - (${ITEM.json("isUncounted")} is not null)::int,
@@ -343,7 +347,7 @@ function returned(way: Way, shape: SettleShape, features: FeatureSql): string {
   if (isOfFeature(way)) return `id, status${features[way](ITEM).returns ?? ""}`;
   // The row of a job that is removed never had its result.
   const columns =
-    way === "remove" && shape.keepsResults
+    way === "remove" && shape.keepsDetails
       ? `name, idempotency_key, input_hash, ${NEW_RESULT} as result, status`
       : PROCESSED_KEY_COLUMNS;
   if (shape.keepsJournal && deletes(way)) return `id, ${columns}, ${features.journal.columns}`;

@@ -176,7 +176,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "commit", by: "worker", statement: /^commit/ },
   { name: "second commit", by: "worker", statement: /^commit/, nth: 2 },
   { name: "settle: complete", by: "worker", statement: /complete/, retention: "keep" },
-  { name: "settle: complete with a result", by: "worker", statement: /complete.*_results/ },
+  { name: "settle: complete with a result", by: "worker", statement: /complete.*_details/ },
   { name: "settle: retry, snooze or fail", by: "worker", statement: SETTLES_END },
   { name: "settle: a later one", by: "worker", statement: SETTLES_END, nth: 2 },
   { name: "settle: fail, with a follow-up", by: "worker", statement: /_followed/ },

@@ -496,6 +496,24 @@ unsettled as (
 select said
 from unsettled
 
+-- complete_details
+with said as materialized (select $ends::text::jsonb as by_id),
+complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
+  update only {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null,
+  result = coalesce(((select by_id from said) -> job.id::text -> 'result'), result),
+  progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
+  where ctid = any(array(select ctid from complete_item))
+  returning id
+),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete)
+select said
+from unsettled
+
 -- complete_keys
 with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
   update only {jobs} as job
@@ -530,7 +548,7 @@ unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in 
 select said
 from unsettled
 
--- complete_keys_results
+-- complete_keys_details
 with said as materialized (select $ends::text::jsonb as by_id),
 complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
   update only {jobs} as job
@@ -539,7 +557,8 @@ complete_item as materialized (select ctid from only {jobs} where id =  … 429 
   finished_at = statement_timestamp(),
   lease_until = null,
   locked_by = null,
-  result = coalesce(((select by_id from said) -> job.id::text -> 'result'), result)
+  result = coalesce(((select by_id from said) -> job.id::text -> 'result'), result),
+  progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from complete_item))
   returning id, name, idempotency_key, input_hash, result, status
 ),recorded as (insert into {processedKeys} as processed … 676 characters as in complete_keys),
@@ -547,25 +566,9 @@ unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in 
 select said
 from unsettled
 
--- complete_progress
-with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (
-  update only {jobs} as job
-  set status = 'done',
-  outcome = 'done',
-  finished_at = statement_timestamp(),
-  lease_until = null,
-  locked_by = null,
-  progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
-  where ctid = any(array(select ctid from complete_item))
-  returning id
-),
-unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete)
-select said
-from unsettled
-
--- complete_remove_discard_end_keys
+-- complete_remove_discard_end_keys_details
 with said as materialized (select $ends::text::jsonb as by_id),
-complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (update only {jobs} as job set status = ' … 258 characters as in complete_keys),
+complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (update only {jobs} as job set status = ' … 421 characters as in complete_keys_details),
 remove_item as materialized (
   select ctid
   from only {jobs}
@@ -577,7 +580,12 @@ remove_item as materialized (
 ),remove_job as (
   delete from only {jobs} as job
   where ctid = any(array(select ctid from remove_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id,
+  name,
+  idempotency_key,
+  input_hash,
+  coalesce(((select by_id from said) -> job.id::text -> 'result'), result) as result,
+  status
 ),
 discard_item as materialized (
   select ctid
@@ -641,7 +649,8 @@ end_item as materialized (
   when jsonb_array_length(error_history) >= 10 then error_history - 0
   else error_history end || (
     ((select by_id from said) -> job.id::text -> 'error') || jsonb_strip_nulls(jsonb_build_object('at', statement_timestamp(), 'startedAt', started_at, 'worker', locked_by))
-  ) end
+  ) end,
+  progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from end_item))
   returning id, name, idempotency_key, input_hash, result, status
 ),recorded as (
@@ -753,12 +762,12 @@ select said
 from unsettled
 
 -- discard
-with discard_item as materialized (select ctid from only {jobs} where id =  … 414 characters as in complete_remove_discard_end_keys),discard_job as (delete from only {jobs} as job where ctid = any(array(select ctid from discard_item)) returning id),
+with discard_item as materialized (select ctid from only {jobs} where id =  … 414 characters as in complete_remove_discard_end_keys_details),discard_job as (delete from only {jobs} as job where ctid = any(array(select ctid from discard_item)) returning id),
 unsettled as (
   select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
   from (
     select item.id,
-    coalesce(( select case when not is_own then 'lost … 499 characters as in complete_remove_discard_end_keys) as answer
+    coalesce(( select case when not is_own then 'lost … 499 characters as in complete_remove_discard_end_keys_details) as answer
     from unnest($discard_ids::text::bigint[]) as item(id)
     where (select count(*) from discard_job) < $discard_count::int and item.id not in (select id from discard_job)
   ) as item
@@ -768,12 +777,46 @@ from unsettled
 
 -- end
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys),end_job as (update only {jobs} as job set status = c … 2074 characters as in complete_remove_discard_end_keys),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (
+  update only {jobs} as job
+  set status = case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+  else 'cancelled' end,
+  outcome = nullif(nullif(case when cancel_requested_at is  … 148 characters as in complete_remove_discard_end_keys_details),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  available_at = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint
+  else available_at end,
+  waits_for = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then case
+  when ((select by_id from said) -> job.id::text -> 'error') is null then 'snooze'
+  else 'retry' end
+  else waits_for end,
+  unshifted_at = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then null
+  else unshifted_at end,
+  attempts = attempts - (((select by_id from said) -> job.id::text -> 'isUncounted') is not null)::int,
+  expired_leases = least(expired_leases + (((select by_id from said) -> job.id::text -> 'hasLostLease') is not null)::int, 32767),
+  last_error = coalesce(((select by_id from said) -> job.id::text ->> 'errorLine'), last_error),
+  error_history = case
+  when ((select by_id from said) -> job.id::text -> 'error') is null then error_history
+  else case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (((select by_id from said) -> job.id::tex … 169 characters as in complete_remove_discard_end_keys_details) end
+  where ctid = any(array(select ctid from end_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),
 unsettled as (
   select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
   from (
     select item.id,
-    coalesce(( select case when not is_own then 'lost … 551 characters as in complete_remove_discard_end_keys) as answer
+    coalesce(( select case when not is_own then 'lost … 551 characters as in complete_remove_discard_end_keys_details) as answer
     from unnest($end_ids::text::bigint[]) as item(id)
     where (select count(*) from end_job) < $end_count::int and item.id not in (select id from end_job)
     union all
@@ -787,7 +830,7 @@ from unsettled
 
 -- end_followed
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys),end_job as (update only {jobs} as job set status = c … 2074 characters as in complete_remove_discard_end_keys),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2074 characters as in end),
 item as (
   select given.*,
   case
@@ -917,7 +960,7 @@ from woken
 
 -- end_followed_debounced
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys),end_job as (update only {jobs} as job set status = c … 2074 characters as in complete_remove_discard_end_keys),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2074 characters as in end),
 listed as (
   select given.*,
   case
@@ -1235,7 +1278,7 @@ where coalesce(
 )::int = 0
 
 -- journal_remove
-with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys),remove_job as (
+with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys_details),remove_job as (
   delete from only {jobs} as job
   where ctid = any(array(select ctid from remove_item))
   returning id,
@@ -1293,7 +1336,7 @@ unsettled as (
   select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
   from (
     select item.id,
-    coalesce(( select case when not is_own then 'lost … 498 characters as in complete_remove_discard_end_keys) as answer
+    coalesce(( select case when not is_own then 'lost … 498 characters as in complete_remove_discard_end_keys_details) as answer
     from unnest($remove_ids::text::bigint[]) as item(id)
     where (select count(*) from remove_job) < $remove_count::int and item.id not in (select id from remove_job)
   ) as item
@@ -2455,7 +2498,11 @@ returning exists (select from pg_listening_channels() as channel where channel =
 ) as paused
 
 -- remove_keys
-with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys),remove_job as (delete from only {jobs} as job where cti … 148 characters as in complete_remove_discard_end_keys),recorded as (
+with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys_details),remove_job as (
+  delete from only {jobs} as job
+  where ctid = any(array(select ctid from remove_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
   idempotency_key,
