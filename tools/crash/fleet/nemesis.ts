@@ -70,6 +70,7 @@ export function createNemesis(options: NemesisOptions): Nemesis {
   const log: StruckFault[] = [];
   const restartedAtMs: number[] = [];
   const healings = new Map<() => unknown, NodeJS.Timeout>();
+  const healingsBegun: Promise<void>[] = [];
   let restarts: Promise<void> = Promise.resolve();
   let operator: Promise<unknown> = Promise.resolve();
   const elapsedMs = (): number => performance.now() - options.startedOnClock;
@@ -80,7 +81,7 @@ export function createNemesis(options: NemesisOptions): Nemesis {
   const lasting = (ms: number, end: () => unknown): void => {
     const timer = setTimeout(() => {
       healings.delete(end);
-      end();
+      healingsBegun.push(onceServerIsUp(end));
     }, ms);
     healings.set(end, timer);
   };
@@ -174,13 +175,29 @@ export function createNemesis(options: NemesisOptions): Nemesis {
       await restarts;
       for (const [end, timer] of healings) {
         clearTimeout(timer);
-        await end();
+        await onceServerIsUp(end);
       }
       healings.clear();
+      await Promise.all(healingsBegun);
     },
     log: () => log,
     restarted: () => restartedAtMs,
   };
+}
+
+/** How long a healing waits for a server that restarts, or has no session left, in milliseconds. */
+const HEALING_MS = 30_000;
+
+/** Heals a fault. Another fault may keep the server away at that moment. */
+async function onceServerIsUp(end: () => unknown): Promise<void> {
+  for (const untilMs = performance.now() + HEALING_MS; ; await pauseFor(AGAIN_MS)) {
+    try {
+      await end();
+      return;
+    } catch (error) {
+      if (performance.now() > untilMs) throw error;
+    }
+  }
 }
 
 const pauseFor = (ms: number): Promise<void> =>
