@@ -225,7 +225,7 @@ export function createServerClock(): ServerClock {
 }
 
 /**
- * The built-in times for a server that may be gone, in milliseconds. They are no option. The library's own tests
+ * The built-in times for a server that may be slow or gone, in milliseconds. They are no option. The library's own tests
  * shorten them, so read them when they are needed, and not when a module is loaded.
  */
 export const timing = {
@@ -233,4 +233,6 @@ export const timing = {
   answerMs: 10_000,
   /** How often a worker checks what may change without a word: its listening session, a long transaction, the right to write. */
   checkEveryMs: 10_000,
+  /** If the survey of a queue with `perKey` takes the server so long, claims begin at the positions that it has found. */
+  slowSurveyMs: 10,
 };

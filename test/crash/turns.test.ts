@@ -1,17 +1,37 @@
 import fc from "fast-check";
+import type pg from "pg";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { type ClaimsFixture, openClaimsFixture } from "../queries/claims-fixture.js";
-import type { TestDatabase } from "../support/database.js";
+import type { Executor } from "../../src/db/executor.js";
+import { tableNames } from "../../src/db/table-names.js";
+import { claimJobs } from "../../src/engine/claim/loop.js";
+import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
+import { OWN_POSITIONS, surveyLines } from "../../src/features/limits/survey-sql.js";
+import type { LinePosition } from "../../src/features/limits/turns-sql.js";
+import { claimRequest } from "../support/claims.js";
+import { createDatabase, type TestDatabase } from "../support/database.js";
+
+const tables = tableNames();
 
 let database: TestDatabase;
-let claimAny: ClaimsFixture["claim"];
+let client: pg.PoolClient;
+/** What the last survey has found, however long ago. */
+let positions: readonly LinePosition[] | undefined;
 
 beforeAll(async () => {
-  ({ database, claim: claimAny } = await openClaimsFixture());
+  database = await createDatabase();
+  client = await database.pool.connect();
+  await run("set jit = off; set plan_cache_mode = force_generic_plan");
 });
-afterAll(() => database.drop());
+afterAll(async () => {
+  client.release();
+  await database.drop();
+});
 
-const run = (text: string, values: unknown[] = []) => database.pool.query(text, values);
+const run = (text: string, values: unknown[] = []) => client.query(text, values);
+const executor: Executor = {
+  run: async ({ name, text, values }) =>
+    (await client.query({ name, text, values: [...values] })).rows,
+};
 
 const KEYS = ["a", "b", "c", "d"];
 const PER_KEY = 2;
@@ -25,8 +45,11 @@ const commands = fc.array(
       key,
       count: fc.integer({ min: 1, max: 6 }),
       priority: fc.constantFrom(5, 5, 1),
-      isLate: fc.constantFrom(false, false, true),
+      name: fc.constantFrom("report", "report", "note"),
+      // Due soon, due now, or committed long after their due time.
+      inS: fc.constantFrom(0.001, 0, 0, -5, -60),
     }),
+    fc.record({ what: fc.constant("survey" as const) }),
     fc.record({ what: fc.constant("claim" as const), free: fc.integer({ min: 1, max: 6 }) }),
     fc.record({ what: fc.constant("end" as const), nth: fc.nat({ max: 5 }) }),
     fc.record({ what: fc.constant("retry" as const), nth: fc.nat({ max: 5 }) }),
@@ -38,12 +61,27 @@ const commands = fc.array(
 
 type Command = typeof commands extends fc.Arbitrary<(infer C)[]> ? C : never;
 
-const claim = (free: number) =>
-  claimAny({
+async function claim(free: number, linePositions: typeof positions) {
+  const request = claimRequest({
     free,
+    linePositions,
+    names: ["note", "report"],
+    pairs: createScanPositions(["default"]).pairs(),
     scan: { reachMs: null, exclusive: false, suspectedCrashers: 1 },
     limit: { queue: "default", running: RUNNING, starts: null, perMs: null, perKey: PER_KEY },
   });
+  return (await claimJobs(executor, tables, request))();
+}
+
+async function survey(): Promise<void> {
+  positions = (await surveyLines(executor, tables, "default")).positions ?? undefined;
+}
+
+async function begin(): Promise<void> {
+  await run("delete from queue_jobs; delete from queue_limits");
+  await run("insert into queue_limits (queue) values ('default')");
+  positions = undefined;
+}
 
 const ofRunning = (nth: string) =>
   `id = (select id from queue_jobs where lease_until > now() order by id offset ${nth} limit 1)`;
@@ -53,12 +91,14 @@ async function obey(command: Command): Promise<unknown> {
     case "enqueue":
       return run(
         `insert into queue_jobs (queue, name, payload, fair_key, priority, max_attempts, line_checked_at, available_at)
-         select 'default', 'report', '{}', $1, $2, 1000, statement_timestamp(), (statement_timestamp() + $3 * interval '1 second')
+         select 'default', $5, '{}', $1, $2, 1000, statement_timestamp(), (statement_timestamp() + $3 * interval '1 second')
          from generate_series(1, $4)`,
-        [command.key, command.priority, command.isLate ? 0.001 : 0, command.count],
+        [command.key, command.priority, command.inS, command.count, command.name],
       );
+    case "survey":
+      return survey();
     case "claim":
-      return claim(command.free);
+      return claim(command.free, positions);
     case "end":
       return run(
         `update queue_jobs set status = 'done', outcome = 'done', finished_at = now(), lease_until = null where ${ofRunning("$1")}`,
@@ -88,8 +128,7 @@ async function running(): Promise<{ most: number; all: number }> {
 test("whatever is enqueued, claimed, ended and lost, no key has more places than it may, and each has its turn", async () => {
   await fc.assert(
     fc.asyncProperty(commands, async (list) => {
-      await run("truncate queue_jobs, queue_limits restart identity");
-      await run("insert into queue_limits (queue) values ('default')");
+      await begin();
       for (const command of list) {
         await obey(command);
         const { most, all } = await running();
@@ -97,16 +136,55 @@ test("whatever is enqueued, claimed, ended and lost, no key has more places than
         expect(all).toBeLessThanOrEqual(RUNNING);
       }
       // What is left of each key is done, though one of them never runs out of jobs.
-      await obey({ what: "enqueue", key: "a", count: 100, priority: 5, isLate: false });
+      await obey({ what: "enqueue", key: "a", count: 100, priority: 5, name: "report", inS: 0 });
       const left = `select from queue_jobs where finished_at is null and fair_key <> 'a'`;
       for (let turn = 0; (await run(left)).rowCount !== 0; turn += 1) {
         expect(turn).toBeLessThan(200);
-        await claim(1);
+        if (turn % 5 === 4) await survey();
+        await claim(1, positions);
         await run(
           "update queue_jobs set status = 'done', outcome = 'done', finished_at = now(), lease_until = null where lease_until > now()",
         );
       }
     }),
     { numRuns: Number(process.env["MODEL_RUNS"] ?? 25) },
+  );
+}, 120_000);
+
+const waitingJobs = fc.array(
+  fc.record({
+    key: fc.option(fc.nat({ max: 2 * OWN_POSITIONS }).map((number) => `key ${number}`)),
+    name: fc.constantFrom("note", "report", "not served"),
+    priority: fc.constantFrom(5, 5, 5, 5, 5, 1),
+    age_s: fc.constantFrom(0, 5, 5, 60, 3_600),
+  }),
+  { maxLength: 120, size: "max" },
+);
+
+test("after a survey, claims take the same jobs in the same turns with its positions as without", async () => {
+  /** The jobs of each claim, until none is left. It is rolled back. */
+  const drain = async (from: typeof positions): Promise<readonly unknown[]> => {
+    const turns: (readonly number[])[] = [];
+    await run("begin");
+    while (turns.at(-1)?.length !== 0) {
+      turns.push((await claim(4, from)).jobs.map(({ id }) => id));
+      await run("delete from queue_jobs where status = 'running'");
+    }
+    await run("rollback");
+    return turns;
+  };
+  await fc.assert(
+    fc.asyncProperty(waitingJobs, async (jobs) => {
+      await begin();
+      await run(
+        `insert into queue_jobs (queue, name, payload, fair_key, priority, line_checked_at, available_at)
+         select 'default', name, '{}', key, priority, now(), now() - age_s * interval '1 second'
+         from json_to_recordset($1) as job (key text, name text, priority smallint, age_s int)`,
+        [JSON.stringify(jobs)],
+      );
+      await survey();
+      expect(await drain(positions)).toEqual(await drain(undefined));
+    }),
+    { numRuns: Number(process.env["MODEL_RUNS"] ?? 10) },
   );
 }, 120_000);

@@ -11,6 +11,7 @@ import { settleJobs } from "../../src/engine/settle/sql.js";
 import { findCancelled, followUpCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { failLostJobs } from "../../src/features/follow-ups/sql.js";
 import { withinLimit } from "../../src/features/limits/sql.js";
+import { surveyLines } from "../../src/features/limits/survey-sql.js";
 import type { UncheckedSearch } from "../../src/features/limits/turns-sql.js";
 import { unblockHeads } from "../../src/features/ordering/sql.js";
 import { AVOIDING } from "../../src/features/unreadable/worker.js";
@@ -81,6 +82,7 @@ export const STATEMENTS: readonly (readonly [
       return claimJobs(executor, tables, requestInTurns({ newestMs: 60_000, page }));
     },
   ],
+  ["survey lines", (executor) => surveyLines(executor, tables, "default")],
   [
     "claim for batches",
     (executor) => claimJobs(executor, tables, { ...request(), batchSizes: new Map([["note", 5]]) }),

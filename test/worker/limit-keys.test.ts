@@ -17,6 +17,7 @@ import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vi
 import { z } from "zod";
 import { recordLeases } from "../support/lease-audit.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { NEVER_MS, setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 
@@ -242,6 +243,26 @@ test("jobs with a limit key are drained in a test, whatever the limit", async ()
     handlers: { sync: nothing, inOrder: nothing, latest: nothing, report: nothing, note: nothing },
   });
   expect(done).toHaveLength(6);
+});
+
+test("where claims use line positions, late commits, lost jobs and the next jobs of an ordering key are found without a poll", async () => {
+  setTiming({ slowSurveyMs: 0 });
+  const workers = await startWorkers(1, {}, NEVER_MS);
+  const runAt = new Date("2020-01-01");
+  for (const tenant of ["one", "two", "three"]) {
+    await room.db.transaction(async (tx) => {
+      await queue.enqueue(tx, "sync", { tenant: `lost of ${tenant}` }, { runAt });
+      await tx.execute(
+        sql`update queue_jobs set status = 'running', attempts = 1, lease_until = available_at where finished_at is null`,
+      );
+      await queue.enqueue(tx, "sync", { tenant }, { runAt });
+      for (const _ of [1, 2]) await queue.enqueue(tx, "inOrder", { tenant }, { runAt });
+    });
+    await allDone();
+  }
+  await workers.stop();
+  expect(room.spy.all("job.done")).toHaveLength(12);
+  expect(room.spy.all("statement.errored")).toEqual([]);
 });
 
 const before = createQueue({

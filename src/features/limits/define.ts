@@ -5,6 +5,7 @@
  * - `worker.ts` makes a `ClaimLimit` of it, and holds claims back while the last answer says that no job may start.
  * - `sql.ts` holds the limits of a queue in each claim, and tells drains and resting workers when a job may start.
  * - `turns-sql.ts` holds the limit of each limit key, and `turns-plan.ts` decides when such a claim leaves.
+ * - `survey-sql.ts` finds where such claims begin behind an old snapshot, and `survey-plan.ts` decides when.
  * - `operate.ts` shows how far a limit is used.
  *
  * A further limit for each limit key, such as a rate, is a field of `KeyLimit` and is checked in `checkKeyLimit`. What it has to

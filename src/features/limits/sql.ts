@@ -19,6 +19,8 @@ import { hasLiveLease, hasStatus, NEVER } from "../../row/states.js";
 import {
   CLAIM_IN_TURNS,
   type KindWithinLimit,
+  LINES_FROM_START,
+  type LinePosition,
   searchValues,
   type UncheckedAnswer,
   type UncheckedSearch,
@@ -59,6 +61,7 @@ export interface LimitedRequest extends ClaimRequest {
   readonly limit?: ClaimLimit;
   /** For a claim in turns. */
   readonly unchecked?: UncheckedSearch | undefined;
+  readonly linePositions?: readonly LinePosition[] | undefined;
 }
 
 /** The answer to such a request. */
@@ -76,20 +79,28 @@ const allowedOf = ({ free, wanted, seen, suspectedCrashers }: RoomInSql): RoomIn
   suspectedCrashers: `least(${suspectedCrashers}, ${ROOM})`,
 });
 
+/**
+ * A query for the `ctid` of a queue's row. While an old transaction is open, the index has all versions of the row since then,
+ * and the newest is mostly the last. So the query reads from behind. With "=" PostgreSQL would drop that order.
+ */
+const versionOf = (queue: string): string =>
+  `select ctid from {limits} where queue >= ${queue} and queue <= ${queue} order by queue desc limit 1`;
+
 const allowedParts = ({ ofRow = "", ofRunning = "" }: KindWithinLimit, wanted: string): string => `
+  version as materialized (${versionOf("$limited::text")}),
   -- Only the next claim sees a new row.
   made as (
     insert into {limits} (queue) select $limited::text
-    where not exists (select from {limits} where queue = $limited::text)
+    where not exists (select from version)
     on conflict do nothing
   ),
   locked as materialized (
-    select ctid as row_version, running, starts, pending_starts${ofRow} from {limits} where queue = $limited::text
+    select ctid as row_version, running, starts, pending_starts${ofRow} from {limits} where ctid = (select * from version)
     for no key update skip locked
   ),
-  -- A row that has changed since this statement began is locked as it is now, but its jobs are seen as they were then.
+  -- A row that has changed since this statement began may be locked as it is now, but its jobs are seen as they were then.
   present as materialized (
-    select running, starts, pending_starts${ofRow} from locked where row_version = (select ctid from {limits} where queue = $limited::text)
+    select running, starts, pending_starts${ofRow} from locked where row_version = (select * from version)
   ),
   running as materialized (
     select id${ofRunning} from {jobs}
@@ -121,7 +132,7 @@ const notedParts = ({ results, noted = "", told = "" }: KindWithinLimit): string
       running = case when $max_running::int is null then running else (select jsonb_agg(id) from running_now) end,
       starts = case when $max_starts::int is null then starts else (select jsonb_agg(at) from starts_now) end,
       pending_starts = case when $max_starts::int is null then pending_starts else ${pendingAfterClaim("recent")} end${noted}
-    where queue = $limited::text and exists (select from started)
+    where ctid = (select * from version) and exists (select from started)
   ),
   within as (
     select concat_ws(',', '"clock"', json_build_object('limit', json_build_object(
@@ -164,6 +175,7 @@ export function withinLimit(request: LimitedRequest, limit: ClaimLimit): Limited
         max_starts: limit.starts,
         per_ms: limit.perMs,
         per_key: limit.perKey ?? null,
+        line_positions: JSON.stringify(request.linePositions ?? LINES_FROM_START),
         ...searchValues(request.unchecked),
       },
     },
@@ -215,7 +227,7 @@ const CONFIRM_STARTS = statement(
     where nth > coalesce(unused, 0)
   )
   -- The worker's claims and outcomes must not wait behind a row that somebody has locked.
-  where queue = (select queue from {limits} where queue = $queue::text for no key update skip locked)
+  where ctid = (select ctid from {limits} where ctid = (${versionOf("$queue::text")}) for no key update skip locked)
   returning queue`,
 );
 
@@ -227,7 +239,7 @@ export interface Confirmation {
   readonly unused: number;
 }
 
-/** Confirms the starts of claims. False if the queue's row is locked: then the confirmation has to be sent again. */
+/** Confirms the starts of claims. False if the queue's row is locked, or has just changed: then the confirmation has to be sent again. */
 export async function confirmStarts(
   executor: Executor,
   tables: TableNames,

@@ -10,6 +10,7 @@ import type { ClaimPair, ClaimRoom, Scan } from "../../engine/claim/request.js";
 import { PAUSE_FACTOR } from "../../engine/claim/scan-plan.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
 import type { LimitedAnswer, LimitedRequest } from "./sql.js";
+import { createSurveys, type Surveys } from "./survey-plan.js";
 import { FIRST_PAGE, JOBS_AT_END, type PageStart, type UncheckedSearch } from "./turns-sql.js";
 
 /**
@@ -21,9 +22,14 @@ const MOST_RESTED_MS = 25;
 
 const NEVER = Number.POSITIVE_INFINITY;
 
+/** A claim in turns brings the surveys of its queue to the duty that sends them. */
+export interface TurnsRequest extends LimitedRequest {
+  readonly surveys?: Surveys;
+}
+
 /**
- * Creates the plan for the claims in turns of one queue. Each such claim sees all lines, so there are no scan positions and no
- * scans. `createLimitedPlan` has to hold the plan back by the queue's limit.
+ * Creates the plan for the claims in turns of one queue. There are no scan positions and no scans: surveys tell where the
+ * lines begin. `createLimitedPlan` has to hold the plan back by the queue's limit.
  *
  * @param unchecked Left out if other claims of the worker run the queue's unchecked jobs.
  */
@@ -37,6 +43,7 @@ export function createTurnsPlan(
     priority,
     position: null,
   }));
+  const surveys = createSurveys(queue);
   let isWoken = true;
   let nextPollMs = 0;
   let expectedMs = NEVER;
@@ -61,7 +68,7 @@ export function createTurnsPlan(
 
   return {
     queue,
-    next(nowMs, room): LimitedRequest | undefined {
+    next(nowMs, room): TurnsRequest | undefined {
       if (nowMs < nextMs(room)) return undefined;
       isWoken = false;
       hasFreed = false;
@@ -78,6 +85,8 @@ export function createTurnsPlan(
         hasBacklog,
         ids: [],
         unchecked: unchecked?.next(nowMs),
+        linePositions: surveys.positions(),
+        surveys,
       };
     },
     nextById: () => undefined,
@@ -85,6 +94,7 @@ export function createTurnsPlan(
     learn(_, answer: LimitedAnswer, nowMs) {
       const { limit, isFull, jobs, ended } = answer;
       unchecked?.learn(answer, nowMs);
+      surveys.claimed(answer.tookMs);
       hasFullKeys = limit?.hasFullKeys === true;
       leavesDue = answer.leavesDue;
       passedPriority = answer.passedOver?.priority;
@@ -102,6 +112,7 @@ export function createTurnsPlan(
       isWoken = true;
     },
     poll() {
+      surveys.forget();
       unchecked?.hurry();
       isWoken = true;
     },

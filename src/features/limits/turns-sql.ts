@@ -10,7 +10,8 @@
  * The claim brings due jobs into line, and takes jobs only from the lines. It goes through the priorities, and within a priority
  * from line to line. It begins behind the limit key that had the last turn, and takes as many jobs from each line as
  * {@link roomOf} allows. So a claim reads a few rows of each line, even if a line has a million jobs. It finds lost jobs too:
- * they are still in their line, mostly at its beginning.
+ * they are still in their line, mostly at its beginning. While an old transaction is open, it reads each line from a
+ * {@link LinePosition} on.
  *
  * Invariant: no more jobs of a limit key run than its queue allows, whatever workers die of. The claim holds the queue's row,
  * which names the jobs that were started (`sql.ts`). Their own rows tell which of them run, and with which limit key.
@@ -21,13 +22,14 @@
 
 import type { Value } from "../../db/executor.js";
 import type { ClaimKind, ClaimShape } from "../../engine/claim/request.js";
+import { PRIORITIES } from "../../engine/claim/scan-positions.js";
 import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
 import { clock, given, readyIn, unpausedPairs } from "../../engine/claim/sql.js";
 import { hasNoLease, isBeforeLine, isDue, isInLine } from "../../row/states.js";
 import { CHECK_LINE, MAY_RUN_AGAIN } from "../../row/transitions.js";
 
 /** The line of the job at hand, as the index has it: its limit key, or {@link KEYLESS}. */
-const LINE_KEY = "coalesce(fair_key, '')";
+export const LINE_KEY = "coalesce(fair_key, '')";
 
 /** The line of the jobs without a limit key. It sorts before all others. */
 const KEYLESS = "''";
@@ -38,12 +40,42 @@ const KEYLESS = "''";
  * Do not bound them by a comparison of rows, as in `(queue, priority) <= (…)`. Before PostgreSQL 18 only its first column
  * ends the scan, which would read the jobs of all further lines.
  */
-const inLine = (queue: string, priority: string): string =>
+export const inLine = (queue: string, priority: string): string =>
   `${isInLine()} and queue = ${queue} and priority = ${priority}`;
 
 /** The jobs of a queue and priority that are in the line of one limit key. */
 export const keyInLine = (queue: string, priority: string, key: string): string =>
   `${inLine(queue, priority)} and ${LINE_KEY} = ${key}`;
+
+/**
+ * The place from which a claim reads a line. The index passes over the dead entries before that place without a look at the
+ * table. A survey finds the positions (`survey-sql.ts`).
+ */
+export interface LinePosition extends PageStart {
+  /** The line. Null for the priority's *floor*: the position of all other lines, and of the jobs before the line. */
+  readonly key: string | null;
+}
+
+/** The positions of a claim that reads everything. */
+export const LINES_FROM_START: readonly LinePosition[] = PRIORITIES.map((priority) => ({
+  priority,
+  key: null,
+  at: "-infinity",
+  id: 0,
+}));
+
+/** `level` has the priorities that the claim looks at, each with its floor. */
+const positionParts = `
+  line_position as materialized (
+    select * from json_to_recordset($line_positions::text::json) as given (priority smallint, key text, at timestamptz, id bigint)
+  ),
+  level as materialized (
+    select queue, priority, at, id from request join line_position using (priority) where key is null order by rank
+  )`;
+
+/** The job lies at the position in this table, or behind it. */
+const isFrom = (position: string): string =>
+  `(available_at, id) >= (${position}.at, ${position}.id)`;
 
 /** A claim looks at so many jobs at one end of each priority, for jobs that are to join their line. */
 export const JOBS_AT_END = 100;
@@ -94,9 +126,9 @@ const HOLDS_ROW = "exists (select from present)";
 /** The jobs before the line that have become due, from one end. */
 const becameDue = (order: "" | " desc", condition = ""): string => `
     select job.id
-    from request cross join lateral (
+    from level cross join lateral (
       select id from {jobs}
-      where ${isBeforeLine()} and queue = request.queue and priority = request.priority and ${isDue()}
+      where ${isBeforeLine()} and queue = level.queue and priority = level.priority and ${isFrom("level")} and ${isDue()}
       order by available_at${order}, id${order} limit ${JOBS_AT_END}
       for no key update skip locked
     ) as job
@@ -121,9 +153,9 @@ const joinLineParts = `
         case when priority = $page_priority::int then $page_at::text::timestamptz else '-infinity' end as after_at,
         case when priority = $page_priority::int then $page_id::bigint else 0 end as after_id
       from request where priority >= $page_priority::int order by rank
-    ) as level cross join lateral (
+    ) as pair cross join lateral (
       select id, line_checked_at, priority, available_at from {jobs}
-      where ${readyIn("level")} and ${isDue()} and (available_at, id) > (level.after_at, level.after_id)
+      where ${readyIn("pair")} and ${isDue()} and (available_at, id) > (pair.after_at, pair.after_id)
       order by available_at, id limit ${PAGE_SIZE}
     ) as job
     where ${HOLDS_ROW}
@@ -151,13 +183,28 @@ const UNCHECKED_ANSWER = `json_build_object(
 )`;
 
 /**
- * The first line that meets a condition, with its first job. While an old transaction is open, knowing that job saves a
+ * The first line behind `walk.key` that meets a condition and has a job from the floor on, with that job. Knowing the job saves a
  * second walk over the dead entries before it.
  */
 const firstLine = (condition: string): string => `
         select ${LINE_KEY}, name, available_at, id from {jobs}
-        where ${inLine("level.queue", "level.priority")} and ${condition}
+        where ${inLine("level.queue", "level.priority")} and ${LINE_KEY} > walk.key and ${condition} and ${isFrom("level")}
         order by ${LINE_KEY}, name, available_at, id limit 1`;
+
+/** Stands in for the first job of a line that is not searched for. No job has the empty name, which sorts before all others. */
+const BEFORE_ALL_NAMES = "''::text, null::timestamptz, null::bigint";
+
+/**
+ * The line behind `walk.key`. The search ends at the next line that has a position of its own: that line may have a million jobs
+ * before the floor, and no other job.
+ */
+const nextLine = `
+      select line.* from (select min(key) as key from line_position where priority = level.priority and key > walk.key) as own
+      cross join lateral (
+        (${firstLine(`${LINE_KEY} < own.key`)}) union all (${firstLine("own.key is null")})
+        union all select own.key, ${BEFORE_ALL_NAMES} where own.key is not null
+        limit 1
+      ) as line`;
 
 /** How many jobs of a line may start. Only the queue limits the jobs without a limit key. */
 const roomOf = (key: string, { room }: ClaimShape): string => `
@@ -176,7 +223,7 @@ const jobsOfKey = (shape: ClaimShape): string => `
         union all
         select next.* from named cross join lateral (
           select name, available_at, id from {jobs}
-          where ${OF_KEY} and name > named.job_name
+          where ${OF_KEY} and name > named.job_name and ${isFrom("start")}
           order by name, available_at, id limit 1
         ) as next
       )
@@ -197,27 +244,28 @@ const jobsOfKey = (shape: ClaimShape): string => `
 
 /** `running` and `present` are parts of the claim within the queue's limit. */
 const partsInTurns = (shape: ClaimShape): string => `
-  ${unpausedPairs}, ${given}, ${joinLineParts},
+  ${unpausedPairs}, ${given}, ${positionParts}, ${joinLineParts},
   per_key as materialized (
     select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
     from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
   ),
   found_in_line as materialized (
     select job.*, turn.key
-    from (
-      select queue, priority, coalesce((select turns from present) ->> priority::text, ${KEYLESS}) as last_key from request order by rank
-    ) as level
+    from (select *, coalesce((select turns from present) ->> priority::text, ${KEYLESS}) as last_key from level) as level
     -- First the lines behind the key that had the last turn, then the lines from the beginning up to that key.
     cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
     cross join lateral (
       with recursive walk (key, first_name, first_at, first_id) as (
-        (${firstLine(`${LINE_KEY} > way.after`)}) union all (${firstLine("way.after is null")})
+        select coalesce(way.after, ${KEYLESS}), ${BEFORE_ALL_NAMES}
         union all
-        select next.* from walk cross join lateral (${firstLine(`${LINE_KEY} > walk.key`)}) as next
+        select next.* from walk cross join lateral (${nextLine}) as next
         where way.upto is null or walk.key < way.upto
       )
-      select * from walk where way.upto is null or key <= way.upto
+      select * from walk where key > way.after or key <= way.upto
     ) as turn
+    cross join lateral (
+      select at, id from line_position where priority = level.priority and (key = turn.key or key is null) order by key nulls last limit 1
+    ) as start
     cross join lateral (${jobsOfKey(shape)}) as job
     limit ${shape.room.seen}
   ),

@@ -1,4 +1,4 @@
-/** The limits in a worker: the plan of each limited queue, and the duty that confirms the starts of its claims. */
+/** The limits in a worker: the plan of each limited queue, and the duties that confirm its starts and survey its lines. */
 import { jittered, monotonicMs, pause } from "../../base/time.js";
 import { HIGHEST_LIMIT, limitsClaims, type QueueLimits } from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
@@ -23,7 +23,8 @@ import {
   storeKeyLimits,
   withinLimit,
 } from "./sql.js";
-import { createTurnsPlan, createUncheckedJobs } from "./turns-plan.js";
+import { surveyDuty } from "./survey-plan.js";
+import { createTurnsPlan, createUncheckedJobs, type TurnsRequest } from "./turns-plan.js";
 
 /** A claim within a rate limit whose starts are not confirmed yet. */
 interface PendingClaim {
@@ -60,10 +61,12 @@ const confirmationOf = ({ claimUs, starts, jobs }: PendingClaim): Confirmation =
  * claim was within a rate limit, a duty confirms its starts once none of its jobs waits for a slot (`sql.ts`).
  */
 export function limitsWorker(
-  { tables, limits, duties, over, loops }: WorkerContext,
+  context: WorkerContext,
   plan: ClaimPlans,
   planOptions: ClaimPlanOptions,
 ): WorkerFeature {
+  const { tables, limits, duties, over, loops } = context;
+  const sendSurveys = surveyDuty(context);
   let isStored = false;
   const pending = new Set<PendingClaim>();
 
@@ -117,6 +120,10 @@ export function limitsWorker(
 
   return {
     beforeStart: store,
+    afterClaim({ request }) {
+      const { surveys }: TurnsRequest = request;
+      if (surveys !== undefined) sendSurveys(surveys);
+    },
     beforeRun(jobs, { request, answer, sentAtMs }) {
       const { limit }: LimitedRequest = request;
       if (!limit?.starts || answer.jobs.length === 0) return;
