@@ -2,6 +2,7 @@ import { join } from "node:path";
 import process from "node:process";
 import type { Instrumentation } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
+import { timing } from "../../../src/base/time.js";
 import type { AttemptEntry } from "../ledger/entries.js";
 import { openJournal } from "../ledger/journal.js";
 import { doneRetentionOf } from "../plan/retention.js";
@@ -57,6 +58,8 @@ export async function runWorker(surroundings: Surroundings): Promise<void> {
       if (!FREQUENT.has(event.type)) journal.write({ what: "event", who, event });
     },
   };
+  // As behind an old snapshot, so that surveys are among the statements.
+  if (level.name === "point") timing.slowSurveyMs = 0;
   const worker = createWorker({
     queue,
     db: pools.db,
