@@ -5,7 +5,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
 import type { ClaimRequest } from "../../src/engine/claim/request.js";
 import type { ClaimLimit } from "../../src/features/limits/sql.js";
-import { confirmStarts } from "../../src/features/limits/sql.js";
+import { confirming, confirmStarts } from "../../src/features/limits/sql.js";
 import { claimRequest } from "../support/claims.js";
 import type { TestDatabase } from "../support/database.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -30,26 +30,26 @@ beforeEach(async () => {
   await database.pool.query("insert into queue_limits (queue) values ('default')");
 });
 
+const executor = {
+  run: async ({ text, values }: Statement) =>
+    (await database.pool.query<Row>(text, [...values])).rows,
+};
+
 /** Confirms the starts of a claim, as its worker does when it has called their handlers. */
 const confirm = ({ nowUs }: Answer, unused = 0): Promise<boolean> =>
-  confirmStarts(
-    { run: async ({ text, values }) => (await database.pool.query<Row>(text, [...values])).rows },
-    tableNames(),
-    "default",
-    [{ claimUs: nowUs, unused }],
-  );
+  confirmStarts(executor, tableNames(), "default", [{ claimUs: nowUs, unused }]);
 
 const startsNow = async (): Promise<readonly { readonly at: number }[]> =>
   (await database.pool.query("select jsonb_array_elements(starts) as at from queue_limits")).rows;
 
 /** Claims within a limit of one running job, on a connection of its own. */
 async function claimOn(client: pg.PoolClient): Promise<Answer | undefined> {
-  const executor = {
+  const own = {
     run: async ({ text, values }: Statement) => (await client.query<Row>(text, [...values])).rows,
   };
   const limit = { queue: "default", running: 1, starts: null, perMs: null };
   const request = claimRequest({ workerId: "worker-2", limit });
-  return (await claimJobs(executor, tableNames(), request))();
+  return (await claimJobs(own, tableNames(), request))();
 }
 
 const run = (text: string) => database.pool.query(text);
@@ -141,6 +141,24 @@ test("a confirmation removes the unused starts of its claim, and only once", asy
   await confirm(second, 2);
   expect(await startsNow()).toHaveLength(3);
   expect((await claim(hourly(5))).jobs).toHaveLength(2);
+});
+
+test("a claim confirms the starts of an earlier one, if it starts a job itself", async () => {
+  await seed(3);
+  const first = await claim(hourly(3));
+  const limit = { queue: "default", running: null, ...hourly(3) };
+  const request = confirming(claimRequest({ limit }), [{ claimUs: first.nowUs, unused: 1 }]);
+  const send = async (): Promise<Answer> => (await claimJobs(executor, tableNames(), request))();
+  expect(await send()).toMatchObject({ jobs: [], limit: { room: 1 } });
+  expect(await startsNow()).toEqual(first.jobs.map(() => ({ at: first.nowUs })));
+  await seed(5);
+  const { jobs, nowUs } = await send();
+  expect(jobs).toHaveLength(1);
+  expect(await startsNow()).toEqual([{ at: nowUs - 1 }, { at: nowUs - 1 }, { at: nowUs }]);
+  const { rows } = await run("select jsonb_object_keys(pending_starts) as at from queue_limits");
+  expect(rows).toEqual([{ at: `${nowUs}` }]);
+  // Sent again, it removes no further start.
+  expect((await send()).limit).toMatchObject({ room: 0 });
 });
 
 test("a version that knows one of the limits only forgets nothing of the other", async () => {

@@ -1,5 +1,6 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
+import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { pause } from "../../src/base/time.js";
@@ -121,4 +122,32 @@ test("a worker confirms its starts, at the latest when it stops", async () => {
   await gate.opened;
   await worker.stop();
   expect(await pendingStarts()).toEqual({});
+});
+
+test("under a backlog, the short jobs of all slots share one statement for their outcomes, their confirmation and the next claim", async () => {
+  const [count, concurrency] = [2_400, 24];
+  const queue = createQueue({
+    jobs: { call: defineJob({ payload, queue: "calls" }) },
+    limits: { calls: { starts: { count: 1_000, perMs: 1 } } },
+  });
+  const calls = Array.from({ length: count }, () => ({
+    name: "call" as const,
+    payload: undefined,
+  }));
+  await room.db.transaction((tx) => queue.enqueueMany(tx, calls));
+  const query = vi.spyOn(pg.Client.prototype, "query");
+  onTestFinished(() => query.mockRestore());
+  const gate = createGate();
+  let called = 0;
+  const call = (): void => {
+    called += 1;
+    if (called === count) gate.open();
+  };
+  await using worker = createWorker({ queue, db: room.db, concurrency, handlers: { call } });
+  await worker.start();
+  await gate.opened;
+  const names = query.mock.calls.map(([sent]) => String((sent as unknown as pg.QueryConfig).name));
+  const sent = names.filter((name) => /complete|limited|confirm/.test(name));
+  expect(sent.length).toBeGreaterThanOrEqual(count / concurrency);
+  expect(sent.length / count).toBeLessThanOrEqual(0.06);
 });

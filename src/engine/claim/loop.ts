@@ -137,6 +137,11 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
 
   const claim = (request: ClaimRequest) => {
     const answered = options.send(request);
+    // Short handlers end in this pause, so the next claim is for all their slots. The pause begins before the jobs are
+    // held. So it ends before any loop that they wake, and the next claim takes their outcomes along.
+    const gathered = gathersEnds(request)
+      ? answered.then(nextImmediate, () => undefined)
+      : undefined;
     const held = hold(request, answered).then(() => {
       underWay.delete(held);
       claims += 1;
@@ -144,7 +149,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
       alarm.ring();
     });
     underWay.add(held);
-    return { answered, held };
+    return { answered, gathered, held };
   };
 
   /** Claims the jobs that notifications have named, without the loop. Waking the loop takes half a millisecond (ADR 0007). */
@@ -170,7 +175,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
     if (request === undefined) return alarm.sleep(plan.nextMs(present) - nowMs);
     // A scan waits until the jobs of the last claim are held. So it never takes them for lost, however late it reaches the server.
     if (request.scan !== undefined) await last;
-    const { answered, held } = claim(request);
+    const { answered, gathered, held } = claim(request);
     if (request.scan?.isSlow === true) {
       // If the scan has reserved the only free slot, prefetching goes on. Otherwise a worker with one slot would claim nothing.
       if (request.free < present.free) slowScan = held;
@@ -178,6 +183,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
     }
     last = held;
     await (leavesUnread(request) ? answered.catch(() => held) : held);
+    if (gathered !== undefined) await gathered;
   };
 
   return {
@@ -209,8 +215,12 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
 const nextImmediate = (): Promise<void> => new Promise((resolve) => void setImmediate(resolve));
 
 /** Whether the next claim leaves before the answer of this claim is read, whatever that answer brings. */
-const leavesUnread = ({ hasBacklog, scan, goesAlone }: ClaimRequest): boolean =>
-  hasBacklog && scan === undefined && goesAlone !== true;
+const leavesUnread = ({ hasBacklog, scan, isReadFirst }: ClaimRequest): boolean =>
+  hasBacklog && scan === undefined && isReadFirst !== true;
+
+/** Whether the next claim waits for one round of the event loop after the answer of this claim. */
+const gathersEnds = ({ hasBacklog, isReadFirst }: ClaimRequest): boolean =>
+  hasBacklog && isReadFirst === true;
 
 interface SendClaimsOptions {
   readonly tables: TableNames;

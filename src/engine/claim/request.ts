@@ -57,7 +57,9 @@ export interface ClaimRequest {
   /** A feature's own kind of claim, in place of a plain claim or a scan. */
   readonly kind?: ClaimKind;
   readonly extensions?: readonly ClaimExtension[];
-  /** Whether the claim shares its statement with no outcomes, and its answer is read before the next claim leaves. */
+  /** Whether the claim's answer is read before the next claim leaves. */
+  readonly isReadFirst?: boolean;
+  /** Whether the claim shares its statement with no outcomes. */
   readonly goesAlone?: boolean;
 }
 

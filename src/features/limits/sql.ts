@@ -100,7 +100,8 @@ const allowedParts = ({ ofRow = "", ofRunning = "" }: KindWithinLimit, wanted: s
   ),
   -- A row that has changed since this statement began may be locked as it is now, but its jobs are seen as they were then.
   present as materialized (
-    select running, starts, pending_starts${ofRow} from locked where row_version = (select * from version)
+    select running, case when $unused::text = '{}' then starts else ${CONFIRMED_STARTS} end as starts, pending_starts${ofRow}
+    from locked where row_version = (select * from version)
   ),
   running as materialized (
     select id${ofRunning} from {jobs}
@@ -162,8 +163,10 @@ export function withinLimit(request: LimitedRequest, limit: ClaimLimit): Limited
   return {
     ...request,
     limit,
-    // Outcomes make room in the limit, so they go first. And only the answer tells whether another claim may follow.
-    goesAlone: true,
+    // Only the answer tells whether another claim may follow.
+    isReadFirst: true,
+    // Outcomes make room among the running jobs, which a claim in the same statement would not see.
+    goesAlone: limit.running !== null,
     kind: {
       ...kind,
       name: `limited_${kind.name}`,
@@ -176,6 +179,7 @@ export function withinLimit(request: LimitedRequest, limit: ClaimLimit): Limited
         per_ms: limit.perMs,
         per_key: limit.perKey ?? null,
         line_positions: JSON.stringify(request.linePositions ?? LINES_FROM_START),
+        unused: unusedByClaim([]),
         ...searchValues(request.unchecked),
       },
     },
@@ -214,18 +218,24 @@ const pendingAfterClaim = (recent: string): string => `(
   where key::bigint in (select at from ${recent})
 ) || jsonb_build_object(${NOW_US}::text, ${microsecondsOf("clock_timestamp()")} + ${CALL_WITHIN_MS * 1_000})`;
 
+/**
+ * SQL for `starts` after the confirmations in `$unused`. A confirmed start lies just before the statement, since a claim
+ * that takes confirmations along marks its own starts by the statement's time.
+ */
+const CONFIRMED_STARTS = `(
+  select coalesce(jsonb_agg(case when unused is null then at::bigint else ${NOW_US} - 1 end), '[]')
+  from (
+    select at, row_number() over (partition by at) as nth,
+      case when pending_starts -> at is not null then ((select $unused::text::jsonb) ->> at)::int end as unused
+    from jsonb_array_elements_text(starts) as stored (at)
+  ) as start
+  where nth > coalesce(unused, 0)
+)`;
+
 const CONFIRM_STARTS = statement(
   "confirm_starts",
   `
-  update {limits} set pending_starts = pending_starts - array(select jsonb_object_keys($unused::text::jsonb)), starts = (
-    select coalesce(jsonb_agg(case when unused is null then at::bigint else ${NOW_US} end), '[]')
-    from (
-      select at, row_number() over (partition by at) as nth,
-        case when pending_starts -> at is not null then ((select $unused::text::jsonb) ->> at)::int end as unused
-      from jsonb_array_elements_text(starts) as stored (at)
-    ) as start
-    where nth > coalesce(unused, 0)
-  )
+  update {limits} set pending_starts = pending_starts - array(select jsonb_object_keys($unused::text::jsonb)), starts = ${CONFIRMED_STARTS}
   -- The worker's claims and outcomes must not wait behind a row that somebody has locked.
   where ctid = (select ctid from {limits} where ctid = (${versionOf("$queue::text")}) for no key update skip locked)
   returning queue`,
@@ -239,6 +249,21 @@ export interface Confirmation {
   readonly unused: number;
 }
 
+const unusedByClaim = (claims: readonly Confirmation[]): string =>
+  JSON.stringify(Object.fromEntries(claims.map(({ claimUs, unused }) => [claimUs, unused])));
+
+/** Lets a claim within a limit confirm the starts of earlier claims. It does so only if it starts a job. */
+export const confirming = (
+  request: ClaimRequest,
+  claims: readonly Confirmation[],
+): ClaimRequest => {
+  const { kind = PLAIN_CLAIM } = request;
+  return {
+    ...request,
+    kind: { ...kind, values: { ...kind.values, unused: unusedByClaim(claims) } },
+  };
+};
+
 /** Confirms the starts of claims. False if the queue's row is locked, or has just changed: then the confirmation has to be sent again. */
 export async function confirmStarts(
   executor: Executor,
@@ -246,10 +271,7 @@ export async function confirmStarts(
   queue: string,
   claims: readonly Confirmation[],
 ): Promise<boolean> {
-  const byClaim = Object.fromEntries(claims.map(({ claimUs, unused }) => [claimUs, unused]));
-  const rows = await executor.run(
-    CONFIRM_STARTS(tables, { queue, unused: JSON.stringify(byClaim) }),
-  );
+  const rows = await executor.run(CONFIRM_STARTS(tables, { queue, unused: unusedByClaim(claims) }));
   return rows.length > 0;
 }
 

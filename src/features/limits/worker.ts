@@ -16,6 +16,7 @@ import {
   CALL_WITHIN_MS,
   type ClaimLimit,
   type Confirmation,
+  confirming,
   confirmStarts,
   type LimitAnswer,
   type LimitedAnswer,
@@ -36,13 +37,15 @@ interface PendingClaim {
   /** The jobs that were offered a slot. */
   readonly jobs: readonly HeldJob[];
   /** When the starts are to be confirmed, on the local clock. */
-  readonly dueMs: number;
+  dueMs: number;
   /** No handler of these jobs is called later. */
   readonly callByMs: number;
 }
 
 /** How soon a confirmation is tried again if a job waits for a slot, or the queue's row is locked. In milliseconds. */
 const AGAIN_MS = 10;
+/** How long the duty leaves a confirmation to the claim that has taken it along, in milliseconds. */
+const ALONG_MS = 100;
 /** How long after it was due a confirmation is given up, since the queue's row is gone or stays locked, in milliseconds. */
 const GIVE_UP_MS = 2 * CALL_WITHIN_MS;
 /** How often a locked row is tried when the worker stops or rests. Otherwise the starts stay pending until their time is over. */
@@ -58,7 +61,8 @@ const confirmationOf = ({ claimUs, starts, jobs }: PendingClaim): Confirmation =
 
 /**
  * Stores the limits of limit keys at the start, and tells the claim plan when a job has freed its room in a limit. If a
- * claim was within a rate limit, a duty confirms its starts once none of its jobs waits for a slot (`sql.ts`).
+ * claim was within a rate limit, its starts are confirmed once none of its jobs waits for a slot (`sql.ts`). The queue's
+ * next claim does that if it comes soon, and otherwise a duty.
  */
 export function limitsWorker(
   context: WorkerContext,
@@ -69,6 +73,8 @@ export function limitsWorker(
   const sendSurveys = surveyDuty(context);
   let isStored = false;
   const pending = new Set<PendingClaim>();
+  /** The confirmations that the last claim within a rate limit has taken along. Such claims follow each other. */
+  let along: readonly PendingClaim[] = [];
 
   const store = async (): Promise<void> => {
     const stored = await storeKeyLimits(over("aside"), tables, limits);
@@ -120,9 +126,21 @@ export function limitsWorker(
 
   return {
     beforeStart: store,
-    afterClaim({ request }) {
-      const { surveys }: TurnsRequest = request;
+    beforeClaim(request: LimitedRequest) {
+      const { limit } = request;
+      if (!limit?.starts) return request;
+      along = [...pending].filter((claim) => claim.queue === limit.queue && isDecided(claim));
+      for (const claim of along) claim.dueMs = monotonicMs() + ALONG_MS;
+      return confirming(request, along.map(confirmationOf));
+    },
+    afterClaim({ request, answer }) {
+      const { surveys, limit }: TurnsRequest = request;
       if (surveys !== undefined) sendSurveys(surveys);
+      if (!limit?.starts) return;
+      for (const claim of along)
+        if (answer.jobs.length > 0) pending.delete(claim);
+        else claim.dueMs = monotonicMs();
+      ring();
     },
     beforeRun(jobs, { request, answer, sentAtMs }) {
       const { limit }: LimitedRequest = request;
@@ -132,7 +150,6 @@ export function limitsWorker(
       const dueMs = monotonicMs() + confirmsAfterMs(limit);
       const starts = answer.jobs.length;
       pending.add({ queue: limit.queue, claimUs: answer.nowUs, starts, jobs, dueMs, callByMs });
-      ring();
     },
     afterEnd: ({ queue }) => plan.freed(queue),
   };

@@ -61,13 +61,19 @@ test("an outcome that waits leaves with a claim, in one statement", async () => 
   expect([sent, settled]).toEqual([["complete_claim"], ["written"]]);
 });
 
-test("but not with a full scan, nor with a claim within a limit or by ids", async () => {
+test("but not with a full scan, nor with a claim within a limit of running jobs or by ids", async () => {
   const { send, sent } = sender(() => undefined);
   const scan = { reachMs: null, exclusive: false, suspectedCrashers: 1 };
   await send({ ...request, scan });
   await send({ ...request, ids: [7] });
   await send(withinLimit(request, { queue: "default", running: 1, starts: null, perMs: null }));
   expect(sent).toEqual(["scan", "claim_by_id", "limited_claim"]);
+});
+
+test("where only starts are limited, an outcome leaves with the claim", async () => {
+  const { send, sent } = sender(() => undefined);
+  await send(withinLimit(request, { queue: "default", running: null, starts: 1, perMs: 1 }));
+  expect(sent).toEqual(["complete_limited_claim"]);
 });
 
 test("if the server refuses both together, each goes by itself, and that is told once", async () => {
