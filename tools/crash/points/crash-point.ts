@@ -113,6 +113,7 @@ const LIMIT_POINTS: readonly CrashPoint[] = [
   { name: "limits: store the limits of keys", by: "worker", statement: /^store_key_limits/ },
   { name: "limits: claim in turns", by: "worker", statement: IN_TURNS },
   { name: "limits: a later one", by: "worker", statement: IN_TURNS, nth: 3 },
+  { name: "limits: survey the lines", by: "worker", statement: /^survey_lines/ },
   {
     name: "limits: release of unanswered claims",
     by: "worker",

@@ -1485,22 +1485,50 @@ select said
 from woken
 
 -- limited_claim
-with made as (
+with version as materialized (
+  select ctid
+  from {limits}
+  where queue >= $limited::text and queue <= $limited::text
+  order by queue desc
+  limit 1
+),
+made as (
   insert into {limits} (queue)
   select $limited::text
-  where not exists (select from {limits} where queue = $limited::text)
+  where not exists (select from version)
   on conflict do nothing
 ),
 locked as materialized (
   select ctid as row_version, running, starts, pending_starts
   from {limits}
-  where queue = $limited::text
+  where ctid = (select * from version)
   for no key update skip locked
 ),
 present as materialized (
-  select running, starts, pending_starts
+  select running,
+  case
+  when $unused::text = '{}' then starts
+  else (
+    select coalesce(
+      jsonb_agg(
+        case
+        when unused is null then at::bigint
+        else (extract(epoch from statement_timestamp()) * 1000000)::bigint - 1 end
+      ),
+      '[]'
+    )
+    from (
+      select at,
+      row_number() over (partition by at) as nth,
+      case
+      when pending_starts -> at is not null then ((select $unused::text::jsonb) ->> at)::int end as unused
+      from jsonb_array_elements_text(starts) as stored (at)
+    ) as start
+    where nth > coalesce(unused, 0)
+  ) end as starts,
+  pending_starts
   from locked
-  where row_version = (select ctid from {limits} where queue = $limited::text)
+  where row_version = (select * from version)
 ),
 running as materialized (
   select id
@@ -1647,7 +1675,7 @@ noted as (
     (extract(epoch from statement_timestamp()) * 1000000)::bigint::text,
     (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000
   ) end
-  where queue = $limited::text and exists (select from started)
+  where ctid = (select * from version) and exists (select from started)
 ),
 within as (
   select concat_ws(
@@ -1683,17 +1711,23 @@ select said
 from within
 
 -- limited_claim_in_turns
-with made as (insert into {limits} (queue) select $lim … 142 characters as in limited_claim),
+with version as materialized (select ctid from {limits} where queue >= … 111 characters as in limited_claim),
+made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
 locked as materialized (
   select ctid as row_version, running, starts, pending_starts, turns
   from {limits}
-  where queue = $limited::text
+  where ctid = (select * from version)
   for no key update skip locked
 ),
 present as materialized (
-  select running, starts, pending_starts, turns
+  select running,
+  case
+  when $unused::text = '{}' then starts
+  else (select coalesce(jsonb_agg(case when unus … 414 characters as in limited_claim) end as starts,
+  pending_starts,
+  turns
   from locked
-  where row_version = (select ctid from {limits} where queue = $limited::text)
+  where row_version = (select * from version)
 ),
 running as materialized (
   select id, fair_key
@@ -1707,17 +1741,29 @@ asked as materialized (select queue, priority, rank, position_i … 343 characte
 paused as materialized (select queue from {controls} where paused_at is not null),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+line_position as materialized (
+  select *
+  from json_to_recordset($line_positions::text::json) as given (priority smallint, key text, at timestamptz, id bigint)
+),
+level as materialized (
+  select queue, priority, at, id
+  from request
+  join line_position using (priority)
+  where key is null
+  order by rank
+),
 first_due as materialized (
   select job.id
-  from request
+  from level
   cross join lateral (
     select id
     from {jobs}
     where available_at > line_checked_at
     and finished_at is null
     and blockers < 1
-    and queue = request.queue
-    and priority = request.priority
+    and queue = level.queue
+    and priority = level.priority
+    and (available_at, id) >= (level.at, level.id)
     and available_at <= statement_timestamp()
     order by available_at, id
     limit 100
@@ -1727,15 +1773,16 @@ first_due as materialized (
 ),
 last_due as materialized (
   select job.id
-  from request
+  from level
   cross join lateral (
     select id
     from {jobs}
     where available_at > line_checked_at
     and finished_at is null
     and blockers < 1
-    and queue = request.queue
-    and priority = request.priority
+    and queue = level.queue
+    and priority = level.priority
+    and (available_at, id) >= (level.at, level.id)
     and available_at <= statement_timestamp()
     order by available_at desc, id desc
     limit 100
@@ -1774,16 +1821,16 @@ page as materialized (
     from request
     where priority >= $page_priority::int
     order by rank
-  ) as level
+  ) as pair
   cross join lateral (
     select id, line_checked_at, priority, available_at
     from {jobs}
-    where queue = level.queue
-    and priority = level.priority
+    where queue = pair.queue
+    and priority = pair.priority
     and finished_at is null
     and blockers = 0
     and available_at <= statement_timestamp()
-    and (available_at, id) > (level.after_at, level.after_id)
+    and (available_at, id) > (pair.after_at, pair.after_id)
     order by available_at, id
     limit 1000
   ) as job
@@ -1819,59 +1866,65 @@ per_key as materialized (
 ),
 found_in_line as materialized (
   select job.*, turn.key
-  from (
-    select queue, priority, coalesce((select turns from present) ->> priority::text, '') as last_key
-    from request
-    order by rank
-  ) as level
+  from (select *, coalesce((select turns from present) ->> priority::text, '') as last_key from level) as level
   cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
   cross join lateral (
     with recursive walk (key, first_name, first_at, first_id) as (
-      (
-        select coalesce(fair_key, ''), name, available_at, id
-        from {jobs}
-        where available_at <= line_checked_at
-        and finished_at is null
-        and blockers < 1
-        and queue = level.queue
-        and priority = level.priority
-        and coalesce(fair_key, '') > way.after
-        order by coalesce(fair_key, ''), name, available_at, id
-        limit 1
-      )
-      union all (
-        select coalesce(fair_key, ''), name, available_at, id
-        from {jobs}
-        where available_at <= line_checked_at
-        and finished_at is null
-        and blockers < 1
-        and queue = level.queue
-        and priority = level.priority
-        and way.after is null
-        order by coalesce(fair_key, ''), name, available_at, id
-        limit 1
-      )
+      select coalesce(way.after, ''), ''::text, null::timestamptz, null::bigint
       union all
       select next.*
       from walk
       cross join lateral (
-        select coalesce(fair_key, ''), name, available_at, id
-        from {jobs}
-        where available_at <= line_checked_at
-        and finished_at is null
-        and blockers < 1
-        and queue = level.queue
-        and priority = level.priority
-        and coalesce(fair_key, '') > walk.key
-        order by coalesce(fair_key, ''), name, available_at, id
-        limit 1
+        select line.*
+        from (select min(key) as key from line_position where priority = level.priority and key > walk.key) as own
+        cross join lateral (
+          (
+            select coalesce(fair_key, ''), name, available_at, id
+            from {jobs}
+            where available_at <= line_checked_at
+            and finished_at is null
+            and blockers < 1
+            and queue = level.queue
+            and priority = level.priority
+            and coalesce(fair_key, '') > walk.key
+            and coalesce(fair_key, '') < own.key
+            and (available_at, id) >= (level.at, level.id)
+            order by coalesce(fair_key, ''), name, available_at, id
+            limit 1
+          )
+          union all (
+            select coalesce(fair_key, ''), name, available_at, id
+            from {jobs}
+            where available_at <= line_checked_at
+            and finished_at is null
+            and blockers < 1
+            and queue = level.queue
+            and priority = level.priority
+            and coalesce(fair_key, '') > walk.key
+            and own.key is null
+            and (available_at, id) >= (level.at, level.id)
+            order by coalesce(fair_key, ''), name, available_at, id
+            limit 1
+          )
+          union all
+          select own.key, ''::text, null::timestamptz, null::bigint
+          where own.key is not null
+          limit 1
+        ) as line
       ) as next
       where way.upto is null or walk.key < way.upto
     )
     select *
     from walk
-    where way.upto is null or key <= way.upto
+    where key > way.after or key <= way.upto
   ) as turn
+  cross join lateral (
+    select at, id
+    from line_position
+    where priority = level.priority and (key = turn.key or key is null)
+    order by key nulls last
+    limit 1
+  ) as start
   cross join lateral (
     with recursive named (job_name, first_at, first_id) as (
       select turn.first_name, turn.first_at, turn.first_id
@@ -1888,6 +1941,7 @@ found_in_line as materialized (
         and priority = level.priority
         and coalesce(fair_key, '') = turn.key
         and name > named.job_name
+        and (available_at, id) >= (start.at, start.id)
         order by name, available_at, id
         limit 1
       ) as next
@@ -2136,7 +2190,7 @@ noted as (
     ) as turn
     where had_turn
   )
-  where queue = $limited::text and exists (select from started)
+  where ctid = (select * from version) and exists (select from started)
 ),
 within as (
   select concat_ws(
@@ -2188,9 +2242,10 @@ select said
 from within
 
 -- limited_scan
-with made as (insert into {limits} (queue) select $lim … 142 characters as in limited_claim),
-locked as materialized (select ctid as row_version, running, sta … 132 characters as in limited_claim),
-present as materialized (select running, starts, pending_starts f … 127 characters as in limited_claim),
+with version as materialized (select ctid from {limits} where queue >= … 111 characters as in limited_claim),
+made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
+locked as materialized (select ctid as row_version, running, sta … 140 characters as in limited_claim),
+present as materialized (select running, case when $unused::text  … 568 characters as in limited_claim),
 running as materialized (select id from {jobs} where id = any(arr … 169 characters as in limited_claim),
 recent as materialized (select at, counts_from from present cros … 427 characters as in limited_claim),
 allowed as materialized (select greatest(0, least($wanted::int, $ … 193 characters as in limited_claim),
@@ -2332,7 +2387,7 @@ clock as (
 started as materialized ( select id from claimed union all select id from recovered where status = 'running' ),
 running_now as materialized (select id from running union select id from started),
 starts_now as materialized (select at, counts_from from recent union … 189 characters as in limited_claim),
-noted as (update {limits} set max_running = $max_r … 759 characters as in limited_claim),
+noted as (update {limits} set max_running = $max_r … 767 characters as in limited_claim),
 within as (select concat_ws(',', '"clock"', json_bu … 454 characters as in limited_claim)
 select said
 from claimed

@@ -6,7 +6,7 @@ starts = (
     jsonb_agg(
       case
       when unused is null then at::bigint
-      else (extract(epoch from statement_timestamp()) * 1000000)::bigint end
+      else (extract(epoch from statement_timestamp()) * 1000000)::bigint - 1 end
     ),
     '[]'
   )
@@ -19,7 +19,12 @@ starts = (
   ) as start
   where nth > coalesce(unused, 0)
 )
-where queue = (select queue from {limits} where queue = $queue::text for no key update skip locked)
+where ctid = (
+  select ctid
+  from {limits}
+  where ctid = (select ctid from {limits} where queue >= $queue::text and queue <= $queue::text order by queue desc limit 1)
+  for no key update skip locked
+)
 returning queue
 
 -- full_keys
@@ -155,3 +160,74 @@ where not exists (select from {limits} where queue = given.queue and max_per_key
 order by queue
 on conflict (queue) do update
 set max_per_key = excluded.max_per_key
+
+-- survey_lines
+with recursive level as (select unnest('{0,1,2,3,4,5,6,7,8,9}'::smallint[]) as priority),
+walk (priority, key, name, at, id) as (
+  select priority, '', '', null::timestamptz, null::bigint
+  from level
+  union all
+  select walk.priority, next.*
+  from walk
+  cross join lateral (
+    select coalesce(fair_key, ''), name, available_at, id
+    from {jobs}
+    where available_at <= line_checked_at
+    and finished_at is null
+    and blockers < 1
+    and queue = $queue::text
+    and priority = walk.priority
+    and (coalesce(fair_key, ''), name) > (walk.key, walk.name)
+    and (lease_until > statement_timestamp() and ordering_key is null) is not true
+    order by coalesce(fair_key, ''), name, available_at, id
+    limit 1
+  ) as next
+),
+walked as materialized (select * from walk limit 10000),
+old_line as materialized (
+  select *, row_number() over (partition by priority order by at, id) <= 20 as has_own
+  from (
+    select distinct on (priority, key) priority, key, at, id
+    from walked
+    where at < statement_timestamp() - interval '1 second'
+    order by priority, key, at, id
+  ) as line
+),
+line_position as (
+  select priority, key, at, id
+  from old_line
+  where has_own
+  union all
+  select priority, null, floor.*
+  from level
+  cross join lateral (
+    select statement_timestamp() - interval '1 second' as at, 0 as id
+    union all
+    select at, id
+    from old_line
+    where priority = level.priority and not has_own
+    union all (
+      select available_at, id
+      from {jobs}
+      where available_at > line_checked_at
+      and finished_at is null
+      and blockers < 1
+      and queue = $queue::text
+      and priority = level.priority
+      order by available_at, id
+      limit 1
+    )
+    order by at, id
+    limit 1
+  ) as floor
+)
+select json_build_object(
+  'positions',
+  (
+    select json_agg(line_position order by priority, key)
+    from line_position
+    where (select count(*) from walked) < 10000
+  ),
+  'tookMs',
+  date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+)::text as survey
