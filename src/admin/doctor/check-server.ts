@@ -3,7 +3,7 @@
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { instant, instantOrNull } from "../../row/read.js";
+import { instant } from "../../row/read.js";
 import type { Finding } from "./finding.js";
 
 /** A shorter time limit may also end normal statements. */
@@ -78,20 +78,9 @@ function hiddenSessions({ hiddenSessions: hidden }: ServerFacts): Finding | unde
   return {
     level: "hint",
     check: "privileges",
-    fact: `This role may not see ${hidden} sessions of other roles, so transactions that they hold open are not found.`,
+    fact: `This role may not see ${hidden} sessions of other roles, so a transaction that they hold open is found later, and without its state.`,
     remedy: "grant pg_read_all_stats to this role, or look with another one.",
   };
-}
-
-/** A transaction or replication slot that keeps vacuum from removing dead rows. */
-export interface OpenTransaction {
-  /** What it is: a process, a prepared transaction or a replication slot. */
-  readonly kind: "process" | "prepared" | "slot";
-  readonly id: string;
-  /** The `application_name` of a process. */
-  readonly application: string | null;
-  /** Null for a slot, which does not tell. */
-  readonly since: Date | null;
 }
 
 /** What the server says about itself and about this session. */
@@ -111,24 +100,7 @@ export interface ServerFacts {
   readonly notificationQueueUsage: number;
   /** Sessions of this database whose work this role may not see. */
   readonly hiddenSessions: number;
-  /** Transactions that have been open for ten minutes or more, the five oldest. */
-  readonly openTransactions: readonly OpenTransaction[];
 }
-
-/**
- * A transaction holds vacuum back in its own database, and in all databases once it has written.
- */
-const holders = `
-  select 'process' as kind, pid::text as id, application_name as application, xact_start as since
-  from pg_stat_activity
-  where (backend_xid is not null or backend_xmin is not null and datname = current_database())
-    -- Vacuum does not wait for another vacuum.
-    and xact_start < statement_timestamp() - interval '10 minutes' and backend_type <> 'autovacuum worker'
-  union all
-  select 'prepared', gid, null, prepared from pg_prepared_xacts
-  where prepared < statement_timestamp() - interval '10 minutes'
-  union all
-  select 'slot', slot_name::text, null, null from pg_replication_slots where age(xmin) > 1000000`;
 
 const setting = (name: string): string =>
   // Not current_setting, which this transaction may have changed.
@@ -146,11 +118,7 @@ const SERVER_FACTS = statement(
       (select count(*) from pg_stat_activity where datname is not null and coalesce(backend_type, 'client backend') = 'client backend') as connections,
       ${setting("max_connections")}::int as max_connections,
       pg_notification_queue_usage() as notification_queue_usage,
-      (select count(*) from pg_stat_activity where datname = current_database() and query = '<insufficient privilege>') as hidden_sessions,
-      (select json_agg(holder) from (
-        select kind, id, application, date_part('epoch', since) * 1000 as since from (${holders}) as holder
-        order by holder.since limit 5
-      ) as holder) as open_transactions
+      (select count(*) from pg_stat_activity where datname = current_database() and query = '<insufficient privilege>') as hidden_sessions
   ) as facts`,
 );
 
@@ -166,9 +134,6 @@ interface FactsJson {
   readonly max_connections: number;
   readonly notification_queue_usage: number;
   readonly hidden_sessions: number;
-  readonly open_transactions:
-    | readonly (Omit<OpenTransaction, "since"> & { readonly since: number | null })[]
-    | null;
 }
 
 /** Asks the server about itself. Reads no table of the app. */
@@ -186,9 +151,5 @@ export async function serverFacts(executor: Executor, tables: TableNames): Promi
     maxConnections: json.max_connections,
     notificationQueueUsage: json.notification_queue_usage,
     hiddenSessions: json.hidden_sessions,
-    openTransactions: (json.open_transactions ?? []).map(({ since, ...transaction }) => ({
-      ...transaction,
-      since: instantOrNull(since),
-    })),
   };
 }

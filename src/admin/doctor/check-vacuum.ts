@@ -5,7 +5,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { instantOrNull } from "../../row/read.js";
 import { STORAGE_SETTINGS } from "../../row/storage.js";
 import { lengthText } from "../report/texts.js";
-import type { OpenTransaction, ServerFacts } from "./check-server.js";
+import type { ServerFacts } from "./check-server.js";
 import { type Finding, listText } from "./finding.js";
 
 /** The share of HOT updates is checked only after this many updates. */
@@ -29,7 +29,6 @@ export function checkVacuum(
 ): readonly Finding[] {
   const found = [
     vacuumOff(jobs, server, tables),
-    ...server.openTransactions.map((transaction) => openTransaction(transaction, server)),
     deadRows(jobs, server, tables),
     storageSettings(jobs) ?? hotUpdates(jobs, tables),
   ];
@@ -51,29 +50,6 @@ function vacuumOff(
       ? `alter table ${tables.jobs} reset (autovacuum_enabled);`
       : "Set autovacuum and track_counts to on in the server's configuration.",
   };
-}
-
-function openTransaction(
-  { kind, id, application, since }: OpenTransaction,
-  { now }: ServerFacts,
-): Finding {
-  const length = since === null ? "" : ` for ${lengthText(Number(now) - Number(since))}`;
-  const says = {
-    process: {
-      fact: `Process ${id}${application ? ` ("${application}")` : ""} has had a transaction open${length}`,
-      remedy: `If it hangs, end it: select pg_terminate_backend(${id});`,
-    },
-    prepared: {
-      fact: `The prepared transaction ${id} has been waiting for its end${length}`,
-      remedy: "commit prepared or rollback prepared it.",
-    },
-    slot: {
-      fact: `The replication slot ${id} holds on to old rows`,
-      remedy: "If its replica is gone: select pg_drop_replication_slot(…);",
-    },
-  }[kind];
-  const fact = `${says.fact}: until it ends, no dead row can be cleaned.`;
-  return { level: "warning", check: "open_transaction", fact, remedy: says.remedy };
 }
 
 function deadRows(

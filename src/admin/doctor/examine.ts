@@ -9,6 +9,7 @@ import { checkAccess, checkGrants, missingGrants } from "./check-access.js";
 import { checkFailures } from "./check-failures.js";
 import { checkSequences } from "./check-sequences.js";
 import { checkServer, type ServerFacts, serverFacts } from "./check-server.js";
+import { checkSnapshots } from "./check-snapshots.js";
 import { checkIndexes, checkMigration } from "./check-tables.js";
 import { checkVacuum, tableFacts } from "./check-vacuum.js";
 import type { Check, Finding, FindingLevel } from "./finding.js";
@@ -27,7 +28,13 @@ interface Examination {
   readonly findings: readonly Finding[];
 }
 
-const CHECKS: readonly Check[] = [checkFailures, ...FEATURE_CHECKS, checkSequences, checkAccess];
+const CHECKS: readonly Check[] = [
+  checkFailures,
+  ...FEATURE_CHECKS,
+  checkSequences,
+  checkAccess,
+  checkSnapshots,
+];
 
 const LEVELS: readonly FindingLevel[] = ["error", "warning", "hint"];
 

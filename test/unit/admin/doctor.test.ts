@@ -1,5 +1,6 @@
 import { describe, expect, test } from "vitest";
 import { checkServer, type ServerFacts } from "../../../src/admin/doctor/check-server.js";
+import { holderFinding, type SnapshotHolder } from "../../../src/admin/doctor/check-snapshots.js";
 import { checkVacuum, type TableFacts } from "../../../src/admin/doctor/check-vacuum.js";
 import type { Finding } from "../../../src/admin/doctor/finding.js";
 import { checkWork, type Work } from "../../../src/admin/report/stuck-work.js";
@@ -23,7 +24,6 @@ const server: ServerFacts = {
   maxConnections: 100,
   notificationQueueUsage: 0,
   hiddenSessions: 0,
-  openTransactions: [],
 };
 const jobs: TableFacts = {
   name: "queue_jobs",
@@ -69,24 +69,45 @@ describe("the jobs table", () => {
     expect(told(check(table))).toEqual(expected);
   });
 
-  test("is not cleaned where something is open, or nobody cleans", () => {
-    const process = {
-      kind: "process",
-      id: "42",
-      application: "report tool",
-      since: ago(200),
-    } as const;
-    const prepared = { kind: "prepared", id: "gid", application: null, since: ago(20) } as const;
-    const slot = { kind: "slot", id: "replica", application: null, since: null } as const;
-    const found = check({}, { vacuums: false, openTransactions: [process, prepared, slot] });
-    expect(found.map(({ fact }) => fact)).toEqual([
+  test("is not cleaned where nobody cleans", () => {
+    expect(check({}, { vacuums: false }).map(({ fact }) => fact)).toEqual([
       expect.stringContaining("Autovacuum is off for the whole server"),
-      expect.stringContaining('Process 42 ("report tool") has had a transaction open for 3 h:'),
-      expect.stringContaining(
-        "The prepared transaction gid has been waiting for its end for 20 min:",
-      ),
-      expect.stringContaining("The replication slot replica holds on to old rows:"),
     ]);
+  });
+});
+
+describe("an old snapshot", () => {
+  const process: SnapshotHolder = {
+    kind: "process",
+    id: "42",
+    role: "analyst",
+    application: "report tool",
+    database: "app",
+    state: "active",
+    ms: 12_000_000,
+    transactions: 5,
+  };
+  const timeless = { ms: null, application: null, transactions: 1_000_000 };
+
+  test.each<[Partial<SnapshotHolder>, string, string]>([
+    [{}, "warning", 'Process 42 ("report tool") has had a transaction open for 3 h:'],
+    [{ ms: 90_000, transactions: 2_000_000 }, "hint", "open for 90 s:"],
+    [{ ms: null, transactions: 20_000 }, "hint", "open for 20,000 transactions:"],
+    [
+      { kind: "prepared", id: "gid", application: null, ms: 1_200_000 },
+      "warning",
+      "The prepared transaction gid has been waiting for its end for 20 min:",
+    ],
+    [
+      { kind: "slot", id: "replica", ...timeless },
+      "warning",
+      "The replication slot replica holds on to old rows:",
+    ],
+  ])("%o is a %s", (change, level, text) => {
+    expect(holderFinding({ ...process, ...change })).toMatchObject({
+      level,
+      fact: expect.stringContaining(text),
+    });
   });
 });
 

@@ -2721,30 +2721,7 @@ from (
     select count(*)
     from pg_stat_activity
     where datname = current_database() and query = '<insufficient privilege>'
-  ) as hidden_sessions,
-  (
-    select json_agg(holder)
-    from (
-      select kind, id, application, date_part('epoch', since) * 1000 as since
-      from (
-        select 'process' as kind, pid::text as id, application_name as application, xact_start as since
-        from pg_stat_activity
-        where (backend_xid is not null or backend_xmin is not null and datname = current_database())
-        and xact_start < statement_timestamp() - interval '10 minutes'
-        and backend_type <> 'autovacuum worker'
-        union all
-        select 'prepared', gid, null, prepared
-        from pg_prepared_xacts
-        where prepared < statement_timestamp() - interval '10 minutes'
-        union all
-        select 'slot', slot_name::text, null, null
-        from pg_replication_slots
-        where age(xmin) > 1000000
-      ) as holder
-      order by holder.since
-      limit 5
-    ) as holder
-  ) as open_transactions
+  ) as hidden_sessions
 ) as facts
 
 -- skip_jobs
@@ -2794,6 +2771,54 @@ coalesce(
 case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from item
+
+-- snapshot_holders
+with holder as materialized (
+  select case
+  when pid in (select pid from pg_stat_replication) then 'standby'
+  else 'process' end as kind,
+  pid::text as id,
+  usename::text as role,
+  application_name as application,
+  datname::text as database,
+  state,
+  xact_start as since,
+  age(backend_xid) as written,
+  age(backend_xmin) as seen
+  from pg_stat_activity
+  where (backend_xid is not null or backend_xmin is not null and coalesce(datname = current_database(), true))
+  and usename is not null
+  and pid not in (select pid from pg_stat_progress_vacuum)
+  and leader_pid is null
+  and pid <> pg_backend_pid()
+  union all
+  select 'prepared', gid, owner::text, null, database::text, null, prepared, age(transaction), null
+  from pg_prepared_xacts
+  union all
+  select 'slot', slot_name::text, null, null, null, null, null, null, age(xmin)
+  from pg_replication_slots
+  where xmin is not null
+)
+select to_json(oldest)::text as holder
+from (
+  select kind,
+  id,
+  role,
+  application,
+  database,
+  state,
+  greatest(written, seen) as transactions,
+  date_part('epoch', statement_timestamp() - since) * 1000 as ms
+  from holder
+  where coalesce(
+    since <= statement_timestamp() - $ms::int * interval '1 millisecond',
+    written >= $transactions::int
+    or seen >= $transactions::int
+    and seen > all(select written from holder where written is not null)
+  )
+  order by transactions desc, since, id
+  limit 5
+) as oldest
 
 -- table_facts
 select to_json(facts)::text as facts
