@@ -235,4 +235,6 @@ export const timing = {
   checkEveryMs: 10_000,
   /** If the survey of a queue with `perKey` takes the server so long, claims begin at the positions that it has found. */
   slowSurveyMs: 10,
+  /** How long other jobs may be held up so that the next job of an ordering key starts with the outcome of the one before. */
+  successorMs: 100,
 };

@@ -62,6 +62,19 @@ test("the checker sees two jobs of one key under way at once, and one that is fr
   expect(judge([...two, [2, QUEUED, RUNNING]])).toEqual([
     "job 2 was taken while 1 of its key was under way",
   ]);
+  const waiting: Step[] = [
+    [1, null, QUEUED],
+    [2, null, WAITING],
+    [3, null, WAITING],
+    [1, QUEUED, RUNNING],
+  ];
+  expect(judge([...waiting, [1, RUNNING, DONE], [2, WAITING, RUNNING]], 20_000)).toEqual([]);
+  expect(judge([...waiting, [1, RUNNING, DONE], [3, WAITING, RUNNING]], 20_000)).toEqual([
+    "job 3 was freed before 2 of its key, which had been there for 80000 ms",
+  ]);
+  expect(judge([...waiting, [2, WAITING, RUNNING]])).toEqual([
+    "job 2 was taken while 1 of its key was under way",
+  ]);
   const freed: Step[] = [
     [1, null, WAITING],
     [2, null, WAITING],

@@ -4,8 +4,14 @@ import { BATCH_MUTANTS } from "../../tools/crash/mutants/batch-mutants.js";
 import { LIMIT_ORDER_MUTANTS } from "../../tools/crash/mutants/limit-mutants.js";
 import { mutation } from "../../tools/crash/mutants/mutant.js";
 import { STEP_ORDER_MUTANTS } from "../../tools/crash/mutants/step-mutants.js";
+import { SUCCESSOR_MUTANTS } from "../../tools/crash/mutants/successor-mutants.js";
 
-const mutants = [...STEP_ORDER_MUTANTS, ...BATCH_MUTANTS, ...LIMIT_ORDER_MUTANTS];
+const mutants = [
+  ...STEP_ORDER_MUTANTS,
+  ...BATCH_MUTANTS,
+  ...LIMIT_ORDER_MUTANTS,
+  ...SUCCESSOR_MUTANTS,
+];
 
 test.each(mutants)("the orders of statements show that $name", async (mutant) => {
   const isExpected = (text: string): boolean =>

@@ -1,19 +1,21 @@
+import { runPieces } from "../../src/db/compose.js";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { guardJob } from "../../src/engine/attempt/commit-sql.js";
-import { claimJobs } from "../../src/engine/claim/loop.js";
+import { claimJobs, claimPiece } from "../../src/engine/claim/loop.js";
 import { type ClaimRequest, extended } from "../../src/engine/claim/request.js";
 import { findUnansweredJobs } from "../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
-import { settleJobs } from "../../src/engine/settle/sql.js";
+import { settleJobs, settlePiece } from "../../src/engine/settle/sql.js";
 import { findCancelled, followUpCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { failLostJobs } from "../../src/features/follow-ups/sql.js";
 import { withinLimit } from "../../src/features/limits/sql.js";
 import { surveyLines } from "../../src/features/limits/survey-sql.js";
 import type { UncheckedSearch } from "../../src/features/limits/turns-sql.js";
 import { unblockHeads } from "../../src/features/ordering/sql.js";
+import { withSuccessors } from "../../src/features/ordering/successors.js";
 import { AVOIDING } from "../../src/features/unreadable/worker.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
@@ -207,6 +209,24 @@ export const STATEMENTS: readonly (readonly [
         { pairs: request({ positionAgoMs: 60_000 }).pairs, names: ["note"], inFront: 100 },
       ),
   ],
+  ...[false, true].map(
+    (hasRules) =>
+      [
+        hasRules ? "start successors by the rules" : "start successors",
+        (executor: Executor, ids: readonly number[]) => {
+          const items = itemsOf(ids, { way: "complete" }).map((done, n) => ({
+            ...done,
+            // The keys of odd numbers have a head.
+            passesOn: { queue: "default", key: `key ${2 * n}` },
+          }));
+          const claim = { ...request({ positionAgoMs: -60_000 }), peeks: false };
+          return runPieces(executor, tables, [
+            settlePiece(items, FEATURE_SQL, null),
+            claimPiece(withSuccessors(claim, items, hasRules), tables),
+          ]);
+        },
+      ] as const,
+  ),
   [
     "find what is due next",
     (executor) =>

@@ -15,6 +15,7 @@ import {
   STEP_POINT_MUTANTS,
   STEP_RACE_MUTANTS,
 } from "../../tools/crash/mutants/step-mutants.js";
+import { SUCCESSOR_MUTANTS } from "../../tools/crash/mutants/successor-mutants.js";
 
 const mutants = [
   ...FENCE_MUTANTS,
@@ -24,6 +25,7 @@ const mutants = [
   ...STEP_POINT_MUTANTS,
   ...STEP_RACE_MUTANTS,
   ...BATCH_MUTANTS,
+  ...SUCCESSOR_MUTANTS,
   ...CONVERSION_MUTANTS,
   ...BACKLOG_MUTANTS,
   ...JOURNAL_MUTANTS,

@@ -1,6 +1,6 @@
 /** Outcomes on their way to the database, and the loop that writes them. */
 import type { QueueEvent } from "../../base/events.js";
-import { type Alarm, createRetryPause, jittered, monotonicMs } from "../../base/time.js";
+import { type Alarm, createRetryPause, jittered, monotonicMs, timing } from "../../base/time.js";
 import { mayHaveBeenSent } from "../../db/connection.js";
 import { isAnswered } from "../../db/sql-errors.js";
 import type { Outcome } from "../attempt/outcome.js";
@@ -52,8 +52,6 @@ export interface Outcomes {
 
 /** How long an outcome waits for others while handlers run, in milliseconds. */
 const GATHER_MS = 2;
-/** How long other jobs may be held up so that the next job of an ordering key starts with the outcome of the one before, in milliseconds. */
-export const SUCCESSOR_MS = 100;
 /** The most outcomes in one statement. */
 const MAX_OUTCOMES = 1_000;
 /** The most text in one statement, in characters; one outcome may have more. */
@@ -127,7 +125,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
   };
 
   /** The claim leaves at once, or when the one under way is answered. That one may hang. */
-  const awaitsClaimUntilMs = (): number => gatheringSinceMs + SUCCESSOR_MS;
+  const awaitsClaimUntilMs = (): number => gatheringSinceMs + timing.successorMs;
 
   const gatheredMs = (): number => {
     if (gathered.length === 0) return Number.POSITIVE_INFINITY;

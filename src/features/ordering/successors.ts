@@ -5,7 +5,7 @@
  * given back if the answer is lost, and does not start in a paused queue or a stopping worker. It only gets the room that
  * no due job wants. If it does not start here, the duty in `worker.ts` unblocks it.
  */
-import { monotonicMs } from "../../base/time.js";
+import { monotonicMs, timing } from "../../base/time.js";
 import type { Said } from "../../db/compose.js";
 import { integerList, textList } from "../../db/statement.js";
 import { limitsClaims } from "../../define/queue-limits.js";
@@ -14,7 +14,6 @@ import { type ClaimRequest, type ClaimShape, extended } from "../../engine/claim
 import { PAUSE_FACTOR } from "../../engine/claim/scan-plan.js";
 import { isStartable, MAY_WAIT, started, wordIndexes } from "../../engine/claim/sql.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
-import { SUCCESSOR_MS } from "../../engine/settle/outcomes.js";
 import { completedIds, type SettleItem } from "../../engine/settle/sql.js";
 import { unblock } from "../../row/transitions.js";
 import { hasOrderRules } from "./define.js";
@@ -135,7 +134,7 @@ export function successorHooks(
       const { tookWithSuccessorsMs = 0 }: AnswerWithSuccessors = answer;
       // The server's clock may have been set meanwhile.
       const tookMs = Math.min(tookWithSuccessorsMs, monotonicMs() - sentAtMs);
-      if (tookMs > SUCCESSOR_MS) restsUntilMs = monotonicMs() + tookMs * PAUSE_FACTOR;
+      if (tookMs > timing.successorMs) restsUntilMs = monotonicMs() + tookMs * PAUSE_FACTOR;
     },
     afterSettle({ said }) {
       for (const { after } of readSuccessors(said)) onSucceeded(after);

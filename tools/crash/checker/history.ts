@@ -64,6 +64,7 @@ function endingOf(versions: readonly AuditEntry[]): Ending {
 const WITHOUT_COMMIT: ReadonlySet<OrderKind> = new Set([
   "settle",
   "keyed-settle",
+  "ordered-settle",
   "contested-settle",
   "hopeless",
   "hanging",

@@ -1,16 +1,25 @@
 import type pg from "pg";
 import { modeOf, requeueJobs } from "../../../src/admin/requeue/requeue.js";
 import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
+import { runPieces } from "../../../src/db/compose.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { guardJob } from "../../../src/engine/attempt/commit-sql.js";
-import { claimJobs } from "../../../src/engine/claim/loop.js";
+import { type ClaimAnswer, readClaim } from "../../../src/engine/claim/answer.js";
+import { claimJobs, claimPiece } from "../../../src/engine/claim/loop.js";
+import type { ClaimRequest } from "../../../src/engine/claim/request.js";
 import { createScanPositions } from "../../../src/engine/claim/scan-positions.js";
 import { findUnansweredJobs } from "../../../src/engine/claim/unanswered.js";
 import { renewLeases } from "../../../src/engine/hold/leases.js";
 import { GIVEN_BACK } from "../../../src/engine/settle/endings.js";
-import { type Settlement, settleJobs } from "../../../src/engine/settle/sql.js";
+import {
+  type SettleItem,
+  type Settlement,
+  settleJobs,
+  settlePiece,
+} from "../../../src/engine/settle/sql.js";
 import { unblockHeads } from "../../../src/features/ordering/sql.js";
+import { withSuccessors } from "../../../src/features/ordering/successors.js";
 import type { Attempt } from "../../../src/row/fence.js";
 import { FEATURE_SQL } from "../../../src/worker/feature-sql.js";
 
@@ -77,30 +86,55 @@ const claimsNow = () => ({
   inFront: 2,
 });
 
-/** Claims with a scan, as a worker with one free slot does. */
+/** A claim with a scan, as a worker with one free slot sends it. */
+const requestOf = ({ who }: Session, names: readonly string[]): ClaimRequest => ({
+  workerId: who,
+  pairs: pairsNow(),
+  names,
+  free: 1,
+  prefetch: 0,
+  leaseMs: LEASE_MS,
+  leaseMsByName: {},
+  scan: { reachMs: null, exclusive: false, suspectedCrashers: 1 },
+  peeks: false,
+  hasBacklog: false,
+  held: () => [],
+  ids: [],
+});
+
+async function take(session: Session, hold: Hold, { jobs: [job] }: ClaimAnswer): Promise<void> {
+  if (job === undefined || job.isProcessed) return;
+  hold.jobId = job.id;
+  hold.version = job.leaseVersion;
+  hold.claimedUs = job.claimedUs;
+  if (job.name.endsWith("settle")) await tellsOutside(session, hold);
+}
+
+/** Claims one job of these names. */
 export const claims =
   (session: Session, hold: Hold, names: readonly string[]): Step =>
   async () => {
-    const read = await claimJobs(executorOf(session), tables, {
-      workerId: session.who,
-      pairs: pairsNow(),
-      names,
-      free: 1,
-      prefetch: 0,
-      leaseMs: LEASE_MS,
-      leaseMsByName: {},
-      scan: { reachMs: null, exclusive: false, suspectedCrashers: 1 },
-      peeks: false,
-      hasBacklog: false,
-      held: () => [],
-      ids: [],
-    });
-    const [job] = read().jobs;
-    if (job === undefined || job.isProcessed) return;
-    hold.jobId = job.id;
-    hold.version = job.leaseVersion;
-    hold.claimedUs = job.claimedUs;
-    if (job.name === "settle") await tellsOutside(session, hold);
+    const read = await claimJobs(executorOf(session), tables, requestOf(session, names));
+    await take(session, hold, read());
+  };
+
+/** Completes the job that the actor believes to hold, by a claim that may start the next job of its ordering key. */
+export const passesOn =
+  (session: Session, hold: Hold, key: string): Step =>
+  async () => {
+    if (hold.version === 0) return;
+    const item: SettleItem = {
+      ...attemptOf(hold),
+      settlement: { way: "complete" },
+      recordsIdempotencyKey: false,
+      passesOn: { queue: "default", key },
+    };
+    const request = { ...requestOf(session, ["ordered-settle"]), held: () => [item.id] };
+    const said = await runPieces(executorOf(session), tables, [
+      settlePiece([item], FEATURE_SQL, null),
+      claimPiece(withSuccessors(request, [item], false), tables),
+    ]);
+    await take(session, hold, readClaim(said(), request));
   };
 
 /** What is not committed with the completion has happened by the time that it is settled. */

@@ -4,13 +4,16 @@ import { z } from "zod";
 import { lineOf } from "../plan/orders.js";
 import type { Session, Step } from "./actor.js";
 
+const ordered = defineJob({
+  payload: z.object({ no: z.number() }),
+  orderingKey: ({ no }) => lineOf(no),
+});
+
 const queue = createQueue({
   jobs: defineJobs({
     keyed: defineJob({ payload: z.object({ no: z.number() }) }),
-    ordered: defineJob({
-      payload: z.object({ no: z.number() }),
-      orderingKey: ({ no }) => lineOf(no),
-    }),
+    ordered,
+    "ordered-settle": ordered,
   }),
 });
 
@@ -26,11 +29,15 @@ const transactionOf = ({ client }: Session) =>
   });
 
 /** The same of a job with an ordering key. */
-export function orderedSteps(session: Session, no: number): Step[] {
+export function orderedSteps(
+  session: Session,
+  no: number,
+  name: "ordered" | "ordered-settle" = "ordered",
+): Step[] {
   const { client } = session;
   return [
     () => client.query("begin"),
-    () => queue.enqueue(transactionOf(session), "ordered", { no }),
+    () => queue.enqueue(transactionOf(session), name as "ordered", { no }),
     () => client.query("commit"),
   ];
 }

@@ -117,7 +117,7 @@ async function prepare(
   if (job !== null) {
     await holder.client.query(
       `insert into public.queue_jobs (queue, name, payload, ordering_key)
-       values ('default', $1, '{"no": 1}', case when $1 = 'ordered' then $2 end)`,
+       values ('default', $1, '{"no": 1}', case when $1 like 'ordered%' then $2 end)`,
       [job, lineOf(1)],
     );
     await claims(holder, held, [job])();
@@ -132,7 +132,14 @@ async function cleanUp(): Promise<void> {
     await expires(cleaner)();
     await searches(cleaner)();
     await delivers(cleaner)();
-    await claims(cleaner, hold, ["effect", "settle", "keyed", "ordered", "leaf"])();
+    await claims(cleaner, hold, [
+      "effect",
+      "settle",
+      "keyed",
+      "ordered",
+      "ordered-settle",
+      "leaf",
+    ])();
     if (hold.version === 0) {
       await losesLeases(cleaner)();
       await claimsInTurn(cleaner, hold)();
@@ -148,10 +155,9 @@ async function cleanUp(): Promise<void> {
       await finishes(cleaner, hold);
       continue;
     }
-    const steps =
-      rows[0]?.name === "settle"
-        ? [settles(cleaner, hold, { way: "complete" })]
-        : commitSteps(cleaner, hold);
+    const steps = rows[0]?.name.endsWith("settle")
+      ? [settles(cleaner, hold, { way: "complete" })]
+      : commitSteps(cleaner, hold);
     for (const step of steps) await step();
   }
 }

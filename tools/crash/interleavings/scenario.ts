@@ -5,7 +5,7 @@ import type { Actor, Hold, Session, Step } from "./actor.js";
 export interface Scenario {
   readonly name: string;
   /** The kind of the job that is there at the start, held by the first session; null: none is. */
-  readonly job: "effect" | "settle" | "ordered" | "leaf" | null;
+  readonly job: "effect" | "settle" | "ordered" | "ordered-settle" | "leaf" | null;
   /** Whose the sessions are; a process may have several. */
   readonly who: readonly string[];
   /** What its holder does before the others come. */

@@ -20,6 +20,7 @@ import { LIMIT_PAIRS } from "./limit-scenarios.js";
 import { enqueueSteps, orderedSteps } from "./producer.js";
 import { actor, at, idle, retry, type Scenario } from "./scenario.js";
 import { STEP_PAIRS } from "./step-scenarios.js";
+import { SUCCESSOR_PAIRS } from "./successor-scenarios.js";
 
 const SETTLEMENTS: Readonly<Record<string, Settlement>> = {
   complete: { way: "complete" },
@@ -186,6 +187,7 @@ const ORDERED_PAIRS: readonly Scenario[] = [
 export const PAIRS: readonly Scenario[] = [
   ...JOB_PAIRS,
   ...ORDERED_PAIRS,
+  ...SUCCESSOR_PAIRS,
   ...STEP_PAIRS,
   ...BATCH_PAIRS,
   ...LIMIT_PAIRS,

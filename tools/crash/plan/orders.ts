@@ -45,6 +45,8 @@ export type OrderKind =
   | "batched"
   /** Has an ordering key that many others have too; some throw at their first attempt. */
   | "ordered"
+  /** The same without a commit, so that the statement that completes it starts the next job of its key. */
+  | "ordered-settle"
   /** Has a limit key that many others have too; some throw at their first attempt. */
   | "limited"
   /** Has no limit key, in the queue of those that have one. */
@@ -84,7 +86,8 @@ export const PLACES = 2;
 
 /** How many of 1,000 jobs are of each kind, or where the level says it; the rest is `effect`. */
 const MIX: readonly (readonly [OrderKind, number | "half of contested"])[] = [
-  ["settle", 150],
+  ["settle", 90],
+  ["ordered-settle", 60],
   ["delayed", 100],
   ["flaky", 80],
   ["keyed", 60],
@@ -150,6 +153,9 @@ function oneOfEach({ leaseMs }: Level): Order[] {
     "limited",
     "limited",
     "keyless",
+    "ordered-settle",
+    "ordered-settle",
+    "ordered-settle",
   ];
   const ways = ["transaction", "batch", "now"] as const;
   return kinds.map((kind, index) => ({
@@ -159,7 +165,8 @@ function oneOfEach({ leaseMs }: Level): Order[] {
     producer: 1,
     way: isTransaction(kind) ? "transaction" : (ways[index % ways.length] ?? "now"),
     rollsBack: false,
-    workMs: kind === "long" ? leaseMs * 1.2 : 5,
+    // The next job of an ordering key is to be there when the one before it ends.
+    workMs: { long: leaseMs * 1.2, "ordered-settle": 100 }[kind as string] ?? 5,
     fails: kind === "flaky" ? 1 : 0,
   }));
 }
@@ -174,7 +181,7 @@ const isTransaction = (kind: OrderKind): boolean =>
 /** Keyed jobs are one, and ordered and limited ones of one key. */
 function noOf(kind: OrderKind, index: number): number {
   if (kind === "keyed") return 4;
-  return kind === "ordered" || kind === "limited" ? (index + 1) * LINES : index + 1;
+  return kind.startsWith("ordered") || kind === "limited" ? (index + 1) * LINES : index + 1;
 }
 
 function mixed(level: Level, seed: number): Order[] {

@@ -30,6 +30,7 @@ export function createHandlers(tools: HandlerTools) {
     if (attempt.job.attempt <= attempt.payload.fails) throw new PlannedError("as planned");
     await attempt.commit((tx) => effect(tx, attempt));
   });
+  const settles = tell(async (attempt) => void (await tellOutside(attempt)));
   const hopeless = tell(async () => {
     throw new FailJob("never again");
   });
@@ -105,7 +106,8 @@ export function createHandlers(tools: HandlerTools) {
       return { jobId: job.id, dice };
     }) as (context: unknown) => Promise<{ jobId: number; dice: string }>,
     "broken-leaf": hopeless,
-    "keyed-settle": tell(async (attempt) => void (await tellOutside(attempt))),
+    "keyed-settle": settles,
+    "ordered-settle": settles,
     echo(context: unknown) {
       const told = context as Context & { readonly payload: { readonly payload: Payload } };
       const { payload } = told.payload;

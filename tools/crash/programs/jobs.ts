@@ -70,6 +70,7 @@ export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "b
     "broken-leaf": defineJob({ ...usual, orderingKey: key, whenFailed: "echo" }),
     batched: defineJob(usual),
     ordered: defineJob({ ...usual, orderingKey: ({ no }) => lineOf(no) }),
+    "ordered-settle": defineJob({ ...usual, orderingKey: ({ no }) => `settled ${lineOf(no)}` }),
     limited: defineJob({ ...usual, queue: "limited", limitKey: ({ no }) => customerOf(no) }),
     keyless: defineJob({ ...usual, queue: "limited" }),
     debounced: defineJob({

@@ -49,6 +49,413 @@ case current_setting('transaction_read_only')
 when 'off' then pg_current_xact_id()::text end as transaction,
 set_config('drizzle_queue.other_role', current_setting('role'), true) as role
 
+-- complete_keys_claim_successors
+with complete_item as materialized (
+  select ctid
+  from only {jobs}
+  where id = any($complete_ids::text::bigint[])
+  and lease_version = (select $complete_versions::text::int[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $complete_claimed_us::text::float8[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))] * interval '1 microsecond'
+  and status = 'running'
+  for no key update skip locked
+),complete_job as (
+  update only {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null
+  where ctid = any(array(select ctid from complete_item))
+  returning id, name, idempotency_key, input_hash, result, status
+),recorded as (
+  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
+  select name,
+  idempotency_key,
+  id,
+  input_hash,
+  result,
+  statement_timestamp(),
+  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  from (select id, name, idempotency_key, input_hash, result, status from complete_job) as job
+  where idempotency_key is not null
+  on conflict (name, idempotency_key) do update
+  set job_id = excluded.job_id,
+  input_hash = excluded.input_hash,
+  result = excluded.result,
+  processed_at = excluded.processed_at,
+  expires_at = excluded.expires_at
+  where processed.expires_at <= statement_timestamp()
+  returning job_id
+),
+unsettled as (
+  select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
+  from (
+    select item.id,
+    coalesce(
+      (
+        select case
+        when not is_own then 'lost'
+        when not job.status = 'running' then 'settled'
+        when is_own then 'busy'
+        else 'lost' end
+        from (
+          select status,
+          lease_version = (select $complete_versions::text::int[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))]
+          and started_at = 'epoch'::timestamptz + (select $complete_claimed_us::text::float8[])[width_bucket(id, (select $complete_first_ids::text::bigint[]))] * interval '1 microsecond' as is_own
+          from {jobs}
+          where id = item.id
+        ) as job
+      ),
+      'gone'
+    ) as answer
+    from unnest($complete_ids::text::bigint[]) as item(id)
+    where (select count(*) from complete_job) < $complete_count::int
+    and item.id not in (select id from complete_job)
+  ) as item
+),
+asked as materialized (
+  select queue,
+  priority,
+  rank,
+  position_id,
+  coalesce('epoch'::timestamptz + position_us * interval '1 microsecond', '-infinity') as position_at
+  from unnest(
+    $queues::text::text[],
+    $priorities::text::smallint[],
+    $positions_us::text::bigint[],
+    $position_ids::text::bigint[]
+  ) with ordinality as pair(queue, priority, position_us, position_id, rank)
+),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (
+  select job.*
+  from (select * from request order by rank) as request
+  cross join lateral (
+    select ctid, id, available_at, priority, attempts = 0 and max_attempts > 1 as may_wait
+    from only {jobs}
+    where queue = request.queue
+    and priority = request.priority
+    and finished_at is null
+    and blockers = 0
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    and (available_at, id) > (request.position_at, request.position_id)
+    order by available_at, id
+    limit $seen::int
+    for no key update skip locked
+  ) as job
+  limit $seen::int
+),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
+passed as materialized (
+  select available_at, id, priority, needs_scan
+  from left_over
+  where available_at < statement_timestamp() - interval '500 milliseconds'
+  limit 1
+),
+claimed as (
+  update only {jobs} as job
+  set status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where ctid = any(
+    array(
+      (select ctid from ranked limit $free::int)
+      union all
+      select ctid
+      from (select ctid, may_wait as may_wait from ranked limit $wanted::int) as prefetched
+      where may_wait
+    )
+  )
+  returning concat_ws(
+    ',',
+    '"claimed"',
+    id,
+    lease_version,
+    attempts,
+    max_attempts,
+    priority,
+    expired_leases,
+    round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint,
+    case
+    when created_at = available_at then 0
+    when isfinite(created_at) then floor(round(date_part('epoch', created_at) * 1000000) / 1000)::bigint
+    else 0 end,
+    coalesce((select words from given) ->> queue, to_json(queue)::text),
+    coalesce((select words from given) ->> name, to_json(name)::text),
+    payload,
+    case
+    when idempotency_key is not null
+    or ordering_key is not null
+    or trace_context is not null
+    or parent_id is not null
+    or last_error is not null
+    or start_by is not null then '{' || concat_ws(
+      ',',
+      case
+      when idempotency_key is not null then '"idempotencyKey":' || to_json(idempotency_key)::text end,
+      case
+      when idempotency_key is not null then '"isProcessed":' || to_json(
+        (
+          select true
+          from {processedKeys} as processed
+          where processed.name = job.name
+          and processed.idempotency_key = job.idempotency_key
+          and (processed.expires_at is null or processed.expires_at > statement_timestamp())
+          limit 1
+        )
+      )::text end,
+      case
+      when ordering_key is not null then '"orderingKey":' || to_json(ordering_key)::text end,
+      case
+      when trace_context is not null then '"traceContext":' || to_json(trace_context)::text end,
+      case
+      when parent_id is not null then '"parentId":' || to_json(parent_id)::text end,
+      case
+      when last_error is not null then '"hasErrored":' || to_json(true)::text end,
+      case
+      when start_by is not null then '"hasDeadline":' || to_json(true)::text end
+    ) || '}' end
+  ) as said
+),
+clock as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'nowUs',
+      (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+      'nextDueUs',
+      case
+      when not $has_backlog::boolean
+      or (select number from found) < $wanted::int then (
+        select round(date_part('epoch', min(next.available_at)) * 1000000)::bigint
+        from request
+        cross join lateral (
+          select available_at
+          from (
+            select *, row_number() over (rows unbounded preceding) as nth
+            from (
+              select available_at, (name in (select unnest($names::text::text[]))) is true as is_served
+              from {jobs}
+              where queue = request.queue
+              and priority = request.priority
+              and finished_at is null
+              and blockers = 0
+              and available_at > statement_timestamp()
+              and available_at < statement_timestamp() + interval '1 day'
+              order by available_at
+              limit 100
+            ) as later
+          ) as later
+          where is_served or nth = 100
+          limit 1
+        ) as next
+      ) end,
+      'hasScanned',
+      false,
+      'tookMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000,
+      'isFull',
+      (select number from found) >= $wanted::int,
+      'passedOver',
+      (
+        select json_build_object(
+          'priority',
+          priority,
+          'needsScan',
+          needs_scan,
+          'place',
+          json_build_object( 'atUs', round(date_part('epoch', greatest(available_at, 'epoch')) * 1000000)::bigint, 'id', id )
+        )
+        from passed
+      ),
+      'leavesDue',
+      exists (select from left_over where not needs_scan),
+      'pausedPairs',
+      (select json_agg(rank) from asked where queue in (select queue from paused))
+    )
+  ) as said
+),
+done as materialized (
+  select *
+  from unnest($done_ids::text::bigint[], $done_queues::text::text[], $done_keys::text::text[]) as done (id, queue, key)
+  where (select number from found) < $wanted::int
+  and id = any(array(select id from complete_job))
+  and queue in (select queue from request)
+),
+next as materialized (
+  select done.id as after, done.queue, done.key, waiting.id
+  from done
+  cross join lateral (
+    select id
+    from {jobs}
+    where finished_at is null
+    and blockers = 1
+    and ordering_key is not null
+    and (queue, ordering_key) >= (done.queue, done.key)
+    and (queue, ordering_key) <= (done.queue, done.key)
+    order by queue, ordering_key, id
+    limit 1
+  ) as waiting
+),
+successor as materialized (
+  select id, after
+  from (
+    select job.id,
+    next.after,
+    may_wait,
+    (select number from found) + row_number() over (order by priority, job.id) as nth
+    from next
+    cross join lateral (
+      select id, priority, attempts = 0 and max_attempts > 1 as may_wait
+      from {jobs}
+      where queue = next.queue
+      and ordering_key = next.key
+      and finished_at is null
+      and blockers = 1
+      and id = next.id
+      and (name in (select unnest($names::text::text[]))) is true
+      and fair_key is null
+      and limit_key is null
+      and available_at <= statement_timestamp()
+      and lease_until is null
+      and attempts < max_attempts
+      and expired_leases < 2
+      and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
+      for no key update skip locked
+    ) as job
+  ) as job
+  where nth <= $free::int or (may_wait and nth <= $wanted::int)
+),
+successor_job as (
+  update {jobs} as job
+  set blockers = 0,
+  available_at = case
+  when line_checked_at is null then greatest(available_at, statement_timestamp())
+  else available_at end,
+  status = 'running',
+  attempts = attempts + 1,
+  lease_until = statement_timestamp() + interval '1 millisecond' * coalesce(((select leases from given) ->> name)::bigint, $lease_ms::bigint),
+  lease_version = lease_version + 1,
+  locked_by = $worker,
+  started_at = statement_timestamp()
+  where id = any(array(select id from successor))
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in complete_keys_claim_successors) as said
+),
+successors as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'successors',
+      coalesce(json_agg(successor), '[]'),
+      'tookWithSuccessorsMs',
+      date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
+    )
+  ) as said
+  from successor
+)
+select said
+from unsettled
+union all
+select said
+from claimed
+union all
+select said
+from clock
+union all
+select said
+from successor_job
+union all
+select said
+from successors
+
+-- complete_keys_claim_successors_by_rules
+with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete_keys_claim_successors),complete_job as (update only {jobs} as job set status = ' … 258 characters as in complete_keys_claim_successors),recorded as (insert into {processedKeys} as processed … 676 characters as in complete_keys_claim_successors),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete_keys_claim_successors),
+asked as materialized (select queue, priority, rank, position_i … 343 characters as in complete_keys_claim_successors),
+paused as materialized (select queue from {controls} where paused_at is not null),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+ranked as materialized (select job.* from (select * from request … 679 characters as in complete_keys_claim_successors),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in complete_keys_claim_successors),
+claimed as (update only {jobs} as job set status = ' … 2048 characters as in complete_keys_claim_successors),
+clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in complete_keys_claim_successors),
+done as materialized (select * from unnest($done_ids::text::bi … 264 characters as in complete_keys_claim_successors),
+next as materialized (
+  select done.id as after, done.queue, done.key, waiting.id
+  from done
+  cross join lateral (
+    select case
+    when oldest.sequence_number is null then oldest.id
+    else (
+      select id
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (done.queue, done.key)
+      and (queue, ordering_key) <= (done.queue, done.key)
+      and sequence_number is not null
+      order by queue, ordering_key, sequence_number, id
+      limit 1
+    ) end as id
+    from (
+      select id, sequence_number
+      from {jobs}
+      where finished_at is null
+      and blockers = 1
+      and ordering_key is not null
+      and (queue, ordering_key) >= (done.queue, done.key)
+      and (queue, ordering_key) <= (done.queue, done.key)
+      order by queue, ordering_key, id
+      limit 1
+    ) as oldest
+    where (
+      select id
+      from {jobs}
+      where holds_key
+      and outcome = 'failed'
+      and blockers = 0
+      and (queue, ordering_key) >= (done.queue, done.key)
+      and (queue, ordering_key) <= (done.queue, done.key)
+      order by queue, ordering_key, id
+      limit 1
+    ) is null
+  ) as waiting
+),
+successor as materialized (select id, after from ( select job.id, n … 820 characters as in complete_keys_claim_successors),
+successor_job as (update {jobs} as job set blockers = 0, a … 2035 characters as in complete_keys_claim_successors),
+successors as (select concat_ws(',', '"clock"', json_bu … 221 characters as in complete_keys_claim_successors)
+select said
+from unsettled
+union all
+select said
+from claimed
+union all
+select said
+from clock
+union all
+select said
+from successor_job
+union all
+select said
+from successors
+
 -- end_on_standby
 select pg_terminate_backend(pg_backend_pid())
 where pg_is_in_recovery()

@@ -13,7 +13,7 @@ type Histories = ReadonlyMap<number, JobHistory>;
  */
 const IN_VIEW_MS = 10_000;
 
-const HAS_ORDER: ReadonlySet<unknown> = new Set(["ordered", "debounced"]);
+const HAS_ORDER: ReadonlySet<unknown> = new Set(["ordered", "ordered-settle", "debounced"]);
 
 /** I8: of the jobs of one ordering key one at a time is taken, and freed in the order of their enqueues. */
 export function linesAreKept({ audit }: Ledger, histories: Histories): Verdict {
