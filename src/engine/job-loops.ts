@@ -13,7 +13,7 @@ import { dueAgainInMs, GIVEN_BACK, isGivenBack } from "./settle/endings.js";
 import { createSettleLoop } from "./settle/outcomes.js";
 import { type FeatureSql, settleJobs } from "./settle/sql.js";
 
-/** The two loops of a worker: one claims jobs, the other settles them. Neither waits for the other. */
+/** The two loops of a worker: one claims jobs, the other settles them. Only the outcome of a job with an ordering key waits for a claim. */
 export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld"> {
   start(): void;
   /** Learns which queues are paused. Gives back their jobs that have not started, and claims from the queues that go on. */

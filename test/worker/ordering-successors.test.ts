@@ -68,6 +68,17 @@ test.each([
   );
 });
 
+test("listeners hear that a job is done before its successor is claimed", async () => {
+  const { worker } = await prepare(PLAIN, 3);
+  await using _worker = worker;
+  await worker.start();
+  await at.untilDone(3);
+  const types = at.room.spy.all().map(({ type }) => type);
+  expect(types.filter((type) => type === "job.claimed" || type === "job.done")).toEqual(
+    upTo(3).flatMap(() => ["job.claimed", "job.done"]),
+  );
+});
+
 test("a job that has become due goes before the successor", async () => {
   const { worker, ran } = await prepare(
     PLAIN,

@@ -256,13 +256,15 @@ export function sendClaims(options: SendClaimsOptions): SendClaim {
     request: ClaimRequest,
   ) => {
     try {
-      const said = await runPieces(connection, tables, [
-        settlePiece(items, featureSql, processedKeysMs),
-        claimPiece(options.withOutcomes(request, items), tables),
-      ]);
+      const asked = options.withOutcomes(request, items);
+      const pieces = [settlePiece(items, featureSql, processedKeysMs), claimPiece(asked, tables)];
+      const said = await runPieces(connection, tables, pieces);
+      const settled = readLater(() => readSettled(said()));
+      const claimed = (): ClaimAnswer => readClaim(said(), request);
+      // Listeners are to hear that a job is done before a job starts that has waited for it.
       return {
-        settled: readLater(() => readSettled(said())),
-        claimed: () => readClaim(said(), request),
+        settled,
+        claimed: asked === request ? claimed : nextImmediate().then(() => claimed),
       };
     } catch (error) {
       if (!isAnswered(error)) throw error;
