@@ -51,6 +51,8 @@ async function compare(bench: Bench, broker: string): Promise<Result> {
     line(BARE_PUBLISHER, "bare_publisher", "contenders/bare-publisher.ts"),
   ];
   const connection = await connect(broker);
+  // If a round fails, the broker is ended first. That error must not end the other benchmarks.
+  connection.on("error", () => undefined);
   const { version } = connection.connection.serverProperties;
   const channel = await connection.createChannel();
   await channel.assertExchange(EXCHANGE, "topic");
@@ -64,7 +66,8 @@ async function compare(bench: Bench, broker: string): Promise<Result> {
     bench.progress(
       `round ${round + 1}/${bench.rounds}  ${entry.name}: ${Math.round(run.jobsPerSecond)} events/s`,
     );
-  }).finally(() => connection.close());
+  });
+  await connection.close();
   const keys = ["jobsPerSecond", "serverCpuUs", "nodeCpuUs", "statements"] as const;
   return {
     columns: ["events/s", "PostgreSQL CPU, µs/event", "node CPU, µs/event", "statements/event"],
