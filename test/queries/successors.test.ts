@@ -134,13 +134,13 @@ test("starts the successors that a model names, in the room that due jobs leave,
     const { successors, jobs } = await settleAndClaim(executor, items, request, given.hasRules);
     const ids = expected(given)
       .map(({ id }) => id)
-      .sort();
+      .sort((a, b) => a - b);
     const { rows } = await database.pool.query(
       "select id::int, status from queue_jobs where id >= 100 and (blockers = 0 or status <> 'queued') order by id",
     );
     expect(successors).toEqual(expected(given));
     expect(rows).toEqual(ids.map((id) => ({ id, status: "running" })));
-    expect(jobs.flatMap(({ id }) => (id >= 100 ? id : [])).sort()).toEqual(ids);
+    expect(jobs.flatMap(({ id }) => (id >= 100 ? id : [])).sort((a, b) => a - b)).toEqual(ids);
     started += ids.length;
   });
   await fc.assert(property, { numRuns: 120 });
