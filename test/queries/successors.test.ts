@@ -9,6 +9,7 @@ import { createDatabase, type TestDatabase } from "../support/database.js";
 import { doneItem, settleAndClaim } from "./successors-fixture.js";
 
 const tables = tableNames();
+const BATCH_SIZE = 2;
 const EMPTY = "delete from queue_jobs; delete from queue_controls";
 
 let database: TestDatabase;
@@ -86,10 +87,12 @@ function expected({ keys, due, free, prefetch, fillsBatches, isPaused, hasRules 
     const ofKey = [isLost, isPaused, hasRules && hasHolder];
     return [...ofKey, job.isLater, job.isOfOthers, job.hasLimitKey].includes(true) ? [] : job;
   });
-  const wanted = fillsBatches ? free : free + prefetch;
+  next.sort((a, b) => a.priority - b.priority);
+  const mayWait = next
+    .filter(({ hasOneAttempt }) => !hasOneAttempt)
+    .slice(0, fillsBatches ? free * BATCH_SIZE : undefined);
   return next
-    .sort((a, b) => a.priority - b.priority)
-    .filter((job, index) => due + index < (job.hasOneAttempt ? free : wanted))
+    .filter((job, index) => due + index < (mayWait.includes(job) ? free + prefetch : free))
     .map(({ id, after }) => ({ id, after }));
 }
 
@@ -129,7 +132,7 @@ test("starts the successors that a model names, in the room that due jobs leave,
       free,
       prefetch,
       ...(given.isScan && { scan: { reachMs: 10_000, exclusive: false, suspectedCrashers: 1 } }),
-      ...(given.fillsBatches && { batchSizes: new Map([["report", 2]]) }),
+      ...(given.fillsBatches && { batchSizes: new Map([["report", BATCH_SIZE]]) }),
     });
     const { successors, jobs } = await settleAndClaim(executor, items, request, given.hasRules);
     const ids = expected(given)

@@ -6,7 +6,7 @@ import { expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { NEVER_MS, setTiming } from "../support/timing.js";
-import { useOrderingRoom } from "./ordering-fixture.js";
+import { queue as BY_ACCOUNT, pause, useOrderingRoom } from "./ordering-fixture.js";
 import { createGate } from "./room.js";
 
 const at = useOrderingRoom();
@@ -89,6 +89,33 @@ test("a job that has become due goes before the successor", async () => {
   await worker.start();
   await at.untilDone(5);
   expect(ran).toEqual([0, 1, -1, 2, 3]);
+});
+
+test("the successors of a handler batch fill the next one", async () => {
+  setTiming({ successorMs: NEVER_MS });
+  for (const n of upTo(30)) await at.move(`${n % 10}`, n);
+  const sizes: number[] = [];
+  await using worker = createWorker({
+    queue: BY_ACCOUNT,
+    db: at.room.db,
+    concurrency: 1,
+    pollIntervalMs: NEVER_MS,
+    instrumentation: at.room.spy.listener,
+    handlers: {
+      move: {
+        batch: { max: 10 },
+        async run({ jobs }) {
+          sizes.push(jobs.length);
+          // For a shorter handler the worker would prefetch.
+          await pause(60);
+        },
+      },
+      note: () => undefined,
+    },
+  });
+  await worker.start();
+  await at.untilDone(30);
+  expect(sizes).toEqual([10, 10, 10]);
 });
 
 test("a queue with a limit starts its jobs by claims within that limit", async () => {

@@ -36,9 +36,8 @@ export interface AnswerWithSuccessors extends ClaimAnswer {
 interface SuccessorsShape {
   /** A query for the ids of the jobs that the statement completes. */
   readonly completed: string;
-  /** How much of its room the claim has given to other jobs, and how much it may fill. */
+  /** How much of its room the claim has given to other jobs. */
   readonly taken: string;
-  readonly wanted: string;
   readonly hasRules: boolean;
 }
 
@@ -46,24 +45,28 @@ interface SuccessorsShape {
  * No part looks for another head. The statement has just ended the one head of each ordering key, and holds its row.
  * The unique index admits the successor only after that, which is why `done` reads what the settling parts return.
  */
-const successorParts = (
+function successorParts(
   claim: ClaimShape,
-  { completed, taken, wanted, hasRules }: SuccessorsShape,
-): string => `
+  { completed, taken, hasRules }: SuccessorsShape,
+): string {
+  const { room, prefetch } = claim;
+  const columns = `id${prefetch.columns}, priority, ${MAY_WAIT}${prefetch.ofRow} as may_wait`;
+  return `
   done as materialized (
     select * from unnest($done_ids::text::bigint[], $done_queues::text::text[], $done_keys::text::text[]) as done (id, queue, key)
-    where ${taken} < ${wanted} and id = any(array(${completed})) and queue in (select queue from request)
+    where ${taken} < ${room.wanted} and id = any(array(${completed})) and queue in (select queue from request)
   ),
   next as materialized (
     select done.id as after, done.queue, done.key, waiting.id
     from done cross join lateral (${nextOf("done.queue", "done.key", hasRules)}) as waiting
   ),
+  startable as materialized (
+    select job.*, next.after, ${taken} + row_number() over (order by priority, job.id) as nth
+    from next cross join lateral (${lockedNext(columns, ` and ${isStartable(claim)}`)}) as job
+  ),
   successor as materialized (
-    select id, after from (
-      select job.id, next.after, may_wait, ${taken} + row_number() over (order by priority, job.id) as nth
-      from next cross join lateral (${lockedNext(`id, priority, ${MAY_WAIT} as may_wait`, ` and ${isStartable(claim)}`)}) as job
-    ) as job
-    where nth <= ${claim.room.free} or (may_wait and nth <= ${wanted})
+    select id, after from startable
+    where nth <= ${room.free} or (nth <= ${room.wanted} and may_wait${prefetch.among("startable", room)})
   ),
   successor_job as (
     update {jobs} as job
@@ -77,6 +80,7 @@ const successorParts = (
       'tookWithSuccessorsMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
     )) as said from successor
   )`;
+}
 
 /** Has a plain claim or a scan start the successors of the jobs that it completes by these items. */
 export function withSuccessors(
@@ -92,8 +96,6 @@ export function withSuccessors(
       successorParts(claim, {
         completed: completedIds(items),
         taken: `(select number from found)${request.scan ? " + (select count(*) from suspected_crasher)" : ""}`,
-        // The room beyond the free slots may be meant for handler batches alone.
-        wanted: request.batchSizes ? claim.room.free : claim.room.wanted,
         hasRules,
       }),
     results: ["successor_job", "successors"],

@@ -310,35 +310,29 @@ next as materialized (
     limit 1
   ) as waiting
 ),
-successor as materialized (
-  select id, after
-  from (
-    select job.id,
-    next.after,
-    may_wait,
-    (select number from found) + row_number() over (order by priority, job.id) as nth
-    from next
-    cross join lateral (
-      select id, priority, attempts = 0 and max_attempts > 1 as may_wait
-      from {jobs}
-      where queue = next.queue
-      and ordering_key = next.key
-      and finished_at is null
-      and blockers = 1
-      and id = next.id
-      and (name in (select unnest($names::text::text[]))) is true
-      and fair_key is null
-      and limit_key is null
-      and available_at <= statement_timestamp()
-      and lease_until is null
-      and attempts < max_attempts
-      and expired_leases < 2
-      and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
-      for no key update skip locked
-    ) as job
+startable as materialized (
+  select job.*, next.after, (select number from found) + row_number() over (order by priority, job.id) as nth
+  from next
+  cross join lateral (
+    select id, priority, attempts = 0 and max_attempts > 1 as may_wait
+    from {jobs}
+    where queue = next.queue
+    and ordering_key = next.key
+    and finished_at is null
+    and blockers = 1
+    and id = next.id
+    and (name in (select unnest($names::text::text[]))) is true
+    and fair_key is null
+    and limit_key is null
+    and available_at <= statement_timestamp()
+    and lease_until is null
+    and attempts < max_attempts
+    and expired_leases < 2
+    and pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(next.queue || ' ' || next.key))
+    for no key update skip locked
   ) as job
-  where nth <= $free::int or (may_wait and nth <= $wanted::int)
 ),
+successor as materialized ( select id, after from startable where nth <= $free::int or (nth <= $wanted::int and may_wait) ),
 successor_job as (
   update {jobs} as job
   set blockers = 0,
@@ -438,7 +432,8 @@ next as materialized (
     ) is null
   ) as waiting
 ),
-successor as materialized (select id, after from ( select job.id, n … 820 characters as in complete_keys_claim_successors),
+startable as materialized (select job.*, next.after, (select number … 714 characters as in complete_keys_claim_successors),
+successor as materialized ( select id, after from startable where nth <= $free::int or (nth <= $wanted::int and may_wait) ),
 successor_job as (update {jobs} as job set blockers = 0, a … 2035 characters as in complete_keys_claim_successors),
 successors as (select concat_ws(',', '"clock"', json_bu … 221 characters as in complete_keys_claim_successors)
 select said
