@@ -100,10 +100,10 @@ export const constrained: Benchmark = {
 };
 
 /** How many jobs of a line are counted, one at a time. */
-const COUNTED_JOBS = 11;
+const COUNTED_JOBS = 10;
 
-/** How long a worker gets to send what follows a job. */
-const AFTERMATH_MS = 150;
+/** How long a worker is left alone after a job. If jobs came often, it would poll for them. */
+const PAUSE_MS = 400;
 
 /** How often one job waits for the database. */
 export const roundTrips: Benchmark = {
@@ -120,29 +120,31 @@ export const roundTrips: Benchmark = {
       withLive(bench, entry, 0, (live) => countRoundTrips(bench, live));
     const ofPlainJob = await count(PLAIN);
     const rows: Result["rows"][number][] = [];
-    for (const entry of [commit, STEP_COMMIT, STEPS].filter(bench.isChosen))
+    for (const entry of [commit, STEP_COMMIT, before(STEP_COMMIT), STEPS].filter(bench.isChosen))
       rows.push({ label: entry.name, cells: [figure([2 + (await count(entry)) - ofPlainJob])] });
     return {
       columns: ["round trips"],
       rows,
       notes: [
-        `A plain job's claim and outcome, and what the proxy counts beyond a plain job; median of ${COUNTED_JOBS} jobs that each find the worker idle.`,
+        `A plain job's claim and outcome, and what the proxy counts beyond a plain job; the fewest of ${COUNTED_JOBS} jobs that each find the worker idle.`,
       ],
     };
   },
 };
 
-/** Gives the median, since a poll falls into the time of some jobs. */
-async function countRoundTrips({ delay }: Bench, { worker, producer }: Live): Promise<number> {
+/** Gives the fewest, since a poll falls into the time of some jobs. */
+async function countRoundTrips(bench: Bench, { worker, producer }: Live): Promise<number> {
+  const { delay } = bench;
   if (delay === undefined) throw new Error("Round trips are counted by the proxy of the delay.");
   const counts: number[] = [];
   for (let job = 0; job < COUNTED_JOBS; job += 1) {
     const sent = await delay.roundTrips();
     await producer.call("produce", { count: 1, first: job, perSecond: 1_000 });
     await untilHandled(worker, job + 1, 10_000);
-    await sleep(AFTERMATH_MS);
+    await sleep(PAUSE_MS);
     counts.push((await delay.roundTrips()) - sent);
   }
   await checkEachRanOnce([worker], COUNTED_JOBS);
-  return figure(counts).median;
+  bench.progress(`counted with the enqueue: ${counts.join(", ")}`);
+  return Math.min(...counts);
 }
