@@ -18,7 +18,7 @@ async function figuresOf(bench: Bench, clients: number): Promise<EnqueueFigures>
   await bench.server.drop("enqueue");
   await bench.server.create("enqueue");
   const url = bench.server.urlOf("enqueue");
-  return runOnce<EnqueueFigures>("enqueue-process.js", [url, String(clients), "3000"]);
+  return runOnce<EnqueueFigures>("enqueue-process.js", [url, String(clients), "1500"]);
 }
 
 /** What an enqueue adds to the app's transaction. */

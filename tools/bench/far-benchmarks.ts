@@ -105,6 +105,12 @@ const COUNTED_JOBS = 10;
 /** How long a worker is left alone after a job. If jobs came often, it would poll for them. */
 const PAUSE_MS = 400;
 
+/**
+ * Every handler takes a moment. Otherwise the outcome of a plain job would leave with the next
+ * claim, which would then count against the other jobs.
+ */
+const HANDLER_MS = 30;
+
 /** How often one job waits for the database. */
 export const roundTrips: Benchmark = {
   name: "round-trips",
@@ -117,7 +123,7 @@ export const roundTrips: Benchmark = {
       settings: { commit: true },
     };
     const count = (entry: Entry): Promise<number> =>
-      withLive(bench, entry, 0, (live) => countRoundTrips(bench, live));
+      withLive(bench, entry, HANDLER_MS, (live) => countRoundTrips(bench, live));
     const ofPlainJob = await count(PLAIN);
     const rows: Result["rows"][number][] = [];
     for (const entry of [commit, STEP_COMMIT, before(STEP_COMMIT), STEPS].filter(bench.isChosen))

@@ -61,7 +61,7 @@ export function farGoals(outcomes: readonly Outcome[]): readonly Goal[] {
       "processes",
     ),
     {
-      what: `round trips of a job with ${STEP_COMMIT.name}`,
+      what: `round trips of a job, ${STEP_COMMIT.name}`,
       unit: "",
       atMost: 5,
       measured: asFigure(cellOf(outcomes, "round-trips", STEP_COMMIT.name, "round trips")),
