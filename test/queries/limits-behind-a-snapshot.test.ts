@@ -177,6 +177,11 @@ describe("a survey", () => {
     expect((await claimInTurns(positions)).jobs).toHaveLength(OWN_POSITIONS + 2);
   });
 
+  test("tells how many lines it has read", async () => {
+    await seed("'key ' || n % 3", 9, 5);
+    expect(await surveyLines(executor, tables, "default")).toMatchObject({ lines: 3 });
+  });
+
   test("gives no positions if it has not reached the last line", async () => {
     await seed("'key ' || n", 10_000, 5);
     expect(await survey()).toBeUndefined();

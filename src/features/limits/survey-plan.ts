@@ -30,6 +30,9 @@ export interface Surveys {
 /** Without positions, a survey is due once claims have worked so many times as long as a slow survey. So an idle worker sends hardly any. */
 const WORK_FACTOR = 25;
 
+/** `timing.slowSurveyMs` is the time for so many lines. Otherwise many limit keys would pass for an old snapshot. */
+const LINES = 200;
+
 /** The positions that are at a job, as one text. The others move with the time. */
 const oldJobsOf = (positions: readonly LinePosition[] | undefined): string | undefined =>
   JSON.stringify(positions?.filter(({ id }) => id !== 0));
@@ -40,6 +43,8 @@ export function createSurveys(queue: string): Surveys {
   /** How long the claims have worked since the last survey left. Undefined if there was no claim. */
   let workedMs: number | undefined;
   let restedMs = 0;
+  /** From how many milliseconds on a survey of this queue counts as slow. */
+  let slowMs = timing.slowSurveyMs;
 
   return {
     queue,
@@ -52,7 +57,7 @@ export function createSurveys(queue: string): Surveys {
     },
     dueMs() {
       if (workedMs === undefined) return Number.POSITIVE_INFINITY;
-      const isWanted = positions !== undefined || workedMs >= WORK_FACTOR * timing.slowSurveyMs;
+      const isWanted = positions !== undefined || workedMs >= WORK_FACTOR * slowMs;
       return isWanted ? restedMs : Number.POSITIVE_INFINITY;
     },
     leave() {
@@ -60,8 +65,9 @@ export function createSurveys(queue: string): Surveys {
     },
     learn(survey, nowMs) {
       const before = oldJobsOf(positions);
+      slowMs = timing.slowSurveyMs * Math.max(1, survey.lines / LINES);
       // A quick survey has met few dead entries. Then positions would only delay late commits.
-      positions = survey.tookMs < timing.slowSurveyMs ? undefined : (survey.positions ?? undefined);
+      positions = survey.tookMs < slowMs ? undefined : (survey.positions ?? undefined);
       restedMs = nowMs + survey.tookMs * PAUSE_FACTOR;
       return before !== undefined && before !== oldJobsOf(positions);
     },
@@ -79,16 +85,16 @@ export function surveyDuty({
 
   const send = async (surveys: Surveys): Promise<void> => {
     const sentAtMs = monotonicMs();
-    let survey: Survey | undefined;
+    // A survey that errors ends the positions, since the next one may error too.
+    let survey: Survey = { positions: null, lines: 0, tookMs: Infinity };
     surveys.leave();
     try {
       survey = await surveyLines(over("slow"), tables, surveys.queue);
     } finally {
       const nowMs = monotonicMs();
-      // The server's clock may have been set meanwhile. A survey that errors ends the positions, since the next one may error too.
-      const tookMs = Math.min(survey?.tookMs ?? Infinity, nowMs - sentAtMs);
-      if (surveys.learn({ positions: survey?.positions ?? null, tookMs }, nowMs))
-        loops.expect(nowMs);
+      // The server's clock may have been set meanwhile.
+      const tookMs = Math.min(survey.tookMs, nowMs - sentAtMs);
+      if (surveys.learn({ ...survey, tookMs }, nowMs)) loops.expect(nowMs);
     }
   };
 

@@ -15,6 +15,8 @@ import { inLine, LINE_KEY, type LinePosition } from "./turns-sql.js";
 export interface Survey {
   /** Null if there are too many lines. A floor with the id 0 is at no job: nothing older than a second holds it back. */
   readonly positions: readonly LinePosition[] | null;
+  /** How many lines the survey has read, each counted once for each of its names. */
+  readonly lines: number;
   /** How long the server worked on the survey, in milliseconds. */
   readonly tookMs: number;
 }
@@ -67,6 +69,7 @@ const SURVEY_LINES = statement(
     'positions', (
       select json_agg(line_position order by priority, key) from line_position where (select count(*) from walked) < ${MOST_LINES}
     ),
+    'lines', (select count(id) from walked),
     'tookMs', date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
   )::text as survey`,
 );
@@ -78,5 +81,5 @@ export async function surveyLines(
   queue: string,
 ): Promise<Survey> {
   const [row] = await executor.run(SURVEY_LINES(tables, { queue }));
-  return readJson(row?.["survey"]) ?? { positions: null, tookMs: 0 };
+  return readJson(row?.["survey"]) ?? { positions: null, lines: 0, tookMs: 0 };
 }

@@ -228,6 +228,8 @@ select json_build_object(
     from line_position
     where (select count(*) from walked) < 10000
   ),
+  'lines',
+  (select count(id) from walked),
   'tookMs',
   date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000
 )::text as survey

@@ -17,17 +17,28 @@ test("no survey is due until claims have worked for a quarter of a second, and a
   surveys.claimed(1);
   expect(surveys.dueMs()).toBe(0);
   surveys.leave();
-  expect(surveys.learn({ positions: floorAt(0, 0), tookMs: 9 }, 1_000)).toBe(false);
+  expect(surveys.learn({ positions: floorAt(0, 0), lines: 1, tookMs: 9 }, 1_000)).toBe(false);
   surveys.claimed(1);
   expect([surveys.positions(), surveys.dueMs()]).toEqual([undefined, Infinity]);
 });
 
 test("slow surveys take a tenth of the time, and only follow claims", () => {
   const surveys = createSurveys("sync");
-  surveys.learn({ positions: floorAt(0, 0), tookMs: 100 }, 1_000);
+  surveys.learn({ positions: floorAt(0, 0), lines: 1, tookMs: 100 }, 1_000);
   expect([surveys.positions(), surveys.dueMs()]).toEqual([floorAt(0, 0), Infinity]);
   surveys.claimed(0);
   expect(surveys.dueMs()).toBe(1_900);
+});
+
+test("a survey that is slow only for its many lines gives no positions, and is repeated that much later", () => {
+  const surveys = createSurveys("sync");
+  surveys.learn({ positions: floorAt(0, 0), lines: 1_000, tookMs: 25 }, 0);
+  surveys.claimed(1_249);
+  expect([surveys.positions(), surveys.dueMs()]).toEqual([undefined, Infinity]);
+  surveys.claimed(1);
+  expect(surveys.dueMs()).toBe(225);
+  surveys.learn({ positions: floorAt(0, 0), lines: 1_000, tookMs: 50 }, 0);
+  expect(surveys.positions()).toEqual(floorAt(0, 0));
 });
 
 test("a survey that errors ends the positions, and a claim follows", async () => {
@@ -40,7 +51,7 @@ test("a survey that errors ends the positions, and a claim follows", async () =>
     loops,
   } as unknown as WorkerContext);
   const surveys = createSurveys("sync");
-  surveys.learn({ positions: floorAt(0, 0), tookMs: 10 }, -1_000);
+  surveys.learn({ positions: floorAt(0, 0), lines: 1, tookMs: 10 }, -1_000);
   surveys.claimed(1);
   send(surveys);
   await expect(added[0]?.run()).rejects.toThrow("too long");
@@ -81,7 +92,8 @@ test("in any order of commits, claims and surveys, every job is found without a 
         seen = floorAt(jobs[0]?.at ?? now, jobs[0]?.id ?? 0);
       };
       const answer = (tookMs: number): void => {
-        if (seen !== undefined && surveys.learn({ positions: seen, tookMs }, now)) isAsked = true;
+        if (seen !== undefined && surveys.learn({ positions: seen, lines: 1, tookMs }, now))
+          isAsked = true;
         seen = undefined;
       };
 
