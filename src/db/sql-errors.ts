@@ -86,9 +86,6 @@ export const isLockTimeout = (error: unknown): boolean => sqlState(error) === "5
 /** Whether a prepared statement is gone, as after `discard all`. */
 export const isMissingPrepared = (error: unknown): boolean => sqlState(error) === "26000";
 
-/** Begins the text by which a statement of ours errors on purpose, as the guard of a commit does. */
-export const OWN_REFUSAL = "drizzle_queue: ";
-
 /** The role lacks a permission. */
 export const isPermissionDenied = (error: unknown): boolean => sqlState(error) === "42501";
 

@@ -2,6 +2,7 @@
 import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
 import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
 import { GRANTS, type Grant, grantRemedy, type Use } from "./grants.js";
+import { reasonOfRefusal } from "./refusal.js";
 import { sqlState } from "./sql-errors.js";
 
 /** The parts of a driver's error that are used. */
@@ -31,6 +32,8 @@ export const ROLE_REMEDY =
 export function explained(error: unknown, statement: SentStatement): unknown {
   // An error of ours says what to do already, and callers tell it by its code.
   if (!(error instanceof Error) || isQueueError(error)) return error;
+  // Whoever has sent the statement reads its reason, which would be removed like a value.
+  if (reasonOfRefusal(error) !== undefined) return error;
   const met = (error.cause ?? error) as ServerError;
   const code = (errorCode(met) ?? "") as string;
   printLess(met, code);

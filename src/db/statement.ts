@@ -111,12 +111,6 @@ export const withoutParameters = ({ name, text, values }: Statement): string =>
     number === undefined ? whole : literal(name, values, Number(number)),
   );
 
-/** Gives the values of a statement as `execute` takes them, under the same rule. */
-export const asArguments = ({ name, values }: Statement): string =>
-  values.length === 0
-    ? ""
-    : `(${values.map((_, index) => literal(name, values, index + 1)).join(", ")})`;
-
 function literal(name: string, values: Statement["values"], number: number): string {
   const value = values[number - 1];
   if (value === null) return "null";
@@ -125,9 +119,9 @@ function literal(name: string, values: Statement["values"], number: number): str
   throw new TypeError(`${name}: parameter ${number} cannot be part of the text.`);
 }
 
-/** SQL that can be sent together with other SQL: a text, or a statement whose values are numbers or null. */
+/** SQL that is sent together with other SQL: a statement, or a text that answers no rows. */
 export type Sql = string | Statement;
 
-/** Gives such SQL as a text without parameters. */
+/** Gives such SQL as a text without parameters. Its values must be numbers or null. */
 export const plainText = (sql: Sql): string =>
   typeof sql === "string" ? sql : withoutParameters(sql);

@@ -12,24 +12,31 @@ const OTHER_ROLE = "'drizzle_queue.other_role'";
 /** An expression that keeps the present role. It belongs at the beginning of the transaction. */
 export const KEEP_ROLE = `set_config(${OTHER_ROLE}, current_setting('role'), true)`;
 
-/** Swaps the roles, and answers a row. If they are the same, it sets nothing and answers none. */
-const SWAP = serverStatement(
-  "swap_roles",
-  `
-  select set_config('role', other, $is_local::int = 1) as role, set_config(${OTHER_ROLE}, present, true) as other
-  -- "offset 0" has both roles read before either is set. The setting is empty after a "reset all".
-  from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles
-  where other not in (present, '')`,
-);
+/** Whether the two roles differ. The setting is empty after a "reset all". */
+const isOther = (other: string, present: string): string => `${other} not in (${present}, '')`;
 
 /**
- * The first swap. It is set for the session, so that the pool gets its connection back as it was,
- * also after the app's `set role` or `reset role`, which outlive a transaction.
+ * Swaps the roles, and answers a row. If they are the same, it sets nothing and answers none.
+ *
+ * The role is set for the session, so that the pool gets its connection back as it was, also after
+ * the app's `set role` or `reset role`, which outlive a transaction.
  */
-export const TO_FIRST_ROLE: Statement = SWAP({ is_local: 0 });
+export const TO_FIRST_ROLE: Statement = serverStatement(
+  "to_first_role",
+  `
+  select set_config('role', other, false) as role, set_config(${OTHER_ROLE}, present, true) as other
+  -- "offset 0" has both roles read before either is set.
+  from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles
+  where ${isOther("other", "present")}`,
+)();
 
-/** A swap until the transaction ends. The app's deferred triggers run at COMMIT, and need its role back. */
-export const SWAP_ROLES: Statement = SWAP({ is_local: 1 });
+/** Takes the other role until the transaction ends. The app's deferred triggers run at COMMIT, and need its role back. */
+export const TO_OTHER_ROLE: Statement = serverStatement(
+  "to_other_role",
+  `
+  select set_config('role', current_setting(${OTHER_ROLE}), true) as role
+  where ${isOther(`current_setting(${OTHER_ROLE}, true)`, "current_setting('role')")}`,
+)();
 
 /**
  * Time limits of a transaction, in milliseconds: for each statement, and for each pause between two.

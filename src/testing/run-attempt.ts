@@ -285,7 +285,7 @@ function commitInTest(transact: GuardedTransaction, maxResultBytes: number): Com
   return {
     commit: createCommit({
       transact,
-      guard: { run: () => Promise.resolve("held"), withCommit: () => undefined },
+      guard: { run: () => Promise.resolve("held") },
       resultText(held, result) {
         const text = resultText(held, result, maxResultBytes);
         stored.set(held.job.id, text);

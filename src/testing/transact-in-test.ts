@@ -7,7 +7,7 @@ import {
   type PgTransaction,
 } from "../db/executor.js";
 import { serverStatement } from "../db/statement.js";
-import { KEEP_ROLE, SWAP_ROLES, TO_FIRST_ROLE } from "../db/transaction-settings.js";
+import { KEEP_ROLE, TO_FIRST_ROLE, TO_OTHER_ROLE } from "../db/transaction-settings.js";
 import type { WritingTransact } from "../db/writing-transact.js";
 import {
   createGuardedTransaction,
@@ -31,7 +31,8 @@ const NOWHERE = { execute: () => Promise.resolve([]) } as unknown as PgTransacti
 const LINK = {
   isLost: () => false,
   giveUp: undefined,
-  closeWith: undefined,
+  executor: drizzleExecutor(NOWHERE),
+  commitAfter: undefined,
   runBoth: oneByOne(NOWHERE),
   backend: 0,
   transactionId: "0",
@@ -68,14 +69,14 @@ export function transactInTest(db: PgDatabase | undefined): TransactInTest {
       let appTx: PgTransaction | undefined;
       return guarded(held, {
         ...work,
-        effect(tx) {
+        effect(tx, executor) {
           ({ appTx } = tx as StandIn);
-          return work.effect(appTx);
+          return work.effect(appTx, executor);
         },
         async guard(executor, result) {
           await askIfAborted(appTx);
           if (held.abortReason?.code === "LEASE_LOST") throw held.abortReason;
-          await work.guard?.(executor, result, undefined);
+          await work.guard?.(executor, result);
         },
       });
     },
@@ -118,7 +119,7 @@ async function keepingRole(
   await executor.run(KEEP_FIRST_ROLE());
   await work(tx);
   if (!isSavepoint) await executor.run(TO_FIRST_ROLE);
-  await executor.run(SWAP_ROLES);
+  await executor.run(TO_OTHER_ROLE);
 }
 
 /**

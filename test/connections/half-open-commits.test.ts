@@ -32,8 +32,8 @@ afterAll(() => room.close());
 /** What the app's connection says last, or asks last without hearing the answer. */
 interface Silence {
   readonly at: RegExp;
-  /** Whether an earlier commit of the pool has shown that its guard may travel with COMMIT, as it does on node-postgres. */
-  readonly isLater?: true;
+  /** Whether it happens only on node-postgres, where the guard travels with COMMIT, or only on other drivers. */
+  readonly isOnNodePostgres?: boolean;
   /** Whether the server still hears that statement. */
   readonly isHeard: boolean;
   /** How often the job starts. A start may use no attempt: while its guard holds the row, its lease cannot be renewed. */
@@ -42,36 +42,25 @@ interface Silence {
 
 const GUARD = /lease_version = /;
 const SILENCES: Readonly<Record<string, Silence>> = {
-  "before BEGIN is heard": { at: /\bbegin\b/i, isHeard: false, claims: 2 },
+  // postgres.js does not tell waiting for its pool from waiting for BEGIN.
+  "before BEGIN is heard": { at: /\bbegin\b/i, isOnNodePostgres: true, isHeard: false, claims: 2 },
   "before the effect is heard": { at: /insert into effects/, isHeard: false, claims: 2 },
   "before the effect is answered": { at: /insert into effects/, isHeard: true, claims: 2 },
-  "before the guard is heard": { at: GUARD, isHeard: false, claims: 2 },
-  "before the guard is answered": { at: GUARD, isHeard: true, claims: 2 },
+  "before the guard is heard": { at: GUARD, isOnNodePostgres: false, isHeard: false, claims: 2 },
+  "before the guard is answered": { at: GUARD, isOnNodePostgres: false, isHeard: true, claims: 2 },
   "before COMMIT is heard": { at: /\bcommit\b/i, isHeard: false, claims: 2 },
   "before COMMIT is answered": { at: /\bcommit\b/i, isHeard: true, claims: 1 },
-  "before guard and COMMIT are heard": { at: GUARD, isLater: true, isHeard: false, claims: 2 },
-  "before guard and COMMIT are answered": { at: GUARD, isLater: true, isHeard: true, claims: 1 },
 };
 
 /** Lets one connection of the app's pool fall silent, both ways, with nobody being told. */
-function silenceOne(
-  proxy: TcpProxy,
-  { at, isHeard }: Silence,
-  mayFall: () => boolean,
-): () => boolean {
+function silenceOne(proxy: TcpProxy, { at, isHeard }: Silence): () => boolean {
   const own = new Set<number>();
   let hasFallen = false;
   proxy.intercept((chunk, direction, connection) => {
     const text = chunk.toString("latin1");
     // The worker's own connections say who they are when they begin.
     if (text.includes("drizzle-queue ")) own.add(connection.id);
-    if (
-      hasFallen ||
-      !mayFall() ||
-      own.has(connection.id) ||
-      direction === "toClient" ||
-      !at.test(text)
-    )
+    if (hasFallen || own.has(connection.id) || direction === "toClient" || !at.test(text))
       return "pass";
     hasFallen = true;
     connection.silence();
@@ -82,11 +71,7 @@ function silenceOne(
 
 const cases = DRIVERS.flatMap(({ driver, open }) =>
   Object.entries(SILENCES)
-    // postgres.js does not tell waiting for its pool from waiting for BEGIN.
-    .filter(
-      ([when, { isLater }]) =>
-        driver === "node-postgres" || (when !== "before BEGIN is heard" && isLater !== true),
-    )
+    .filter(([, { isOnNodePostgres }]) => isOnNodePostgres !== (driver !== "node-postgres"))
     .map(([when, silence]) => ({ driver, open, when, silence })),
 );
 
@@ -95,8 +80,7 @@ test.each(cases)(
   async ({ open, silence }) => {
     const proxy = await createTcpProxy(room.url);
     const app = open(proxy.url, { max: 2 });
-    let isReady = silence.isLater !== true;
-    const hasFallen = silenceOne(proxy, silence, () => isReady);
+    const hasFallen = silenceOne(proxy, silence);
     const worker = createWorker({
       queue,
       db: app.db,
@@ -112,12 +96,6 @@ test.each(cases)(
       },
     });
     await worker.start();
-    if (!isReady) {
-      await queue.enqueueNow(room.db, "work", {});
-      await room.spy.next("job.done");
-      await room.rows("truncate effects");
-      isReady = true;
-    }
     const { id } = await queue.enqueueNow(room.db, "work", {});
     await room.spy.next("job.done", ({ jobId }) => jobId === id, 25_000);
     expect(hasFallen()).toBe(true);

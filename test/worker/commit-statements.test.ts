@@ -1,8 +1,10 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { isAttemptError } from "drizzle-queue";
+import type { BatchHandlerFor } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { createTcpProxy } from "../support/tcp-proxy.js";
 import { type CommitHandlers, commitWorker, openCommitRoom, queue } from "./commit-fixture.js";
 import type { Room } from "./room.js";
 
@@ -46,28 +48,20 @@ async function run(pool: pg.Pool, count: number, report: NonNullable<CommitHandl
   }
 }
 
-test("a commit sends two statements beside those of its effect", async () => {
+const EFFECT = "insert into effects values (1, 1)";
+const BEGIN = expect.stringMatching(/^begin isolation level read committed; .*; set local /);
+const withCommit = (guard: string) =>
+  expect.stringMatching(new RegExp(`; with ${guard} as .*; commit$`));
+
+test("a commit takes two round trips beside those of its effect, from the first one on", async () => {
   const { pool, sent } = openPool();
-  await run(pool, 2, async ({ commit }) => {
-    sent.length = 0;
-    await commit((tx) => tx.execute(sql`insert into effects values (1, 1)`));
-  });
+  await run(pool, 2, ({ commit }) => commit((tx) => tx.execute(EFFECT)));
   await pool.end();
-  expect(sent).toEqual([
-    expect.stringMatching(/^begin isolation level read committed; .*; set local /),
-    "insert into effects values (1, 1)",
-    expect.stringMatching(/; (prepare \w+ as )?with done as .*; commit$/),
-  ]);
+  const each = [BEGIN, EFFECT, withCommit("done")];
+  expect(sent.slice(-6)).toEqual([...each, ...each]);
 });
 
-test("the first commit of a pool has a guard of its own, since nobody knows yet how it commits", async () => {
-  const { pool, sent } = openPool();
-  await run(pool, 1, ({ commit }) => commit(() => undefined));
-  await pool.end();
-  expect(sent.slice(-2)).toEqual([expect.stringMatching(/^with guarded as/), "commit"]);
-});
-
-test("a guard with a result takes no round trip for its role", async () => {
+test("so does a commit with a result", async () => {
   const { pool, sent } = openPool();
   const measure: CommitHandlers["measure"] = ({ commit }) => {
     sent.length = 0;
@@ -80,7 +74,108 @@ test("a guard with a result takes no round trip for its role", async () => {
     await room.spy.next("job.done");
   }
   await pool.end();
-  expect(sent.map((text) => text.split(" ")[0])).toEqual(["begin", "update", "commit"]);
+  expect(sent).toEqual([BEGIN, withCommit("done")]);
+  expect(await room.rows("select result from queue_jobs")).toEqual([{ result: { pages: 1 } }]);
+});
+
+test("so does step.commit, whose name and value are no part of any SQL", async () => {
+  const odd = 'odd \\\'); "$1" ü😀';
+  const { pool, sent } = openPool({ options: "-c standard_conforming_strings=off" });
+  let given: unknown;
+  await run(pool, 1, async ({ step }) => {
+    sent.length = 0;
+    given = await step.commit(odd, (tx) => tx.execute(EFFECT).then(() => odd));
+  });
+  await pool.end();
+  expect(sent).toEqual([BEGIN, EFFECT, withCommit("held")]);
+  expect(sent.join()).not.toContain("odd");
+  expect(given).toBe(odd);
+  expect(await room.rows("select name, value from queue_steps")).toEqual([
+    { name: odd, value: odd },
+  ]);
+});
+
+test("the commit of a handler batch takes one more, and a busy session keeps the query plans of both", async () => {
+  const { pool, sent } = openPool();
+  const report: BatchHandlerFor<typeof queue, "report", Room["db"]> = {
+    batch: { max: 2 },
+    run: async ({ commit }) => {
+      sent.length = 0;
+      await commit((tx) => tx.execute(EFFECT));
+    },
+  };
+  await run(pool, 2, report as never);
+  expect(sent).toEqual([
+    BEGIN,
+    expect.stringMatching(/^with batch as/),
+    EFFECT,
+    withCommit("completed"),
+  ]);
+  const kept = await pool.query("select from pg_prepared_statements where name ~ '_batch_'");
+  await pool.end();
+  expect(kept.rowCount).toBe(2);
+});
+
+test("a client in pipeline mode, which takes no queries of others, commits statement by statement", async () => {
+  const { pool, sent } = openPool({ pipeline: true } as pg.PoolConfig);
+  await run(pool, 1, ({ commit }) => commit((tx) => tx.execute(EFFECT)));
+  await pool.end();
+  expect(sent.slice(-2)).toEqual([expect.stringMatching(/^with done as/), "commit"]);
+  expect(await room.rows("select from effects")).toHaveLength(1);
+});
+
+test.each([
+  ["LEASE_LOST", "lease_version = lease_version + 1"],
+  ["JOB_CANCELLED", "cancel_requested_at = now()"],
+])("a step.commit that ends with %s has committed nothing", async (code, change) => {
+  let thrown: unknown;
+  const report: CommitHandlers["report"] = async ({ step, signal }) => {
+    signal.addEventListener("abort", () => {
+      thrown = signal.reason;
+    });
+    await step
+      .commit("write", (tx) =>
+        tx.execute(EFFECT).then(() => room.rows(`update queue_jobs set ${change}`)),
+      )
+      .catch((error: unknown) => {
+        thrown = error;
+      });
+  };
+  {
+    await using worker = commitWorker(room, { report });
+    await worker.start();
+    await queue.enqueueNow(room.db, "report", { reportId: "r" }, { maxAttempts: 1 });
+    await expect.poll(() => thrown).toMatchObject({ code });
+  }
+  expect(
+    await room.rows("select from effects union all select from queue_steps where kind = 'step'"),
+  ).toEqual([]);
+});
+
+test("a step.commit whose answer is lost gives its stored value in the same run", async () => {
+  const proxy = await createTcpProxy(room.url);
+  let asking: number | undefined;
+  proxy.intercept((chunk, direction, connection) => {
+    if (direction === "toServer" && chunk.includes("\0commit\0")) asking ??= connection.id;
+    if (direction === "toServer" || connection.id !== asking) return "pass";
+    connection.cut();
+    return "drop";
+  });
+  const { pool } = openPool({ connectionString: proxy.url });
+  pool.on("connect", (client) => client.on("error", () => undefined));
+  const given: string[] = [];
+  await run(pool, 1, async ({ step }) => {
+    given.push("run");
+    const value = await step.commit("write", (tx) =>
+      tx.execute(EFFECT).then(() => ({ long: 1, a: 2 })),
+    );
+    given.push(JSON.stringify(value));
+  });
+  await pool.end();
+  await proxy.close();
+  expect(asking).toBeDefined();
+  expect(given).toEqual(["run", '{"a":2,"long":1}']);
+  expect(await room.rows("select from effects")).toHaveLength(1);
 });
 
 test("the app's time limits stay where they are shorter, in each session its own", async () => {

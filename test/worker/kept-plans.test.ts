@@ -5,7 +5,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from "vi
 import { driverOf } from "../../src/db/drivers/driver-of.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { writingTransact } from "../../src/db/writing-transact.js";
-import { guardJob, refusedBy } from "../../src/engine/attempt/commit-sql.js";
+import { type GuardAnswer, guardJob } from "../../src/engine/attempt/commit-sql.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const guard = guardJob(tableNames({}));
@@ -30,7 +30,7 @@ afterEach(async () => {
   await pool.end();
 });
 
-/** Commits a new job that is held at version 1. The first commit of a pool has no `closeWith`. */
+/** Commits a new job that is held at version 1. */
 async function commit(leaseVersion = 1, hasIdempotencyKey = false) {
   const { rows } = await database.pool.query(
     `insert into queue_jobs (queue, name, payload, status, started_at, lease_version, lease_until, idempotency_key)
@@ -39,15 +39,20 @@ async function commit(leaseVersion = 1, hasIdempotencyKey = false) {
   );
   const attempt = { id: rows[0].id, leaseVersion, claimedUs: 0, hasIdempotencyKey, result: null };
   const db = drizzle(pool);
+  let answer: GuardAnswer | undefined;
   await writingTransact(driverOf("test", db), async () => false)(
     db,
     () => 30_000,
-    async (tx, { closeWith }) => {
+    async (tx, { commitAfter }) => {
       effects += 1;
       await tx.execute(sql`insert into effects values (${attempt.id})` as never);
-      closeWith?.(guard.withCommit(attempt) ?? "");
+      answer = await guard.run(
+        { run: async (last) => (await commitAfter?.([last]))?.[0] ?? [] },
+        attempt,
+      );
     },
   );
+  return answer;
 }
 
 async function commitMany(count: number, hasIdempotencyKey = false) {
@@ -67,17 +72,17 @@ test.each([false, true])(
   async (hasIdempotencyKey) => {
     await commitMany(10, hasIdempotencyKey);
     expect(await count("pg_prepared_statements where generic_plans > 0")).toBe(2);
-    expect(await count("queue_jobs where status = 'done'")).toBe(9);
-    expect(await count("queue_processed_keys")).toBe(hasIdempotencyKey ? 9 : 0);
+    expect(await count("queue_jobs where status = 'done'")).toBe(10);
+    expect(await count("queue_processed_keys")).toBe(hasIdempotencyKey ? 10 : 0);
   },
 );
 
-test("a kept guard refuses an outdated attempt, and is used again", async () => {
+test("a kept guard refuses an outdated attempt, and is prepared anew", async () => {
   await commitMany(10);
-  expect(await commit(0).catch(refusedBy)).toBe("lost");
+  expect(await commit(0)).toBe("lost");
   await commit();
   expect(await count("effects")).toBe(11);
-  expect(await uses()).toEqual([11, 11]);
+  expect(await uses()).toEqual([1, 1]);
 });
 
 test("plans are made anew after some seconds, since the table may have grown", async () => {
@@ -101,15 +106,20 @@ test("nothing is prepared if the session is not the one that the login has named
 });
 
 test.each([
-  ["discard all", 0],
-  ["deallocate all", 3_000],
-])("after the app's %s no commit errors, and no effect runs twice", async (reset, laterMs) => {
-  await commitMany(3);
-  await pool.query(reset);
-  nowMs += laterMs;
-  await commitMany(3);
-  expect([effects, await count("effects"), await uses()]).toEqual([6, 6, []]);
-});
+  ["discard all", 0, []],
+  ["deallocate all", 0, []],
+  // The next period prepares its statements in any case.
+  ["deallocate all", 3_000, [2, 2]],
+])(
+  "after the app's %s and %i ms no commit errors, and no effect runs twice",
+  async (reset, laterMs, used) => {
+    await commitMany(3);
+    await pool.query(reset);
+    nowMs += laterMs;
+    await commitMany(3);
+    expect([effects, await count("effects"), await uses()]).toEqual([6, 6, used]);
+  },
+);
 
 test("a guard that errors before it is prepared does no harm to later commits", async () => {
   await commit();
@@ -117,19 +127,19 @@ test("a guard that errors before it is prepared does no harm to later commits", 
   await expect(commit()).rejects.toMatchObject({ cause: { code: "42703" } });
   await pool.query("alter table queue_jobs rename gone to locked_by");
   await commitMany(2);
-  expect(await count("queue_jobs where status = 'done'")).toBe(2);
+  expect(await count("queue_jobs where status = 'done'")).toBe(3);
 });
 
-test("a guard that refuses at its first use is kept", async () => {
+test("a guard that refuses at its first use is kept afterwards", async () => {
   await commit();
-  expect(await commit(0).catch(refusedBy)).toBe("lost");
+  expect(await commit(0)).toBe("lost");
   await commitMany(2);
-  expect(await uses()).toEqual([3, 3]);
+  expect(await uses()).toEqual([2, 2]);
 });
 
 test("a migration does not break a kept plan", async () => {
   await commitMany(10);
   await database.pool.query("alter table queue_jobs add column added int");
   await commit();
-  expect(await count("queue_jobs where status = 'done'")).toBe(10);
+  expect(await count("queue_jobs where status = 'done'")).toBe(11);
 });

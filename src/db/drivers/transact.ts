@@ -2,6 +2,7 @@
 import { after, DeadlineError, pause, timing } from "../../base/time.js";
 import {
   drizzleExecutor,
+  type Executor,
   type PgDatabase,
   type PgTransaction,
   type Row,
@@ -10,7 +11,8 @@ import {
 import { isMissingPrepared } from "../sql-errors.js";
 import { plainText, type Sql } from "../statement.js";
 import type { Driver } from "./driver.js";
-import { type Client, firstRow, type LentClient, lendClient, type Wire } from "./lent-client.js";
+import { type CommitAfter, type LentClient, lendClient } from "./lent-client.js";
+import { type Client, takesPipelines } from "./pipeline.js";
 
 /** The connection of a transaction. */
 export interface TransactionLink {
@@ -25,11 +27,10 @@ export interface TransactionLink {
    * network that can fail.
    */
   readonly giveUp: ((reason: Error) => void) | undefined;
-  /**
-   * Has SQL travel with COMMIT, before it. If it errors, nothing is committed.
-   * Undefined if the driver cannot do that.
-   */
-  readonly closeWith: ((...statements: readonly Sql[]) => void) | undefined;
+  /** Runs statements of ours in the transaction, by kept query plans where the driver has them. */
+  readonly executor: Executor;
+  /** Undefined if the driver cannot send statements together with COMMIT. */
+  readonly commitAfter: CommitAfter | undefined;
   readonly runBoth: RunBoth;
 }
 
@@ -63,7 +64,7 @@ export function transactOf(driver: Driver): Transact {
   return driver.kind === "pglite" ? transactOnPGlite : transactOnNodePostgres;
 }
 
-/** Sends statements by themselves, each or as one text. */
+/** Sends statements that have only numbers as values, each by itself, and gives the first row. */
 async function open(tx: PgTransaction, statements: readonly Sql[]): Promise<Row> {
   const answers: unknown[] = [];
   for (const text of statements.map(plainText))
@@ -71,6 +72,18 @@ async function open(tx: PgTransaction, statements: readonly Sql[]): Promise<Row>
       await drizzleExecutor(tx, false).run({ name: "drizzle_queue_begin", text, values: [] }),
     );
   return firstRow(answers) ?? {};
+}
+
+/**
+ * Finds the first row in what a driver answers.
+ *
+ * Each driver has a shape of its own: a list of rows, or an object that has one. For several
+ * statements in one text it is a list of these.
+ */
+function firstRow(answer: unknown): Row | undefined {
+  if (Array.isArray(answer)) return answer.map(firstRow).find((row) => row !== undefined);
+  const { rows } = (answer ?? {}) as { readonly rows?: unknown };
+  return Array.isArray(rows) ? firstRow(rows) : ((answer ?? undefined) as Row | undefined);
 }
 
 /** Sends the second statement when the first is answered. */
@@ -90,23 +103,20 @@ const pipelined =
       drizzleExecutor(tx).run(second),
     ]);
 
-const throughLent =
-  (tx: PgTransaction, lent: LentClient): RunBoth =>
-  async (first, second) => {
-    const rowsOfFirst = lent.sendAhead(first, second.text);
-    const rows = await drizzleExecutor(tx).run(second);
-    return [rowsOfFirst(), rows];
-  };
+/** The parts of a link for a driver on which nothing travels with COMMIT. */
+const throughDrizzle = (tx: PgTransaction) => ({
+  executor: drizzleExecutor(tx),
+  commitAfter: undefined,
+});
 
 const noAnswer = (): DeadlineError =>
   new DeadlineError(`No answer after ${timing.answerMs} ms: begin.`);
 
 const transactOnPGlite: Transact = async (db, opening, work) => {
-  const link = { isLost: () => false, giveUp: undefined, closeWith: undefined };
-  await db.transaction(
-    async (tx) => work(tx, { ...link, runBoth: oneByOne(tx), opened: await open(tx, opening()) }),
-    READ_COMMITTED,
-  );
+  await db.transaction(async (tx) => {
+    const link = { isLost: () => false, giveUp: undefined, runBoth: oneByOne(tx) };
+    await work(tx, { ...link, ...throughDrizzle(tx), opened: await open(tx, opening()) });
+  }, READ_COMMITTED);
 };
 
 /**
@@ -131,17 +141,6 @@ function createSurrender() {
   };
 }
 
-/** The parts of a client of the app's pool that are used. */
-interface PooledClient extends Client {
-  readonly connection?: Wire & { readonly stream?: { destroy(reason: Error): void } };
-}
-
-/**
- * The pools whose COMMIT was seen to come by the client that was lent. Only there may the guard of a
- * commit travel with it: elsewhere it might never be sent.
- */
-const closing = new WeakSet<object>();
-
 /**
  * Runs a transaction on node-postgres.
  *
@@ -151,7 +150,7 @@ const closing = new WeakSet<object>();
 const transactOnNodePostgres: Transact = async (db, opening, work) => {
   const { surrendered, reason, giveUp: surrender } = createSurrender();
   const pool = (db as { readonly $client?: unknown }).$client as object;
-  let client: PooledClient | undefined;
+  let client: Client | undefined;
   let lent: LentClient | undefined;
   let isOpening = false;
   let callOff = (): void => {};
@@ -160,29 +159,30 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
     client?.connection?.stream?.destroy(error);
   };
   const run = async (tx: PgTransaction): Promise<void> => {
-    isOpening = lent?.opened() !== undefined;
-    const opened = (await lent?.opened()) ?? (await open(tx, opening()));
+    // Only its BEGIN shows that the transaction runs on the client that was lent.
+    const begun = lent?.opened() === undefined ? undefined : lent;
+    isOpening = begun !== undefined;
+    const opened = (await begun?.opened()) ?? (await open(tx, opening()));
     isOpening = false;
     callOff();
-    const closeWith = closing.has(pool) ? lent?.closeWith : undefined;
-    const runBoth = lent?.opened() === undefined ? oneByOne(tx) : throughLent(tx, lent);
-    await work(tx, { opened, isLost: () => reason() !== undefined, giveUp, closeWith, runBoth });
+    const { executor, commitAfter } = begun ?? throughDrizzle(tx);
+    const isLost = (): boolean => reason() !== undefined;
+    await work(tx, { opened, isLost, giveUp, executor, commitAfter, runBoth: oneByOne(tx) });
     const given = reason();
     if (given !== undefined) throw given;
   };
-  const onConnected = (taken: PooledClient): object => {
+  const onConnected = (taken: Client): object => {
     client = taken;
-    lent = lendClient(taken, opening);
+    if (takesPipelines(taken)) lent = lendClient(taken, opening);
     // The wait for a free connection does not count: the app's pool limits it.
     callOff = after(timing.answerMs, () => giveUp(noAnswer()));
-    return lent.client;
+    return lent?.client ?? taken;
   };
   try {
     await Promise.race([
       takingFrom(pool, onConnected, () => db.transaction(run, READ_COMMITTED)),
       surrendered,
     ]);
-    if (lent?.hasClosed() === true) closing.add(pool);
     return;
   } catch (error) {
     if (!isOpening || !isMissingPrepared(error)) throw error;
@@ -203,7 +203,7 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
  */
 function takingFrom<T>(
   pool: object,
-  onConnected: (client: PooledClient) => object,
+  onConnected: (client: Client) => object,
   start: () => Promise<T>,
 ): Promise<T> {
   const { connect } = pool as { connect?: (...given: unknown[]) => unknown };
@@ -250,7 +250,7 @@ const transactOnPostgresJs =
         const opened = await open(tx, [texts.join("; ")]);
         callOff();
         const runBoth = runBothIn(tx);
-        await work(tx, { opened, isLost: () => isOver, giveUp, closeWith: undefined, runBoth });
+        await work(tx, { opened, isLost: () => isOver, giveUp, runBoth, ...throughDrizzle(tx) });
       } catch (error) {
         if (isConnectionLoss(error)) await Promise.race([over, pause(LOSS_MS)]);
         if (!isOver) throw error;

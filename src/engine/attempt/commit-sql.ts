@@ -1,7 +1,7 @@
 /** The guard, which is the last statement in the transaction of a `commit`, and the record of idempotency keys. */
-import type { Executor, Statement } from "../../db/executor.js";
-import { OWN_REFUSAL, serverMessage } from "../../db/sql-errors.js";
-import { statement } from "../../db/statement.js";
+import type { Executor } from "../../db/executor.js";
+import { ACCEPT, isAccepted, reasonOfRefusal, refusal } from "../../db/refusal.js";
+import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
@@ -46,89 +46,62 @@ export type GuardAnswer = "held" | "lost" | "already_processed";
  * and records its key. Nothing but COMMIT comes after it.
  */
 export interface Guard {
-  /** Sends it as a statement of its own. */
+  /** With any answer but `held` its statement has errored, so the transaction cannot be committed. */
   run(executor: Executor, attempt: GuardedAttempt): Promise<GuardAnswer>;
-  /**
-   * Gives it as a statement to be sent together with COMMIT. If the job is not held, or was
-   * processed already, that statement errors, and nothing is committed. {@link refusedBy} reads the
-   * error.
-   *
-   * Undefined for a job with a result or a report of progress, which are texts of the app's.
-   */
-  withCommit(attempt: GuardedAttempt): Statement | undefined;
 }
 
-const completeWith = (values: string): string => `
-  update {jobs} as job
-  set ${toDone()}${values}
-  where id = $id::bigint and ${FENCE} and ${hasStatus("running")}
-    and ${hasLiveLease()}`;
-const complete = completeWith(
-  ", result = coalesce($result::text::jsonb, result), progress = coalesce($progress::text::jsonb, progress)",
+/** The reasons for which a guard refuses. */
+export const LEASE_LOST = "lease lost";
+export const ALREADY_PROCESSED = "already processed";
+
+/** What a guard does beside completing its job. Each part makes it dearer to plan and to run. */
+interface GuardShape {
+  readonly recordsKey: boolean;
+  /** It stores a result or a report of progress. */
+  readonly stores: boolean;
+}
+
+const STORED =
+  ", result = coalesce($result::text::jsonb, result), progress = coalesce($progress::text::jsonb, progress)";
+
+const KEY_VERDICT = `case when idempotency_key is null or exists (select from recorded) then ${ACCEPT} else ${refusal(ALREADY_PROCESSED)} end`;
+
+const GUARD = statementByShape(
+  ({ recordsKey, stores }: GuardShape) =>
+    `guard${recordsKey ? "_with_key" : ""}${stores ? "_storing" : ""}`,
+  ({ recordsKey, stores }) => `
+  with done as (
+    update {jobs} as job
+    set ${toDone()}${stores ? STORED : ""}
+    where id = $id::bigint and ${FENCE} and ${hasStatus("running")} and ${hasLiveLease()}
+    returning id${recordsKey ? ", name, idempotency_key, input_hash, result" : ""}
+  )
+  -- The key comes second: an attempt that froze between key and job would hold all who settle this key.
+  ${recordsKey ? `, recorded as (${recordProcessedKeys("done")})` : ""}
+  select where ${isAccepted(`coalesce((select ${recordsKey ? KEY_VERDICT : ACCEPT} from done), ${refusal(LEASE_LOST)})`)}`,
 );
-const completeOnly = completeWith("");
-
-/**
- * On the app's connection it is planned at each call: 0.1 ms of the server's time
- * where the text that also records a key takes 0.3 (PostgreSQL 18.4, 2 cores).
- */
-const withoutKey = `${complete} returning true as recorded`;
-
-const recording = (guarded: string, completed: string): string => `
-  with ${guarded} as (${completed} returning id, name, idempotency_key, input_hash, result),
-  -- After the guard: an attempt that froze between key and guard would hold all who settle this key.
-  recorded as (${recordProcessedKeys(guarded)})`;
-const isRecorded = `(idempotency_key is null or exists (select from recorded))`;
-const withKey = `${recording("guarded", complete)} select ${isRecorded} as recorded from guarded`;
-
-/** What PostgreSQL says of a text that is no number holds the text, in every language. */
-const LOST = `${OWN_REFUSAL}lease lost`;
-const PROCESSED = `${OWN_REFUSAL}already processed`;
-/** Answers no row, which the driver would have to read. */
-const orError = (held: string): string => `select where coalesce((${held}), '${LOST}')::int = 0`;
-
-const withoutKeyOrError = `with done as (${completeOnly} returning id) ${orError("select '1' from done")}`;
-const withKeyOrError = `${recording("done", completeOnly)}
-  ${orError(`select case when ${isRecorded} then '1' else '${PROCESSED}' end from done`)}`;
-
-const ALONE = {
-  withKey: statement("guard_with_key", withKey),
-  withoutKey: statement("guard", withoutKey),
-};
-const OR_ERROR = {
-  withKey: statement("guard_with_key_or_error", withKeyOrError),
-  withoutKey: statement("guard_or_error", withoutKeyOrError),
-};
 
 /** Creates the guard for a set of tables. */
 export function guardJob(tables: TableNames, processedKeysMs: number | null = null): Guard {
-  const bound = (statements: typeof ALONE, attempt: GuardedAttempt): Statement =>
-    statements[attempt.hasIdempotencyKey ? "withKey" : "withoutKey"](tables, {
-      ...fenceValues(attempt),
-      result: attempt.result,
-      progress: attempt.progress === undefined ? null : JSON.stringify(attempt.progress),
-      processed_keys_ms: processedKeysMs,
-    });
   return {
     async run(executor, attempt) {
-      const [row] = await executor.run(bound(ALONE, attempt));
-      if (row === undefined) return "lost";
-      if (row["recorded"] === false) return "already_processed";
-      // Neither yes nor no: a driver that renames or parses differently must not pass for an answer.
-      if (row["recorded"] !== true)
-        throw new TypeError("The guard of commit gave an answer that cannot be read.");
-      return "held";
+      const { hasIdempotencyKey: recordsKey, result } = attempt;
+      const progress = attempt.progress === undefined ? null : JSON.stringify(attempt.progress);
+      const shape = { recordsKey, stores: result !== null || progress !== null };
+      const values = {
+        ...fenceValues(attempt),
+        result,
+        progress,
+        processed_keys_ms: processedKeysMs,
+      };
+      try {
+        await executor.run(GUARD(tables, shape, values));
+        return "held";
+      } catch (error) {
+        const reason = reasonOfRefusal(error);
+        if (reason === undefined) throw error;
+        return reason === LEASE_LOST ? "lost" : "already_processed";
+      }
     },
-    withCommit: (attempt) =>
-      attempt.result === null && attempt.progress === undefined
-        ? bound(OR_ERROR, attempt)
-        : undefined,
   };
-}
-
-/** Tells whether the guard has refused a commit with which it travelled, and why. */
-export function refusedBy(error: unknown): Exclude<GuardAnswer, "held"> | undefined {
-  const message = serverMessage(error);
-  if (message.includes(LOST)) return "lost";
-  return message.includes(PROCESSED) ? "already_processed" : undefined;
 }

@@ -5,9 +5,10 @@
  * transaction moves the job from `running` to `done`, and only if the attempt still has the current
  * lease version.
  */
+import type { Executor } from "../../db/executor.js";
 import { attemptError, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
-import { type Guard, type GuardAnswer, refusedBy } from "./commit-sql.js";
-import type { GuardedTransaction, GuardSender } from "./guarded-transaction.js";
+import type { Guard } from "./commit-sql.js";
+import type { GuardedTransaction } from "./guarded-transaction.js";
 
 export interface CommitOptions {
   readonly transact: GuardedTransaction;
@@ -29,19 +30,15 @@ export function createCommit(options: CommitOptions): CommitJob {
   return async (held, effect) => {
     refuseWhenOver(held);
     held.commit = "committing";
-    let goesWithCommit = false;
     const end = await options.transact(held, {
       effect: (tx) => effect(tx as never),
-      async guard(executor, result, closeWith) {
-        goesWithCommit = await complete(options, held, { executor, closeWith }, result);
-      },
+      guard: (executor, result) => complete(options, held, executor, result),
       onUnanswered() {
         held.commit = "unknown";
       },
     });
     held.commit = end.fate;
     if (end.fate === "committed") return end.result;
-    if (goesWithCommit) refuse(held, refusedBy(end.error));
     throw end.error;
   };
 }
@@ -59,35 +56,22 @@ function refuseWhenOver(held: HeldJob): void {
     throw attemptError(held, "LEASE_LOST", "commit was called after the attempt had ended.");
 }
 
-/**
- * Completes the job, as the last thing before COMMIT.
- *
- * @returns Whether that travels with COMMIT, which then errors if the job is not held any more.
- * @throws {AttemptError} when it is not held any more.
- */
+/** @throws {AttemptError} when the job is not held any more, or was processed before. */
 async function complete(
   { guard, resultText }: CommitOptions,
   held: HeldJob,
-  { executor, closeWith }: GuardSender,
+  executor: Executor,
   result: unknown,
-): Promise<boolean> {
+): Promise<void> {
   const { id, leaseVersion, claimedUs, idempotencyKey } = held.job;
-  const attempt = {
+  const answer = await guard.run(executor, {
     id,
     leaseVersion,
     claimedUs,
     hasIdempotencyKey: idempotencyKey !== null,
     result: resultText(held, result),
     progress: held.progress,
-  };
-  const closing = closeWith && guard.withCommit(attempt);
-  if (closing === undefined) refuse(held, await guard.run(executor, attempt));
-  else closeWith?.(closing);
-  return closing !== undefined;
-}
-
-/** @throws {AttemptError} that says why nothing of a commit was written. */
-function refuse(held: HeldJob, answer: GuardAnswer | undefined): void {
+  });
   if (answer === "lost")
     throw attemptError(
       held,

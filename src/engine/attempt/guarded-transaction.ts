@@ -6,16 +6,11 @@
  * level any renewal meanwhile would make the guard error (40001).
  */
 import { inBackground, jittered, monotonicMs, timing } from "../../base/time.js";
-import {
-  drizzleExecutor,
-  type Executor,
-  type PgDatabase,
-  type PgTransaction,
-} from "../../db/executor.js";
+import type { Executor, PgDatabase, PgTransaction } from "../../db/executor.js";
 import { backendState, watchSilence } from "../../db/lost-answer.js";
 import { isAnswered } from "../../db/sql-errors.js";
-import { type Sql, serverStatement } from "../../db/statement.js";
-import { SWAP_ROLES, TO_FIRST_ROLE } from "../../db/transaction-settings.js";
+import { serverStatement } from "../../db/statement.js";
+import { TO_FIRST_ROLE, TO_OTHER_ROLE } from "../../db/transaction-settings.js";
 import type { WritingLink, WritingTransact } from "../../db/writing-transact.js";
 import { type Leased, leaseEndMs, refuseWhenAborted } from "../hold/held-job.js";
 
@@ -33,18 +28,15 @@ export type TransactionFate<T> =
 
 /** The parts of a transaction. */
 export interface GuardedWork<T> {
-  /** The app's writes. */
-  readonly effect: (tx: PgTransaction) => Promise<T> | T;
+  /** The app's writes. `executor` is for statements of ours that come before them. */
+  readonly effect: (tx: PgTransaction, executor: Executor) => Promise<T> | T;
   /**
-   * Guards them, or throws. Its statements run under the role with which the transaction began. Where
-   * the driver can do that, `closeWith` has the guard travel with COMMIT. Not needed if the effect
-   * guards itself.
+   * Guards them by one statement, or throws. Not needed if the effect guards itself.
+   *
+   * That statement must refuse by an error (`db/refusal.ts`), since COMMIT may travel with it. If its answer is lost,
+   * the transaction may be committed although this function has thrown.
    */
-  readonly guard?: (
-    executor: Executor,
-    result: T,
-    closeWith: GuardSender["closeWith"],
-  ) => Promise<void>;
+  readonly guard?: (executor: Executor, result: T) => Promise<void>;
   /** How long a statement, or a pause between two, may last if that is less than the rest of the lease. */
   readonly limitMs?: number | undefined;
   /** COMMIT got no answer: the server is being asked. */
@@ -60,8 +52,8 @@ export type GuardedTransaction = <T>(
 /** What is known of a transaction so far. */
 interface KnownTransaction<T> {
   begun?: Pick<WritingLink, "backend" | "transactionId">;
-  /** Set once nothing but the guard and COMMIT is left, or only COMMIT. */
-  complete?: { readonly result: T };
+  /** Set once COMMIT has left, or nothing else is left to send. */
+  complete?: { readonly result: T } | undefined;
 }
 
 const LOST = "The connection of commit was lost: the server has ended its transaction.";
@@ -90,10 +82,12 @@ export function createGuardedTransaction({
             isOver: () => isTransactionOver(own, known, leaseMs),
             giveUp: () => giveUp(new Error(LOST)),
           });
-        const result = await work.effect(tx);
+        const result = await work.effect(tx, link.executor);
         if (isLost()) throw new Error("The connection was lost before the effect was complete.");
-        const { executor, closeWith } = asFirstRole(tx, link);
-        await work.guard?.(executor, result, closeWith);
+        const executor = asFirstRole(link, (mayBeCommitted) => {
+          known.complete = mayBeCommitted ? { result } : undefined;
+        });
+        await work.guard?.(executor, result);
         known.complete = { result };
       });
     } catch (error) {
@@ -118,8 +112,8 @@ async function isTransactionOver(
   leaseMs: number,
 ): Promise<boolean> {
   if (begun === undefined) return false;
-  if (complete !== undefined)
-    return (await transactionStatus(own, begun.transactionId)) !== "in progress";
+  if (complete && (await transactionStatus(own, begun.transactionId)) !== "in progress")
+    return true;
   // The server ends a transaction that falls silent, since its pauses are limited.
   const { doing, forMs } = await backendState(own, begun.backend);
   return doing === "gone" || (doing === "receiving" && forMs > leaseMs);
@@ -143,35 +137,32 @@ async function fateOf(
   return "unknown";
 }
 
-/** The ways in which a guard is sent. */
-export interface GuardSender {
-  readonly executor: Executor;
-  /** Has the guard travel with COMMIT. Undefined if the driver cannot do that. */
-  readonly closeWith: ((guard: Sql) => void) | undefined;
-}
-
 /**
  * Sends the guard of a transaction under the role with which the transaction began, whatever role
  * the app's effect has set. Afterwards the app's role holds again.
+ *
+ * @param noteCommit Told `true` when COMMIT leaves with the guard, and `false` when the server has refused the guard.
  */
 function asFirstRole(
-  tx: PgTransaction,
-  { runBoth, closeWith }: Pick<WritingLink, "runBoth" | "closeWith">,
-): GuardSender {
-  let isSwapped = false;
+  { executor, runBoth, commitAfter }: WritingLink,
+  noteCommit: (mayBeCommitted: boolean) => void,
+): Executor {
   return {
-    executor: {
-      async run(guard) {
-        if (isSwapped) return drizzleExecutor(tx).run(guard);
+    async run(guard) {
+      if (commitAfter === undefined) {
         const [swapped, rows] = await runBoth(TO_FIRST_ROLE, guard);
-        if (swapped.length === 0) return rows;
-        isSwapped = closeWith !== undefined;
-        if (isSwapped) closeWith?.(SWAP_ROLES);
-        else await drizzleExecutor(tx).run(SWAP_ROLES);
+        if (swapped.length > 0) await executor.run(TO_OTHER_ROLE);
         return rows;
-      },
+      }
+      noteCommit(true);
+      try {
+        const [, rows = []] = await commitAfter([TO_FIRST_ROLE, guard, TO_OTHER_ROLE]);
+        return rows;
+      } catch (error) {
+        if (isAnswered(error)) noteCommit(false);
+        throw error;
+      }
     },
-    closeWith: closeWith && ((guard) => closeWith(TO_FIRST_ROLE, guard, SWAP_ROLES)),
   };
 }
 

@@ -1,8 +1,13 @@
 /** The statements of a handler batch: the two of its `commit`, and the rule by which a claim fills it. */
 import type { Executor } from "../../db/executor.js";
+import { ACCEPT, isAccepted, reasonOfRefusal, refusal } from "../../db/refusal.js";
 import { readIntegers, statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { recordProcessedKeys } from "../../engine/attempt/commit-sql.js";
+import {
+  ALREADY_PROCESSED,
+  LEASE_LOST,
+  recordProcessedKeys,
+} from "../../engine/attempt/commit-sql.js";
 import type { PrefetchRule } from "../../engine/claim/request.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
@@ -48,10 +53,12 @@ export interface CompletedItem extends Attempt {
   readonly progress?: StoredProgress | undefined;
 }
 
-/** The jobs whose idempotency keys were recorded before. */
-const processed = `
-  (select string_agg(id::text, ',') from completed
-    where idempotency_key is not null and id not in (select job_id from recorded)) as processed`;
+/** Refuses with the ids of the jobs whose idempotency keys were recorded before. Null if there are none. */
+const PROCESSED_VERDICT = `
+  (select ${refusal(`${ALREADY_PROCESSED} `)} || string_agg(id::text, ',') from completed
+    where idempotency_key is not null and id not in (select job_id from recorded))`;
+
+const COUNT_VERDICT = `(select case count(*) when $count::int then ${ACCEPT} else ${refusal(LEASE_LOST)} end from completed)`;
 
 const stored = `,
   result = coalesce((select $results::text::jsonb) -> id::text, result),
@@ -68,10 +75,10 @@ const COMPLETE_BATCH = statementByShape(
     returning id${isFull ? ", name, idempotency_key, input_hash, result" : ""}
   )
   ${isFull ? `, recorded as (${recordProcessedKeys("completed")})` : ""}
-  select (select count(*)::int from completed) as number ${isFull ? `, ${processed}` : ""}`,
+  select where ${isAccepted(isFull ? `coalesce(${PROCESSED_VERDICT}, ${COUNT_VERDICT})` : COUNT_VERDICT)}`,
 );
 
-/** What became of a handler batch: all of it is completed, or none of it may be committed. */
+/** What became of a handler batch: all of it is completed, or the statement has errored and nothing can be committed. */
 export interface BatchAnswer {
   readonly isComplete: boolean;
   /** The jobs whose idempotency keys were recorded before. */
@@ -91,13 +98,19 @@ export async function completeBatch(
     reports.length + results.length > 0 || items.some(({ hasIdempotencyKey }) => hasIdempotencyKey);
   const values = {
     ...listValues("batch", items),
+    count: items.length,
     results: `{${results.join(",")}}`,
     progress: JSON.stringify(Object.fromEntries(reports)),
     processed_keys_ms: processedKeysMs,
   };
-  const [row] = await executor.run(COMPLETE_BATCH(tables, isFull, values));
-  const isComplete = row?.["number"] === items.length;
-  return { isComplete, processed: readIntegers(row?.["processed"]) };
+  try {
+    await executor.run(COMPLETE_BATCH(tables, isFull, values));
+    return { isComplete: true, processed: [] };
+  } catch (error) {
+    const reason = reasonOfRefusal(error);
+    if (reason === undefined) throw error;
+    return { isComplete: false, processed: readIntegers(reason.split(`${ALREADY_PROCESSED} `)[1]) };
+  }
 }
 
 /** How many jobs the handler of the job at hand takes at once. Null if it takes single jobs. */

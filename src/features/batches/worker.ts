@@ -1,7 +1,7 @@
 /** Runs a handler batch: one call of the handler for many jobs, its `commit`, and the end of each job. */
 
 import { monotonicMs } from "../../base/time.js";
-import { drizzleExecutor, type Executor } from "../../db/executor.js";
+import type { Executor } from "../../db/executor.js";
 import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
 import type { CheckedBatch, CheckedHandlers } from "../../engine/attempt/handlers.js";
 import type { Outcome } from "../../engine/attempt/outcome.js";
@@ -277,10 +277,10 @@ export function createCommitBatch(options: CommitBatchOptions): CommitBatch {
     refuseNone(wanted, open);
     mark(open, "committing");
     const end = await options.transact(leaseOf(open.map(Member.heldOf)), {
-      async effect(tx) {
+      async effect(tx, executor) {
         // Some may have been cancelled while the transaction waited for a connection.
         const left = open.filter(isOpen);
-        const ids = await options.hold(drizzleExecutor(tx), left.map(attemptOf));
+        const ids = await options.hold(executor, left.map(attemptOf));
         held = left.filter((member) => ids.has(member.job.id));
         refuseNone(open, held);
         return effect(tx as never, held);

@@ -79,6 +79,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     options?: StepOptions,
   ): Promise<unknown> => {
     const once: StepCall["once"] = async (write, inTry) => {
+      let unanswered: { readonly text: string | null } | undefined;
       const end = await parts.transact(held, {
         limitMs: inTry?.timeoutMs,
         effect(tx) {
@@ -86,11 +87,15 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
           return inTry?.inTime(called, true) ?? called();
         },
         async guard(executor, value) {
-          await write(textOf(name, keptOf(value)), executor);
+          unanswered = { text: textOf(name, keptOf(value)) };
+          await write(unanswered.text, executor);
+          unanswered = undefined;
         },
       });
       if (end.fate === "unknown") run.breakOff(end.error);
       if (end.fate !== "committed") throw end.error;
+      // The record is committed, but its answer was lost with that of COMMIT. To write it again reads it.
+      if (unanswered !== undefined) await run.vital(write(unanswered.text));
     };
     return callStep(run, parts, held, { name, options, interest, once });
   };

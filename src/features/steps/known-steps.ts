@@ -176,8 +176,9 @@ export class KnownSteps {
       ? this.#oneAtATime(() => this.#send(statements.write, asOfNow()))
       : statements.writeIn(executor, asOfNow()));
     if (written === undefined) throw this.#lost();
-    if (written.isCancelled) this.#held.abort("JOB_CANCELLED", "it was cancelled.");
-    if (written.isCancelled && executor !== undefined) this.#held.signal.throwIfAborted();
+    if (written === "cancelled" || written.isCancelled)
+      this.#held.abort("JOB_CANCELLED", "it was cancelled.");
+    if (written === "cancelled") throw this.#held.signal.reason;
     return written;
   }
 

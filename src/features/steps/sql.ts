@@ -2,8 +2,10 @@
 
 import type { Executor, Row } from "../../db/executor.js";
 import type { Answers } from "../../db/gathering.js";
+import { ACCEPT, isAccepted, reasonOfRefusal, refusal } from "../../db/refusal.js";
 import { integerList, statement, statementByShape, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { LEASE_LOST } from "../../engine/attempt/commit-sql.js";
 import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { FENCE, fenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
@@ -173,10 +175,21 @@ const held = (columns = ""): string => `
     for no key update
   )`;
 
+/** The reason for which a step is refused if somebody has asked to cancel its job. */
+const CANCELLED = "cancelled";
+
+const VERDICT = `coalesce(
+  (select case when is_cancelled then ${refusal(CANCELLED)} else ${ACCEPT} end from held), ${refusal(LEASE_LOST)}
+)`;
+
+/** Answers what `insert` has written, or refuses. The join gives the condition a row also if nothing was written. */
+const orRefuse = (insert: string): string => `
+  written as (${insert})
+  select written.* from (select) as one left join written on true where ${isAccepted(VERDICT)}`;
+
 const general = (isBesideWaits: boolean): string => `
-  with ${held(", attempts > 1 or expired_leases > 0 as has_failures")}, ${progressed()}
-  ${insertSteps((column) => `$${column}::${COLUMNS[column]}`)},
-    (select is_cancelled from held) as cancelled${isBesideWaits ? `, ${hasNews("$id::bigint")} as news` : ""}`;
+  with ${held(", attempts > 1 or expired_leases > 0 as has_failures")}, ${progressed()}, ${orRefuse(`
+    ${insertSteps((column) => `$${column}::${COLUMNS[column]}`)}${isBesideWaits ? `, ${hasNews("$id::bigint")} as news` : ""}`)}`;
 
 const WRITE_STEP = statement("write_step", general(false));
 const WRITE_STEP_BESIDE_WAITS = statement("write_step_beside_waits", general(true));
@@ -185,29 +198,36 @@ const WRITE_STEP_BESIDE_WAITS = statement("write_step_beside_waits", general(tru
 const WRITE_NEXT_STEP = statement(
   "write_next_step",
   `
-  with ${held()}
-  insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
-  select job_id, created_at, $kind::text, $name::text, $position::int, $after_position::int, $value::text::jsonb,
-    statement_timestamp() - $took_ms::float8 * interval '1 millisecond', statement_timestamp()
-  from held
-  returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled`,
+  with ${held()}, ${orRefuse(`
+    insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
+    select job_id, created_at, $kind::text, $name::text, $position::int, $after_position::int, $value::text::jsonb,
+      statement_timestamp() - $took_ms::float8 * interval '1 millisecond', statement_timestamp()
+    from held
+    returning id::text as id, value::text as value`)}`,
 );
 
 /**
- * Writes one step, in a transaction of the app.
+ * Writes one step, in a transaction of the app. COMMIT may travel with the statement, so that errors if it refuses.
  *
- * @returns Undefined where the attempt does not hold the job any more: then nothing was written.
+ * @returns `cancelled` if somebody has asked to cancel the job, and undefined if the attempt does not hold it any more.
+ * In both cases the transaction cannot be committed.
  */
 export async function writeStep(
   executor: Executor,
   tables: TableNames,
   write: StepWrite,
-): Promise<WrittenStep | undefined> {
+): Promise<WrittenStep | "cancelled" | undefined> {
   const alone = write.isNext && write.step.position !== null ? WRITE_NEXT_STEP : WRITE_STEP;
   const bind = write.isBesideWaits ? WRITE_STEP_BESIDE_WAITS : alone;
   const values = { ...fenceValues(write.attempt), ...valuesOf(write) };
-  const [row] = await executor.run(bind(tables, values));
-  return row && readWritten(row);
+  try {
+    const [row] = await executor.run(bind(tables, values));
+    return row && readWritten(row);
+  } catch (error) {
+    const reason = reasonOfRefusal(error);
+    if (reason === undefined) throw error;
+    return reason === CANCELLED ? reason : undefined;
+  }
 }
 
 /** Names a row among the steps of a job. */

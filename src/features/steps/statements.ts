@@ -21,8 +21,11 @@ export interface StepStatements {
   readonly load: (load: OfAttempt) => Promise<JobSteps | undefined>;
   readonly findDeadlocked: (jobId: number) => Promise<readonly string[]>;
   readonly write: (write: StepWrite) => Promise<WrittenStep | undefined>;
-  /** Writes a step in a transaction of the app. */
-  readonly writeIn: (executor: Executor, write: StepWrite) => Promise<WrittenStep | undefined>;
+  /** Writes a step in a transaction of the app, unless its job is `cancelled`. */
+  readonly writeIn: (
+    executor: Executor,
+    write: StepWrite,
+  ) => Promise<WrittenStep | "cancelled" | undefined>;
   readonly change: (changes: StepChanges) => Promise<true | undefined>;
   /** Gives the waits that are over, in the order of their ends. */
   readonly endWaits: (look: Look) => Promise<readonly EndedStep[] | undefined>;

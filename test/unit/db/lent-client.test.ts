@@ -1,14 +1,24 @@
 import { expect, test } from "vitest";
 import { lendClient } from "../../../src/db/drivers/lent-client.js";
 
-/** A client that remembers what it was sent. */
-function createClient(answer: () => Promise<unknown> = () => Promise.resolve({ rows: [] })) {
-  const sent: unknown[][] = [];
+/** A query of ours, as far as a client calls it. */
+interface Pipeline {
+  readonly text: string;
+  handleCommandComplete(): void;
+  handleError(error: Error): void;
+}
+
+/** A client that remembers what it was sent. Of each pipeline, so many statements succeed before the error. */
+function createClient(error = new Error("unused"), succeeding = 0) {
+  const sent: string[] = [];
   let listeners = 0;
   const client = {
-    query(...given: unknown[]) {
-      sent.push(given);
-      return answer();
+    query(query: object) {
+      const pipeline = query as Pipeline;
+      sent.push(pipeline.text);
+      for (let n = 0; n < succeeding; n += 1) pipeline.handleCommandComplete();
+      pipeline.handleError(error);
+      return Promise.resolve();
     },
     on() {
       // Only the client itself can count.
@@ -21,38 +31,39 @@ function createClient(answer: () => Promise<unknown> = () => Promise.resolve({ r
 
 type Lent = ReturnType<typeof createClient>["client"];
 
-test("BEGIN and COMMIT take SQL along, and all else is sent as it is", async () => {
-  const rows = [[], { rows: [{ backend: 7 }] }];
-  const { client, sent } = createClient(() => Promise.resolve(rows));
-  const lent = lendClient(client, () => ["select 1"]);
-  const { query } = lent.client as Lent;
-  await query({ text: "begin isolation level read committed", types: 1 }, []);
-  expect(await lent.opened()).toEqual({ backend: 7 });
-  await query({ text: "insert into t values ($1)" }, [1]);
-  expect(lent.hasClosed()).toBe(false);
-  lent.closeWith("select 2");
-  await query({ text: "commit" }, []);
-  expect(lent.hasClosed()).toBe(true);
-  expect(sent).toEqual([
-    [{ text: "begin isolation level read committed; select 1" }],
-    [{ text: "insert into t values ($1)" }, [1]],
-    [{ text: "select 2; commit" }],
-  ]);
+const GUARD = { name: "guard", text: "select $1", values: ["secret"] };
+
+test("an error of COMMIT is given to Drizzle when that commits, and COMMIT is sent once", async () => {
+  const violation = Object.assign(new Error("deferred"), { code: "23503" });
+  const { client, sent } = createClient(violation, 1);
+  const lent = lendClient(client, () => []);
+  expect(await lent.commitAfter([GUARD])).toEqual([[]]);
+  await expect((lent.client as Lent).query({ text: "commit" })).rejects.toBe(violation);
+  expect(sent).toEqual(["select $1; commit"]);
+});
+
+test("an error of a statement before COMMIT names that statement, and shows no value", async () => {
+  const cause = Object.assign(new Error('invalid input: "secret"'), { code: "22P02" });
+  const lent = lendClient(createClient(cause).client, () => []);
+  await expect(lent.commitAfter([GUARD])).rejects.toMatchObject({
+    message: "Failed query: guard: invalid input\nparams: not shown",
+    cause,
+  });
 });
 
 test("a refused opening is told to whoever asks for it, and not to Drizzle, which would keep the client", async () => {
   const refusal = Object.assign(new Error("no"), { code: "0A000" });
-  const { client } = createClient(() => Promise.reject(refusal));
+  const { client } = createClient(refusal);
   const lent = lendClient(client, () => ["select 1"]);
-  await (lent.client as Lent).query({ text: "begin" }, []);
+  await (lent.client as Lent).query({ text: "begin" });
   await expect(lent.opened()).rejects.toBe(refusal);
 });
 
 test("an opening whose connection is lost rejects, so that the pool replaces the client", async () => {
   const loss = new Error("Connection terminated unexpectedly");
-  const { client } = createClient(() => Promise.reject(loss));
+  const { client } = createClient(loss);
   const lent = lendClient(client, () => ["select 1"]);
-  await expect((lent.client as Lent).query({ text: "begin" }, [])).rejects.toBe(loss);
+  await expect((lent.client as Lent).query({ text: "begin" })).rejects.toBe(loss);
 });
 
 test("its other functions are called on the client itself", () => {

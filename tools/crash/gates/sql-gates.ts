@@ -17,17 +17,10 @@ const TABLES = [
   "queue_journal",
 ];
 
-/** A guard that travels with COMMIT is one of several statements in its text, and may be prepared there. */
-const statementsOf = (text: string): readonly string[] =>
-  text.endsWith("; commit")
-    ? text.split("; ").map((statement) => statement.replace(/^prepare \w+ as /, ""))
-    : [text];
-
 /** Our statements among those that were sent: those that speak of our tables. */
 function ours(sent: SentStatements): { readonly application: string; readonly sql: string }[] {
   return [...sent].flatMap(([application, texts]) =>
     [...texts]
-      .flatMap(statementsOf)
       .filter((sql) => TABLES.some((table) => sql.includes(`"${table}"`)))
       .map((sql) => ({ application, sql })),
   );
@@ -74,10 +67,10 @@ const innerPartsOf = (sql: string): readonly string[] =>
 const aliasesOf = (sql: string): ReadonlySet<string> =>
   new Set([...sql.matchAll(/\) (?:as )?(\w+)/g)].map(([, alias = ""]) => alias));
 
-/** What a worker's write about an attempt must name. The guard that travels with COMMIT has its values in its text. */
+/** What a worker's write about an attempt must name. */
 const FENCE = [
   /\bid = /,
-  /lease_version = (item\.version|\$\d+::int|\(\d+\)::int|\(select \$\d+::text::int\[\]\)\[width_bucket\(id, )/,
+  /lease_version = (item\.version|\$\d+::int|\(select \$\d+::text::int\[\]\)\[width_bucket\(id, )/,
   /started_at = 'epoch'::timestamptz \+ /,
   /status = '(running|done)'/,
 ];

@@ -4,9 +4,8 @@ import { type CancelAnswer, createAdmin, type RequeueAnswer } from "drizzle-queu
 import type pg from "pg";
 import { z } from "zod";
 import type { Executor, Row } from "../../../src/db/executor.js";
-import { plainText } from "../../../src/db/statement.js";
 import { tableNames } from "../../../src/db/table-names.js";
-import { type GuardAnswer, guardJob, refusedBy } from "../../../src/engine/attempt/commit-sql.js";
+import { type GuardAnswer, guardJob } from "../../../src/engine/attempt/commit-sql.js";
 import type { ClaimAnswer } from "../../../src/engine/claim/answer.js";
 import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../../src/engine/claim/scan-positions.js";
@@ -133,15 +132,10 @@ export function createRealQueue(client: pg.Client): RealQueue {
     async commit(hold) {
       await client.query("begin isolation level read committed");
       const attempt = { ...attemptOf(hold), hasIdempotencyKey: true, result: null };
-      try {
-        await client.query(`${plainText(guard.withCommit(attempt) ?? "")}; commit`);
-        return "held";
-      } catch (error) {
-        await client.query("rollback");
-        const answer = refusedBy(error);
-        if (answer === undefined) throw error;
-        return answer;
-      }
+      const answer = await guard.run(executor, attempt);
+      // As a worker sends it: COMMIT follows whatever the guard has answered.
+      await client.query("commit");
+      return answer;
     },
     cancel: (id) => admin.cancel(db, id),
     requeue: (id) => admin.requeue(db, id),

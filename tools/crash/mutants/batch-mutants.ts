@@ -16,7 +16,7 @@ export const BATCH_MUTANTS: readonly OrderMutant[] = [
     name: "a batch is committed although one of its jobs was lost",
     changes: [
       ["would be left out. order by id «for no key update»", ""],
-      ['isComplete = row?.["number"] === items.length', "isComplete = true"],
+      ["case «count(*)» when $count::int", "$count::int + 0 * count(*)"],
     ],
     expects: ["F1", "I6", "I3"],
     scenario: SCENARIO,

@@ -12,7 +12,7 @@ const KEY_FIRST = `
 export const FENCE_MUTANTS: readonly Mutant[] = [
   {
     name: "a commit completes its job whatever the version",
-    changes: [["${values} where id = $id::bigint «and ${FENCE}»", ""]],
+    changes: [['STORED : ""} where id = $id::bigint «and ${FENCE}»', ""]],
     expects: ["F1", "I6", "I3"],
   },
   {
@@ -35,12 +35,7 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "effect and completion are two transactions",
-    changes: [
-      [
-        "asFirstRole(tx, link); await «work.guard?.(executor, result, closeWith)»",
-        "work.guard?.(own, result, undefined)",
-      ],
-    ],
+    changes: [["«work.guard?.(executor, result)»; known.complete", "work.guard?.(own, result)"]],
     expects: ["I6", "I3"],
   },
 ];
@@ -50,14 +45,14 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   {
     name: "the processed key is recorded outside of the transaction",
     changes: [
-      ["asFirstRole(tx, link); «await» work.guard?.(", `${KEY_FIRST} await`],
+      ["«await» work.guard?.(executor, result); known.complete", `${KEY_FIRST} await`],
       ["idempotency_key is null or exists (select from recorded)", "true"],
     ],
     expects: ["I3", "I11"],
   },
   {
     name: "a commit is accepted after its lease has run out",
-    changes: [["«and ${hasLiveLease()}»`; const complete =", ""]],
+    changes: [["«and ${hasLiveLease()}» returning id${recordsKey", ""]],
     expects: ["F1"],
   },
   {

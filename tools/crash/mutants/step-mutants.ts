@@ -148,7 +148,7 @@ export const STEP_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a step's writes are recorded outside of their transaction",
-    changes: [["keptOf(value)), executor)", "keptOf(value)))"]],
+    changes: [["write(unanswered.text, executor)", "write(unanswered.text)"]],
     expects: ["D1"],
   },
 ];

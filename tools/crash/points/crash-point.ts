@@ -39,7 +39,7 @@ export interface CrashPoint {
 }
 
 /** A step is recorded in the app's transaction; there statements have no names. */
-const WRITES_STEP = /^with held as|^insert into .*queue_steps/;
+const WRITES_STEP = /^with held as/;
 const ADOPTS = /^with step as/;
 const SENDS = /^insert into .*queue_messages/;
 
@@ -73,7 +73,6 @@ const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: restart", by: "worker", statement: /(^|_)restart(_|$)/ },
   { name: "steps: writes of a step", by: "worker", statement: /^insert into ledger\.step_effects/ },
   { name: "steps: record in a commit", by: "worker", statement: WRITES_STEP },
-  { name: "steps: commit", by: "worker", statement: /^commit/, follows: WRITES_STEP },
   { name: "steps: enqueue of children with keys", by: "worker", statement: /^with item as/ },
   {
     name: "steps: look for a deadlock",
@@ -105,10 +104,10 @@ const STEP_POINTS: readonly CrashPoint[] = [
   { name: "commit of a message", by: "producer", statement: /^commit/, follows: SENDS },
 ];
 
-/** The first commit of a process has a guard of its own, with a key or without. Later ones go with theirs. */
-const GUARD = /^update .*queue_jobs. as job set status = 'done'|^with guarded as/;
-const GUARDED_COMMIT = /^guarded commit/;
-/** What workers send for queues that have a limit, and for jobs that have a limit key. */
+/** COMMIT travels with a guard, behind a swap of roles. So a guard that is carried out is committed too. */
+const GUARD = /^with done as/;
+const SWAPS_ROLES = /^select set_config\('role'/;
+
 const LIMIT_POINTS: readonly CrashPoint[] = [
   { name: "limits: store the limits of keys", by: "worker", statement: /^store_key_limits/ },
   { name: "limits: claim in turns", by: "worker", statement: IN_TURNS },
@@ -179,14 +178,12 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
     by: "worker",
     statement: /^with .*queue_jobs|^insert into .*queue_jobs/,
   },
-  { name: "swap of roles", by: "worker", statement: /^select set_config\('role'/ },
+  { name: "swap of roles", by: "worker", statement: SWAPS_ROLES },
   { name: "guard", by: "worker", statement: GUARD },
-  { name: "commit after its guard", by: "worker", statement: /^commit/, follows: GUARD },
-  { name: "guard and commit at once", by: "worker", statement: GUARDED_COMMIT },
-  { name: "a later one", by: "worker", statement: GUARDED_COMMIT, nth: 3 },
+  { name: "a later guard", by: "worker", statement: GUARD, nth: 3 },
+  { name: "commit after its guard", by: "worker", statement: /^commit/, follows: SWAPS_ROLES },
   { name: "jobs of a batch", by: "worker", statement: /^with batch as/ },
   { name: "end of a batch", by: "worker", statement: /^with completed as/ },
-  { name: "commit of a batch", by: "worker", statement: /^commit/, follows: /^with completed as/ },
   { name: "commit", by: "worker", statement: /^commit/ },
   { name: "second commit", by: "worker", statement: /^commit/, nth: 2 },
   { name: "settle: complete", by: "worker", statement: /complete/, retention: "keep" },
@@ -218,7 +215,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
     name: "status of a transaction that went with its guard",
     by: "worker",
     statement: /^transaction_status/,
-    after: { statement: GUARDED_COMMIT, deed: "answer-lost" },
+    after: { statement: GUARD, deed: "answer-lost" },
   },
   ...STEP_POINTS,
   { name: "begin of an app", by: "producer", statement: /^begin/ },

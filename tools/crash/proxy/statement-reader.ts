@@ -29,7 +29,7 @@ export function createStatementReader(): StatementReader {
       if (message.type === "Q") current = { label: labelOf(sql ?? ""), text: sql ?? "" };
       if (message.type === "P") {
         const name = textAt(message.bytes, 5);
-        const label = name === "" ? labelOf(sql ?? "") : name.replace("drizzle_queue_", "");
+        const label = UNNAMED.test(name) ? labelOf(sql ?? "") : name.replace("drizzle_queue_", "");
         prepared.set(name, { label, text: sql ?? "" });
       }
       // A Bind names its portal first, then the statement.
@@ -43,13 +43,11 @@ export function createStatementReader(): StatementReader {
   };
 }
 
-/** A guard that travels with its COMMIT stands behind a swap of roles, so the beginning of its text does not tell it. */
-const GUARDED_COMMIT = /(with done as|execute drizzle_queue_guard).*; commit$/;
+/** On the app's pool a statement has a name with a random end at times, and none at others. So its text tells it. */
+const UNNAMED = /^$|_[0-9a-f]{8}$/;
 
-function labelOf(sql: string): string {
-  const text = sql.replaceAll(/\s+/g, " ").trim().toLowerCase();
-  return GUARDED_COMMIT.test(text) ? "guarded commit" : text.slice(0, SHOWN_LENGTH);
-}
+const labelOf = (sql: string): string =>
+  sql.replaceAll(/\s+/g, " ").trim().toLowerCase().slice(0, SHOWN_LENGTH);
 
 const textAt = (bytes: Buffer, from: number): string =>
   bytes.toString("utf8", from, bytes.indexOf(0, from));

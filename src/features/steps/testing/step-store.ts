@@ -12,7 +12,7 @@ import { createTestClock, type TestClock } from "../../../testing/test-clock.js"
 import type { StepOfCancelled } from "../cancelled-sql.js";
 import { type EnqueueChildren, prepareChildren } from "../children.js";
 import type { ChildEnd } from "../children-sql.js";
-import type { NewStep, StepName, WrittenStep } from "../sql.js";
+import type { NewStep, StepName, StepWrite, WrittenStep } from "../sql.js";
 import type { StepStatements } from "../statements.js";
 import { ended, isOpen, type StoredStep, stepsOfCancelled, withinLimit } from "./stored-step.js";
 
@@ -186,6 +186,19 @@ export function createStepStore(admission: Admission): StepStore {
   const isNamed = (wanted: StepName) => (step: StoredStep) =>
     step.kind === wanted.kind && step.name === wanted.name;
 
+  const writeIn = async (
+    executor: Executor,
+    { attempt, step }: StepWrite,
+  ): Promise<WrittenStep | undefined> => {
+    if (!isHeld(attempt)) return undefined;
+    const before = steps.find(isNamed(step));
+    if (before === undefined) return add(executor, step);
+    if (step.kind !== "retry") return written(before);
+    const next = { position: null, value: step.value ?? null, dueAtMs: dueAtMs(step) };
+    change(before.id, next);
+    return written({ ...before, ...next });
+  };
+
   const statements: StepStatements = {
     load: () =>
       Promise.resolve({
@@ -204,16 +217,8 @@ export function createStepStore(admission: Admission): StepStore {
       }),
     // Its children take no steps, and wait for no key.
     findDeadlocked: () => Promise.resolve([]),
-    write: (write) => statements.writeIn(NOWHERE, write),
-    async writeIn(executor, { attempt, step }) {
-      if (!isHeld(attempt)) return undefined;
-      const before = steps.find(isNamed(step));
-      if (before === undefined) return add(executor, step);
-      if (step.kind !== "retry") return written(before);
-      const next = { position: null, value: step.value ?? null, dueAtMs: dueAtMs(step) };
-      change(before.id, next);
-      return written({ ...before, ...next });
-    },
+    write: (write) => writeIn(NOWHERE, write),
+    writeIn,
     async change({ attempt, errors, forgotten, raced }) {
       if (!isHeld(attempt)) return undefined;
       const stored = errors.map(
@@ -291,9 +296,9 @@ export function createStepStore(admission: Admission): StepStore {
       let used: Executor | undefined;
       const end = await transact(held, {
         ...work,
-        async guard(executor, result, closeWith) {
+        async guard(executor, result) {
           used = executor;
-          await work.guard?.(executor, result, closeWith);
+          await work.guard?.(executor, result);
         },
       });
       if (end.fate !== "committed") steps = steps.filter(({ executor }) => executor !== used);

@@ -13,7 +13,8 @@ with completed as (
   and lease_until > statement_timestamp()
   returning id
 )
-select (select count(*)::int from completed) as number
+select
+where ((select case count(*) when $count::int then 't' else 'drizzle_queue: lease lost' end from completed))::boolean
 
 -- complete_batch_fully
 with completed as (
@@ -52,12 +53,17 @@ recorded as (
   where processed.expires_at <= statement_timestamp()
   returning job_id
 )
-select (select count(*)::int from completed) as number ,
-(
-  select string_agg(id::text, ',')
-  from completed
-  where idempotency_key is not null and id not in (select job_id from recorded)
-) as processed
+select
+where (
+  coalesce(
+    (
+      select 'drizzle_queue: already processed ' || string_agg(id::text, ',')
+      from completed
+      where idempotency_key is not null and id not in (select job_id from recorded)
+    ),
+    (select case count(*) when $count::int then 't' else 'drizzle_queue: lease lost' end from completed)
+  )
+)::boolean
 
 -- hold_batch
 with batch as materialized (

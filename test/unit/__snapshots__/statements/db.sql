@@ -554,15 +554,19 @@ select pg_catalog.pg_backend_pid() as pid, pg_catalog.current_setting('applicati
 -- set_read_write
 set transaction read write
 
--- swap_roles
-select set_config('role', other, $is_local::int = 1) as role,
+-- terminate_backend
+select pg_catalog.pg_terminate_backend(case pg_catalog.set_config('role', 'none', true) when 'none' then pid end)
+from pg_catalog.pg_stat_activity
+where pid = $pid::int and usename = session_user and application_name like 'drizzle-queue %'
+
+-- to_first_role
+select set_config('role', other, false) as role,
 set_config('drizzle_queue.other_role', present, true) as other
 from (
   select current_setting('role') as present, current_setting('drizzle_queue.other_role', true) as other offset 0
 ) as roles
 where other not in (present, '')
 
--- terminate_backend
-select pg_catalog.pg_terminate_backend(case pg_catalog.set_config('role', 'none', true) when 'none' then pid end)
-from pg_catalog.pg_stat_activity
-where pid = $pid::int and usename = session_user and application_name like 'drizzle-queue %'
+-- to_other_role
+select set_config('role', current_setting('drizzle_queue.other_role'), true) as role
+where current_setting('drizzle_queue.other_role', true) not in (current_setting('role'), '')

@@ -1158,22 +1158,6 @@ where id = any(
 )
 
 -- guard
-update {jobs} as job
-set status = 'done',
-outcome = 'done',
-finished_at = statement_timestamp(),
-lease_until = null,
-locked_by = null,
-result = coalesce($result::text::jsonb, result),
-progress = coalesce($progress::text::jsonb, progress)
-where id = $id::bigint
-and lease_version = $version::int
-and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
-and status = 'running'
-and lease_until > statement_timestamp()
-returning true as recorded
-
--- guard_or_error
 with done as (
   update {jobs} as job
   set status = 'done',
@@ -1189,49 +1173,9 @@ with done as (
   returning id
 )
 select
-where coalesce((select '1' from done), 'drizzle_queue: lease lost')::int = 0
+where (coalesce((select 't' from done), 'drizzle_queue: lease lost'))::boolean
 
 -- guard_with_key
-with guarded as (
-  update {jobs} as job
-  set status = 'done',
-  outcome = 'done',
-  finished_at = statement_timestamp(),
-  lease_until = null,
-  locked_by = null,
-  result = coalesce($result::text::jsonb, result),
-  progress = coalesce($progress::text::jsonb, progress)
-  where id = $id::bigint
-  and lease_version = $version::int
-  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
-  and status = 'running'
-  and lease_until > statement_timestamp()
-  returning id, name, idempotency_key, input_hash, result
-),
-recorded as (
-  insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
-  select name,
-  idempotency_key,
-  id,
-  input_hash,
-  result,
-  statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
-  from guarded
-  where idempotency_key is not null
-  on conflict (name, idempotency_key) do update
-  set job_id = excluded.job_id,
-  input_hash = excluded.input_hash,
-  result = excluded.result,
-  processed_at = excluded.processed_at,
-  expires_at = excluded.expires_at
-  where processed.expires_at <= statement_timestamp()
-  returning job_id
-)
-select (idempotency_key is null or exists (select from recorded)) as recorded
-from guarded
-
--- guard_with_key_or_error
 with done as (
   update {jobs} as job
   set status = 'done',
@@ -1245,7 +1189,7 @@ with done as (
   and status = 'running'
   and lease_until > statement_timestamp()
   returning id, name, idempotency_key, input_hash, result
-),
+) ,
 recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
@@ -1267,15 +1211,18 @@ recorded as (
   returning job_id
 )
 select
-where coalesce(
-  (
-    select case
-    when (idempotency_key is null or exists (select from recorded)) then '1'
-    else 'drizzle_queue: already processed' end
-    from done
-  ),
-  'drizzle_queue: lease lost'
-)::int = 0
+where (
+  coalesce(
+    (
+      select case
+      when idempotency_key is null
+      or exists (select from recorded) then 't'
+      else 'drizzle_queue: already processed' end
+      from done
+    ),
+    'drizzle_queue: lease lost'
+  )
+)::boolean
 
 -- journal_remove
 with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys_details),remove_job as (

@@ -1244,19 +1244,30 @@ with held as materialized (
   and status = 'running'
   and lease_until > statement_timestamp()
   for no key update
+),
+written as (
+  insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
+  select job_id,
+  created_at,
+  $kind::text,
+  $name::text,
+  $position::int,
+  $after_position::int,
+  $value::text::jsonb,
+  statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+  statement_timestamp()
+  from held
+  returning id::text as id, value::text as value
 )
-insert into {steps} (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at)
-select job_id,
-created_at,
-$kind::text,
-$name::text,
-$position::int,
-$after_position::int,
-$value::text::jsonb,
-statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
-statement_timestamp()
-from held
-returning id::text as id, value::text as value, (select is_cancelled from held) as cancelled
+select written.*
+from (select) as one
+left join written on true
+where (
+  coalesce(
+    (select case when is_cancelled then 'drizzle_queue: cancelled' else 't' end from held),
+    'drizzle_queue: lease lost'
+  )
+)::boolean
 
 -- write_step
 with held as materialized (
@@ -1277,122 +1288,132 @@ progressed as (
   update {jobs} as job
   set attempts = 1, expired_leases = 0
   where id = any(array(select job_id from held where has_failures and true))
+),
+written as (
+  insert into {steps} as step (
+    job_id,
+    job_created_at,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    started_at,
+    ended_at,
+    due_at,
+    message,
+    key
+  )
+  select job_id,
+  created_at,
+  $kind::text,
+  $name::text,
+  $position::int,
+  $after_position::int,
+  $value::text::jsonb,
+  statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+  case
+  when $position::int is not null then statement_timestamp() end,
+  coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
+  $message::text,
+  $key::text
+  from held
+  on conflict (job_id, kind, name) do update
+  set value = case
+  when step.kind = 'retry' then excluded.value
+  else step.value end,
+  position = case
+  when step.kind = 'retry' then excluded.position
+  else step.position end,
+  started_at = case
+  when step.kind = 'retry' then excluded.started_at
+  else step.started_at end,
+  ended_at = case
+  when step.kind = 'retry' then excluded.ended_at
+  else step.ended_at end,
+  due_at = case
+  when step.kind = 'retry' then excluded.due_at
+  else step.due_at end
+  returning step.id::text as id,
+  step.value::text as value,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due
 )
-insert into {steps} as step (
-  job_id,
-  job_created_at,
-  kind,
-  name,
-  position,
-  after_position,
-  value,
-  started_at,
-  ended_at,
-  due_at,
-  message,
-  key
-)
-select job_id,
-created_at,
-$kind::text,
-$name::text,
-$position::int,
-$after_position::int,
-$value::text::jsonb,
-statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
-case
-when $position::int is not null then statement_timestamp() end,
-coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
-$message::text,
-$key::text
-from held
-on conflict (job_id, kind, name) do update
-set value = case
-when step.kind = 'retry' then excluded.value
-else step.value end,
-position = case
-when step.kind = 'retry' then excluded.position
-else step.position end,
-started_at = case
-when step.kind = 'retry' then excluded.started_at
-else step.started_at end,
-ended_at = case
-when step.kind = 'retry' then excluded.ended_at
-else step.ended_at end,
-due_at = case
-when step.kind = 'retry' then excluded.due_at
-else step.due_at end
-returning step.id::text as id,
-step.value::text as value,
-(date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
-(select is_cancelled from held) as cancelled
+select written.*
+from (select) as one
+left join written on true
+where (coalesce( (select case when is_cancelled … 127 characters as in write_next_step)::boolean
 
 -- write_step_beside_waits
 with held as materialized (select id as job_id, created_at, cancel_ … 369 characters as in write_step),
-progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step)
-insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
-select job_id,
-created_at,
-$kind::text,
-$name::text,
-$position::int,
-$after_position::int,
-$value::text::jsonb,
-statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
-case
-when $position::int is not null then statement_timestamp() end,
-coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
-$message::text,
-$key::text
-from held
-on conflict (job_id, kind, name) do update
-set value = case
-when step.kind = 'retry' then excluded.value
-else step.value end,
-position = case
-when step.kind = 'retry' then excluded.position
-else step.position end,
-started_at = case
-when step.kind = 'retry' then excluded.started_at
-else step.started_at end,
-ended_at = case
-when step.kind = 'retry' then excluded.ended_at
-else step.ended_at end,
-due_at = case
-when step.kind = 'retry' then excluded.due_at
-else step.due_at end
-returning step.id::text as id,
-step.value::text as value,
-(date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
-(select is_cancelled from held) as cancelled,
-exists (
-  select
-  from {steps} as wait
-  where job_id = $id::bigint
-  and kind in ('sleep', 'message', 'jobs', 'retry')
-  and ended_at is null
-  and case
-  when message is not null then (
-    select id
-    from (
-      select id, value, sent_at
-      from {messages} as message
-      where message.name = wait.message
-      and message.key = wait.key
-      and message.sent_at >= (select greatest( (select created_at from … 153 characters as in end_waits)
-      and message.id > coalesce((( select start.value -> 'taken' -> json … 188 characters as in end_waits)
-      and message.id not in (select message_id from {steps} where job … 310 characters as in end_waits)
-    ) as message
-    limit 1
-  ) is not null
-  when children is not null then (
-    select id
-    from {jobs} as child
-    where child.parent_id = wait.id and finished_at is null
-    order by child.id desc
-    limit 1
-  ) is null end
-) as news
+progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step),
+written as (
+  insert into {steps} as step (job_id, job_created_at, kind, name, posi … 111 characters as in write_step)
+  select job_id,
+  created_at,
+  $kind::text,
+  $name::text,
+  $position::int,
+  $after_position::int,
+  $value::text::jsonb,
+  statement_timestamp() - $took_ms::float8 * interval '1 millisecond',
+  case
+  when $position::int is not null then statement_timestamp() end,
+  coalesce($due_at::text::timestamptz, statement_timestamp() + $due_in_ms::float8 * interval '1 millisecond'),
+  $message::text,
+  $key::text
+  from held
+  on conflict (job_id, kind, name) do update
+  set value = case
+  when step.kind = 'retry' then excluded.value
+  else step.value end,
+  position = case
+  when step.kind = 'retry' then excluded.position
+  else step.position end,
+  started_at = case
+  when step.kind = 'retry' then excluded.started_at
+  else step.started_at end,
+  ended_at = case
+  when step.kind = 'retry' then excluded.ended_at
+  else step.ended_at end,
+  due_at = case
+  when step.kind = 'retry' then excluded.due_at
+  else step.due_at end
+  returning step.id::text as id,
+  step.value::text as value,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  exists (
+    select
+    from {steps} as wait
+    where job_id = $id::bigint
+    and kind in ('sleep', 'message', 'jobs', 'retry')
+    and ended_at is null
+    and case
+    when message is not null then (
+      select id
+      from (
+        select id, value, sent_at
+        from {messages} as message
+        where message.name = wait.message
+        and message.key = wait.key
+        and message.sent_at >= (select greatest( (select created_at from … 153 characters as in end_waits)
+        and message.id > coalesce((( select start.value -> 'taken' -> json … 188 characters as in end_waits)
+        and message.id not in (select message_id from {steps} where job … 310 characters as in end_waits)
+      ) as message
+      limit 1
+    ) is not null
+    when children is not null then (
+      select id
+      from {jobs} as child
+      where child.parent_id = wait.id and finished_at is null
+      order by child.id desc
+      limit 1
+    ) is null end
+  ) as news
+)
+select written.*
+from (select) as one
+left join written on true
+where (coalesce( (select case when is_cancelled … 127 characters as in write_next_step)::boolean
 
 -- write_steps
 with item as materialized (

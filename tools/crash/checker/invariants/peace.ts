@@ -129,7 +129,7 @@ const EXPECTED_STATES = new Set([
 ]);
 
 /** How the guard of a commit that comes too late keeps COMMIT from being reached. */
-const GUARD = /"drizzle_queue: (lease lost|already processed)"$/;
+const GUARD = /"drizzle_queue: (lease lost|cancelled|already processed( [\d,]+)?)"$/;
 
 /** I14: errors of the expected kinds only, and no payload in any log. */
 export function logsAreClean({ folder, attempts }: Ledger): Verdict {
