@@ -189,6 +189,8 @@ const DELIVER_MESSAGES = statement(
     select fresh.id as message_id, wait.job_id from fresh cross join lateral (
       select job_id from {steps} as step
       where message is not null and ended_at is null and message = fresh.name and key = fresh.key and ${isOwnStep("step")}
+      -- As a join, under a query plan that was made for few waits, this compared each message with each wait.
+      offset 0
     ) as wait
   ),
   ${wakeJobs("select job_id from heard")},
