@@ -51,14 +51,17 @@ export interface StepChildren {
  * deleted some time after their job, and an id comes again if its sequence is behind (ADR 0001).
  *
  * A row of 0.2.0 does not say when its job was created. It is left over if it is older than the job.
+ *
+ * @param jobId The row's `job_id`. If it comes from outside of the query, the job is looked up once for all its steps.
  */
-export const isLeftOver = (step: string): string => `(
+export const isLeftOver = (step: string, jobId = `${step}.job_id`): string => `(
   coalesce(${step}.job_created_at, ${step}.ended_at, ${step}.started_at)
-    < (select created_at from {jobs} where id = ${step}.job_id limit 1)
+    < (select created_at from {jobs} where id = ${jobId} limit 1)
 ) is true`;
 
 /** SQL for the opposite: whether the row is a step of the job that has its `job_id` now. */
-export const isOwnStep = (step: string): string => `not (${isLeftOver(step)})`;
+export const isOwnStep = (step: string, jobId?: string): string =>
+  `not (${isLeftOver(step, jobId)})`;
 
 /** SQL for the ids of the jobs that a step waits for, in their order, as `bigint[]`. */
 export const childIds = (step: string): string => `(${step}.children ->> 'ids')::bigint[]`;

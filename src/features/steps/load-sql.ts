@@ -87,7 +87,11 @@ const LOAD_STEPS = statement(
   with ${items({}, itemsThatFit(MOST_LENGTH, bytes))},
   -- They would take the names of this job's steps.
   left_over as (
-    delete from {steps} as step where job_id = any(array(select job_id from item)) and ${isLeftOver("step")}
+    delete from {steps} where id = any(array(
+      select step.id from item cross join lateral (
+        select id from {steps} as step where job_id = item.job_id and ${isLeftOver("step", "item.job_id")} offset 0
+      ) as step
+    ))
   )
   select nth::int, case when job.id is null then 'lost' end as answer, step.*
   from item
@@ -97,7 +101,7 @@ const LOAD_STEPS = statement(
       case when position is not null then ${valueText} end as value,
       date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
       case when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took
-    from {steps} as step where job_id = job.id and ${isOwnStep("step")} offset 0
+    from {steps} as step where job_id = job.id and ${isOwnStep("step", "job.id")} offset 0
   ) as step on true`,
 );
 

@@ -149,7 +149,7 @@ export const UNHEARD_MESSAGES = `
   where message.name = wait.message and message.key = wait.key and message.sent_at >= (select ${messagesSince("wait.job_id")})
     and message.id > ${takenUpTo(takenEntry("wait.job_id", "wait"))}
     and message.id not in (
-      select message_id from {steps} where job_id = wait.job_id and message_id is not null
+      select message_id from {steps} where job_id = wait.job_id and kind = 'message' and message_id is not null
       union all select ${takenIds(takenEntry("wait.job_id", "wait"))}
     )`;
 

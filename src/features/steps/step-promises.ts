@@ -203,6 +203,7 @@ interface Asked {
 export class ValueOrder {
   /** The highest position that was given in this run; 0: none. */
   lastGiven = 0;
+  /** Both are in the order of their positions. */
   readonly #beingWritten = new Set<number>();
   readonly #asked: Asked[] = [];
   #isGiving = false;
@@ -240,17 +241,18 @@ export class ValueOrder {
   /** Resolves when this position is given: after all lower ones that have been asked for. An error goes before a value of its position. */
   given(position: number, isError = false): Promise<void> {
     return new Promise((go) => {
-      this.#asked.push({ position: isError ? position - 0.5 : position, go });
+      const asked = { position: isError ? position - 0.5 : position, go };
+      // From behind, since steps mostly end in the order in which they are taken.
+      const before = this.#asked.findLastIndex((each) => each.position <= asked.position);
+      this.#asked.splice(before + 1, 0, asked);
       void this.#give();
     });
   }
 
   #next(): Asked | undefined {
-    const first = this.#asked.reduce<Asked | undefined>(
-      (lowest, each) => (lowest === undefined || each.position < lowest.position ? each : lowest),
-      undefined,
-    );
-    const isHeldUp = first && [...this.#beingWritten].some((at) => at < first.position);
+    const [first] = this.#asked;
+    const [written = Number.POSITIVE_INFINITY] = this.#beingWritten;
+    const isHeldUp = first && written < first.position;
     return isHeldUp ? undefined : first;
   }
 
@@ -260,7 +262,7 @@ export class ValueOrder {
     // Whatever the handler asks for at the same time is there by then, however deep its async functions are.
     await new Promise(setImmediate);
     for (let first = this.#next(); first !== undefined; first = this.#next()) {
-      this.#asked.splice(this.#asked.indexOf(first), 1);
+      this.#asked.shift();
       this.lastGiven = Math.max(this.lastGiven, Math.ceil(first.position));
       this.#passed = Math.max(this.#passed, this.lastGiven);
       first.go();

@@ -143,7 +143,7 @@ export const STEP_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a step is handed over before one that ended earlier",
-    changes: [["[...this.#beingWritten].some((at) => at < first.position)", "false"]],
+    changes: [["written < first.position", "false"]],
     expects: ["D3"],
   },
   {
