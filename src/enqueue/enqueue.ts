@@ -108,16 +108,33 @@ export const insertEnqueueBatch = (
   jobs: readonly NewJob[],
 ): Promise<readonly Enqueued[]> => insertFollowed(parts, tx, jobs, insertMany);
 
+/**
+ * Enqueues jobs that have been checked and have no keys, by a statement of the caller's.
+ *
+ * @param insert Gives their ids, in their order.
+ */
+export const insertBy = (
+  parts: InsertParts,
+  jobs: readonly NewJob[],
+  insert: () => Promise<readonly number[]>,
+): Promise<readonly Enqueued[]> =>
+  insertFollowed(parts, undefined, jobs, async () =>
+    (await insert()).map((id, index) =>
+      report(parts, jobs[index] as NewJob, { id, status: "queued" }, true),
+    ),
+  );
+
 /** Inserts jobs, with the trace context that a tracer gives them. */
 const insertFollowed = <
   P extends InsertParts,
+  D,
   J extends readonly NewJob[],
   T extends EnqueuedJob | readonly EnqueuedJob[],
 >(
   parts: P,
-  db: PgExecutor,
+  db: D,
   jobs: J,
-  insert: (parts: P, db: PgExecutor, jobs: J) => Promise<T>,
+  insert: (parts: P, db: D, jobs: J) => Promise<T>,
 ): Promise<T> =>
   followed(
     parts.follow,
@@ -180,7 +197,7 @@ function refuseConflicts(jobs: readonly NewJob[], indexes: readonly number[]): v
 function report(
   { emit }: InsertParts,
   { name, presentName = name, queue, idempotencyKey: key }: NewJob,
-  { id, status }: InsertedJob,
+  { id, status }: Pick<InsertedJob, "id" | "status">,
   created: boolean,
 ): Enqueued {
   emit?.({ type: "job.enqueued", jobId: id, jobName: name, queue, created });

@@ -47,9 +47,13 @@ const lookUp = (given: string, idColumn: string): string => `
     limit 1
   ) known on true`;
 
+/** SQL that draws the id of a new job. It needs the value `jobsTable`, and the privilege to use the sequence. */
+export const NEXT_JOB_ID =
+  "nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass))";
+
 /** The jobs get their ids in the given order, since jobs that are due at the same time run in the order of their ids. */
 const withIds = (jobs: string): string => `
-  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  select ${NEXT_JOB_ID} as id, ordered.*
   from (${jobs} order by place) ordered`;
 
 /** Of several jobs of one ordering key, only the first may become its head. */

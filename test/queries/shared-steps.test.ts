@@ -3,7 +3,7 @@ import { afterAll, beforeAll, beforeEach, expect, test } from "vitest";
 import type { Executor } from "../../src/db/executor.js";
 import { sessionScript } from "../../src/db/session.js";
 import { tableNames } from "../../src/db/table-names.js";
-import type { NewStep } from "../../src/features/steps/sql.js";
+import type { NewStep, WrittenStep } from "../../src/features/steps/sql.js";
 import { stepStatements } from "../../src/features/steps/statements.js";
 import type { Attempt } from "../../src/row/fence.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
@@ -129,7 +129,7 @@ test("each job gets its own values back, and one that is refused fails no other"
   const written = await Promise.all(
     attempts.map((attempt, at) =>
       write({ attempt, step: step(values[at]) }).then(
-        (row) => JSON.parse(row?.value ?? ""),
+        (row) => JSON.parse((row as WrittenStep).value ?? ""),
         (error: pg.DatabaseError) => error.code,
       ),
     ),

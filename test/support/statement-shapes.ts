@@ -27,6 +27,7 @@ const ALL_ENTRIES = { id: null, names: null, key: null, beforeMs: null, after: n
 export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOTH,
   END_WAITS: BOTH,
+  ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "traced"]],
   FIND_IDS: ["idempotency", "ordering"],
   FIND_JOBS: ["idempotency", "ordering"],
   FIND_UNREFERENCED: ["not exists (select from holder)"],
@@ -48,7 +49,7 @@ type Call = (executor: Executor) => Promise<unknown>;
 
 const tables = tableNames();
 
-const PLAIN: NewJob = {
+export const PLAIN: NewJob = {
   name: "note",
   queue: "default",
   priority: 5,

@@ -5,10 +5,11 @@
  * until the step is committed, so no other worker can take the job in between. Each item passes its own fence.
  */
 import type { Row } from "../../db/executor.js";
-import { type Answers, LOCKED, NO_ROOM } from "../../db/gathering.js";
+import { type Answers, LOCKED, MOST_ITEMS, NO_ROOM } from "../../db/gathering.js";
 import { integerList, type Values } from "../../db/statement.js";
 import { type Attempt, fenceOf } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
+import { childCount, IS_OPEN_WAIT } from "../../row/steps.js";
 
 /** What one run adds to a shared statement. */
 export interface OfAttempt {
@@ -55,6 +56,13 @@ export const itemsThatFit = (most: number, size: string, counts = "true"): strin
     from fitting where before < ${most} and nth < (select cardinality($job_id::text::bigint[]))
   )
   select max(nth) from fitting where before < ${most}`;
+
+/** SQL for how many items fit a statement that reads their open waits: each may bring a message, or many children. */
+export const FITTING_WAITS = itemsThatFit(
+  MOST_ITEMS,
+  `coalesce(${childCount("step")}, 1)`,
+  IS_OPEN_WAIT,
+);
 
 /** SQL for whether the row at hand of the jobs table still stands at the claim of `item`. */
 export const IS_OF_ITEM = `id = item.job_id and ${fenceOf("item.version", "item.claimed_us")}`;

@@ -1,21 +1,21 @@
 /** Enqueues the children of a step, and refuses those for which it could never wait. */
 
 import { drizzleExecutor, type Executor, type Row } from "../../db/executor.js";
+import { isPermissionDenied, isTriggerFault } from "../../db/sql-errors.js";
 import { integerList, statement } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { withoutJit } from "../../db/transaction-settings.js";
 import type { WorkerContext } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import { insertEnqueueBatch } from "../../enqueue/enqueue.js";
+import { insertBy, insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import type { Enqueued } from "../../enqueue/types.js";
 import { wakeFor } from "../../enqueue/wake.js";
-import { firstOf } from "../../row/heads.js";
 import type { NewJob } from "../../row/insert.js";
-import { isOpen, isUnblocked } from "../../row/states.js";
-import { childIds, isOwnStep, type StepChildren } from "../../row/steps.js";
+import { isOpen } from "../../row/states.js";
+import type { StepChildren } from "../../row/steps.js";
 import { noParent } from "../../row/true-times.js";
+import { FIND_DEADLOCK } from "./deadlocks-sql.js";
 import type { ChildOptions } from "./define.js";
+import { mayShareStatement } from "./new-children-sql.js";
 import type { WrittenStep } from "./sql.js";
 import { misused, resend } from "./step-rules.js";
 
@@ -35,15 +35,19 @@ export interface StepOfChildren {
   readonly checkAgain?: (() => Promise<void>) | undefined;
 }
 
-/**
- * Enqueues the jobs of a step in the transaction that writes the step.
- *
- * @param write Writes the step, first.
- */
+/** The two ways to write a step that waits for jobs. */
+export interface WriteStep {
+  /** By a statement that runs share, which also inserts the jobs. */
+  withChildren(jobs: readonly NewJob[]): Promise<WrittenStep>;
+  /** In the transaction that inserts the jobs afterwards. */
+  inTransaction(executor: Executor): Promise<WrittenStep>;
+}
+
+/** Enqueues the jobs of a step and writes the step, both or neither. */
 export type EnqueueChildren = (
   parent: HeldJob,
   children: NewChildren,
-  write: (executor: Executor) => Promise<WrittenStep>,
+  write: WriteStep,
 ) => Promise<StepOfChildren>;
 
 /** So many jobs one step may enqueue. */
@@ -69,10 +73,8 @@ export function prepareChildren(
 }
 
 /**
- * Creates the way in which the steps of a worker enqueue jobs.
- *
- * The step also becomes the parent of an earlier job that has the idempotency key of one of them, unless another step
- * waits for that: whoever ends a job wakes one parent. The second one is woken by `wakeWatched`.
+ * Creates the way in which the steps of a worker enqueue jobs: by a statement that runs share, if that takes them
+ * (`new-children-sql.ts`), and otherwise in a transaction on the app's pool.
  */
 export function createEnqueueChildren(context: WorkerContext): EnqueueChildren {
   const { tables, transact, connections } = context;
@@ -97,12 +99,29 @@ export function createEnqueueChildren(context: WorkerContext): EnqueueChildren {
     return () => resend(parent, () => connections.main.run(find)).then(refuseIfFound);
   };
 
-  return async (parent, children, write) => {
-    const jobs = prepareChildren(parts, parent, children);
+  const shared = async (jobs: readonly NewJob[], write: WriteStep): Promise<StepOfChildren> => {
+    let step: WrittenStep | undefined;
+    await insertBy(parts, jobs, async () => {
+      step = await write.withChildren(jobs);
+      return step.childIds ?? [];
+    });
+    return { step: step as WrittenStep, hadSome: false };
+  };
+
+  /**
+   * The step also becomes the parent of an earlier job that has the idempotency key of one of its jobs, unless another step
+   * waits for that: whoever ends a job wakes one parent. The second one is woken by `wakeWatched`.
+   */
+  const inTransaction = async (
+    parent: HeldJob,
+    name: string,
+    jobs: readonly NewJob[],
+    write: WriteStep,
+  ): Promise<StepOfChildren> => {
     const end = await transact(parent, {
       async effect(tx) {
         const executor = drizzleExecutor(tx);
-        const step = await write(executor);
+        const step = await write.inTransaction(executor);
         const ofStep = jobs.map((job) => ({ ...job, parentId: step.id }));
         const inserted = await insertEnqueueBatch(parts, tx, ofStep);
         const created = inserted.filter((job) => job.created).length;
@@ -111,7 +130,7 @@ export function createEnqueueChildren(context: WorkerContext): EnqueueChildren {
         const earlier = awaited.filter((job) => !job.created).map(({ id }) => id);
         const mayWait = earlier.length > 0 || jobs.some(({ orderingKey }) => orderingKey !== null);
         const checkAgain = mayWait ? await refuseCircle(executor, parent, awaited) : undefined;
-        const record = recordOf(children.name, jobs, inserted);
+        const record = recordOf(name, jobs, inserted);
         await executor.run(
           ADOPT_CHILDREN(tables, {
             id: step.id,
@@ -127,6 +146,23 @@ export function createEnqueueChildren(context: WorkerContext): EnqueueChildren {
     });
     if (end.fate !== "committed") throw end.error;
     return end.result;
+  };
+
+  /**
+   * Whether the server refuses the shared statement to this worker: its role may not draw ids, or a trigger of the app needs
+   * a search path. Such a refusal meets each try, so no earlier one has written anything.
+   */
+  let isRefused = false;
+
+  return async (parent, children, write) => {
+    const jobs = prepareChildren(parts, parent, children);
+    try {
+      if (!isRefused && mayShareStatement(jobs)) return await shared(jobs, write);
+    } catch (error) {
+      if (!isPermissionDenied(error) && !isTriggerFault(error)) throw error;
+      isRefused = true;
+    }
+    return inTransaction(parent, children.name, jobs, write);
   };
 }
 
@@ -204,52 +240,3 @@ const ADOPT_CHILDREN = statement(
     select $queue::text as queue, $name::text as name, $created::bigint as jobs where $created::bigint > 0
   `)} as told`,
 );
-
-/** The children that the open steps of a job wait for, each with the name of its step. */
-const awaitedChildren = (jobId: string): string => `
-  select name, unnest(${childIds("step")}) as id from {steps} as step
-  where job_id = ${jobId} and kind = 'jobs' and ended_at is null and ${isOwnStep("step")}`;
-
-/**
- * The names of the steps by which the job `$id` waits for itself. An open job waits for the children of its open steps.
- * A blocked one waits for the head of its ordering key.
- *
- * @param children A query that gives the `name` of a step and the `id` of each of its children.
- */
-const circles = (children: string): string => `
-  with recursive awaited (name, id) as (
-    ${children}
-    union
-    select awaited.name, next.id from awaited
-    cross join lateral (
-      select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and ${isOpen()} limit 1
-    ) as job
-    cross join lateral (
-      select id from (${awaitedChildren("job.id")}) as child
-      union all
-      select id from (${firstOf("job.queue", "job.ordering_key", 0)}) as head where not ${isUnblocked("job.")}
-    ) as next
-    where awaited.id <> $id::bigint
-  )
-  select name from awaited where id = $id::bigint`;
-
-const FIND_DEADLOCK = statement(
-  "find_deadlock",
-  withoutJit(circles("select ''::text, unnest($children::text::bigint[])"), "name"),
-);
-
-const FIND_DEADLOCKED_STEPS = statement(
-  "find_deadlocked_steps",
-  withoutJit(circles(awaitedChildren("$id::bigint")), "name"),
-);
-
-/** Gives the names of the open steps by whose children a job waits for itself. Locks nothing. */
-export async function findDeadlockedSteps(
-  executor: Executor,
-  tables: TableNames,
-  id: number,
-): Promise<readonly string[]> {
-  return (await executor.run(FIND_DEADLOCKED_STEPS(tables, { id }))).map(({ name }) =>
-    String(name),
-  );
-}

@@ -1,7 +1,6 @@
 /** The `step` that a handler is given: each of its functions checks its arguments, and takes a step of the run. */
 import { createHash } from "node:crypto";
 import { type Duration, invalidOption, timeLeftMs } from "../../base/options.js";
-import type { Executor } from "../../db/executor.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { firstNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.js";
@@ -14,6 +13,7 @@ import { databaseTime, messageKeyOf } from "../../enqueue/options.js";
 import { isQueueError, JobFailedError, MAX_DELAY_MS, QueueError } from "../../errors.js";
 import { failureOf } from "../../row/how-it-ended.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
+import type { WriteStep } from "./children.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "./children-sql.js";
 import {
   type ChildOptions,
@@ -26,7 +26,7 @@ import {
   type WaitTime,
 } from "./define.js";
 import type { StepsParts } from "./known-steps.js";
-import type { NewStep, WrittenStep } from "./sql.js";
+import type { NewStep } from "./sql.js";
 import type { Interest } from "./step-promises.js";
 import { idOf, inside, misused, stepValueText } from "./step-rules.js";
 import { StepRun } from "./step-run.js";
@@ -145,7 +145,10 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     { as = firstNameOf(jobs[name], name), ...options }: ChildOptions = {},
   ): Promise<readonly ChildEnd[]> => {
     const wait: NewStep = { kind: "jobs", name: as, position: null };
-    const write = (executor: Executor): Promise<WrittenStep> => run.steps.write(wait, executor);
+    const write: WriteStep = {
+      withChildren: (added) => run.steps.write({ ...wait, children: added }),
+      inTransaction: (executor) => run.steps.write(wait, executor),
+    };
     const enqueue = async (): Promise<void> => {
       const enqueued = await parts.enqueue(held, { name, payloads, options }, write).catch(refused);
       await run.open(wait, enqueued.step, enqueued.hadSome || payloads.length === 0);

@@ -1,14 +1,14 @@
 /** The statement by which runs look at their waits, and end those that are over. */
 
 import type { Executor } from "../../db/executor.js";
-import { type Answers, MOST_ITEMS } from "../../db/gathering.js";
+import type { Answers } from "../../db/gathering.js";
 import { integerList, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { childCount, IS_OPEN_WAIT, IS_WAIT, openChildOf } from "../../row/steps.js";
 import {
+  FITTING_WAITS,
   HELD,
   items,
-  itemsThatFit,
   itemValues,
   type OfAttempt,
   progressed,
@@ -75,13 +75,10 @@ const endsOfJob = (readsJournal: boolean): string => `
     union all select null, kind, name, null, value, null, position from earlier
   ) as told on true`;
 
-/** Each wait may bring the value of a message, or one for each of its children. */
-const fitting = itemsThatFit(MOST_ITEMS, `coalesce(${childCount("step")}, 1)`, IS_OPEN_WAIT);
-
 const END_WAITS = statementByShape(
   (readsJournal: boolean) => (readsJournal ? "end_waits_by_journal" : "end_waits"),
   (readsJournal) => `
-  with ${items({ first_position: "int", until: "int", after: "bigint" }, fitting)}, ${HELD},
+  with ${items({ first_position: "int", until: "int", after: "bigint" }, FITTING_WAITS)}, ${HELD},
   seen as materialized (select nth, ends.* from held cross join lateral (${endsOfJob(readsJournal)}) as ends),
   ${progressed("nth in (select nth from seen where id is not null)")},
   ended as (

@@ -159,8 +159,8 @@ export class KnownSteps {
    * Writes a step. If the job turns out to be cancelled, its attempt is told to end.
    *
    * @param executor A transaction of the app. Over the worker's own connection, a statement without an answer is sent again.
-   * @throws {AttemptError} `LEASE_LOST` when the attempt does not hold the job any more. In a transaction also when the
-   * job is cancelled: that rolls it back.
+   * @throws {AttemptError} `LEASE_LOST` when the attempt does not hold the job any more. In a transaction, or with
+   * children, also when the job is cancelled: then nothing is written.
    */
   async write(step: NewStep, executor?: Executor): Promise<WrittenStep> {
     const { statements } = this.#parts;
@@ -284,7 +284,8 @@ export class KnownSteps {
     if (!this.#waits.hasOpen("jobs")) return;
     // The enqueue of a step has checked that its children do not wait for its job. That may have changed by a requeue, or
     // when the job became the head of its ordering key. After both the job runs, and comes here.
-    this.#waits.noteDeadlocked(await this.#send(statements.findDeadlocked, this.#held.job.id));
+    const deadlocked = await this.#send(statements.findDeadlocked, { attempt: this.#held.job });
+    this.#waits.noteDeadlocked(deadlocked ?? []);
   }
 
   /** Each try sends the same item, by which the gathering knows one that was refused before. */

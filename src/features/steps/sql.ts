@@ -8,6 +8,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { LEASE_LOST } from "../../engine/attempt/commit-sql.js";
 import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { FENCE, fenceValues } from "../../row/fence.js";
+import type { NewJob } from "../../row/insert.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
 import {
   firstWaitEnds,
@@ -42,6 +43,8 @@ export interface NewStep {
   readonly dueAt?: string | null;
   readonly message?: string | null;
   readonly key?: string | null;
+  /** The jobs that are inserted with it, and that it waits for (`new-children-sql.ts`). */
+  readonly children?: readonly NewJob[];
 }
 
 /** The step as it stands. */
@@ -55,6 +58,8 @@ export interface WrittenStep {
   readonly isCancelled: boolean;
   /** Whether a message or the end of children has come for an open wait. Only told with `isBesideWaits`. */
   readonly hasNews: boolean;
+  /** The ids of its `children`, in their order. */
+  readonly childIds?: readonly number[];
 }
 
 /** A step that an attempt writes, and what its run knows by then. */

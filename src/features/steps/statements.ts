@@ -3,9 +3,10 @@ import type { Executor } from "../../db/executor.js";
 import { createGathering } from "../../db/gathering.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { OfAttempt } from "./attempts-sql.js";
-import { findDeadlockedSteps } from "./children.js";
+import { findDeadlockedSteps } from "./deadlocks-sql.js";
 import { endWaits, type Found, type Look } from "./end-waits-sql.js";
 import { type EndedStep, type JobSteps, loadSteps } from "./load-sql.js";
+import { enqueueChildren, lengthOfChildren } from "./new-children-sql.js";
 import {
   changeSteps,
   changesText,
@@ -19,8 +20,9 @@ import {
 /** The statements on steps, for one set of tables. An answer is undefined if the attempt does not hold its job any more. */
 export interface StepStatements {
   readonly load: (load: OfAttempt) => Promise<JobSteps | undefined>;
-  readonly findDeadlocked: (jobId: number) => Promise<readonly string[]>;
-  readonly write: (write: StepWrite) => Promise<WrittenStep | undefined>;
+  readonly findDeadlocked: (asked: OfAttempt) => Promise<readonly string[] | undefined>;
+  /** Writes a step. One with children is not written if its job is `cancelled`. */
+  readonly write: (write: StepWrite) => Promise<WrittenStep | "cancelled" | undefined>;
   /** Writes a step in a transaction of the app, unless its job is `cancelled`. */
   readonly writeIn: (
     executor: Executor,
@@ -46,13 +48,18 @@ export function stepStatements(
     const ended = [...(look.soFar?.ended ?? []), ...found.ended];
     return found.next === null ? ended : lookAtAll({ ...look, soFar: { ...found, ended } });
   };
+  const plain: StepStatements["write"] = createGathering(
+    (writes) => writeSteps(connection, tables, writes),
+    ({ step }) => step.name.length + (step.value?.length ?? 0),
+  );
+  const withChildren: StepStatements["write"] = createGathering(
+    (writes) => enqueueChildren(connection, tables, writes),
+    ({ step }) => lengthOfChildren(step.children),
+  );
   return {
     load: createGathering((loads) => loadSteps(connection, tables, loads)),
-    findDeadlocked: (jobId) => findDeadlockedSteps(connection, tables, jobId),
-    write: createGathering(
-      (writes) => writeSteps(connection, tables, writes),
-      ({ step }) => step.name.length + (step.value?.length ?? 0),
-    ),
+    findDeadlocked: createGathering((asked) => findDeadlockedSteps(connection, tables, asked)),
+    write: (write) => (write.step.children === undefined ? plain(write) : withChildren(write)),
     writeIn: (executor, write) => writeStep(executor, tables, write),
     change: createGathering(
       (changes) => changeSteps(connection, tables, changes),

@@ -73,6 +73,7 @@ const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: restart", by: "worker", statement: /(^|_)restart(_|$)/ },
   { name: "steps: writes of a step", by: "worker", statement: /^insert into ledger\.step_effects/ },
   { name: "steps: record in a commit", by: "worker", statement: WRITES_STEP },
+  { name: "steps: enqueue of children without keys", by: "worker", statement: /^enqueue_children/ },
   { name: "steps: enqueue of children with keys", by: "worker", statement: /^with item as/ },
   {
     name: "steps: look for a deadlock",

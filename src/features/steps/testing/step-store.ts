@@ -262,7 +262,7 @@ export function createStepStore(admission: Admission): StepStore {
     statements,
     async enqueue(parent, added, write) {
       const jobs = prepareChildren(admission, parent, added);
-      const step = await write(NOWHERE);
+      const step = await write.inTransaction(NOWHERE);
       const { unique, uniqueIndexes, conflicts } = findDuplicates([
         ...children.map(({ job }) => job),
         ...jobs,

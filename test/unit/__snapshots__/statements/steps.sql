@@ -182,7 +182,7 @@ heard as materialized (
       (
         coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
       ) is true
-    )
+    ) offset 0
   ) as wait
 ),
 sleeping as materialized (
@@ -300,7 +300,7 @@ seen as materialized (
         and message.id not in (
           select message_id
           from {steps}
-          where job_id = wait.job_id and message_id is not null
+          where job_id = wait.job_id and kind = 'message' and message_id is not null
           union all
           select jsonb_array_elements_text(
             (select start.value -> 'taken' -> jsonb_b … 160 characters as in end_waits) -> 'ids'
@@ -553,7 +553,7 @@ seen as materialized (
   from held
   cross join lateral (
     with open as materialized (select * from {steps} where job_id = hel … 119 characters as in end_waits),
-    heard as materialized (select wait.id, wait.kind, wait.name, me … 1190 characters as in end_waits),
+    heard as materialized (select wait.id, wait.kind, wait.name, me … 1211 characters as in end_waits),
     ready as materialized (select id, kind, name, children, value,  … 260 characters as in end_waits),
     large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > held.after ),
     answered as materialized (
@@ -638,6 +638,206 @@ select nth::int, answer, null, null, null, null, null
 from tried
 where answer is not null
 
+-- enqueue_children
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $name::text::text[],
+    $after_position::text::int[],
+    $jobs::text::json[]
+  ) with ordinality as item(job_id, version, claimed_us, name, after_position, jobs, nth)
+),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+progressed as (
+  update {jobs} as job
+  set attempts = 1, expired_leases = 0
+  where id = any(array(select job_id from held where has_failures and not is_cancelled))
+),
+drawn as materialized (
+  select *,
+  case
+  when not is_cancelled then array(
+    select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass))
+    from json_array_elements(jobs)
+  ) end as ids
+  from tried
+),
+stored as (
+  insert into {steps} as step (job_id, job_created_at, kind, name, after_position, started_at, children)
+  select job_id,
+  created_at,
+  'jobs',
+  name,
+  after_position,
+  statement_timestamp(),
+  jsonb_build_object(
+    'name',
+    jobs -> 0 ->> 'name',
+    'count',
+    cardinality(ids),
+    'ids',
+    ids::text,
+    'range',
+    array[ids[1],
+    ids[cardinality(ids)]]
+  )
+  from drawn
+  where ids is not null
+  on conflict (job_id, kind, name) do update
+  set name = excluded.name
+  returning id as step_id, job_id, (step.children ->> 'ids')::bigint[] as stored_ids
+),
+answered as materialized (
+  select drawn.*, step_id, stored_ids
+  from drawn full
+  join stored on stored.job_id = case when ids is not null then drawn.job_id end
+),
+new_step as (select * from answered where stored_ids = ids),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, id, parent_id) overriding system value
+  select child."queue"::text,
+  child."name"::text,
+  child."payload"::jsonb,
+  child."priority"::smallint,
+  child."maxAttempts"::integer,
+  coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond'),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  ids[child.ordinality],
+  step_id
+  from new_step, rows
+  from (
+    json_to_recordset(jobs) as (
+      "queue" text,
+      "name" text,
+      "payload" text,
+      "priority" smallint,
+      "maxAttempts" integer,
+      "runAt" text,
+      "delayMs" float8
+    )
+  ) with ordinality as child
+  returning queue, name, available_at as due_at
+),
+disowned as (
+  update {jobs}
+  set parent_id = case
+  when parent_id is not null
+  and (length(limit_key) > 0 or (available_at > … 152 characters as in adopt_children) then 0 end
+  where id = any(
+    array(
+      select id
+      from {jobs}
+      where parent_id = any(array(select step_id from new_step)) and finished_at is null
+      for no key update skip locked
+    )
+  )
+)
+select nth::int,
+answer,
+step_id::text as id,
+array_to_string(stored_ids, ',') as children,
+(
+  select count(pg_notify('{channel}', worker.id))
+  from (
+    select distinct chosen.id
+    from (
+      select queue, name, count(*) as jobs, min(due_at) as due
+      from written
+      where due_at <= (
+        select statement_timestamp() + max(poll_interval_ms) * interval '1200 microseconds'
+        from {workers}
+        where waiting and seen_at > statement_timestamp() - interval '30 seconds'
+      )
+      group by queue, name
+    ) line
+    cross join lateral (
+      select id
+      from {workers}
+      where waiting
+      and seen_at > statement_timestamp() - interval '30 seconds'
+      and line.queue = any(queues)
+      and line.name = any(names)
+      and line.due <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+      order by random()
+      limit line.jobs + 1
+    ) chosen
+  ) worker
+) as told
+from answered
+
+-- enqueue_children_perKey_limited_far_expiring_traced
+with item as materialized (select * from unnest($job_id::text::bigi … 255 characters as in enqueue_children),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+progressed as (update {jobs} as job set attempts = 1, e … 144 characters as in enqueue_children),
+drawn as materialized (select *, case when not is_cancelled the … 183 characters as in enqueue_children),
+stored as (insert into {steps} as step (job_id, job … 509 characters as in enqueue_children),
+answered as materialized (select drawn.*, step_id, stored_ids from … 130 characters as in enqueue_children),
+new_step as (select * from answered where stored_ids = ids),
+written as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    fair_key,
+    trace_context,
+    available_at,
+    created_at,
+    unshifted_at,
+    line_checked_at,
+    start_by,
+    id,
+    parent_id
+  ) overriding system value
+  select child."queue"::text,
+  child."name"::text,
+  child."payload"::jsonb,
+  child."priority"::smallint,
+  child."maxAttempts"::integer,
+  child."limitKey"::text,
+  child."traceContext"::jsonb,
+  coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond'),
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond') >= '2110-01-01 00:00+00'
+  and coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond') < '2640-01-01 00:00+00' then coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond') end,
+  case
+  when child."isPerKey"::boolean then statement_timestamp() end,
+  coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond') + child."startWithinMs"::float8 * interval '1 millisecond',
+  ids[child.ordinality],
+  step_id
+  from new_step, rows
+  from (
+    json_to_recordset(jobs) as (
+      "queue" text,
+      "name" text,
+      "payload" text,
+      "priority" smallint,
+      "maxAttempts" integer,
+      "isPerKey" boolean,
+      "limitKey" text,
+      "startWithinMs" float8,
+      "traceContext" text,
+      "runAt" text,
+      "delayMs" float8
+    )
+  ) with ordinality as child
+  returning queue, name, available_at as due_at
+),
+disowned as (update {jobs} set parent_id = case when  … 391 characters as in enqueue_children)
+select nth::int,
+answer,
+step_id::text as id,
+array_to_string(stored_ids, ',') as children,
+(select count(pg_notify('{channel}', work … 696 characters as in enqueue_children) as told
+from answered
+
 -- find_deadlock
 select null::text as name
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
@@ -684,15 +884,18 @@ from (
 limit 1000000
 
 -- find_deadlocked_steps
-select null::text as name
-from (select generate_series(1, 1000000000000000) where (select false)) as nothing
-union all
-select *
-from (
+with item as materialized (
+  select *
+  from unnest($job_id::text::bigint[], $version::text::int[], $claimed_us::text::float8[]) with ordinality as item(job_id, version, claimed_us, nth)
+  where nth <= (with recursive fitting as ( select 1 as  … 457 characters as in end_waits)
+)
+select nth::int, circle.name
+from item
+left join lateral (
   with recursive awaited (name, id) as (
     select name, unnest((step.children ->> 'ids')::bigint[]) as id
     from {steps} as step
-    where job_id = $id::bigint
+    where job_id = item.job_id
     and kind = 'jobs'
     and ended_at is null
     and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
@@ -701,13 +904,12 @@ from (
     from awaited
     cross join lateral ( select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1 ) as job
     cross join lateral (select id from ( select name, unnest((st … 632 characters as in find_deadlock) as next
-    where awaited.id <> $id::bigint
+    where awaited.id <> item.job_id
   )
   select name
   from awaited
-  where id = $id::bigint
-) as uncompiled
-limit 1000000
+  where id = item.job_id
+) as circle on true
 
 -- list_message_waits
 select null::text as waits
@@ -989,9 +1191,21 @@ with item as materialized (
   )
 ),
 left_over as (
-  delete from {steps} as step
-  where job_id = any(array(select job_id from item))
-  and (coalesce(step.job_created_at, step.ended … 126 characters as in deliver_messages) is true
+  delete from {steps}
+  where id = any(
+    array(
+      select step.id
+      from item
+      cross join lateral (
+        select id
+        from {steps} as step
+        where job_id = item.job_id
+        and (
+          coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = item.job_id limit 1)
+        ) is true offset 0
+      ) as step
+    )
+  )
 )
 select nth::int, case when job.id is null then 'lost' end as answer, step.*
 from item
@@ -1019,7 +1233,11 @@ left join lateral (
   when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took
   from {steps} as step
   where job_id = job.id
-  and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages) offset 0
+  and not (
+    (
+      coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = job.id limit 1)
+    ) is true
+  ) offset 0
 ) as step on true
 
 -- prune_messages
@@ -1397,7 +1615,7 @@ written as (
         and message.key = wait.key
         and message.sent_at >= (select greatest( (select created_at from … 153 characters as in end_waits)
         and message.id > coalesce((( select start.value -> 'taken' -> json … 188 characters as in end_waits)
-        and message.id not in (select message_id from {steps} where job … 310 characters as in end_waits)
+        and message.id not in (select message_id from {steps} where job … 331 characters as in end_waits)
       ) as message
       limit 1
     ) is not null
@@ -1547,7 +1765,7 @@ when is_beside_waits then exists (
   and kind in ('sleep', 'message', 'jobs', 'retry')
   and ended_at is null
   and case
-  when message is not null then (select id from ( select id, value, sent_ … 882 characters as in write_step_beside_waits) is not null
+  when message is not null then (select id from ( select id, value, sent_ … 903 characters as in write_step_beside_waits) is not null
   when children is not null then (select id from {jobs} as child where chi … 117 characters as in write_step_beside_waits) is null end
 ) end as news
 from tried full
