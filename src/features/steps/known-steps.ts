@@ -211,12 +211,14 @@ export class KnownSteps {
    */
   endWaits(position?: number): Promise<readonly string[]> {
     if (position !== undefined) return this.#oneAtATime(() => this.#look(position));
-    const look = (): Promise<readonly string[]> => {
+    const look = async (): Promise<readonly string[]> => {
+      // The wait that was written just before comes along.
+      await new Promise(setImmediate);
       this.#nextLook = undefined;
       // Also for waits that are committed while the statement is on its way.
       return this.#look(this.#order.reserve(POSITIONS_OF_LOOK));
     };
-    this.#nextLook ??= Promise.resolve().then(() => this.#oneAtATime(look));
+    this.#nextLook ??= this.#oneAtATime(look);
     return this.#nextLook;
   }
 

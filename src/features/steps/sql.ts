@@ -120,12 +120,14 @@ const insertSteps = (of: (column: Column) => string): string => `
   returning step.id::text as id, step.value::text as value, (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due`;
 
 /** Whether a look at the job's waits would find more than times that are over. These the run knows by itself. */
-const hasNews = (jobId: string): string => `exists (
-    select from {steps} as wait where job_id = ${jobId} and ${IS_OPEN_WAIT} and case
+const hasNews = (jobId: string): string => `(
+    select id from {steps} as wait where job_id = ${jobId} and ${IS_OPEN_WAIT} and case
       when message is not null then (select id from (${UNHEARD_MESSAGES}) as message limit 1) is not null
       when children is not null then (${openChildOf("wait")}) is null
     end
-  )`;
+    -- Not "exists", which may be planned as a hash of the whole table.
+    limit 1
+  ) is not null`;
 
 const readWritten = ({ id, value, due, cancelled, news }: Row): WrittenStep => ({
   id: Number(id),

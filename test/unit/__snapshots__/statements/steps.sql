@@ -1599,8 +1599,8 @@ written as (
   returning step.id::text as id,
   step.value::text as value,
   (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
-  exists (
-    select
+  (
+    select id
     from {steps} as wait
     where job_id = $id::bigint
     and kind in ('sleep', 'message', 'jobs', 'retry')
@@ -1626,7 +1626,8 @@ written as (
       order by child.id desc
       limit 1
     ) is null end
-  ) as news
+    limit 1
+  ) is not null as news
 )
 select written.*
 from (select) as one
@@ -1758,8 +1759,8 @@ written.value,
 due,
 is_cancelled as cancelled ,
 case
-when is_beside_waits then exists (
-  select
+when is_beside_waits then (
+  select id
   from {steps} as wait
   where job_id = written.job_id
   and kind in ('sleep', 'message', 'jobs', 'retry')
@@ -1767,6 +1768,7 @@ when is_beside_waits then exists (
   and case
   when message is not null then (select id from ( select id, value, sent_ … 903 characters as in write_step_beside_waits) is not null
   when children is not null then (select id from {jobs} as child where chi … 117 characters as in write_step_beside_waits) is null end
-) end as news
+  limit 1
+) is not null end as news
 from tried full
 join written on written.job_id = case when answer is null then tried.job_id end
