@@ -14,9 +14,9 @@ export const processes: Benchmark = {
   title: `1 and ${PROCESSES} worker processes, each with ${CONCURRENCY} handlers of ${HANDLER_MS} ms`,
   delayMs: 2,
   async run(bench): Promise<Result> {
-    const jobsOfEach = Math.ceil(bench.jobs / 60);
+    const jobsOfEach = Math.ceil(bench.jobs / 40);
     const lines = bench
-      .entries(/rows kept \(default\)|^graphile-worker, default/)
+      .entries(/rows kept \(default\)/)
       .map((entry) => ({ entry, one: [] as number[], many: [] as number[] }));
     await interleave(lines, bench.rounds, async ({ entry, one, many }, round) => {
       one.push(await drainTogether(bench, entry, jobsOfEach, 1));
