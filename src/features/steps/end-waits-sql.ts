@@ -80,7 +80,8 @@ const END_WAITS = statementByShape(
   (readsJournal) => `
   with ${items({ first_position: "int", until: "int", after: "bigint" }, FITTING_WAITS)}, ${HELD},
   seen as materialized (select nth, ends.* from held cross join lateral (${endsOfJob(readsJournal)}) as ends),
-  ${progressed("nth in (select nth from seen where id is not null)")},
+  -- "is true" has the subquery hashed. As a join it would be read again for each job.
+  ${progressed("(nth in (select nth from seen where id is not null)) is true")},
   ended as (
     update {steps} as step
     set ended_at = statement_timestamp(), position = seen.position, value = seen.value, message_id = seen.message_id,

@@ -1,4 +1,4 @@
-/** The statements that a run sends. Those of all runs of a worker are gathered, and go over its own connection (ADR 0028). */
+/** The statements that a run sends. Those of all runs of a worker are gathered, and go over its own connection (ADR 0050). */
 import type { Executor } from "../../db/executor.js";
 import { createGathering } from "../../db/gathering.js";
 import type { TableNames } from "../../db/table-names.js";

@@ -517,7 +517,9 @@ seen as materialized (
 progressed as (
   update {jobs} as job
   set attempts = 1, expired_leases = 0
-  where id = any(array(select job_id from held where has_failures and nth in (select nth from seen where id is not null)))
+  where id = any(
+    array(select job_id from held where has_failures and (nth in (select nth from seen where id is not null)) is true)
+  )
 ),
 ended as (
   update {steps} as step
@@ -621,7 +623,7 @@ seen as materialized (
     left join (select id, kind, name, message_id, value … 246 characters as in end_waits) as told on true
   ) as ends
 ),
-progressed as (update {jobs} as job set attempts = 1, e … 178 characters as in end_waits),
+progressed as (update {jobs} as job set attempts = 1, e … 188 characters as in end_waits),
 ended as (update {steps} as step set ended_at = st … 245 characters as in end_waits)
 select nth::int,
 null as answer,
