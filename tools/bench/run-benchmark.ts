@@ -67,7 +67,11 @@ function openBench(setup: Setup, delay?: Delay): Bench {
     async onOwnServer(run) {
       const own = await setup.startServer();
       const alone = { ...setup, server: own, redis: undefined, seeds: createSeeds(own) };
-      return withBench(alone, run).finally(() => own.dispose());
+      try {
+        return await withBench(alone, run);
+      } finally {
+        await own.dispose();
+      }
     },
     entries(pattern = /./) {
       const matching = all.filter((entry) => pattern.test(entry.name) && isChosen(entry));
