@@ -31,6 +31,7 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   FIND_IDS: ["idempotency", "ordering"],
   FIND_JOBS: ["idempotency", "ordering"],
   FIND_UNREFERENCED: ["not exists (select from holder)"],
+  GUARD: BOTH.flatMap((recordsKey) => BOTH.map((stores) => ({ recordsKey, stores }))),
   LIST_FAILED_JOBS: BOTH,
   LIST_JOB_IDS: BOTH.map((isOpen) => ({ isOpen, isOfQueue: isOpen })),
   LIST_JOBS: PAGES,

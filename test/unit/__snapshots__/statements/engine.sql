@@ -1175,6 +1175,26 @@ with done as (
 select
 where (coalesce((select 't' from done), 'drizzle_queue: lease lost'))::boolean
 
+-- guard_storing
+with done as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null,
+  result = coalesce($result::text::jsonb, result),
+  progress = coalesce($progress::text::jsonb, progress)
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id
+)
+select
+where (coalesce((select 't' from done), 'drizzle_queue: lease lost'))::boolean
+
 -- guard_with_key
 with done as (
   update {jobs} as job
@@ -1223,6 +1243,27 @@ where (
     'drizzle_queue: lease lost'
   )
 )::boolean
+
+-- guard_with_key_storing
+with done as (
+  update {jobs} as job
+  set status = 'done',
+  outcome = 'done',
+  finished_at = statement_timestamp(),
+  lease_until = null,
+  locked_by = null,
+  result = coalesce($result::text::jsonb, result),
+  progress = coalesce($progress::text::jsonb, progress)
+  where id = $id::bigint
+  and lease_version = $version::int
+  and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
+  and status = 'running'
+  and lease_until > statement_timestamp()
+  returning id, name, idempotency_key, input_hash, result
+) ,
+recorded as (insert into {processedKeys} as processed … 593 characters as in guard_with_key)
+select
+where (coalesce((select case when idempotency_k … 177 characters as in guard_with_key)::boolean
 
 -- journal_remove
 with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys_details),remove_job as (
