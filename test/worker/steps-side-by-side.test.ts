@@ -167,8 +167,9 @@ describe("a commit beside steps", () => {
 
 test("waits that begin at once share one look, and each gets a position of its own", async () => {
   const id = await app.add();
+  // They are delivered already. A delivery would lock the job, and a look that meets a lock is sent again.
   await app.room.rows(`
-    insert into queue_messages (name, key, value) select 'approved', n, '"yes"' from generate_series(0, 99) as n;
+    insert into queue_messages (name, key, value, delivered_at) select 'approved', n, '"yes"', now() from generate_series(0, 99) as n;
     create sequence looks;
     create function count_look() returns trigger language plpgsql as $$ begin perform nextval('public.looks'); return null; end $$;
     create trigger looks after update of message_id on queue_steps execute function count_look()`);
