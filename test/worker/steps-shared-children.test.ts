@@ -65,13 +65,10 @@ async function runParents({ db = room.db, losesAnswer = false } = {}) {
   expect(await room.rows("select name, result from queue_jobs order by payload, id")).toEqual(
     NUMBERS.flatMap((no) => ["parent", "child"].map((name) => ({ name, result: 2 * no }))),
   );
-  const children = await room.rows("select id::int from queue_jobs where name = 'child'");
+  const enqueued = room.spy.all("job.enqueued").map(({ jobId }) => ({ id: jobId }));
   expect(
-    room.spy
-      .all("job.enqueued")
-      .map(({ jobId }) => jobId)
-      .sort(),
-  ).toEqual(children.map(({ id }) => id).sort());
+    await room.rows("select id::int from queue_jobs where name = 'child' order by id"),
+  ).toEqual(enqueued.toSorted((a, b) => a.id - b.id));
   return sent;
 }
 
