@@ -116,6 +116,32 @@ test("the commit of a handler batch takes one more, and a busy session keeps the
   expect(kept.rowCount).toBe(2);
 });
 
+test("a commit works under a tracer that sends a copy of each query, with a comment", async () => {
+  const { pool } = openPool();
+  let ended = 0;
+  pool.on("connect", (client) => {
+    const query = client.query.bind(client) as (...given: unknown[]) => unknown;
+    // As OpenTelemetry's instrumentation of pg does with addSqlCommenterCommentToQueries.
+    const traced = (
+      config: { text?: string; callback?(error?: Error): void },
+      ...more: never[]
+    ) => {
+      if (config.text === undefined) return query(config, ...more);
+      const copy = { ...config, text: `${config.text} /*traceparent='00'*/` };
+      if (config.callback !== undefined)
+        copy.callback = (error) => {
+          ended += 1;
+          config.callback?.(error);
+        };
+      return query(copy, ...more);
+    };
+    Object.assign(client, { query: traced });
+  });
+  await run(pool, 2, ({ commit }) => commit((tx) => tx.execute(EFFECT)));
+  await pool.end();
+  expect([(await room.rows("select from effects")).length, ended]).toEqual([2, 4]);
+});
+
 test("a client in pipeline mode, which takes no queries of others, commits statement by statement", async () => {
   const { pool, sent } = openPool({ pipeline: true } as pg.PoolConfig);
   await run(pool, 1, ({ commit }) => commit((tx) => tx.execute(EFFECT)));

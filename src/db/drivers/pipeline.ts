@@ -43,7 +43,7 @@ export async function sendPipeline(
   statements: readonly Sql[],
 ): Promise<PipelineAnswer> {
   const answer = await new Promise<PipelineAnswer>((resolve) => {
-    void client.query(new Pipeline(queryPlans, statements, resolve));
+    void client.query(createPipeline(queryPlans, statements, resolve));
   });
   if (answer.error !== undefined) queryPlans.noteError(answer.error);
   return answer;
@@ -56,67 +56,58 @@ interface Column {
 
 const BOOLEAN_TYPE = 16;
 
-/** A query of our own, in the form that a client takes. The server skips all that follows an error, up to Sync. */
-class Pipeline {
-  /** For tracers, which show it. */
-  readonly text: string;
-  /** The client and tracers replace it, to learn of the end. */
-  callback: (error?: Error) => void;
-  readonly #queryPlans: KeptQueryPlans;
-  readonly #statements: readonly Sql[];
-  readonly #answered: Row[][] = [];
-  #columns: readonly Column[] = [];
-  #rows: Row[] = [];
-
-  constructor(
-    queryPlans: KeptQueryPlans,
-    statements: readonly Sql[],
-    resolve: (answer: PipelineAnswer) => void,
-  ) {
-    this.text = statements.map((sql) => (typeof sql === "string" ? sql : sql.text)).join("; ");
-    this.callback = (error) => resolve({ rows: this.#answered, error: error ?? undefined });
-    this.#queryPlans = queryPlans;
-    this.#statements = statements;
-  }
-
-  submit(wire: Wire): void {
-    wire.stream?.cork?.();
-    for (const sql of this.#statements) {
-      const statement = this.#queryPlans.parse(wire, sql);
-      const values = typeof sql === "string" ? [] : sql.values;
-      wire.bind({ statement, values: values.map((value) => value?.toString() ?? null) });
-      if (typeof sql !== "string") wire.describe({ type: "P" });
-      wire.execute({});
-    }
-    wire.sync();
-    wire.stream?.uncork?.();
-  }
-
-  handleRowDescription({ fields }: { readonly fields: readonly Column[] }): void {
-    this.#columns = fields;
-  }
-
-  handleDataRow({ fields }: { readonly fields: readonly (string | null)[] }): void {
-    const row: Record<string, unknown> = {};
-    for (const [index, { name, dataTypeID }] of this.#columns.entries()) {
-      const text = fields[index];
-      row[name] = dataTypeID === BOOLEAN_TYPE && text !== null ? text === "t" : text;
-    }
-    this.#rows.push(row);
-  }
-
-  handleCommandComplete(): void {
-    this.#answered.push(this.#rows);
-    this.#rows = [];
-  }
-
-  handleError(error: Error): void {
-    this.callback(error);
-  }
-
-  handleReadyForQuery(): void {
-    this.callback();
-  }
+/**
+ * Creates a query of our own, in the form that a client takes. The server skips all that follows an error, up to Sync.
+ *
+ * It is a plain object, since a tracer may send a copy of it, which would lack the methods of a class.
+ */
+function createPipeline(
+  queryPlans: KeptQueryPlans,
+  statements: readonly Sql[],
+  resolve: (answer: PipelineAnswer) => void,
+) {
+  const answered: Row[][] = [];
+  let columns: readonly Column[] = [];
+  let rows: Row[] = [];
+  return {
+    /** For tracers, which show it. */
+    text: statements.map((sql) => (typeof sql === "string" ? sql : sql.text)).join("; "),
+    /** The client and tracers replace it, to learn of the end. */
+    callback: (error?: Error): void => resolve({ rows: answered, error: error ?? undefined }),
+    submit(wire: Wire): void {
+      wire.stream?.cork?.();
+      for (const sql of statements) {
+        const statement = queryPlans.parse(wire, sql);
+        const values = typeof sql === "string" ? [] : sql.values;
+        wire.bind({ statement, values: values.map((value) => value?.toString() ?? null) });
+        if (typeof sql !== "string") wire.describe({ type: "P" });
+        wire.execute({});
+      }
+      wire.sync();
+      wire.stream?.uncork?.();
+    },
+    handleRowDescription({ fields }: { readonly fields: readonly Column[] }): void {
+      columns = fields;
+    },
+    handleDataRow({ fields }: { readonly fields: readonly (string | null)[] }): void {
+      const row: Record<string, unknown> = {};
+      for (const [index, { name, dataTypeID }] of columns.entries()) {
+        const text = fields[index];
+        row[name] = dataTypeID === BOOLEAN_TYPE && text !== null ? text === "t" : text;
+      }
+      rows.push(row);
+    },
+    handleCommandComplete(): void {
+      answered.push(rows);
+      rows = [];
+    },
+    handleError(error: Error): void {
+      this.callback(error);
+    },
+    handleReadyForQuery(): void {
+      this.callback();
+    },
+  };
 }
 
 /**
