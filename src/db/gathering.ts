@@ -5,6 +5,7 @@
  * Nothing waits for a statement to fill up, and no item keeps another one from its answer.
  */
 import { after, createRetryPause, type RetryPause } from "../base/time.js";
+import { mayHaveBeenSent } from "./connection.js";
 import { isAnswered } from "./sql-errors.js";
 
 /** The statement has skipped the item, since somebody has locked its row. It is sent again after a pause. */
@@ -32,8 +33,8 @@ interface Asked<Item, Answer> {
 /**
  * Creates a function that sends an item together with others, and gives its answer.
  *
- * That function rejects if the server refuses the item by itself. It also rejects if the item's statement got no answer:
- * only the caller knows whether the item may be sent twice.
+ * That function rejects if the server refuses the item by itself. It also rejects if the item's statement could not be
+ * sent, or got no answer: only the caller knows whether the item may be sent twice.
  *
  * @param send Sends one statement.
  * @param lengthOf How much text an item sends, in characters.
@@ -71,7 +72,8 @@ export function createGathering<Item extends object, Answer>(
   };
 
   const errored = (group: Group, error: unknown): void => {
-    const isRefusal = isAnswered(error);
+    // No item is to blame for a refused login, or if the server takes no writes.
+    const isRefusal = mayHaveBeenSent(error) && isAnswered(error);
     const half = Math.floor(group.length / 2);
     if (isRefusal && half > 0) return void parts.unshift(group.slice(0, half), group.slice(half));
     for (const { item, reject } of group) {

@@ -1,5 +1,6 @@
 import fc from "fast-check";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { createConnection } from "../../../src/db/connection.js";
 import {
   type Answers,
   createGathering,
@@ -129,4 +130,15 @@ test("a refused item is found by halves, and goes alone and in its turn when it 
   for (const item of [...plains(3), bad, ...plains(4)]) void ask(item);
   await vi.runAllTimersAsync();
   expect(sizesOf(sent)).toEqual([3, 1, 4]);
+});
+
+test("a refused login is no item's fault, and is tried once for all of them", async () => {
+  const full = Object.assign(new Error("too many clients already"), { code: "53300" });
+  const connect = vi.fn<() => Promise<never>>(() => Promise.reject(full));
+  const connection = createConnection({ role: "main", driver: { connect } } as never);
+  const gather = createGathering(() => connection.run({ name: "any", text: "", values: [] }));
+  const errors = plains(8).map((item) => gather(item).catch((error: unknown) => error));
+  await vi.runAllTimersAsync();
+  expect(new Set(await Promise.all(errors))).toEqual(new Set([full]));
+  expect(connect).toHaveBeenCalledTimes(1);
 });
