@@ -58,6 +58,6 @@ export async function findDeadlockedSteps(
 ): Promise<Answers<readonly string[] | undefined>> {
   const rows = await executor.run(FIND_DEADLOCKED_STEPS(tables, itemValues(asked)));
   return readAnswers(asked.length, rows, (own) =>
-    own.flatMap(({ name }) => (name === null ? [] : String(name))),
+    own.flatMap(({ name }) => (typeof name === "string" ? name : [])),
   );
 }
