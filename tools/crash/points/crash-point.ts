@@ -170,6 +170,11 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   },
   { name: "renew", by: "worker", statement: /^renew/ },
   { name: "begin of a commit", by: "worker", statement: /^begin/ },
+  {
+    name: "facts of a commit",
+    by: "worker",
+    statement: /^select current_setting\(.statement_timeout/,
+  },
   { name: "effect", by: "worker", statement: /^insert into ledger\.effects/ },
   { name: "account", by: "worker", statement: /^update ledger\.accounts set balance = balance \+/ },
   { name: "outside effect", by: "worker", statement: /ledger\.outside/ },
