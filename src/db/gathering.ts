@@ -6,7 +6,7 @@
  */
 import { after, createRetryPause, type RetryPause } from "../base/time.js";
 import { mayHaveBeenSent } from "./connection.js";
-import { isAnswered } from "./sql-errors.js";
+import { isDataError, isTriggerFault } from "./sql-errors.js";
 
 /** The statement has skipped the item, since somebody has locked its row. It is sent again after a pause. */
 export const LOCKED: unique symbol = Symbol("locked");
@@ -33,8 +33,8 @@ interface Asked<Item, Answer> {
 /**
  * Creates a function that sends an item together with others, and gives its answer.
  *
- * That function rejects if the server refuses the item by itself. It also rejects if the item's statement could not be
- * sent, or got no answer: only the caller knows whether the item may be sent twice.
+ * That function rejects if the server refuses the item by itself. It also rejects if the item's statement has an error
+ * that no item is to blame for, or got no answer: only the caller knows whether the item may be sent twice.
  *
  * @param send Sends one statement.
  * @param lengthOf How much text an item sends, in characters.
@@ -72,8 +72,8 @@ export function createGathering<Item extends object, Answer>(
   };
 
   const errored = (group: Group, error: unknown): void => {
-    // No item is to blame for a refused login, or if the server takes no writes.
-    const isRefusal = mayHaveBeenSent(error) && isAnswered(error);
+    // No item is to blame for a refused login, a timeout or a missing grant. Each half would meet that error again.
+    const isRefusal = mayHaveBeenSent(error) && (isDataError(error) || isTriggerFault(error));
     const half = Math.floor(group.length / 2);
     if (isRefusal && half > 0) return void parts.unshift(group.slice(0, half), group.slice(half));
     for (const { item, reject } of group) {

@@ -142,3 +142,31 @@ test("a refused login is no item's fault, and is tried once for all of them", as
   expect(new Set(await Promise.all(errors))).toEqual(new Set([full]));
   expect(connect).toHaveBeenCalledTimes(1);
 });
+
+/** How many statements eight items take if each statement ends with this error. */
+async function statementsUntil(fields: { code: string; where?: string }): Promise<number> {
+  const error = Object.assign(new Error("refused"), fields);
+  const send = vi.fn<() => Promise<never>>(() => Promise.reject(error));
+  const gather = createGathering(send);
+  const errors = plains(8).map((item) => gather(item).catch((thrown: unknown) => thrown));
+  await vi.runAllTimersAsync();
+  expect(new Set(await Promise.all(errors))).toEqual(new Set([error]));
+  return send.mock.calls.length;
+}
+
+test.for([
+  ["a statement timeout or a cancel", "57014"],
+  ["a lock timeout", "55P03"],
+  ["a shutdown", "57P01"],
+  ["a full disk", "53100"],
+  ["a missing table", "42P01"],
+  ["a missing grant", "42501"],
+] as const)("%s is no item's fault, and takes one statement", async ([, code]) => {
+  expect(await statementsUntil({ code })).toBe(1);
+});
+
+test("an item may be to blame for the fault of a trigger, but not for a timeout in it", async () => {
+  const where = "PL/pgSQL function audit()";
+  expect(await statementsUntil({ code: "42P01", where })).toBe(15);
+  expect(await statementsUntil({ code: "57014", where })).toBe(1);
+});
