@@ -1,7 +1,7 @@
 /** Statements that are composed of pieces, such as a settle and a claim, and the format of their answers. */
 import type { Executor, Row, Value } from "./executor.js";
 import { statementByShape } from "./statement.js";
-import { fingerprint, type TableNames } from "./table-names.js";
+import type { TableNames } from "./table-names.js";
 
 /** A piece of a statement: common table expressions, and those of them whose rows are the answer. */
 export interface Piece {
@@ -30,22 +30,13 @@ export async function runPieces(
 }
 
 const COMPOSED = statementByShape<readonly Piece[]>(
-  (pieces) => shortened(pieces.map(({ name }) => name).join("_")),
+  (pieces) => pieces.map(({ name }) => name).join("_"),
   (pieces) => {
     const results = pieces.flatMap((piece) => piece.results());
     const answer = results.map((result) => `select said from ${result}`).join(" union all ");
     return `with ${pieces.map((piece) => piece.text()).join(", ")} ${answer}`;
   },
 );
-
-/** PostgreSQL tells prepared statements apart by 63 bytes of their names, of which our prefix takes 14. */
-const MAX_NAME = 49;
-
-function shortened(name: string): string {
-  if (name.length <= MAX_NAME) return name;
-  const hash = `_${fingerprint(name).toString(36)}`;
-  return name.slice(0, MAX_NAME - hash.length) + hash;
-}
 
 /**
  * What a row of a worker's statement says: its length as text, what it is about, and its values.

@@ -14,7 +14,7 @@ export type Value = string | number | boolean | null;
  */
 export interface Statement {
   /**
-   * The name of the prepared statement, on connections that keep it. One name belongs to one text.
+   * One name belongs to one text. A connection that keeps the statement sends its `preparedName`.
    */
   readonly name: string;
   readonly text: string;

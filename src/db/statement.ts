@@ -1,6 +1,6 @@
 /** Defines statements, and writes their values as the drivers and the server take them. */
 import type { Statement, Value } from "./executor.js";
-import type { TableNames } from "./table-names.js";
+import { fingerprint, type TableNames } from "./table-names.js";
 
 /** The values of a statement's parameters, by their names. */
 export type Values = Readonly<Record<string, Value>>;
@@ -74,6 +74,16 @@ function prepare(name: string, text: string, tables: TableNames): Bind {
     });
     return { name: `drizzle_queue_${name}`, text: final, values: bound };
   };
+}
+
+/** PostgreSQL tells prepared statements apart by the first 63 bytes of their names. Our names are ASCII. */
+const MAX_NAME = 63;
+
+/** Gives the name under which the server keeps a statement. A name that is too long ends in a hash of the whole. */
+export function preparedName(name: string): string {
+  if (name.length <= MAX_NAME) return name;
+  const hash = `_${fingerprint(name).toString(36)}`;
+  return name.slice(0, MAX_NAME - hash.length) + hash;
 }
 
 /**

@@ -1,5 +1,7 @@
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test } from "vitest";
+import { nodePostgresDriver, type PgPool } from "../../src/db/drivers/node-postgres.js";
 import type { Executor } from "../../src/db/executor.js";
+import { statement } from "../../src/db/statement.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { GIVEN_BACK } from "../../src/engine/settle/endings.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
@@ -7,13 +9,26 @@ import { settleJobs } from "../../src/engine/settle/sql.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { createDatabase } from "../support/database.js";
 
-test("one session prepares settling statements that differ only at the end of a long name", async () => {
+/** A connection like a worker's own, which prepares its statements. */
+async function connect(): Promise<Executor> {
   const database = await createDatabase();
-  const client = await database.pool.connect();
-  const executor: Executor = {
-    run: async ({ name, text, values }) =>
-      (await client.query({ name, text, values: [...values] })).rows,
-  };
+  onTestFinished(() => database.drop());
+  const driver = nodePostgresDriver(database.pool as unknown as PgPool);
+  const link = await driver.connect({ applicationName: "test", timeoutMs: 10_000, onLost() {} });
+  onTestFinished(() => link.end());
+  return { run: (sent) => link.query(sent, true) };
+}
+
+test("one session prepares any statements whose names differ only after 63 bytes", async () => {
+  const executor = await connect();
+  for (const no of [1, 2, 1]) {
+    const bind = statement(`${"long_".repeat(10)}${no}`, `select ${no} as no`);
+    expect(await executor.run(bind(tableNames()))).toEqual([{ no }]);
+  }
+});
+
+test("one session prepares settling statements that differ only at the end of a long name", async () => {
+  const executor = await connect();
   const settle = settleJobs(tableNames(), FEATURE_SQL);
   for (const result of [{}, { result: "1" }]) {
     const settlements: Settlement[] = [
@@ -35,6 +50,4 @@ test("one session prepares settling statements that differ only at the end of a 
     const { unsettled } = await settle(executor, items);
     expect([...unsettled.values()]).toEqual(items.map(() => "gone"));
   }
-  client.release();
-  await database.drop();
 });

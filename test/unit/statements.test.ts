@@ -6,6 +6,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { afterAll, expect, test, vi } from "vitest";
 import { beginScript, sessionScript } from "../../src/db/session.js";
 import type * as Statements from "../../src/db/statement.js";
+import { preparedName } from "../../src/db/statement.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { compact, createLayout } from "../support/lay-out-sql.js";
@@ -104,7 +105,7 @@ test("each statement that has shapes gets one from test/support/statement-shapes
 });
 
 test("no two texts have one name, as far as PostgreSQL keeps names", () => {
-  const kept = (name: string): string => `drizzle_queue_${name}`.slice(0, 63);
+  const kept = (name: string): string => preparedName(`drizzle_queue_${name}`).slice(0, 63);
   const textOf = new Map(texts.map(({ name, text }) => [kept(name), compact(text)]));
   const clashing = texts.filter(({ name, text }) => textOf.get(kept(name)) !== compact(text));
   expect(clashing.map(({ name, file }) => `${name} in ${file}`)).toEqual([]);

@@ -1,6 +1,7 @@
 /** The driver for node-postgres, and for the pools that are built on it. */
 import { createOneAtATime } from "../../base/one-at-a-time.js";
 import type { Statement } from "../executor.js";
+import { preparedName } from "../statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
 
 /** A socket. A WebSocket in its place does not count its bytes. */
@@ -110,7 +111,7 @@ function wrap(client: PgClient, { onLost }: ConnectOptions): DriverConnection {
   );
   return {
     async query({ name, text, values }: Statement, isNamed) {
-      const query = isNamed ? { name, text, values } : { text, values };
+      const query = isNamed ? { name: preparedName(name), text, values } : { text, values };
       const result = await oneAtATime(() => client.query(query));
       return result.rows;
     },

@@ -2,7 +2,7 @@
 import { monotonicMs } from "../../base/time.js";
 import type { Row } from "../executor.js";
 import { isMissingPrepared } from "../sql-errors.js";
-import type { Sql } from "../statement.js";
+import { preparedName, type Sql } from "../statement.js";
 
 /** The messages of the protocol, as node-postgres offers them to queries of others, such as a cursor. */
 export interface Wire {
@@ -166,7 +166,8 @@ export class KeptQueryPlans {
     }
     const { text } = sql;
     // Another copy of this library may use the same pool.
-    const name = this.#names.get(text) ?? `${sql.name}_${crypto.randomUUID().slice(0, 8)}`;
+    const name =
+      this.#names.get(text) ?? preparedName(`${sql.name}_${crypto.randomUUID().slice(0, 8)}`);
     if (this.#prepared.has(name)) return name;
     this.#names.set(text, name);
     this.#prepared.add(name);
