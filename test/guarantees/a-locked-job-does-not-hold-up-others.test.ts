@@ -1,7 +1,7 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createEventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -87,4 +87,38 @@ test("a running job whose row is locked holds up neither the renewal nor the set
   );
   expect(rows).toEqual([{ attempts: 1, lease_version: 1 }]);
   expect(spy.all("lease.lost")).toEqual([]);
+});
+
+test("step.commits that wait for their locked job may take the app's pool, and hold up no job that does without it", async () => {
+  const pool = new pg.Pool({ connectionString: database.url, max: 2 });
+  onTestFinished(() => pool.end());
+  const locker = new pg.Client(database.url);
+  await locker.connect();
+  onTestFinished(() => locker.end());
+  const effects: string[] = [];
+  await enqueue(1);
+  await using worker = createWorker({
+    queue,
+    db: drizzle(pool),
+    only: ["work", "quick"],
+    concurrency: 2,
+    handlers: {
+      async work({ step }) {
+        await step("load", () => null);
+        await locker.query("begin; select from queue_jobs for update");
+        await Promise.all(
+          ["a", "b", "c"].map((name) => step.commit(name, () => effects.push(name))),
+        );
+      },
+      quick: ({ step }) => step("one", () => {}),
+    },
+  });
+  await worker.start();
+  await waitUntil("the pool is taken", () => effects.length === 2 && pool.waitingCount === 1);
+  await queue.enqueueNow(drizzle(database.pool), "quick", {});
+  await waitUntil("the other job is done", async () => (await countDone()) === 1);
+  expect(effects).toHaveLength(2);
+  await locker.query("commit");
+  await waitUntil("the locked job is done too", async () => (await countDone()) === 2);
+  expect(effects.toSorted()).toEqual(["a", "b", "c"]);
 });
