@@ -126,13 +126,17 @@ function reading(plan: PlanNode) {
 async function offenders(session: Session): Promise<readonly unknown[]> {
   const ids = await runningIds();
   const found: unknown[] = [];
-  for (const [what, send] of STATEMENTS) {
-    await session.connection.run({ name: "begin", text: "begin", values: [] });
-    await send(session.executor, ids);
-    await session.connection.run({ name: "rollback", text: "rollback", values: [] });
-    await session.connection.run({ name: "begin", text: "begin", values: [] });
-    const read = reading(await explainLast(session));
-    await session.connection.run({ name: "rollback", text: "rollback", values: [] });
+  const run = (name: string, text = name) => session.connection.run({ name, text, values: [] });
+  for (const [what, send, before] of STATEMENTS) {
+    const rolledBack = async <T>(work: () => Promise<T>): Promise<T> => {
+      await run("begin");
+      if (before !== undefined) await run(`before ${what}`, before);
+      const result = await work();
+      await run("rollback");
+      return result;
+    };
+    await rolledBack(() => send(session.executor, ids));
+    const read = reading(await rolledBack(() => explainLast(session)));
     const mostRows = MOST_ROWS_OF[what] ?? MOST_ROWS;
     if (read.wholeTables.length > 0 || read.rows > mostRows || read.pages > 5 * mostRows)
       found.push({ what, ...read });

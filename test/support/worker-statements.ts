@@ -41,10 +41,20 @@ const SETTLEMENTS: readonly Settlement[] = [
   ends,
 ];
 
-/** Every statement that a worker repeats while it works, run once; whatever it changes is rolled back. */
+/** A guard errors unless its attempt holds a job. This one is there while the transaction lasts. */
+const HELD_JOB = `
+  insert into public.queue_jobs (id, queue, name, payload, status, lease_version, attempts, started_at, lease_until, idempotency_key, input_hash)
+  overriding system value
+  values (0, 'default', 'note', '{}', 'running', 1, 1, 'epoch', now() + interval '1 hour', 'guarded', 'a')`;
+
+/**
+ * Every statement that a worker repeats while it works, run once; whatever it changes is rolled back. Some need SQL that
+ * runs before them.
+ */
 export const STATEMENTS: readonly (readonly [
-  string,
-  (executor: Executor, ids: readonly number[]) => Promise<unknown>,
+  what: string,
+  send: (executor: Executor, ids: readonly number[]) => Promise<unknown>,
+  before?: string,
 ])[] = [
   ["claim", (executor) => claimJobs(executor, tables, request())],
   [
@@ -176,14 +186,15 @@ export const STATEMENTS: readonly (readonly [
     (hasIdempotencyKey) =>
       [
         hasIdempotencyKey ? "guard with a key" : "guard",
-        (executor: Executor, ids: readonly number[]) =>
+        (executor: Executor) =>
           guardJob(tables).run(executor, {
-            id: ids[0] ?? 0,
+            id: 0,
             leaseVersion: 1,
             claimedUs: 0,
             hasIdempotencyKey,
             result: null,
           }),
+        HELD_JOB,
       ] as const,
   ),
   ...(

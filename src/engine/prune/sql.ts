@@ -58,7 +58,8 @@ const removeText = ({ table, isOld, mayGo = "true" }: OldRowsKind): string => `
     cross join lateral (
       select id from ${table} as candidate
       -- Checked again, since an operator may have requeued the job meanwhile.
-      where id = old.id and ${isOld} and ${mayGo}
+      -- "is true" hides the age from the planner, which on a small table would walk the index of ages for each id.
+      where id = old.id and (${isOld}) is true and ${mayGo}
       for update skip locked
     ) as row
   ))

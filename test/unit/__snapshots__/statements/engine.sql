@@ -2399,8 +2399,10 @@ where id = any(
       select id
       from {jobs} as candidate
       where id = old.id
-      and outcome = $outcome::text
-      and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+      and (
+        outcome = $outcome::text
+        and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+      ) is true
       and parent_id is not null
       and (holds_key and outcome = 'failed' and blockers = 0) is not true
       and (
@@ -2439,8 +2441,7 @@ where id = any(
       select id
       from {jobs} as candidate
       where id = old.id
-      and outcome = $outcome::text
-      and finished_at <= statement_timestamp() - $older_than_ms::float8 * interval '1 millisecond'
+      and (outcome = $outcome::text and finished_at … 117 characters as in prune_children) is true
       and parent_id is null
       and (holds_key and outcome = 'failed' and blockers = 0) is not true
       and (candidate.outcome = 'cancelled' and (can … 525 characters as in prune_children) is not true
@@ -2453,7 +2454,7 @@ returning id
 -- prune_jobs_to_journal
 with deleted as (
   delete from {jobs}
-  where id = any(array( select row.id from unnest($ids::t … 929 characters as in prune_jobs)
+  where id = any(array( select row.id from unnest($ids::t … 939 characters as in prune_jobs)
   returning id,
   name,
   idempotency_key,
@@ -2512,7 +2513,7 @@ where id = any(
     cross join lateral (
       select id
       from {processedKeys} as candidate
-      where id = old.id and expires_at <= statement_timestamp() and true
+      where id = old.id and (expires_at <= statement_timestamp()) is true and true
       for update skip locked
     ) as row
   )
