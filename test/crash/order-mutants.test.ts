@@ -3,12 +3,14 @@ import { walkAll } from "../../tools/crash/interleavings/walk-all.js";
 import { BATCH_MUTANTS } from "../../tools/crash/mutants/batch-mutants.js";
 import { LIMIT_ORDER_MUTANTS } from "../../tools/crash/mutants/limit-mutants.js";
 import { mutation } from "../../tools/crash/mutants/mutant.js";
+import { CANCEL_MUTANTS } from "../../tools/crash/mutants/mutants.js";
 import { STEP_ORDER_MUTANTS } from "../../tools/crash/mutants/step-mutants.js";
 import { SUCCESSOR_MUTANTS } from "../../tools/crash/mutants/successor-mutants.js";
 
 const mutants = [
   ...STEP_ORDER_MUTANTS,
   ...BATCH_MUTANTS,
+  ...CANCEL_MUTANTS,
   ...LIMIT_ORDER_MUTANTS,
   ...SUCCESSOR_MUTANTS,
 ];

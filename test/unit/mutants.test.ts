@@ -7,7 +7,7 @@ import { CONVERSION_MUTANTS } from "../../tools/crash/mutants/conversion-mutants
 import { JOURNAL_MUTANTS } from "../../tools/crash/mutants/journal-mutants.js";
 import { LIMIT_ORDER_MUTANTS } from "../../tools/crash/mutants/limit-mutants.js";
 import { mutatedFiles } from "../../tools/crash/mutants/mutant.js";
-import { FENCE_MUTANTS, OTHER_MUTANTS } from "../../tools/crash/mutants/mutants.js";
+import { CANCEL_MUTANTS, FENCE_MUTANTS, OTHER_MUTANTS } from "../../tools/crash/mutants/mutants.js";
 import { SCHEDULE_MUTANTS } from "../../tools/crash/mutants/schedule-mutants.js";
 import {
   STEP_MUTANTS,
@@ -25,6 +25,7 @@ const mutants = [
   ...STEP_POINT_MUTANTS,
   ...STEP_RACE_MUTANTS,
   ...BATCH_MUTANTS,
+  ...CANCEL_MUTANTS,
   ...SUCCESSOR_MUTANTS,
   ...CONVERSION_MUTANTS,
   ...BACKLOG_MUTANTS,

@@ -48,8 +48,21 @@ export async function judgeOrder(watcher: pg.Client, key: string): Promise<strin
     const { id, violations: found } = invariant(ledger, histories);
     return found.map((violation) => `${id} ${violation}`);
   });
-  return [...violations, ...unfinished(histories), ...wrongKeys(histories, key)];
+  return [
+    ...violations,
+    ...unfinished(histories),
+    ...unheard(ledger),
+    ...wrongKeys(histories, key),
+  ];
 }
+
+/** An attempt whose job's end was asked for is not followed by another. */
+const unheard = ({ audit }: Ledger): string[] =>
+  audit.flatMap(({ jobId, old, new: now }) =>
+    old?.status === "running" && old.isUnwanted && now?.status === "queued"
+      ? [`C1 job ${jobId} was queued again though its end was asked for`]
+      : [],
+  );
 
 /** After whoever cleans up has run, nothing is left to run. */
 const unfinished = (histories: ReadonlyMap<number, JobHistory>): string[] =>

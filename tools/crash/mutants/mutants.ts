@@ -1,4 +1,5 @@
 import type { Mutant } from "./mutant.js";
+import type { OrderMutant } from "./step-mutants.js";
 
 /** The processed key is written by a statement of its own, a second before the transaction ends. */
 const KEY_FIRST = `
@@ -114,11 +115,6 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     faults: ["cancel"],
   },
   {
-    name: "an errored attempt is followed by another, asked to end or not",
-    changes: [["${toStatus(«unlessCancelled(status)»)}, lease_until = null", "status"]],
-    expects: ["C1", "I9"],
-  },
-  {
     name: "what was held is not let go of",
     changes: [["if (byId.get(held.job.id) === held) byId.delete(held.job.id);", ""]],
     // The held suspected crasher that it believes in keeps it from taking another.
@@ -158,6 +154,8 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "a batch of outcomes is dropped on a transient error",
     changes: [["gathered.unshift(...group);", ""]],
     expects: ["I12"],
+    // The job is free again once its worker has ended.
+    faults: ["cut", "fin", "reply-lost", "terminate", "restart"],
   },
   {
     name: "nobody listens to errors of the app pool's connections in use",
@@ -203,5 +201,15 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     name: "the next job of an ordering key is freed though another is free",
     changes: [['where (${firstOf("given.queue", "given.key", 0)}) is null', ""]],
     expects: ["I14", "I12"],
+  },
+];
+
+/** Faults that need a cancel between two statements of a worker, which a fleet meets only by chance. */
+export const CANCEL_MUTANTS: readonly OrderMutant[] = [
+  {
+    name: "an errored attempt is followed by another, asked to end or not",
+    changes: [["${toStatus(«unlessCancelled(status)»)}, lease_until = null", "status"]],
+    expects: ["C1"],
+    scenario: "retry, and an operator who cancels and queues again",
   },
 ];
