@@ -7,7 +7,10 @@ const PRIORITIES = "a retry of a job with a limit key";
 export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
   {
     name: "a claim starts jobs though the queue's row has changed since it began",
-    changes: [["where row_version = (select * from version)", ""]],
+    changes: [
+      ["where «ctid = (select * from version)» for no key update", "queue = $limited::text"],
+      ["where row_version = (select * from version)", ""],
+    ],
     expects: ["K1"],
     scenario: TWO_CLAIMS,
   },
