@@ -38,6 +38,10 @@ const FOR_RELEASES = {
   installs: ["test/package/{from-git,next-app}.test.ts", "test/examples/{apps,relay}.test.ts"],
 };
 
+const NOT_FOR_RELEASES = Object.values(FOR_RELEASES).flatMap((files) =>
+  files.map((file) => `!${file}`),
+);
+
 function releaseRoom(
   name: keyof typeof FOR_RELEASES,
   testTimeout: number,
@@ -57,8 +61,8 @@ function slowRoom(
     extends: true,
     test: {
       name: `slow/${name}`,
-      include: [`test/${name}/**/*.test.ts`],
-      exclude: Object.values(FOR_RELEASES).flat(),
+      // Not by `exclude`, which would take the place of the command line's `--exclude`.
+      include: [`test/${name}/**/*.test.ts`, ...NOT_FOR_RELEASES],
       ...settings,
     },
   };
