@@ -203,6 +203,27 @@ describe("a job does not wait for itself", () => {
     expect((await room.job(jobId))?.result).toBe("below");
   });
 
+  test("also while that one still runs, and has only been asked to end", async () => {
+    const find = (payload: string) =>
+      room.rows<{ id: string }>(`select id from queue_jobs where payload = '"${payload}"'`);
+    const untilBelow = async () => {
+      await expect.poll(() => find("below"), { timeout: 5_000 }).toHaveLength(1);
+    };
+    await using _ = await startWorker({
+      async ordered({ payload, step }) {
+        if (payload === "above") await Promise.all([step.job("waits", ""), step("on", untilBelow)]);
+        return payload;
+      },
+      async waits({ step }) {
+        await createAdmin({ queue }).cancel(room.db, Number((await find("above"))[0]?.id));
+        return step.job("ordered", "below");
+      },
+    });
+    await enqueue("ordered", "above");
+    const { jobId } = await room.spy.next("job.done", ({ jobName }) => jobName === "waits");
+    expect((await room.job(jobId))?.result).toBe("below");
+  });
+
   test("by an ordering key that a job above it holds", async () => {
     await using _ = await startWorker({
       ordered: ({ step }) => step.job("waits", ""),

@@ -26,7 +26,9 @@ const circles = (jobId: string, children = awaitedChildren(jobId)): string => `
     union
     select awaited.name, next.id from awaited
     cross join lateral (
-      select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and ${isOpen()} limit 1
+      -- A job that somebody has asked to cancel ends instead of waiting.
+      select id, queue, ordering_key, blockers from {jobs}
+      where id = awaited.id and ${isOpen()} and cancel_requested_at is null limit 1
     ) as job
     cross join lateral (
       select id from (${awaitedChildren("job.id")}) as child

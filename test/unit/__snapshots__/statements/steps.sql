@@ -851,7 +851,12 @@ from (
     union
     select awaited.name, next.id
     from awaited
-    cross join lateral ( select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1 ) as job
+    cross join lateral (
+      select id, queue, ordering_key, blockers
+      from {jobs}
+      where id = awaited.id and finished_at is null and cancel_requested_at is null
+      limit 1
+    ) as job
     cross join lateral (
       select id
       from (
@@ -904,7 +909,7 @@ left join lateral (
     union
     select awaited.name, next.id
     from awaited
-    cross join lateral ( select id, queue, ordering_key, blockers from {jobs} where id = awaited.id and finished_at is null limit 1 ) as job
+    cross join lateral (select id, queue, ordering_key, blockers … 138 characters as in find_deadlock) as job
     cross join lateral (select id from ( select name, unnest((st … 632 characters as in find_deadlock) as next
     where awaited.id <> item.job_id
   )
