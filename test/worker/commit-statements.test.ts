@@ -142,6 +142,31 @@ test("a commit works under a tracer that sends a copy of each query, with a comm
   expect([(await room.rows("select from effects")).length, ended]).toEqual([2, 4]);
 });
 
+test("a commit fails with the error of a wrapper that rejects a query in the client's place", async () => {
+  const { pool } = openPool();
+  const refusal = new Error("The circuit is open.");
+  pool.on("connect", (client) => {
+    const query = client.query.bind(client) as (...given: unknown[]) => unknown;
+    const guarded = (config: { text?: string }, ...more: never[]) =>
+      config.text?.endsWith("; commit") ? Promise.reject(refusal) : query(config, ...more);
+    Object.assign(client, { query: guarded });
+  });
+  let thrown: unknown;
+  const report: CommitHandlers["report"] = ({ commit }) =>
+    commit((tx) => tx.execute(EFFECT)).catch((error: unknown) => {
+      thrown = error;
+      throw error;
+    });
+  {
+    await using worker = commitWorker(room, { report }, drizzle(pool));
+    await worker.start();
+    await queue.enqueueNow(room.db, "report", { reportId: "r" });
+    await expect.poll(() => thrown).toMatchObject({ cause: refusal });
+  }
+  await pool.end();
+  expect(await room.rows("select from effects")).toEqual([]);
+});
+
 test("a client in pipeline mode, which takes no queries of others, commits statement by statement", async () => {
   const { pool, sent } = openPool({ pipeline: true } as pg.PoolConfig);
   await run(pool, 1, ({ commit }) => commit((tx) => tx.execute(EFFECT)));

@@ -43,7 +43,9 @@ export async function sendPipeline(
   statements: readonly Sql[],
 ): Promise<PipelineAnswer> {
   const answer = await new Promise<PipelineAnswer>((resolve) => {
-    void client.query(createPipeline(queryPlans, statements, resolve));
+    const sent = client.query(createPipeline(queryPlans, statements, resolve));
+    // The client answers through the pipeline. An app's wrapper around its `query` may reject instead.
+    Promise.resolve(sent).catch((error: Error) => resolve({ rows: [], error }));
   });
   if (answer.error !== undefined) queryPlans.noteError(answer.error);
   return answer;
