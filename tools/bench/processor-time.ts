@@ -1,3 +1,4 @@
+import { execFileSync, spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import type pg from "pg";
 import type { ServerCost } from "./server.js";
@@ -7,10 +8,18 @@ const TICK_MS = 10;
 
 /** Processor time of a process and of its children, living and ended. */
 export function processCpuMs(pid: number): number {
-  const children = readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8").trim().split(/\s+/);
-  let ticks = ticksOf(pid);
-  for (const child of children) if (child !== "") ticks += ticksOf(Number(child));
-  return ticks * TICK_MS;
+  return childrenOf(pid).reduce((sum, child) => sum + ticksOf(child), ticksOf(pid)) * TICK_MS;
+}
+
+const childrenOf = (pid: number): readonly number[] =>
+  readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8").split(" ").filter(Boolean).map(Number);
+
+/** Keeps a process on one core, with its children and those that it will have. */
+export function keepOnCore(pid: number, core: number): void {
+  const args = (each: number): string[] => ["-a", "-c", "-p", String(core), String(each)];
+  execFileSync("taskset", args(pid));
+  // A child may have ended meanwhile.
+  for (const child of childrenOf(pid)) spawnSync("taskset", args(child));
 }
 
 /** Of one process, and of those of its children that have ended. */
@@ -28,12 +37,17 @@ function ticksOf(pid: number): number {
   return user + system + endedUser + endedSystem;
 }
 
-/** Prepares to read what the server of a connection has cost; the server runs on this machine. */
-export async function serverCostOf(client: pg.Client): Promise<() => Promise<ServerCost>> {
+/** Finds the first process of a connection's server, which runs on this machine. */
+export async function postmasterOf(client: pg.Client): Promise<number> {
   const { rows } = await client.query(
     "select split_part(pg_read_file('postmaster.pid'), chr(10), 1) as pid",
   );
-  const postmaster = Number(rows[0].pid);
+  return Number(rows[0].pid);
+}
+
+/** Prepares to read what the server of a connection has cost. */
+export async function serverCostOf(client: pg.Client): Promise<() => Promise<ServerCost>> {
+  const postmaster = await postmasterOf(client);
   return async () => {
     const answer = await client.query(
       "select (pg_current_wal_insert_lsn() - '0/0')::float8 as wal",

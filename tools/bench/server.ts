@@ -3,7 +3,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import pg from "pg";
 import { startPostgresServer } from "../../examples/support/postgres-server.js";
-import { serverCostOf } from "./processor-time.js";
+import { postmasterOf, serverCostOf } from "./processor-time.js";
 import type { Store } from "./store.js";
 
 /** What a stretch of work cost the database server. */
@@ -15,6 +15,8 @@ export interface ServerCost {
 
 /** The server that all contenders of a run share. */
 export interface BenchServer extends Store {
+  /** Of its first process, whose children the others are. */
+  readonly pid: number;
   readonly version: string;
   /** Whose programs they are. */
   readonly build: string;
@@ -107,6 +109,7 @@ export async function startBenchServer(isDurable: boolean): Promise<BenchServer>
         await client.end();
       }
     },
+    pid: await postmasterOf(own),
     cost: await serverCostOf(own),
     async untilLeft(database) {
       for (const untilMs = performance.now() + 5_000; performance.now() < untilMs; ) {

@@ -4,7 +4,9 @@ import { type Bench, type Benchmark, figure, type Result } from "./benchmark.js"
 import { clockMs } from "./clock.js";
 import type { Entry } from "./contender.js";
 import { holdSnapshot } from "./drain.js";
+import { DEFAULT_ENTRY } from "./entries.js";
 import { type Live, sleep, summary, untilHandled, withLive } from "./live.js";
+import { keepOnCore } from "./processor-time.js";
 
 export const SOAK_PER_SECOND = 800;
 export const SOAK_WINDOWS = 6;
@@ -20,24 +22,45 @@ export const soak: Benchmark = {
   name: "soak",
   title: `${SOAK_PER_SECOND} plain jobs a second while a snapshot is held`,
   async run(bench): Promise<Result> {
-    const entries = bench.entries(/rows kept \(default\)|tuned|batch/);
-    const soaks = await Promise.all(
-      entries.map((entry) =>
-        bench.onOwnServer((own) => withLive(own, entry, 0, (live) => soakOne(own, entry, live))),
-      ),
-    );
+    const ours = bench.entries().filter(({ name }) => name === DEFAULT_ENTRY.name);
+    const peers = bench.entries(/tuned|batch/);
+    const soaks = (await Promise.all([inTurn(bench, ours, 0), inTurn(bench, peers, 1)])).flat();
     return {
-      columns: ["p50, ms", "p99, ms", "backlog", "CPU, µs/job", "machine busy, %"],
+      columns: ["p50, ms", "p99, ms", "backlog", "CPU, µs/job", "core busy, %"],
       rows: soaks.flatMap(({ rows }) => rows),
       notes: [
         `${bench.seconds} s in ${SOAK_WINDOWS} windows, after a warm-up. Jobs are enqueued ${JOBS_PER_CALL} at a time, at random moments; another session keeps a repeatable-read transaction open. Measured once.`,
         "From the call to enqueue to the start; a job that never started counts until the end. Backlog: the jobs that waited at the end of the window. CPU: of server and worker, for each job that was due.",
-        "The contenders run at the same time, each on a server of its own. If the machine is nearly always busy, they have slowed each other down; `--entries` runs one alone.",
+        "Each contender has one core for its producer, its worker and a server of its own, since one that is overloaded would starve the others. The peers take turns on the second core, so each has only the first windows.",
         ...soaks.map(({ note }) => note),
       ],
     };
   },
 };
+
+interface Soak {
+  readonly rows: Result["rows"];
+  readonly note: string;
+}
+
+/** The core that a contender has, and for how many windows. */
+interface Turn {
+  readonly core: number;
+  readonly windows: number;
+}
+
+/** Runs contenders one after the other on a core. They share the windows. */
+async function inTurn(bench: Bench, entries: readonly Entry[], core: number): Promise<Soak[]> {
+  const turn = { core, windows: Math.ceil(SOAK_WINDOWS / entries.length) };
+  const soaks: Soak[] = [];
+  for (const entry of entries)
+    soaks.push(
+      await bench.onOwnServer((own) =>
+        withLive(own, entry, 0, (live) => soakOne(own, entry, live, turn)),
+      ),
+    );
+  return soaks;
+}
 
 /** What has been used up to a moment, in milliseconds. */
 interface Reading {
@@ -46,20 +69,23 @@ interface Reading {
   readonly idleMs: number;
 }
 
-async function soakOne(bench: Bench, entry: Entry, { worker, producer, database }: Live) {
+async function soakOne(bench: Bench, entry: Entry, live: Live, turn: Turn): Promise<Soak> {
+  const { worker, producer, database } = live;
+  for (const { pid } of [worker, producer, bench.server]) keepOnCore(pid, turn.core);
+  const windowSeconds = bench.seconds / SOAK_WINDOWS;
   const read = async (): Promise<Reading> => ({
     cpuMs: (await bench.server.cost()).cpuMs + (await worker.call("usage")).cpuMs,
-    idleMs: cpus().reduce((sum, { times }) => sum + times.idle, 0) / cpus().length,
+    idleMs: cpus()[turn.core]?.times.idle ?? 0,
     at: clockMs(),
   });
   const stream = { perSecond: SOAK_PER_SECOND / JOBS_PER_CALL, jobsPerCall: JOBS_PER_CALL };
   const warmUp = await producer.call("produce", { ...stream, count: WARM_UP_CALLS });
   const release = await holdSnapshot(bench.server, database);
-  const count = Math.round(stream.perSecond * bench.seconds);
+  const count = Math.round(stream.perSecond * windowSeconds * turn.windows);
   const producing = producer.call("produce", { ...stream, count, first: WARM_UP_CALLS });
   const readings = [await read()];
-  for (let window = 1; window <= SOAK_WINDOWS; window += 1) {
-    await sleep((bench.seconds * 1_000) / SOAK_WINDOWS);
+  for (let window = 1; window <= turn.windows; window += 1) {
+    await sleep(windowSeconds * 1_000);
     readings.push(await read());
     bench.progress(`${entry.name}: window ${window}, ${await worker.call("handled")} jobs`);
   }
