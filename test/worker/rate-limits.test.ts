@@ -94,7 +94,11 @@ test.for([
 });
 
 test("a job is given back with its start if its handler could not be called in time", async () => {
-  const call = vi.fn<() => void>();
+  // The next claim may be answered before the release is, on another connection. So the call tells whose it is.
+  const claims: number[] = [];
+  const call = (): void => {
+    claims.push(room.spy.all("job.claimed").filter(({ jobName }) => jobName === "call").length);
+  };
   await using busy = await withWaitingCall(queueOf({ perMs: 3_600_000 }), call);
   // As if the process had been frozen.
   const now = performance.now.bind(performance);
@@ -102,10 +106,10 @@ test("a job is given back with its start if its handler could not be called in t
   onTestFinished(() => clock.mockRestore());
   busy.freeSlot();
   await room.spy.next("job.released", ({ jobName }) => jobName === "call", 25_000);
-  expect(call).not.toHaveBeenCalled();
-  await waitUntil("it is called within the same window", () => call.mock.calls.length === 1, {
+  await waitUntil("it is called within the same window", () => claims.length > 0, {
     timeoutMs: 15_000,
   });
+  expect(claims).toEqual([2]);
 });
 
 test("a worker confirms its starts, at the latest when it stops", async () => {
