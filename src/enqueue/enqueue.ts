@@ -18,6 +18,7 @@ import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
 import { insertOrFindMany } from "./insert-many.js";
 import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
+import type { Gate } from "./insert-rows.js";
 import type { EnqueueOptions } from "./options.js";
 import { type Admission, findDuplicates, prepareEnqueueBatch, prepareJob } from "./prepare-job.js";
 import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
@@ -101,12 +102,14 @@ export interface InsertParts {
   readonly follow: ((work: QueueWork) => void) | undefined;
 }
 
-/** Inserts jobs that have been checked, all or none, and answers in their order. */
+/** Inserts jobs that have been checked, all or none, and answers in their order. If a gate stops them, the answer is empty. */
 export const insertEnqueueBatch = (
   parts: InsertParts,
   tx: PgExecutor,
   jobs: readonly NewJob[],
-): Promise<readonly Enqueued[]> => insertFollowed(parts, tx, jobs, insertMany);
+  gates?: readonly Gate[],
+): Promise<readonly Enqueued[]> =>
+  insertFollowed(parts, tx, jobs, (...given) => insertMany(...given, gates));
 
 /**
  * Enqueues jobs that have been checked and have no keys, by a statement of the caller's.
@@ -157,11 +160,13 @@ async function insertMany(
   parts: InsertParts,
   tx: PgExecutor,
   jobs: readonly NewJob[],
+  gates: readonly Gate[] | undefined,
 ): Promise<readonly Enqueued[]> {
   const { unique, uniqueIndexes, conflicts } = findDuplicates(jobs);
   refuseConflicts(jobs, conflicts);
-  const insert = () => insertOrFindMany(drizzleExecutor(tx), parts.tables, unique);
-  const answers = await (parts.backlogs?.many(tx, unique, insert) ?? insert());
+  const insert = () => insertOrFindMany(drizzleExecutor(tx), parts.tables, unique, gates);
+  const answers = await (parts.backlogs?.many(tx, unique, insert, gates) ?? insert());
+  if (answers.length === 0) return [];
   refuseConflicts(
     jobs,
     uniqueIndexes.flatMap((first, index) => (answers[first]?.conflict ? [index] : [])),

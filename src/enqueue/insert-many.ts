@@ -16,7 +16,7 @@ import {
   shapeOfJobs,
 } from "../row/insert.js";
 import type { JobState } from "../row/types.js";
-import { type Gate, insertRowsParts, keylessPart } from "./insert-rows.js";
+import { type Gate, insertRowsParts, keylessPart, replacesLast } from "./insert-rows.js";
 import { IS_ALIVE, tooLate, wakeFor } from "./wake.js";
 
 /**
@@ -40,19 +40,20 @@ export const keyContended = (): QueueError =>
  * If a key belongs to another input, no job is inserted. The answer then holds that conflict, and
  * may lack other jobs.
  *
- * @param firstRound What the first statement has answered, if the caller has sent it.
+ * @param gates Part of the first statement. If one of them stops the enqueue, the answer is empty.
  * @throws {QueueError} `KEY_CONTENDED` when a key is taken and freed again over and over. Then no job is inserted.
  */
 export async function insertOrFindMany(
   executor: Executor,
   tables: TableNames,
   jobs: readonly NewJob[],
-  firstRound?: readonly (InsertedJob | undefined)[],
+  gates?: readonly Gate[],
 ): Promise<readonly (InsertedJob | undefined)[]> {
   let answers: readonly (InsertedJob | undefined)[] = [];
   let missing = jobs;
   for (let round = 0; round < MAX_ROUNDS; round += 1) {
-    const found = (round === 0 && firstRound) || (await insertJobs(executor, tables, missing));
+    const found = await insertJobs(executor, tables, missing, round === 0 ? gates : []);
+    if (found.length === 0) return found;
     let next = 0;
     answers = jobs.map((_, index) => answers[index] ?? found[next++]);
     if (found.some((answer) => answer?.conflict)) break;
@@ -119,24 +120,28 @@ export const WAKE_FOR_WRITTEN = wakeFor(
 );
 
 /** The parts that write the jobs of a batch: see `insertRowsParts`. */
-export const enqueueBatchParts = (shape: Shape, gate?: Gate): string =>
-  insertRowsParts(shape, { given: enqueueBatchRows, kind: "batch", gate });
+export const enqueueBatchParts = (shape: Shape, gates?: readonly Gate[]): string =>
+  insertRowsParts(shape, { given: enqueueBatchRows, kind: "batch", gates });
 
 /**
  * SQL that inserts a batch. It answers with one row, whatever the number of jobs. An id is left empty
  * if the job's key was taken meanwhile.
  */
-export function insertJobsSql(shape: Shape, gate?: Gate): string {
-  if (gate === undefined && !shape.includes("keyed") && !shape.includes("ordered"))
+function insertJobsSql(shape: Shape, gates: readonly Gate[]): string {
+  if (gates.length === 0 && !shape.includes("keyed") && !shape.includes("ordered"))
     return `
 with ${keylessPart(shape, enqueueBatchRows(shape))}
 select (select string_agg(id::text, ',' order by id) from written) as drawn, ${WAKE_FOR_WRITTEN} as woken`;
+  // A debounced job that is still to be replaced gets an empty id too.
+  const unknown = replacesLast(shape)
+    ? "item left join added using (place) where known_id is null"
+    : "added";
   return `
-with ${enqueueBatchParts(shape, gate)}
-select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from added) as drawn,
+with ${enqueueBatchParts(shape, gates)}
+select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from ${unknown}) as drawn,
   (select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash)) from item
     where known_id is not null)::text as known,
-  ${WAKE_FOR_WRITTEN} as woken`;
+  ${[`${WAKE_FOR_WRITTEN} as woken`, ...gates.map(({ answer }) => answer)].join(", ")}`;
 }
 
 /**
@@ -145,32 +150,36 @@ select (select string_agg(case when id in (select id from written) then id::text
  * @param lastWords The end of its names.
  */
 export function enqueueBatchStatement(
-  textOf: (shape: Shape) => string,
+  textOf: (shape: Shape, gates: readonly Gate[]) => string,
   lastWords = "jobs",
-): (tables: TableNames, jobs: readonly NewJob[], moreValues?: Values) => Statement {
-  const bind = statementByShape(
-    (shape: Shape) => ["insert", ...shape, lastWords].join("_"),
-    textOf,
+): (tables: TableNames, jobs: readonly NewJob[], gates?: readonly Gate[]) => Statement {
+  const bind = statementByShape<readonly [Shape, readonly Gate[]]>(
+    ([shape, gates]) => ["insert", ...shape, lastWords, ...gates.map(({ name }) => name)].join("_"),
+    ([shape, gates]) => textOf(shape, gates),
   );
-  return (tables, jobs, moreValues) =>
-    bind(tables, shapeOfJobs(jobs), {
-      ...enqueueBatchValues(jobs),
-      jobsTable: tables.jobs,
-      ...moreValues,
-    });
+  return (tables, jobs, gates = []) => {
+    const values = { ...enqueueBatchValues(jobs), jobsTable: tables.jobs };
+    for (const gate of gates) Object.assign(values, gate.values);
+    return bind(tables, [shapeOfJobs(jobs), gates], values);
+  };
 }
 
 const INSERT_JOBS = enqueueBatchStatement(insertJobsSql);
 
-/** One round. It waits for transactions that are inserting the same keys, key by key in a fixed order. */
+/**
+ * One round. It waits for transactions that are inserting the same keys, key by key in a fixed order.
+ *
+ * @returns Nothing if a gate stops the enqueue.
+ */
 export async function insertJobs(
   executor: Executor,
   tables: TableNames,
   jobs: readonly NewJob[],
+  gates: readonly Gate[] = [],
 ): Promise<readonly (InsertedJob | undefined)[]> {
   if (jobs.length === 0) return [];
-  const [row] = await executor.run(INSERT_JOBS(tables, jobs));
-  return answersOf(row, jobs.length);
+  const [row = {}] = await executor.run(INSERT_JOBS(tables, jobs, gates));
+  return gates.findLast((gate) => gate.stops(row)) ? [] : answersOf(row, jobs.length);
 }
 
 /** The status is null for a job that was replaced. */
@@ -182,10 +191,7 @@ type Known = readonly [
 ];
 
 /** Reads what {@link insertJobsSql} answers for so many jobs. */
-export function answersOf(
-  row: Row | undefined,
-  count: number,
-): readonly (InsertedJob | undefined)[] {
+function answersOf(row: Row, count: number): readonly (InsertedJob | undefined)[] {
   const answers: (InsertedJob | undefined)[] = Array.from({ length: count });
   const { drawn, known } = row as { drawn: string | null; known?: string | null };
   for (const [index, id, status, conflict] of JSON.parse(known ?? "[]") as Known[]) {

@@ -1,4 +1,6 @@
 /** SQL that inserts jobs which come as the rows of a query: those of an enqueue batch, and follow-ups. */
+import type { Row } from "../db/executor.js";
+import type { Values } from "../db/statement.js";
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
 import { blockersOf } from "../row/heads.js";
 import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, type Source } from "../row/insert.js";
@@ -18,15 +20,25 @@ export interface Rows {
    *   job with an ordering key is blocked, and no id is drawn beforehand, which would take a privilege.
    */
   readonly kind: "batch" | "follow-ups";
-  readonly gate?: Gate | undefined;
+  readonly gates?: readonly Gate[] | undefined;
 }
 
-/** A check that may keep a statement from writing. */
+/** A part of a batch's statement that may keep it from writing jobs: the check of a backlog, or the insert of a message. */
 export interface Gate {
-  /** @param newJobs A table and a condition: the jobs that would be added. */
-  readonly parts: (newJobs: string) => string;
-  /** Whether the statement may write. */
+  /** The last words of the statement's name. Gates of one name have the same SQL. */
+  readonly name: string;
+  /**
+   * @param newJobs A table and a condition: the jobs that would be added.
+   * @param mayWrite A condition: no idempotency key belongs to another input, and the gates before this one are open.
+   */
+  readonly parts: (newJobs: string, mayWrite: string) => string;
+  /** A condition: the statement may write jobs. */
   readonly isOpen: string;
+  /** The columns that it adds to the statement's answer. */
+  readonly answer: string;
+  readonly values: Values;
+  /** Reads these columns, and tells whether the enqueue ends here without jobs. The last gate is asked first. */
+  readonly stops: (row: Row) => boolean;
 }
 
 const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
@@ -117,38 +129,42 @@ function insertAdded(shape: Shape, kind: Rows["kind"]): string {
  * debounced ones replace a waiting job. A batch needs the value `jobsTable`. What follows may read:
  *
  * - `item`: each given job. It has a `known_id` if another job stands for it.
- * - `added`: the other jobs. In a batch each has the `id` that it has drawn.
+ * - `added`: the jobs to insert. In a batch each has the `id` that it has drawn.
  * - `written`: the rows that were inserted or replaced. With debounced jobs, `inserted` has the former.
  *   A job is missing if another transaction has just taken its key.
  */
 export function insertRowsParts(shape: Shape, rows: Rows): string {
-  const { given, kind, gate } = rows;
+  const { given, kind, gates = [] } = rows;
   const isDebounced = shape.includes("debounced");
   const listed = lookUp(given([...shape, "keyed"]), isDebounced ? "found_id" : "known_id");
-  const noConflictIn = (part: string): string =>
-    kind === "batch" ? ` and not exists (select from ${part} where known_hash <> hash)` : "";
-  const isOpen = gate === undefined ? "" : ` and ${gate.isOpen}`;
-  const newJobs = `select * from item where known_id is null${noConflictIn("item")}${isOpen}`;
-  const added = `added as (${addedOf(shape, kind, newJobs)})`;
+  const [source, isNew] = isDebounced
+    ? ["listed", "found_id is null and place not in (select place from waiting)"]
+    : ["item", "known_id is null"];
+  const newJobs = `${source} where ${isNew}`;
+  const noConflict =
+    kind === "batch" ? ` and not exists (select from ${source} where known_hash <> hash)` : "";
+  const areOpen = (count?: number): string =>
+    gates.slice(0, count).reduce((all, { isOpen }) => `${all} and ${isOpen}`, "");
+  const added = [
+    ...gates.map((gate, nth) => gate.parts(newJobs, `true${noConflict}${areOpen(nth)}`)),
+    `added as (${addedOf(shape, kind, `select * from ${newJobs}${noConflict}${areOpen()}`)})`,
+  ].join(", ");
   const insert = insertAdded(shape, kind);
-  const parts = isDebounced
-    ? [
-        `listed as (${listed})`,
-        waitingPart(noConflictIn("listed")),
-        gate?.parts("listed where found_id is null and place not in (select place from waiting)"),
-        replacedPart(shape, isOpen),
-        `item as (
-          select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place)
-        )`,
-        added,
-        `inserted as (${insert})`,
-        "written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)",
-      ]
-    : [
-        `item as (${listed})`,
-        gate?.parts("item where known_id is null"),
-        added,
-        `written as (${insert})`,
-      ];
-  return parts.filter((part) => part !== undefined).join(", ");
+  if (!isDebounced) return `item as (${listed}), ${added}, written as (${insert})`;
+  const isComplete = kind === "batch" && replacesLast(shape) ? ` and ${ALL_ARE_INSERTED}` : "";
+  return `listed as (${listed}), ${waitingPart(noConflict)}, ${added}, inserted as (${insert}),
+  ${replacedPart(shape, areOpen() + isComplete)},
+  item as (
+    select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place)
+  ),
+  written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)`;
 }
+
+/**
+ * Whether a batch replaces debounced jobs only once all its other jobs are inserted. If another transaction has just
+ * taken an idempotency key, the next round may find a conflict, and a replacement could not be taken back.
+ */
+export const replacesLast = (shape: Shape): boolean =>
+  shape.includes("debounced") && shape.includes("keyed");
+
+const ALL_ARE_INSERTED = "(select count(*) from inserted) = (select count(*) from added)";

@@ -97,9 +97,6 @@ export interface Enqueue<M extends JobMap> {
    * nothing is added. Jobs of the batch with the same idempotency key become one job. So do
    * debounced jobs with the same ordering key, and the last payload counts.
    *
-   * If another transaction takes a key at the same moment, waiting debounced jobs may get the new
-   * payload although the call errors.
-   *
    * @throws {QueueError} as `enqueue` does. The path of each issue begins with the index of the
    * job.
    */

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { insertJobs } from "../../src/enqueue/insert-many.js";
-import { insertIfRoom } from "../../src/features/backlog/sql.js";
+import { backlogGate, type CheckedBacklog } from "../../src/features/backlog/sql.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { queue } from "../worker/order-rules-fixture.js";
 import { openRoom, type Room } from "../worker/room.js";
@@ -66,10 +66,13 @@ describe.for([false, true])("an insert (traced: %s)", (isTraced) => {
     jobs.map((job) => ({ ...job, traceContext: isTraced ? '"trace"' : null }));
   const insert = (jobs: readonly NewJob[]) =>
     insertJobs(drizzleExecutor(room.db), queue.tables, traced(jobs));
-  const insertUpTo = (maxJobs: number, maxBytes?: number) => (jobs: readonly NewJob[]) =>
-    insertIfRoom(drizzleExecutor(room.db), queue.tables, traced(jobs), [
-      { queue: "default", maxJobs, maxBytes, refuses: true, known: undefined },
-    ]);
+  const insertUpTo = (maxJobs: number, maxBytes?: number) => async (jobs: readonly NewJob[]) => {
+    const backlogs: CheckedBacklog[] = [];
+    const check = { queue: "default", maxJobs, maxBytes, refuses: true, known: undefined };
+    const gate = backlogGate([check], (checked) => backlogs.push(...checked));
+    await insertJobs(drizzleExecutor(room.db), queue.tables, traced(jobs), [gate]);
+    return { backlogs };
+  };
 
   const rowsOf = (jobs: readonly NewJob[], parentId: number | null = null) =>
     jobs.map((job) => [

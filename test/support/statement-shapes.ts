@@ -8,7 +8,7 @@ import { type SettleItem, settleJobs } from "../../src/engine/settle/sql.js";
 import { insertInDriverBatch } from "../../src/enqueue/in-driver-batch.js";
 import { insertJobs } from "../../src/enqueue/insert-many.js";
 import { insertOrFind } from "../../src/enqueue/insert-one.js";
-import { insertIfRoom } from "../../src/features/backlog/sql.js";
+import { backlogGate } from "../../src/features/backlog/sql.js";
 import { CLAIM_IN_TURNS } from "../../src/features/limits/turns-sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
 import type { NewJob } from "../../src/row/insert.js";
@@ -106,8 +106,9 @@ const INSERTS: readonly Call[] = [
   ),
   ...[undefined, 1].map((maxBytes): Call => {
     const check = { queue: "default", maxJobs: 1, maxBytes, refuses: true, known: undefined };
-    return (executor) => insertIfRoom(executor, tables, [PLAIN], [check]);
+    return (executor) => insertJobs(executor, tables, [PLAIN], [backlogGate([check], () => {})]);
   }),
+  (executor) => insertJobs(executor, tables, [KEYED, DEBOUNCED]),
 ];
 
 const SETTLED: readonly Pick<SettleItem, "settlement" | "progress" | "journalWorker">[] = [

@@ -5,9 +5,10 @@ import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { BacklogLimit, QueueLimits } from "../../define/queue-limits.js";
 import { insertOrFindMany } from "../../enqueue/insert-many.js";
+import type { Gate } from "../../enqueue/insert-rows.js";
 import { QueueError } from "../../errors.js";
 import type { InsertedJob, NewJob } from "../../row/insert.js";
-import { type BacklogSize, type CheckedBacklog, insertIfRoom } from "./sql.js";
+import { type BacklogSize, backlogGate, type CheckedBacklog } from "./sql.js";
 
 type Answers = readonly (InsertedJob | undefined)[];
 
@@ -16,9 +17,15 @@ export interface BacklogGuard {
   /**
    * Inserts jobs: by `insert` if there is known to be room, otherwise by a statement that checks.
    *
+   * @param gates Those that `insert` has. The statement that checks gets them too.
    * @throws {QueueError} `BACKLOG_FULL` when there is no room for one of them. Then nothing was written.
    */
-  many(db: PgExecutor, jobs: readonly NewJob[], insert: () => Promise<Answers>): Promise<Answers>;
+  many(
+    db: PgExecutor,
+    jobs: readonly NewJob[],
+    insert: () => Promise<Answers>,
+    gates?: readonly Gate[],
+  ): Promise<Answers>;
   /** The same for one job. */
   one(db: PgExecutor, job: NewJob, insert: () => Promise<InsertedJob>): Promise<InsertedJob>;
   /** @throws {QueueError} `INVALID_OPTION` when the job may have to be refused: the answer to `db.batch` goes to the app alone. */
@@ -61,12 +68,7 @@ export function createBacklogGuard(
     });
   }
 
-  async function insertOrRefuse(
-    db: PgExecutor,
-    jobs: readonly NewJob[],
-    shares: readonly Share[],
-  ): Promise<Answers> {
-    const executor = drizzleExecutor(db);
+  function gateOf(shares: readonly Share[]): Gate {
     const checks = shares.map(({ watched: { queue, limit }, check }) => ({
       queue,
       maxJobs: limit.jobs,
@@ -74,11 +76,11 @@ export function createBacklogGuard(
       refuses: limit.whenFull === "refuse",
       known: typeof check === "object" ? check : undefined,
     }));
-    const { answers, backlogs } = await insertIfRoom(executor, tables, jobs, checks);
-    const refusals = shares.map((share, nth) => learn(share, backlogs[nth] as CheckedBacklog));
-    const refusal = refusals.find((error) => error !== undefined);
-    if (refusal !== undefined) throw refusal;
-    return insertOrFindMany(executor, tables, jobs, answers);
+    return backlogGate(checks, (backlogs) => {
+      const refusals = shares.map((share, nth) => learn(share, backlogs[nth] as CheckedBacklog));
+      const refusal = refusals.find((error) => error !== undefined);
+      if (refusal !== undefined) throw refusal;
+    });
   }
 
   /** Notes and reports what a statement has found. Returns the error if it has refused. */
@@ -98,12 +100,14 @@ export function createBacklogGuard(
     return isRefused ? backlogFull(watched, backlog) : undefined;
   }
 
-  const many: BacklogGuard["many"] = async (db, jobs, insert) => {
+  const many: BacklogGuard["many"] = async (db, jobs, insert, gates = []) => {
     const shares = reserve(db, jobs);
     const inDoubt = shares.filter(({ check }) => check !== "none");
     let answers: Answers = [];
     try {
-      answers = await (inDoubt.length === 0 ? insert() : insertOrRefuse(db, jobs, inDoubt));
+      answers = await (inDoubt.length === 0
+        ? insert()
+        : insertOrFindMany(drizzleExecutor(db), tables, jobs, [gateOf(inDoubt), ...gates]));
       return answers;
     } finally {
       for (const share of shares) end(share, jobs, answers);

@@ -1,8 +1,5 @@
-/** Measures backlogs, and inserts jobs in the same statement if there is room. */
-import type { Executor } from "../../db/executor.js";
-import type { TableNames } from "../../db/table-names.js";
-import { answersOf, enqueueBatchStatement, insertJobsSql } from "../../enqueue/insert-many.js";
-import type { InsertedJob, NewJob, Shape } from "../../row/insert.js";
+/** Measures backlogs in the statement that inserts jobs, and keeps it from writing if there is no room. */
+import type { Gate } from "../../enqueue/insert-rows.js";
 import { hasStatus, isBlocked, isReady } from "../../row/states.js";
 
 /** A number of jobs, and what their payloads take in the table. */
@@ -58,38 +55,28 @@ const ANSWER = `(
   select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by place) from backlog
 )::text as backlogs`;
 
-function checkedInsertSql(shape: Shape, bytes: string): string {
-  const gate = { parts: (newJobs: string) => backlogParts(newJobs, bytes), isOpen: HAS_ROOM };
-  return `${insertJobsSql(shape, gate)}, ${ANSWER}`;
-}
-
-// A role that only enqueues may not read payloads, and need not unless bytes are limited.
-const WITHIN_JOBS = enqueueBatchStatement(
-  (shape) => checkedInsertSql(shape, "0"),
-  "jobs_within_count",
-);
-const WITHIN_BYTES = enqueueBatchStatement(
-  (shape) => checkedInsertSql(shape, PAYLOAD_BYTES),
-  "jobs_within_bytes",
-);
-
 /**
- * Inserts jobs as `insertJobs` does, unless a backlog refuses. Answers for the backlogs in the order of `checks`.
- * The check locks nothing.
+ * The gate that lets a batch in unless a backlog refuses. It locks nothing.
+ *
+ * @param onChecked Gets the backlogs in the order of `checks`. It must throw if one of them has refused.
  */
-export async function insertIfRoom(
-  executor: Executor,
-  tables: TableNames,
-  jobs: readonly NewJob[],
+export function backlogGate(
   checks: readonly BacklogCheck[],
-): Promise<{
-  readonly answers: readonly (InsertedJob | undefined)[];
-  readonly backlogs: readonly CheckedBacklog[];
-}> {
-  const insert = checks.some(({ maxBytes }) => maxBytes !== undefined) ? WITHIN_BYTES : WITHIN_JOBS;
-  const values = { checks: JSON.stringify(checks), checkCount: checks.length };
-  const [row] = await executor.run(insert(tables, jobs, values));
-  return { answers: answersOf(row, jobs.length), backlogs: JSON.parse(String(row?.["backlogs"])) };
+  onChecked: (backlogs: readonly CheckedBacklog[]) => void,
+): Gate {
+  // A role that only enqueues may not read payloads, and need not unless bytes are limited.
+  const countsBytes = checks.some(({ maxBytes }) => maxBytes !== undefined);
+  return {
+    name: countsBytes ? "within_bytes" : "within_count",
+    parts: (newJobs) => backlogParts(newJobs, countsBytes ? PAYLOAD_BYTES : "0"),
+    isOpen: HAS_ROOM,
+    answer: ANSWER,
+    values: { checks: JSON.stringify(checks), checkCount: checks.length },
+    stops(row) {
+      onChecked(JSON.parse(String(row["backlogs"])));
+      return false;
+    },
+  };
 }
 
 /**

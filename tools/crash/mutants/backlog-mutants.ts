@@ -6,7 +6,7 @@ const EVERY_KIND = "counts every kind of job, and refuses every kind in a transa
 export const BACKLOG_MUTANTS = [
   {
     name: "a refused job is inserted",
-    changes: [["${isOpen}`", "`"]],
+    changes: [["${noConflict}${areOpen()}", "${noConflict}"]],
     shownBy: EVERY_KIND,
   },
   {
@@ -21,12 +21,12 @@ export const BACKLOG_MUTANTS = [
   },
   {
     name: "a refused batch replaces a debounced job",
-    changes: [["replacedPart(shape, isOpen)", "replacedPart(shape)"]],
+    changes: [["areOpen() + isComplete", "isComplete"]],
     shownBy: "writes nothing of a batch that does not fit",
   },
   {
     name: "a known key needs room",
-    changes: [['parts("item where known_id is null")', 'parts("item where true")']],
+    changes: [["gate.parts(newJobs,", "gate.parts(`${source} where true`,"]],
     shownBy: "accepts what adds no job to a full backlog",
   },
   {
