@@ -91,6 +91,8 @@ export type {
   WatchOptions,
 } from "./features/results/define.js";
 export type {
+  PauseScheduleAnswer,
+  ResumeScheduleAnswer,
   Scheduled,
   UserScheduleOptions,
   UserSchedules,

@@ -10,7 +10,7 @@ import type { MessageMap } from "../define/messages.js";
 import { readStored } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { Issue } from "../errors.js";
-import { createScheduleProblems, readSchedulePayloads } from "../features/schedules/operate.js";
+import { createScheduleProblems, readSchedulePayloads } from "../features/schedules/stored-payloads.js";
 import { listMessageWaits, type MessageWaits } from "../features/steps/operate.js";
 import { mayRead } from "../row/installed.js";
 import { executorOf } from "./arguments.js";

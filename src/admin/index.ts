@@ -9,9 +9,8 @@ export type { Backlog } from "../features/backlog/operate.js";
 export type { JournalEntry, JournalFilter, JournalPage } from "../features/journal/operate.js";
 export type { FullKey } from "../features/limits/operate.js";
 export type { HeldUpKey } from "../features/ordering/operate.js";
+export type { PauseScheduleAnswer, ResumeScheduleAnswer } from "../features/schedules/define.js";
 export type {
-  PauseScheduleAnswer,
-  ResumeScheduleAnswer,
   StoredSchedule,
   StoredUserSchedule,
   UserScheduleFilter,

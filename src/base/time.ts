@@ -237,4 +237,6 @@ export const timing = {
   slowSurveyMs: 10,
   /** How long other jobs may be held up so that the next job of an ordering key starts with the outcome of the one before. */
   successorMs: 100,
+  /** How long `health()` must see the same trouble before the worker counts as dead. The slowest claim in an outage ends well before. */
+  wedgedMs: 120_000,
 };

@@ -5,7 +5,13 @@ import { QueueError } from "../errors.js";
 import { encodeResults } from "./layout.js";
 import { type PageRequest, type Route, selectionOf } from "./request.js";
 
-type NameChange = (admin: Admin, db: PgExecutor, name: string) => Promise<readonly string[]>;
+/** @param key The key of a user schedule. Null in all other forms. */
+type NameChange = (
+  admin: Admin,
+  db: PgExecutor,
+  name: string,
+  key: string | null,
+) => Promise<readonly string[]>;
 
 /** @param isNamed Whether the form stands on the job's own page, which says what speaks against a requeue. */
 type JobsChange = (
@@ -48,14 +54,28 @@ const OF_JOBS: ReadonlyMap<string, JobsChange> = new Map<string, JobsChange>([
   ["run-now", async (admin, db, ids) => answers(await admin.runNowMany(db, ids))],
 ]);
 
-const BY_NAME: ReadonlyMap<string, NameChange> = new Map([
+const BY_NAME: ReadonlyMap<string, NameChange> = new Map<string, NameChange>([
   ["pause-queue", async (admin, db, name) => [await admin.pauseQueue(db, name)]],
   [
     "resume-queue",
     async (admin, db, name) => [(await admin.resumeQueue(db, name)) ? "resumed" : "unchanged"],
   ],
-  ["pause-schedule", async (admin, db, name) => [await admin.pauseSchedule(db, name)]],
-  ["resume-schedule", async (admin, db, name) => [await admin.resumeSchedule(db, name)]],
+  [
+    "pause-schedule",
+    async (admin, db, name, key) => [
+      await (key === null
+        ? admin.pauseSchedule(db, name)
+        : admin.pauseUserSchedule(db, { name, key })),
+    ],
+  ],
+  [
+    "resume-schedule",
+    async (admin, db, name, key) => [
+      await (key === null
+        ? admin.resumeSchedule(db, name)
+        : admin.resumeUserSchedule(db, { name, key })),
+    ],
+  ],
 ]);
 
 /**
@@ -77,7 +97,8 @@ export async function act(
     return encodeResults(await ofJobs(admin, db, ids, route.page === "job"));
   }
   const byName = BY_NAME.get(action);
-  if (byName !== undefined) return encodeResults(await byName(admin, db, form.get("name") ?? ""));
+  if (byName !== undefined)
+    return encodeResults(await byName(admin, db, form.get("name") ?? "", form.get("key")));
   throw new QueueError(
     "INVALID_OPTION",
     "The form came without an action. If the browser has sent one, something has read the request before: mount the dashboard before body parsers.",

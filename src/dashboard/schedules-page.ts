@@ -26,17 +26,27 @@ const scheduleTable = (
 <tbody>${schedules.map((schedule) => scheduleRow(request, schedule))}</tbody>
 </table>`;
 
-function scheduleRow({ now, paths, mayAct }: PageRequest, schedule: StoredSchedule): Markup {
-  const { name, lastDueAt, nextDueAt, lastJobId, pausedAt } = schedule;
+const pausedBadge = (pausedAt: Date | null, now: Date): Markup | null =>
+  pausedAt && html` <span class="badge paused">paused</span> <small>${moment(pausedAt, now)}</small>`;
+
+/** The cell with the button that pauses or resumes a schedule. A user schedule has a key. */
+function pauseCell(pausedAt: Date | null, name: string, key?: string): Markup {
   const [action, label] =
     pausedAt === null ? ["pause-schedule", "Pause"] : ["resume-schedule", "Resume"];
+  const keyField = key !== undefined && html`<input type="hidden" name="key" value="${key}">`;
+  const whose = key === undefined ? name : `${name} ${key}`;
+  return html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${keyField}${button(action, label, `${label} ${whose}`)}</form></td>`;
+}
+
+function scheduleRow({ now, paths, mayAct }: PageRequest, schedule: StoredSchedule): Markup {
+  const { name, lastDueAt, nextDueAt, lastJobId, pausedAt } = schedule;
   return html`<tr>
-<th scope="row">${name}${pausedAt && html` <span class="badge paused">paused</span> <small>${moment(pausedAt, now)}</small>`}
+<th scope="row">${name}${pausedBadge(pausedAt, now)}
 ${isOverdue(schedule, now) && html`<span class="error">Nothing was enqueued: no scheduler runs, or it is no longer in the code.</span>`}</th>
 <td>${pausedAt === null && nextDueAt && moment(nextDueAt, now)}</td>
 <td class="wide">${moment(lastDueAt, now)}</td>
 <td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
-${mayAct && html`<td class="end"><form method="post"><input type="hidden" name="name" value="${name}">${button(action, label, `${label} ${name}`)}</form></td>`}
+${mayAct && pauseCell(pausedAt, name)}
 </tr>`;
 }
 
@@ -65,20 +75,21 @@ const userScheduleTable = (
   request: PageRequest,
   schedules: readonly StoredUserSchedule[],
 ): Markup => html`<table aria-labelledby="users">
-<thead><tr><th scope="col">Job and key</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Latest job</th></tr></thead>
+<thead><tr><th scope="col">Job and key</th><th scope="col">Next</th><th scope="col" class="wide">Pattern</th><th scope="col" class="wide">Latest job</th>${request.mayAct && html`<th scope="col"><span class="unseen">Action</span></th>`}</tr></thead>
 <tbody>${schedules.map((schedule) => userScheduleRow(request, schedule))}</tbody>
 </table>`;
 
-function userScheduleRow({ now, paths }: PageRequest, schedule: StoredUserSchedule): Markup {
-  const { name, key, cron, timeZone, nextDueAt, lastJobId, lastError } = schedule;
-  const trouble = isOverdue({ pausedAt: null, nextDueAt }, now)
+function userScheduleRow({ now, paths, mayAct }: PageRequest, schedule: StoredUserSchedule): Markup {
+  const { name, key, cron, timeZone, nextDueAt, lastJobId, lastError, pausedAt = null } = schedule;
+  const trouble = isOverdue({ pausedAt, nextDueAt }, now)
     ? "Nothing was enqueued: no scheduler with userSchedules: true knows this job."
     : lastError;
   return html`<tr>
-<th scope="row">${name} <small>${key}</small>
+<th scope="row">${name} <small>${key}</small>${pausedBadge(pausedAt, now)}
 ${trouble !== null && html`<span class="error">${trouble}</span>`}</th>
-<td>${nextDueAt && moment(nextDueAt, now)}</td>
+<td>${pausedAt === null && nextDueAt && moment(nextDueAt, now)}</td>
 <td class="wide"><code>${cron}</code> <small>${timeZone}</small></td>
 <td class="wide">${lastJobId !== null && html`<a href="${paths.to({ page: "job", id: lastJobId })}">#${lastJobId}</a>`}</td>
+${mayAct && pauseCell(pausedAt, name, key)}
 </tr>`;
 }

@@ -3,11 +3,11 @@ import { captureContext, type InContext } from "../base/async-context.js";
 import type { ConnectionRole, QueueEvent } from "../base/events.js";
 import { timing } from "../base/time.js";
 import { isQueueError } from "../errors.js";
-import { type Connection, createConnection } from "./connection.js";
+import { type Connection, createConnection, mayHaveBeenSent } from "./connection.js";
 import type { Driver } from "./drivers/driver.js";
 import { readOnlyReason } from "./read-only.js";
 import { createSessionCheck } from "./session-check.js";
-import { sqlState } from "./sql-errors.js";
+import { isOutage, sqlState } from "./sql-errors.js";
 import { explained } from "./statement-error.js";
 import { createWriteAccess, readOnlyReasonNow, type WriteAccess } from "./write-access.js";
 
@@ -20,6 +20,8 @@ export interface OwnConnections {
   /** Listens for new jobs, and runs statements that must not hold up the claims. */
   readonly listen: Connection;
   readonly access: WriteAccess;
+  /** Whether the server was there for the statement that has ended last, on any of the three. */
+  isServerThere(): boolean;
 }
 
 const REMEDY =
@@ -51,6 +53,7 @@ export function createOwnConnections(options: {
           isVouchedFor: throughPooler === false,
           onShared: () => emit?.({ type: "pooler.found", remedy: REMEDY }),
         });
+  let isServerThere = false;
   const create = (
     role: Exclude<ConnectionRole, "app">,
     peer: () => Connection,
@@ -62,8 +65,11 @@ export function createOwnConnections(options: {
       ...connection,
       async run(statement) {
         try {
-          return await inContext(() => connection.run(statement));
+          const rows = await inContext(() => connection.run(statement));
+          isServerThere = true;
+          return rows;
         } catch (error) {
+          isServerThere = mayHaveBeenSent(error) && !isOutage(error);
           throw explained(error, statement);
         }
       },
@@ -85,7 +91,13 @@ export function createOwnConnections(options: {
   // A renewal that is answered after the lease has run out would be useless.
   const renewalMs = Math.min(timing.answerMs, options.shortestLeaseMs / 2);
   const renewal = create("renewal", () => main, renewalMs);
-  return { main, listen, renewal, access: { ...access, ask: () => inContext(access.ask) } };
+  return {
+    main,
+    listen,
+    renewal,
+    access: { ...access, ask: () => inContext(access.ask) },
+    isServerThere: () => isServerThere,
+  };
 }
 
 /**

@@ -106,6 +106,10 @@ export const isSequenceBehind = (error: unknown): boolean =>
 /** A job could not be deleted since a row of the app refers to it. */
 export const isForeignKeyViolation = (error: unknown): boolean => sqlState(error) === "23503";
 
+/** Tells whether the server is away, read-only, out of resources or too slow, whatever the statement. */
+export const isOutage = (error: unknown): boolean =>
+  /^(08|25006|5[378])/.test(sqlState(error) ?? "08000");
+
 /**
  * Tells whether the server itself refused the statement, so that it did nothing.
  *

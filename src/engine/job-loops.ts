@@ -16,6 +16,12 @@ import { type FeatureSql, settleJobs } from "./settle/sql.js";
 /** The two loops of a worker: one claims jobs, the other settles them. Only the outcome of a job with an ordering key waits for a claim. */
 export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHeld"> {
   start(): void;
+  /** When a claim was last answered, in milliseconds since 1970, and the numbers of the statements that the loops owe. */
+  progress(): {
+    readonly lastClaimMs: number | undefined;
+    readonly pendingClaim: number | undefined;
+    readonly pendingSettle: number | undefined;
+  };
   /** Learns which queues are paused. Gives back their jobs that have not started, and claims from the queues that go on. */
   learnPauses(...told: Parameters<PausedQueues["learn"]>): void;
   /** Claims no more. Resolves when every outcome is written. */
@@ -43,6 +49,7 @@ export function createJobLoops(
   const settle = settleJobs(tables, featureSql, processedKeysMs);
   let running: Promise<unknown> = Promise.resolve();
   let isOver = false;
+  let lastClaimMs: number | undefined;
   // After the end nobody waits for an outcome, and `worker.stopped` is to be the last event.
   const onError = (statement: string, error: unknown, retryInMs: number): void => {
     if (!isOver) context.connections.report(statement, error, retryInMs);
@@ -105,6 +112,7 @@ export function createJobLoops(
     awaitedQueue: settling.awaitedQueue,
     reserve: context.capacity.reserve,
     onClaimed(whole, sentAtMs, request) {
+      lastClaimMs = Date.now();
       const refused = refusedIn.get(whole);
       const answer = refused ? holdings.leaveOut(whole, refused) : whole;
       const claim = { request, answer, sentAtMs };
@@ -145,6 +153,11 @@ export function createJobLoops(
       // The settle loop ends last, since it gives back the jobs of the last claim.
       running = Promise.all([claiming.run().then(settling.finish), settling.run()]);
     },
+    progress: () => ({
+      lastClaimMs,
+      pendingClaim: claiming.pending(),
+      pendingSettle: settling.pending(),
+    }),
     learnPauses,
     wake: claiming.wake,
     claimed: claiming.claimed,

@@ -66,6 +66,7 @@ export type QueueUserSchedulesColumns = {
   settings: NotNull<Json>;
   payload: NotNull<Json>;
   lastError: Text;
+  pausedAt: Instant;
 };
 
 /** The user schedules table. */
@@ -82,7 +83,7 @@ export function defineUserSchedulesTable<Name extends string>(
     id: bigint("id", { mode: "number" }).primaryKey().generatedAlwaysAsIdentity(),
     // All occurrences up to this time were enqueued or skipped.
     lastDueAt: instant("last_due_at").notNull(),
-    // The next occurrence or, after an error, the next try. Null if there is none.
+    // The next occurrence or, after an error, the next try. Null if there is none, and during a pause.
     nextDueAt: instant("next_due_at"),
     // No foreign key, since this stays when the job is deleted.
     lastJobId: bigint("last_job_id", { mode: "number" }),
@@ -97,6 +98,8 @@ export function defineUserSchedulesTable<Name extends string>(
     settings: json("settings").notNull(),
     payload: json("payload").notNull(),
     lastError: text("last_error"),
+    // When the schedule was paused. Null if it is not paused.
+    pausedAt: instant("paused_at"),
   };
   return table(tableName, columns, (schedule) => [
     uniqueIndex(`${tableName}_name_key_unique`).on(schedule.name, schedule.key),

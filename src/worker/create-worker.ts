@@ -12,6 +12,7 @@ import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type CheckedHandlers, checkHandlers } from "../engine/attempt/handlers.js";
 import type { Workload } from "../engine/workload.js";
 import { QueueError } from "../errors.js";
+import { createHealthJudge, factsWithoutRun, type WorkerHealth } from "./health.js";
 import {
   checkGrace,
   checkRequired,
@@ -58,6 +59,14 @@ export interface Worker {
     /** How long handlers may still run, in milliseconds: 0 to 2,147,483,647. @default 30_000 */
     readonly gracePeriodMs?: number | undefined;
   }): Promise<StopReport>;
+  /**
+   * Tells how the worker is doing, for the probes of a platform. It sends no statement, never
+   * throws, and can be called at any time.
+   *
+   * @example
+   * const probe = () => new Response(null, { status: worker.health().isAlive ? 200 : 503 });
+   */
+  health(): WorkerHealth;
   [Symbol.asyncDispose](): Promise<void>;
 }
 
@@ -138,6 +147,7 @@ export function createWorkerFor<
   let hasRun = false;
   let run: Run | undefined;
   let stopping: Promise<StopReport> | undefined;
+  let judge = createHealthJudge(settings.concurrency);
 
   const stop: Worker["stop"] = async (given) => {
     const gracePeriodMs = checkGrace(given);
@@ -178,6 +188,7 @@ export function createWorkerFor<
       hearsEachJob: given !== undefined,
     });
     run = begun;
+    judge = createHealthJudge(settings.concurrency);
     const { $client: client } = db as { readonly $client?: unknown };
     const work = { tables: queue.tables.jobs, queues: settings.queues, names, client };
     // Tests and drains run jobs beside the app's own worker on purpose.
@@ -207,6 +218,7 @@ export function createWorkerFor<
     },
     start: () => inCreatorsContext(start),
     stop,
+    health: () => judge(run?.healthFacts() ?? factsWithoutRun(hasRun ? "stopped" : "new")),
     async [Symbol.asyncDispose]() {
       await stop();
     },

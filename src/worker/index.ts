@@ -35,5 +35,6 @@ export type {
 } from "../features/steps/define.js";
 export type { Progress } from "../row/types.js";
 export { createWorker, type Worker } from "./create-worker.js";
+export type { WorkerHealth } from "./health.js";
 export type { WorkerOptions, WorkerSettings } from "./options.js";
 export type { StopReport } from "./stop.js";

@@ -45,6 +45,7 @@ import { unreadableWorker } from "../features/unreadable/worker.js";
 import { requireInstalled } from "../row/installed.js";
 import { FEATURE_SQL } from "./feature-sql.js";
 import { restQuestions } from "./find-next-due.js";
+import type { HealthFacts } from "./health.js";
 import { type StopReport, stopRun } from "./stop.js";
 
 /** A worker between its start and its stop. */
@@ -52,6 +53,7 @@ export interface Run {
   readonly workload: Workload;
   start(): Promise<void>;
   stop(gracePeriodMs: number): Promise<StopReport>;
+  healthFacts(): HealthFacts;
 }
 
 /** The times that a run learns at its start and at its stop, in milliseconds. Each is `Infinity` until then. */
@@ -122,8 +124,25 @@ export function createRun(given: WorkerSetup): Run {
   const workload = createWorkload(context, holdings, loops);
   duties.add(createMaintenance(context, features, FEATURE_SQL));
 
+  let hasStarted = false;
+  const status = (): HealthFacts["status"] => {
+    if (isStopping(lifetime)) return "stopping";
+    if (!hasStarted) return "starting";
+    return rest.isResting() ? "resting" : "running";
+  };
+
   return {
     workload,
+    healthFacts() {
+      const { lastClaimMs, ...pending } = loops.progress();
+      return {
+        status: status(),
+        isConnected: connections.isServerThere(),
+        lastClaimAt: lastClaimMs === undefined ? null : new Date(lastClaimMs),
+        ...holdings.countHandlers(),
+        ...pending,
+      };
+    },
     async start() {
       try {
         await checkDatabase(setup, connections.main);
@@ -137,6 +156,7 @@ export function createRun(given: WorkerSetup): Run {
       const forgotten = workerRow(tables).forgetDead(connections.main);
       forgotten.catch((error) => report("forget dead workers", error));
       lifetime.wholeMs = setup.drainEndsAtMs() - monotonicMs();
+      hasStarted = true;
       loops.start();
       duties.start();
       rest.start(context, workload, wakeUp);

@@ -16,23 +16,26 @@ interface NameAnswer {
 interface NameCommand extends Pick<Command, "about" | "examples"> {
   /** "queue" or "schedule". */
   readonly kind: string;
-  readonly change: (admin: Admin, tx: PgExecutor, name: string) => Promise<NameAnswer>;
+  readonly options?: Command["options"];
+  /** @param key The value of `--key`, if the command has that option. */
+  readonly change: (admin: Admin, tx: PgExecutor, name: string, key?: string) => Promise<NameAnswer>;
 }
 
 /** Defines a command that changes all named queues or schedules, or none of them. */
-const defineNameChange = ({ kind, about, examples, change }: NameCommand): Command =>
+const defineNameChange = ({ kind, about, options = {}, examples, change }: NameCommand): Command =>
   defineCommand({
     takes: `<${kind}> …`,
     about,
-    options: {},
+    options,
     examples,
-    async run({ args, open }) {
+    async run({ args, options: { key }, open }) {
       if (args.length === 0) throw new UsageError(`Which ${kind}? drizzle-queue ${examples[0]}`);
       const queue = await open();
       const answers: (NameAnswer & { readonly name: string })[] = [];
       // In one transaction, so that after an error it is clear what was done: nothing.
       await queue.change(async (tx) => {
-        for (const name of args) answers.push({ name, ...(await change(queue.admin, tx, name)) });
+        for (const name of args)
+          answers.push({ name, ...(await change(queue.admin, tx, name, key)) });
       });
       return {
         data: { [`${kind}s`]: answers.map(({ name, answer }) => ({ name, answer })) },
@@ -70,19 +73,29 @@ export const resumeQueue = defineNameChange({
   },
 });
 
-const NO_SUCH_SCHEDULE = "no scheduler has seen such a schedule. See drizzle-queue schedules";
+const OF_USER = {
+  key: { type: "string", value: "key", about: "the user schedule with this key; name its job" },
+} as const;
+
+const missingText = (key: string | undefined): string =>
+  key === undefined
+    ? "no scheduler has seen such a schedule. See drizzle-queue schedules"
+    : "it has no user schedule with this key. See drizzle-queue user-schedules";
 
 export const pauseSchedule = defineNameChange({
   kind: "schedule",
   about: `Enqueues nothing more for a schedule until it is resumed, over any restart.
 Jobs that are there run.`,
-  examples: ["pause-schedule nightly"],
-  async change(admin, tx, name) {
-    const answer = await admin.pauseSchedule(tx, name);
+  options: OF_USER,
+  examples: ["pause-schedule nightly", "pause-schedule digest --key ada"],
+  async change(admin, tx, name, key) {
+    const answer = await (key === undefined
+      ? admin.pauseSchedule(tx, name)
+      : admin.pauseUserSchedule(tx, { name, key }));
     const texts = {
       paused: "paused",
       unchanged: "it was paused before",
-      missing: NO_SUCH_SCHEDULE,
+      missing: missingText(key),
     };
     return { answer, text: texts[answer], isWrong: answer === "missing" };
   },
@@ -91,13 +104,16 @@ Jobs that are there run.`,
 export const resumeSchedule = defineNameChange({
   kind: "schedule",
   about: "Ends the pause of a schedule. What fell into the pause is not made up for.",
-  examples: ["resume-schedule nightly"],
-  async change(admin, tx, name) {
-    const answer = await admin.resumeSchedule(tx, name);
+  options: OF_USER,
+  examples: ["resume-schedule nightly", "resume-schedule digest --key ada"],
+  async change(admin, tx, name, key) {
+    const answer = await (key === undefined
+      ? admin.resumeSchedule(tx, name)
+      : admin.resumeUserSchedule(tx, { name, key }));
     const texts = {
       resumed: "resumed",
       unchanged: "it was not paused",
-      missing: NO_SUCH_SCHEDULE,
+      missing: missingText(key),
     };
     return { answer, text: texts[answer], isWrong: answer === "missing" };
   },

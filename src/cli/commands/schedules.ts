@@ -62,8 +62,10 @@ export const userSchedules = defineCommand({
       found: await admin.listUserSchedules(tx, { name, key, stuck, limit }),
       now: session.now,
     }));
-    const next = ({ nextDueAt }: StoredUserSchedule): string =>
-      nextDueAt === null ? "never" : distanceText(nextDueAt, now);
+    const next = ({ nextDueAt, pausedAt }: StoredUserSchedule): string => {
+      if (pausedAt) return `paused ${distanceText(pausedAt, now)}`;
+      return nextDueAt === null ? "never" : distanceText(nextDueAt, now);
+    };
     const more = found.length === limit ? "\n\nThere may be more: see --limit." : "";
     return {
       data: { userSchedules: found },

@@ -52,6 +52,8 @@ export interface ClaimLoop {
   end(): void;
   /** How many claims are over, also those that errored, and how many jobs they have brought or ended. */
   claimed(): { readonly claims: number; readonly jobs: number };
+  /** The number of the claim that is due or under way. Undefined if the loop has no reason or no room to claim. */
+  pending(): number | undefined;
 }
 
 export interface ClaimLoopOptions {
@@ -209,6 +211,7 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
       alarm.ring();
     },
     claimed: () => ({ claims, jobs: claimedJobs }),
+    pending: () => (underWay.size > 0 || plan.nextMs(room()) <= monotonicMs() ? claims : undefined),
   };
 }
 

@@ -16,7 +16,7 @@ import { createSlots, type HandlerBatch, type Slots } from "./slots.js";
  * Once the outcome is written, `afterEnd` tells the listeners and the features. That holds even if the lease has run out.
  */
 export interface Holdings
-  extends Pick<Slots, "offer">,
+  extends Pick<Slots, "offer" | "countHandlers">,
     Pick<ForcedEnds, "timeOut" | "cancel" | "abandon"> {
   readonly outcomes: Outcomes;
   /** Ends the jobs of a claim that a feature has refused. @returns The answer without them. */
@@ -252,6 +252,7 @@ export function createHoldings(
     },
     settleUnrun,
     offer: slots.offer,
+    countHandlers: slots.countHandlers,
     isEmpty: () => heldJobs.isEmpty() && slots.running().length === 0,
     hasWork() {
       for (const held of heldJobs.all())

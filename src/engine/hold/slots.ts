@@ -34,6 +34,8 @@ export interface Slots {
   /** Whether any handler runs or waits to. */
   hasJobs(): boolean;
   running(): readonly HeldJob[];
+  /** How many handlers run in a slot, and how many have lost theirs. */
+  countHandlers(): { readonly runningHandlers: number; readonly stuckHandlers: number };
   /** Frees the slots of handlers that ignore their abort. */
   freeStuck(nowMs: number): void;
   /** The handler of this job never returns, and its slot is free. */
@@ -162,6 +164,7 @@ export function createSlots(options: SlotsOptions): Slots {
     waiting: prefetched.length,
     hasJobs: () => running.size + promised.length() + prefetched.length() > 0,
     running: () => [...running, ...stuck].flatMap(jobsOf),
+    countHandlers: () => ({ runningHandlers: running.size, stuckHandlers: stuck.size }),
     leave,
     freeStuck(nowMs) {
       for (const held of running) {

@@ -237,6 +237,8 @@ export interface SettleLoop {
   sendAlong(send: SettleLoopOptions["send"]): void;
   /** The queue for whose next claim outcomes wait. Undefined as long as they could not leave with it. */
   awaitedQueue(nowMs: number): string | undefined;
+  /** The number of the statement that is due or under way. Undefined if there is nothing to write now. */
+  pending(): number | undefined;
   /** The worker stops: no outcome is put off any more. */
   hurry(): void;
   finish(): void;
@@ -260,6 +262,8 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
   /** Whether a statement of the loop's own is under way, and whether outcomes are under way with a claim. */
   let isSending = false;
   let isAlong = false;
+  /** How many statements are over, also those that errored. */
+  let statements = 0;
   let isFinishing = false;
   let isOver = false;
 
@@ -273,6 +277,7 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
     } catch (error) {
       if (!outcomes.errored(group, error)) options.onError(error, pause.errored());
     }
+    statements += 1;
   };
 
   /** One statement, or a sleep until there is one to send. */
@@ -311,6 +316,8 @@ export function createSettleLoop(options: SettleLoopOptions): SettleLoop {
       });
     },
     awaitedQueue: (nowMs) => (maySendAlong(nowMs) ? outcomes.awaitedQueue(nowMs) : undefined),
+    pending: () =>
+      isSending || isAlong || outcomes.nextMs() <= monotonicMs() ? statements : undefined,
     hurry,
     finish() {
       isFinishing = true;

@@ -1,4 +1,4 @@
-/** `queue.schedule` and `queue.unschedule`. Loaded at the first call. */
+/** What an app does to its user schedules. Loaded at the first call. */
 import { checkText, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import { findHiddenRows } from "../../db/row-security.js";
@@ -9,6 +9,8 @@ import { messageKeyOf } from "../../enqueue/options.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
 import type {
+  PauseScheduleAnswer,
+  ResumeScheduleAnswer,
   Scheduled,
   TransactionMark,
   UserScheduleOptions,
@@ -17,7 +19,8 @@ import type {
 import { checkRules, ENQUEUE_OPTIONS, NOT_HERE, RULES } from "./define.js";
 import { type JobPattern, payloadAt, tryOccurrence } from "./occurrence-job.js";
 import { occurrencesOf } from "./occurrences.js";
-import { instantOf } from "./sql.js";
+import { pauseUserSchedule, resumeUserSchedule, type UserScheduleTarget } from "./pause.js";
+import { IS_SAME_TRANSACTION, instantOf } from "./sql.js";
 
 /** One call in a transaction of the app. */
 interface ScheduleCall extends UserScheduleParts {
@@ -56,29 +59,73 @@ export async function schedule(
   };
   const [row] = await executor.run(STORE(tables, values));
   if (row === undefined) throw transactionEnded("schedule()");
-  return { id: Number(row["id"]), nextDueAt: nextDueMs === null ? null : new Date(nextDueMs) };
+  const nextDueAt = nextDueMs === null || row["paused"] === true ? null : new Date(nextDueMs);
+  return { id: Number(row["id"]), nextDueAt };
 }
+
+type KeyOption = Pick<UserScheduleOptions, "key">;
 
 /** Removes a user schedule: `queue.unschedule`. */
 export async function unschedule(
+  call: ScheduleCall,
+  name: string,
+  options: KeyOption,
+): Promise<boolean> {
+  const { names, key } = targetOf("unschedule()", call, name, options);
+  const values = { ...call.mark, names: textList(names), key };
+  const [row] = await call.executor.run(REMOVE(call.tables, values));
+  const answer = row && (row["removed"] === true ? "removed" : "missing");
+  return (await checked("unschedule()", call, answer)) === "removed";
+}
+
+/** Pauses a user schedule: `queue.pauseSchedule`. */
+export async function pauseSchedule(
+  call: ScheduleCall,
+  name: string,
+  options: KeyOption,
+): Promise<PauseScheduleAnswer> {
+  const who = "pauseSchedule()";
+  return checked(who, call, await pauseUserSchedule(targetOf(who, call, name, options)));
+}
+
+/** Resumes a user schedule: `queue.resumeSchedule`. */
+export async function resumeSchedule(
+  call: ScheduleCall,
+  name: string,
+  options: KeyOption,
+): Promise<ResumeScheduleAnswer> {
+  const who = "resumeSchedule()";
+  return checked(who, call, await resumeUserSchedule(targetOf(who, call, name, options)));
+}
+
+function targetOf(
+  who: string,
   { jobs, executor, tables, mark }: ScheduleCall,
   name: string,
-  options: Pick<UserScheduleOptions, "key">,
-): Promise<boolean> {
-  // A misspelt name would remove nothing, and the schedule would go on.
+  options: KeyOption,
+): UserScheduleTarget {
+  // A misspelt name would change nothing, and the schedule would go on.
   definitionOf(jobs, name);
-  refuseUnknownOptions("unschedule()", options, ["key"]);
-  const key = messageKeyOf("unschedule().key", options.key);
-  const names = textList(allNamesOf(jobs, name));
-  const [row] = await executor.run(REMOVE(tables, { ...mark, names, key }));
-  if (row === undefined) throw transactionEnded("unschedule()");
-  if (row["removed"] === true) return true;
-  if ((await findHiddenRows(executor, tables))?.closed.includes(tables.userSchedules) === true)
-    throw new QueueError(
-      "TABLES_HIDDEN",
-      `unschedule(): row-level security hides all schedules from the role of this transaction, so none was removed. Call it before \`set local role\` or after \`reset role\`.`,
-    );
-  return false;
+  refuseUnknownOptions(who, options, ["key"]);
+  const key = messageKeyOf(`${who}.key`, options.key);
+  const { transactionId } = mark;
+  return { executor, tables, names: allNamesOf(jobs, name), key, transactionId };
+}
+
+/** Gives the answer of a change. @throws if there is none, or if the schedule only seems to be missing. */
+async function checked<Answer extends string>(
+  who: string,
+  { executor, tables }: ScheduleCall,
+  answer: Answer | undefined,
+): Promise<Answer> {
+  if (answer === undefined) throw transactionEnded(who);
+  if (answer !== "missing") return answer;
+  if ((await findHiddenRows(executor, tables))?.closed.includes(tables.userSchedules) !== true)
+    return answer;
+  throw new QueueError(
+    "TABLES_HIDDEN",
+    `${who}: row-level security hides all schedules from the role of this transaction, so none was ${who === "unschedule()" ? "removed" : "changed"}. Call it before \`set local role\` or after \`reset role\`.`,
+  );
 }
 
 /** Checks a job as an enqueue does, and gives the JSON text of its payload. */
@@ -102,15 +149,13 @@ const transactionEnded = (who: string): QueueError =>
     `${who} has changed nothing, since its transaction has ended. Await it inside of db.transaction().`,
   );
 
-/** If the caller's transaction has ended, its connection may by now serve another request. */
-const IS_SAME_TRANSACTION = "pg_current_xact_id_if_assigned()::text = $transactionId::text";
 const HAS_SAME_TIMES = "(stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone)";
 
 const IS_OF_JOB = "name = any($names::text::text[])";
 
 /**
  * Stores a user schedule, or replaces the one of its job and key. With the same pattern and zone it keeps its progress,
- * otherwise it begins now. A new row gets the job's first name, which all versions of the app look for.
+ * otherwise it begins now. A pause stays. A new row gets the job's first name, which all versions of the app look for.
  *
  * Answers no row if the transaction has ended, and writes nothing then.
  */
@@ -136,11 +181,12 @@ const STORE = statement(
     last_due_at = case when ${HAS_SAME_TIMES} then stored.last_due_at
       -- Never back: a scheduler may have enqueued an occurrence while this statement waited.
       else greatest(stored.last_due_at, excluded.last_due_at) end,
-    next_due_at = case when not ${HAS_SAME_TIMES} then excluded.next_due_at
+    next_due_at = case when stored.paused_at is not null then null
+      when not ${HAS_SAME_TIMES} then excluded.next_due_at
       -- The new payload may be the cure, so it is tried at once.
       when stored.errors > 0 then excluded.last_due_at
       else stored.next_due_at end
-  returning id`,
+  returning id, paused_at is not null as paused`,
 );
 
 /** Answers no row if the transaction has ended, and deletes nothing then. */

@@ -318,9 +318,27 @@ export interface UserScheduleOptions<Field extends string = never>
 export interface Scheduled {
   /** The `scheduleId` of its events. It stays when the schedule is changed. */
   readonly id: number;
-  /** Its first occurrence from now on. Null if all years of its pattern have passed. */
+  /** Its first occurrence from now on. Null if it is paused, or all years of its pattern have passed. */
   readonly nextDueAt: Date | null;
 }
+
+/**
+ * The answer to a pause:
+ *
+ * - `paused`: the schedule is paused now.
+ * - `unchanged`: it was already paused.
+ * - `missing`: there is no such user schedule, or no scheduler has ever run a schedule of this name.
+ */
+export type PauseScheduleAnswer = "paused" | "unchanged" | "missing";
+
+/**
+ * The answer to a resume:
+ *
+ * - `resumed`: the schedule runs again.
+ * - `unchanged`: it was not paused.
+ * - `missing`: there is no such user schedule, or no scheduler has ever run a schedule of this name.
+ */
+export type ResumeScheduleAnswer = "resumed" | "unchanged" | "missing";
 
 /** The fields of a payload that take any text. */
 type TextField<P> = { [F in keyof P & string]: string extends P[F] ? F : never }[keyof P & string];
@@ -339,7 +357,7 @@ export interface UserSchedules<M extends JobMap> {
    * `userSchedules: true` enqueues its jobs.
    *
    * It replaces the schedule that has the same job and key. With the same `cron` and `timeZone`, an
-   * occurrence that is due stays due. Otherwise the schedule begins now.
+   * occurrence that is due stays due. Otherwise the schedule begins now. A paused schedule stays paused.
    *
    * @throws {QueueError} `UNKNOWN_JOB`, `INVALID_PAYLOAD` or `INVALID_OPTION`, after which the
    * transaction can go on; `NOT_A_TRANSACTION` when `tx` is a database, or has ended;
@@ -373,6 +391,32 @@ export interface UserSchedules<M extends JobMap> {
     name: N,
     options: Pick<UserScheduleOptions, "key">,
   ) => Promise<boolean>;
+  /**
+   * Pauses a schedule as part of the caller's transaction. Once that is committed, no jobs are
+   * enqueued for it until it is resumed. Jobs that exist already still run.
+   *
+   * @throws {QueueError} as `schedule` does.
+   * @example
+   * await db.transaction((tx) => queue.pauseSchedule(tx, "report", { key: userId }));
+   */
+  readonly pauseSchedule: <T extends PgExecutor, N extends keyof M & string>(
+    tx: T & RequireTx<T>,
+    name: N,
+    options: Pick<UserScheduleOptions, "key">,
+  ) => Promise<PauseScheduleAnswer>;
+  /**
+   * Resumes a schedule as part of the caller's transaction. Occurrences during the pause are not
+   * made up for, whatever `missed` says.
+   *
+   * @throws {QueueError} as `schedule` does.
+   * @example
+   * await db.transaction((tx) => queue.resumeSchedule(tx, "report", { key: userId }));
+   */
+  readonly resumeSchedule: <T extends PgExecutor, N extends keyof M & string>(
+    tx: T & RequireTx<T>,
+    name: N,
+    options: Pick<UserScheduleOptions, "key">,
+  ) => Promise<ResumeScheduleAnswer>;
 }
 
 /** What user schedules need of their queue. */

@@ -10,7 +10,7 @@ import { QueueError } from "../../errors.js";
 import type { TransactionMark, UserScheduleParts, UserSchedules } from "./define.js";
 
 /**
- * Creates `schedule` and `unschedule`. Their code is loaded at the first call, so an app that only
+ * Creates the functions for user schedules. Their code is loaded at the first call, so an app that only
  * enqueues does without it, and without croner.
  *
  * Each marks its transaction before it awaits anything, and writes only in that one. Otherwise the
@@ -32,6 +32,8 @@ export function createUserSchedules<M extends JobMap>(parts: UserScheduleParts):
   return {
     schedule: onDemand("schedule"),
     unschedule: onDemand("unschedule"),
+    pauseSchedule: onDemand("pauseSchedule"),
+    resumeSchedule: onDemand("resumeSchedule"),
   } as unknown as UserSchedules<M>;
 }
 

@@ -1,17 +1,15 @@
-/** What operators see of schedules and user schedules, and how they pause a schedule. */
+/** What operators see of schedules and user schedules, and how they pause them. */
 import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
 import { checkBoolean, checkInteger, checkText, refuseUnknownOptions } from "../../base/options.js";
-import type { Executor, PgExecutor, Row } from "../../db/executor.js";
+import type { PgExecutor, Row } from "../../db/executor.js";
 import { statement, textList, type Values } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { allNamesOf, type JobNames, presentNameOf } from "../../define/earlier-names.js";
-import type { Admission } from "../../enqueue/prepare-job.js";
+import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
-import { repeatsKey } from "./occurrence-job.js";
-import { createStoredOccurrences, type Occurrences } from "./occurrences.js";
+import type { PauseScheduleAnswer, ResumeScheduleAnswer } from "./define.js";
+import { pauseUserSchedule, resumeUserSchedule, type UserScheduleTarget } from "./pause.js";
 
 /** The part of `Admin` that is about schedules. */
 export interface SchedulesAdmin {
@@ -52,6 +50,38 @@ export interface SchedulesAdmin {
     db: PgExecutor,
     filter?: UserScheduleFilter,
   ) => Promise<readonly StoredUserSchedule[]>;
+
+  /**
+   * Pauses a user schedule, as `queue.pauseSchedule` does. It waits if another transaction holds the schedule.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when the name or the key is wrong. Errors of the database pass through.
+   */
+  readonly pauseUserSchedule: (
+    db: PgExecutor,
+    schedule: Pick<StoredUserSchedule, "name" | "key">,
+  ) => Promise<PauseScheduleAnswer>;
+
+  /**
+   * Resumes a user schedule, as `queue.resumeSchedule` does.
+   *
+   * @throws as `pauseUserSchedule` does.
+   */
+  readonly resumeUserSchedule: (
+    db: PgExecutor,
+    schedule: Pick<StoredUserSchedule, "name" | "key">,
+  ) => Promise<ResumeScheduleAnswer>;
+}
+
+function targetOf(
+  who: string,
+  { tables, jobs }: AdminQueue,
+  db: PgExecutor,
+  schedule: Pick<StoredUserSchedule, "name" | "key">,
+): UserScheduleTarget {
+  checkText(`${who}(): name`, schedule?.name);
+  checkText(`${who}(): key`, schedule.key, MAX_KEY_BYTES);
+  const names = allNamesOf(jobs, schedule.name);
+  return { executor: executorOf(who, db), tables, names, key: schedule.key, transactionId: null };
 }
 
 export const schedulesAdmin = ({ tables, jobs }: AdminQueue): SchedulesAdmin => ({
@@ -76,6 +106,12 @@ export const schedulesAdmin = ({ tables, jobs }: AdminQueue): SchedulesAdmin => 
     const list = filter.stuck ? LIST_STUCK_OF_USERS : LIST_OF_USERS;
     return (await executor.run(list(tables, values))).map(readUserSchedule);
   },
+  pauseUserSchedule: async (db, schedule) =>
+    (await pauseUserSchedule(targetOf("pauseUserSchedule", { tables, jobs }, db, schedule))) ??
+    "missing",
+  resumeUserSchedule: async (db, schedule) =>
+    (await resumeUserSchedule(targetOf("resumeUserSchedule", { tables, jobs }, db, schedule))) ??
+    "missing",
 });
 
 /** How far a schedule has come. */
@@ -96,24 +132,6 @@ export interface StoredSchedule {
   /** When the schedule was paused. Null if it is not paused. */
   readonly pausedAt: Date | null;
 }
-
-/**
- * The answer to a pause:
- *
- * - `paused`: the schedule is paused now.
- * - `unchanged`: it was already paused.
- * - `missing`: no scheduler has ever run a schedule of this name.
- */
-export type PauseScheduleAnswer = "paused" | "unchanged" | "missing";
-
-/**
- * The answer to a resume:
- *
- * - `resumed`: the schedule runs again.
- * - `unchanged`: it was not paused.
- * - `missing`: no scheduler has ever run a schedule of this name.
- */
-export type ResumeScheduleAnswer = "resumed" | "unchanged" | "missing";
 
 /**
  * SQL that changes a schedule if it is paused, or if it is not. It answers differently if there is
@@ -250,12 +268,14 @@ export interface StoredUserSchedule {
   readonly timeZone: string;
   /** All occurrences up to this time were enqueued or skipped. For a new schedule, when it began. */
   readonly lastDueAt: Date;
-  /** The next occurrence or, after an error, the next try. Null if there is none. */
+  /** The next occurrence or, after an error, the next try. Null if there is none, and during a pause. */
   readonly nextDueAt: Date | null;
   /** The latest job that was enqueued for it. Its row may be deleted. */
   readonly lastJobId: number | null;
   /** Why its job cannot be enqueued. Null if the last try went well. */
   readonly lastError: string | null;
+  /** When the schedule was paused. Null if it is not paused. Every list gives it. */
+  readonly pausedAt?: Date | null;
 }
 
 const ofJob = (condition: string, order: string): string => `(
@@ -269,7 +289,7 @@ const ALL = ofJob(
 );
 
 const STUCK = `${ofJob("errors > 0", "id")} union all ${ofJob(
-  "errors = 0 and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'",
+  "errors = 0 and paused_at is null and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'",
   "next_due_at",
 )}`;
 
@@ -283,7 +303,7 @@ const listOfUsers = (schedulesOfJob: string): string => `
   select json_build_object(
     'id', id, 'name', job.name, 'key', key, 'cron', cron, 'timeZone', time_zone,
     'lastDueAt', date_part('epoch', last_due_at) * 1000, 'nextDueAt', date_part('epoch', next_due_at) * 1000,
-    'lastJobId', last_job_id, 'lastError', last_error
+    'lastJobId', last_job_id, 'lastError', last_error, 'pausedAt', date_part('epoch', paused_at) * 1000
   )::text as schedule
   from job cross join lateral (${schedulesOfJob}) as found
   where $names::text is null or job.name = any($names::text::text[])
@@ -294,73 +314,11 @@ const LIST_STUCK_OF_USERS = statement("list_stuck_user_schedules", listOfUsers(S
 
 function readUserSchedule(row: Row): StoredUserSchedule {
   const json = JSON.parse(String(row["schedule"]));
-  return { ...json, lastDueAt: instant(json.lastDueAt), nextDueAt: instantOrNull(json.nextDueAt) };
-}
-
-/** What a user schedule will enqueue. */
-export interface SchedulePayload {
-  readonly id: number;
-  readonly name: string;
-  /** Null if the job's definition decides. */
-  readonly queue: string | null;
-  readonly payload: unknown;
-  readonly nextDueMs: number;
-  readonly cron: string;
-  readonly timeZone: string;
-  /** The options of `schedule` that have no column of their own. */
-  readonly settings: object;
-}
-
-const READ_PAYLOADS = statement(
-  "read_user_schedule_payloads",
-  `
-  select json_build_object('id', id, 'name', name, 'queue', settings->'options'->>'queue', 'payload', payload,
-    'cron', cron, 'timeZone', time_zone, 'settings', settings,
-    'nextDueMs', floor(date_part('epoch', next_due_at) * 1000))::text as schedule
-  from {userSchedules} where id < $beforeId::bigint and next_due_at is not null
-  order by id desc limit $limit::int`,
-);
-
-/**
- * Reads the user schedules that will be due again, `limit` with each statement. Locks no row. The
- * newest come first, so it ends however fast others are stored.
- */
-export async function* readSchedulePayloads(
-  executor: Executor,
-  tables: TableNames,
-  limit: number,
-): AsyncGenerator<SchedulePayload> {
-  let beforeId: number | undefined = Number.MAX_SAFE_INTEGER;
-  while (beforeId !== undefined) {
-    const rows = await executor.run(READ_PAYLOADS(tables, { beforeId, limit }));
-    const page: readonly SchedulePayload[] = rows.map((row) => JSON.parse(String(row["schedule"])));
-    yield* page;
-    beforeId = page[limit - 1]?.id;
-  }
-}
-
-/**
- * Creates a function that tries a user schedule as a scheduler would, and says why it could enqueue
- * no job. It gives no message of an error, which might hold a value of the payload.
- */
-export function createScheduleProblems(
-  admission: Admission,
-): (schedule: SchedulePayload) => string | undefined {
-  const occurrencesOf = createStoredOccurrences();
-  return (schedule) => {
-    let occurrences: Occurrences;
-    try {
-      occurrences = occurrencesOf(schedule);
-    } catch {
-      return "its cron pattern or time zone is refused";
-    }
-    const pattern = { ...schedule, name: presentNameOf(admission.jobs, schedule.name) };
-    try {
-      const isRepeated = repeatsKey(admission, pattern, occurrences, schedule.nextDueMs);
-      return isRepeated ? "the same idempotency key at each occurrence" : undefined;
-    } catch (error) {
-      return isQueueError(error) ? `its job is refused: ${error.code}` : "a key function throws";
-    }
+  return {
+    ...json,
+    lastDueAt: instant(json.lastDueAt),
+    nextDueAt: instantOrNull(json.nextDueAt),
+    pausedAt: instantOrNull(json.pausedAt),
   };
 }
 

@@ -18,15 +18,18 @@ import type { ScheduleMove, ScheduleState } from "./due.js";
  * SQL for a column's time in whole milliseconds, as a cron pattern has them. An operator may have
  * written another time by hand, or an infinite one.
  */
-const whole = (column: string): string =>
+export const whole = (column: string): string =>
   `date_trunc('milliseconds', least(greatest(${column}, 'epoch'), '9999-01-01 00:00:00+00'))`;
 
 /** SQL for a time in milliseconds since 1970, as a text. */
-const inMs = (time: string): string => `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
+export const inMs = (time: string): string => `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
 
 /** SQL for the time that is so many milliseconds after 1970. */
 export const instantOf = (ms: string): string =>
   `'epoch'::timestamptz + ${ms}::bigint * interval '1 millisecond'`;
+
+/** If the caller's transaction has ended, its connection may by now serve another request. */
+export const IS_SAME_TRANSACTION = "pg_current_xact_id_if_assigned()::text = $transactionId::text";
 
 /**
  * SQL for the first user schedule of each job in a list, as `name` and `next_due_at`. It reads one
@@ -35,7 +38,7 @@ export const instantOf = (ms: string): string =>
 const firstUserSchedules = (names: string, condition = "is not null"): string => `
   select job.name, first.next_due_at from unnest(${names}::text::text[]) as job (name)
   cross join lateral (
-    select next_due_at from {userSchedules} where name = job.name and next_due_at ${condition}
+    select next_due_at from {userSchedules} where name = job.name and next_due_at ${condition} and paused_at is null
     order by next_due_at limit 1
   ) as first`;
 
@@ -286,7 +289,7 @@ const TAKE_OF_USERS = statement(
   `
   with due as materialized (
     select xmin::text as version, * from {userSchedules}
-    where name = $name::text and next_due_at <= statement_timestamp()
+    where name = $name::text and next_due_at <= statement_timestamp() and paused_at is null
     order by next_due_at limit $most::int
     for no key update skip locked
   )

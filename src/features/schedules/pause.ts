@@ -1,0 +1,112 @@
+/**
+ * Pauses and resumes a user schedule, for the app and for operators.
+ *
+ * A pause also clears `next_due_at`. So no scheduler steps over paused rows, and those of 0.2.0 keep the pause too.
+ */
+import type { Executor } from "../../db/executor.js";
+import { readJson, statement, textList, type Values } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { PauseScheduleAnswer, ResumeScheduleAnswer } from "./define.js";
+import { createStoredOccurrences } from "./occurrences.js";
+import { IS_SAME_TRANSACTION, inMs, instantOf, whole } from "./sql.js";
+
+/** One user schedule, and where to change it. */
+export interface UserScheduleTarget {
+  readonly executor: Executor;
+  readonly tables: TableNames;
+  /** All names of its job. */
+  readonly names: readonly string[];
+  readonly key: string;
+  /** The transaction outside of which nothing is changed. Null for any. */
+  readonly transactionId: string | null;
+}
+
+const IS_TARGET = "key = $key::text and name = any($names::text::text[])";
+const MAY_CHANGE = `($transactionId::text is null or ${IS_SAME_TRANSACTION})`;
+
+/** SQL that changes a user schedule if it is paused, or if it is not. It answers no row if the transaction has ended. */
+const changeText = (isPaused: boolean, change: string, answer: string): string => `
+  with found as materialized (
+    -- Locked first, so that the decision is based on the row's latest version.
+    select id, paused_at is not null as is_paused from {userSchedules}
+    where ${IS_TARGET} and ${MAY_CHANGE} order by id for no key update
+  ), changed as (
+    update {userSchedules} set ${change}
+    where id = any(array(select id from found where is_paused = ${isPaused}))
+    returning id
+  )
+  select case when exists (select from changed) then '${answer}' when exists (select from found) then 'unchanged' else 'missing' end as answer
+  where ${MAY_CHANGE}`;
+
+const PAUSE = statement(
+  "pause_user_schedule",
+  changeText(
+    false,
+    "paused_at = statement_timestamp(), next_due_at = null, errors = 0, last_error = null",
+    "paused",
+  ),
+);
+
+/** Occurrences during the pause are skipped. A time that is ahead of the clock stays, so that no occurrence is enqueued twice. */
+const RESUMED_AT = "greatest(last_due_at, date_trunc('milliseconds', statement_timestamp()))";
+
+const READ_PATTERN = statement(
+  "read_user_schedule_pattern",
+  `
+  select json_build_object(
+    'cron', cron, 'timeZone', time_zone, 'resumedMs', ${inMs(whole(RESUMED_AT))}::bigint
+  )::text as pattern
+  from {userSchedules} where ${IS_TARGET} limit 1`,
+);
+
+const RESUME = statement(
+  "resume_user_schedule",
+  changeText(
+    true,
+    `paused_at = null, last_due_at = ${RESUMED_AT},
+      -- If the pattern has changed since it was read, a scheduler calculates the next occurrence.
+      next_due_at = case when (cron, time_zone) = ($cron::text, $timeZone::text) then ${instantOf("$nextDueMs")} else ${RESUMED_AT} end`,
+    "resumed",
+  ),
+);
+
+/** @returns Undefined if the transaction has ended. */
+export async function pauseUserSchedule(
+  target: UserScheduleTarget,
+): Promise<PauseScheduleAnswer | undefined> {
+  const { executor, tables, names, key, transactionId } = target;
+  const [row] = await executor.run(PAUSE(tables, { names: textList(names), key, transactionId }));
+  return row?.["answer"] as PauseScheduleAnswer | undefined;
+}
+
+/** @returns Undefined if the transaction has ended. */
+export async function resumeUserSchedule(
+  target: UserScheduleTarget,
+): Promise<ResumeScheduleAnswer | undefined> {
+  const { executor, tables, key, transactionId } = target;
+  const names = textList(target.names);
+  const [read] = await executor.run(READ_PATTERN(tables, { names, key }));
+  const next = nextOccurrenceOf(readJson<StoredPattern>(read?.["pattern"]));
+  const [row] = await executor.run(RESUME(tables, { names, key, transactionId, ...next }));
+  return row?.["answer"] as ResumeScheduleAnswer | undefined;
+}
+
+/** The answer of {@link READ_PATTERN}. */
+interface StoredPattern {
+  readonly cron: string;
+  readonly timeZone: string;
+  readonly resumedMs: number;
+}
+
+const UNKNOWN = { cron: null, timeZone: null, nextDueMs: null };
+
+function nextOccurrenceOf(pattern: StoredPattern | null): Values {
+  if (pattern === null) return UNKNOWN;
+  try {
+    const nextDueMs = createStoredOccurrences()(pattern).nextAfter(pattern.resumedMs) ?? null;
+    return { cron: pattern.cron, timeZone: pattern.timeZone, nextDueMs };
+  } catch {
+    // A scheduler reports a pattern that is refused.
+    return UNKNOWN;
+  }
+}

@@ -1,0 +1,89 @@
+/** What a worker tells a probe (ADR 0057). */
+import { monotonicMs, timing } from "../base/time.js";
+
+/** How a worker is doing, as its own process knows it. */
+export interface WorkerHealth {
+  /**
+   * For a liveness probe: false if the process should be restarted. That is so if the worker has stopped, or if calls
+   * of `health()` have seen one of these for two minutes:
+   *
+   * - A claim or an outcome is due, and the worker does not get on with it.
+   * - As many handlers are stuck as the worker has slots, although it is connected.
+   *
+   * An outage of the database leaves it true, since a restart would not help.
+   */
+  readonly isAlive: boolean;
+  /** For a readiness probe: the worker is alive and connected, has claimed since its start, and is not stopping. */
+  readonly isReady: boolean;
+  /** Why the worker is not alive or not ready. It quotes no error and no payload. Null if the worker is ready. */
+  readonly problem: string | null;
+  /** `new` before the first `start()`, `resting` while the worker lets the database sleep. */
+  readonly status: "new" | "starting" | "running" | "resting" | "stopping" | "stopped";
+  /** Whether the database was there for the worker's last statement. A read-only or overloaded server counts as away. */
+  readonly isConnected: boolean;
+  /**
+   * When a claim was last answered, with or without jobs. It grows old in a worker that is fully busy, rests, or waits
+   * for a limit, so do not judge by it. Null if there was none since the start, and after the stop.
+   */
+  readonly lastClaimAt: Date | null;
+  /** How many slots are taken. */
+  readonly runningHandlers: number;
+  /** How many handlers have ignored their `signal` for five seconds, and still run. They have lost their slots. */
+  readonly stuckHandlers: number;
+}
+
+/** What the parts of a worker say at one moment. */
+export interface HealthFacts extends Omit<WorkerHealth, "isAlive" | "isReady" | "problem"> {
+  /** The number of the claim that is due or under way, if there is one. */
+  readonly pendingClaim?: number | undefined;
+  /** The same for the statement that writes outcomes. */
+  readonly pendingSettle?: number | undefined;
+}
+
+/** The facts of a worker before its start or after its stop. */
+export const factsWithoutRun = (status: "new" | "stopped"): HealthFacts => ({
+  status,
+  isConnected: false,
+  lastClaimAt: null,
+  runningHandlers: 0,
+  stuckHandlers: 0,
+});
+
+/** Creates the function that judges the facts of a worker. It compares them with those of earlier calls, so it needs no timer. */
+export function createHealthJudge(concurrency: number): (facts: HealthFacts) => WorkerHealth {
+  const [claimLasts, settleLasts, stuckLasts] = [createWatch(), createWatch(), createWatch()];
+  return ({ pendingClaim, pendingSettle, ...facts }) => {
+    const { status, isConnected, stuckHandlers } = facts;
+    const isRunning = status === "running";
+    // In an outage handlers hang in the app's own queries, which take no signal.
+    const isFullOfStuck =
+      (isRunning || status === "resting") && isConnected && stuckHandlers >= concurrency;
+    const fatal = [
+      status === "stopped" && "The worker has stopped, or could not start.",
+      claimLasts(isRunning ? pendingClaim : undefined) && "The worker no longer claims jobs.",
+      settleLasts(isRunning ? pendingSettle : undefined) && "The worker no longer writes outcomes.",
+      stuckLasts(isFullOfStuck ? 0 : undefined) &&
+        "As many handlers ignore their signal as the worker has slots. The event handler.stuck names their jobs.",
+    ].find((text) => text !== false);
+    const problem = fatal ?? whyNotReady(facts);
+    return { isAlive: fatal === undefined, isReady: problem === null, problem, ...facts };
+  };
+}
+
+function whyNotReady({ status, isConnected, lastClaimAt }: HealthFacts): string | null {
+  if (status === "new") return "The worker has not been started.";
+  if (status === "starting" || status === "stopping") return `The worker is ${status}.`;
+  if (!isConnected) return "The database is away, or takes no writes. The worker keeps trying.";
+  return lastClaimAt === null ? "No claim of the worker has succeeded yet." : null;
+}
+
+/** Creates a function that tells whether all its calls for `timing.wedgedMs` have had the same number. */
+function createWatch(): (seen: number | undefined) => boolean {
+  let last: number | undefined;
+  let sinceMs = 0;
+  return (seen) => {
+    if (seen !== last) sinceMs = monotonicMs();
+    last = seen;
+    return seen !== undefined && monotonicMs() - sinceMs >= timing.wedgedMs;
+  };
+}
