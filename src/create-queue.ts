@@ -9,6 +9,7 @@ import {
   type ErrorClasses,
   type MessageMap,
   type NoMessages,
+  type Schemas,
 } from "./define/messages.js";
 import type { QueueLimits } from "./define/queue-limits.js";
 import { createEnqueue } from "./enqueue/enqueue.js";
@@ -49,7 +50,7 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
    */
   readonly limits?: QueueLimits | undefined;
   /** What the app sends to jobs that wait for it in a step: a schema for each message. @default none */
-  readonly messages?: S | undefined;
+  readonly messages?: (S & Schemas) | undefined;
   /**
    * The classes by which your durable functions tell the errors of steps apart: `{ CardDeclined }`.
    *

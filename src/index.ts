@@ -49,6 +49,7 @@ export type {
 } from "./define/job-definition.js";
 export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./define/messages.js";
 export type { BacklogLimit, QueueLimit, QueueLimits, StartLimit } from "./define/queue-limits.js";
+export type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
   BatchDatabase,

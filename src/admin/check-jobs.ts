@@ -1,14 +1,14 @@
 /** `checkJobs`: whether new code can run the jobs that are stored. */
-import type { $ZodType } from "zod/v4/core";
 import { checkText, invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
-import { fieldNamesOf } from "../define/changed-shape.js";
 import { presentNameOf } from "../define/earlier-names.js";
+import { fieldNamesOf } from "../define/field-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap } from "../define/messages.js";
 import { readStored } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
+import type { Schema } from "../define/schema.js";
 import type { Issue } from "../errors.js";
 import { createScheduleProblems, readSchedulePayloads } from "../features/schedules/stored-payloads.js";
 import { listMessageWaits, type MessageWaits } from "../features/steps/operate.js";
@@ -159,7 +159,7 @@ const resultsOf = (checks: ReadonlyMap<string, NameCheck>): readonly CheckedName
 
 function checkOf(name: string, { queue: { jobs }, handlers = jobs }: CheckJobsOptions): NameCheck {
   const runsAs = presentNameOf(jobs, name);
-  const schema = jobs[runsAs]?.payload;
+  const schema: Schema | undefined = jobs[runsAs]?.payload;
   if (schema === undefined) return createNameCheck({ name, runsAs: null, hasHandler: false });
   const hasHandler = Object.entries(handlers).some(([of, handler]) => of === runsAs && handler);
   return createNameCheck({ name, runsAs, hasHandler }, schema);
@@ -213,7 +213,7 @@ export interface CheckedName {
 export interface PayloadProblem {
   /** Such as `items.*.price`, where `*` is any index, or key of a record. Empty for the whole payload. */
   readonly path: string;
-  /** The code of zod's issue, such as `invalid_type`, what went wrong in a `lift`, or why a user schedule could enqueue no job. */
+  /** The code of the schema's issue, such as `invalid_type`, what went wrong in a `lift`, or why a user schedule could enqueue no job. */
   readonly problem: string;
   /** How many jobs have it. */
   readonly jobs: number;
@@ -237,7 +237,7 @@ const [MOST_COUNTED, MOST_TOLD] = [1_000, 20];
 /** Starts with no job. Without a schema, jobs are only counted. */
 function createNameCheck(
   about: Pick<CheckedName, "name" | "runsAs" | "hasHandler">,
-  schema?: $ZodType,
+  schema?: Schema,
 ): NameCheck {
   const counts = { jobs: 0, lifted: 0, unfit: 0 };
   const problems = new Map<string, PayloadProblem>();

@@ -1,24 +1,19 @@
 /** Schemas that also read values of an earlier shape. */
-import { type $ZodLazy, type $ZodType, clone, type input, type output } from "zod/v4/core";
-import {
-  checkFunction,
-  invalidOption,
-  isObject,
-  type Properties,
-  refusePromise,
-  refuseUnknownOptions,
-} from "../base/options.js";
+import { clone } from "zod/v4/core";
+import { checkFunction, isObject, refusePromise, refuseUnknownOptions } from "../base/options.js";
 import type { Issue } from "../errors.js";
+import { type EarlierShape, readPresent, readStored, type StoredPayload } from "./parse-payload.js";
 import {
-  type EarlierShape,
-  earlierShapeOf,
-  readPresent,
-  readStored,
-  type StoredPayload,
-} from "./parse-payload.js";
+  checkSchema,
+  isZod,
+  partAt,
+  type Schema,
+  type SchemaInput,
+  type SchemaOutput,
+} from "./schema.js";
 
 /** The options of {@link changedShape}. */
-export interface ShapeChange<From extends $ZodType, To extends $ZodType> {
+export interface ShapeChange<From extends Schema, To extends Schema> {
   /** The schema as it was. It may be a `changedShape` itself. */
   readonly from: From;
   /** The schema as it is now. It must refuse the values that are to be lifted. */
@@ -27,7 +22,7 @@ export interface ShapeChange<From extends $ZodType, To extends $ZodType> {
    * Turns what a handler got then into what you would enqueue now. It runs at each attempt, so it
    * must give the same each time. It must be synchronous.
    */
-  readonly lift: (earlier: output<From>) => input<To>;
+  readonly lift: (earlier: SchemaOutput<From>) => SchemaInput<To>;
 }
 
 /**
@@ -46,7 +41,7 @@ export interface ShapeChange<From extends $ZodType, To extends $ZodType> {
  *   }),
  * });
  */
-export function changedShape<From extends $ZodType, To extends $ZodType>(
+export function changedShape<From extends Schema, To extends Schema>(
   change: ShapeChange<From, To>,
 ): To {
   refuseUnknownOptions("changedShape()", change, ["from", "to", "lift"]);
@@ -59,18 +54,31 @@ export function changedShape<From extends $ZodType, To extends $ZodType>(
       const earlier = readStored(from, stored);
       if (!earlier.ok) return earlier.isLiftFault ? earlier : undefined;
       const { original } = earlier.lifted ?? { original: earlier.output };
-      if (refusals.some(({ path }) => isDropped(path, stored, original))) return undefined;
-      return readLifted(present, original, () => lift(earlier.output as output<From>));
+      const isUnknown = ({ path }: Issue): boolean =>
+        isDropped(path, stored, original) || (!isZod(from) && isPassedOn(path, stored, from));
+      if (refusals.some(isUnknown)) return undefined;
+      return readLifted(present, original, () => lift(earlier.output as SchemaOutput<From>));
     },
     from,
   };
+  return withEarlierShape(to, earlierShape) as To;
+}
+
+/** Gives a schema that works like the given one, which stays as it is. */
+function withEarlierShape(schema: Schema, earlierShape: EarlierShape): Schema {
+  // A proxy, since the standard has no way to copy a schema, which may be a function.
+  if (!isZod(schema))
+    return new Proxy(schema, {
+      get: (target, key): unknown =>
+        key === "earlierShape" ? earlierShape : Reflect.get(target, key),
+    });
   // In the definition, since zod copies that for `.describe()` and `.refine()`. Its getters stay
   // getters: a recursive schema cannot be read yet.
-  const def = Object.defineProperties({} as To["_zod"]["def"], {
-    ...Object.getOwnPropertyDescriptors(to._zod.def),
+  const def = Object.defineProperties({} as typeof schema._zod.def, {
+    ...Object.getOwnPropertyDescriptors(schema._zod.def),
     ...Object.getOwnPropertyDescriptors({ earlierShape }),
   });
-  return clone(to, def, { parent: true });
+  return clone(schema, def, { parent: true });
 }
 
 /**
@@ -85,7 +93,27 @@ function isDropped([key, ...rest]: Issue["path"], stored: unknown, parsed: unkno
   return !Object.hasOwn(parsed, key) || isDropped(rest, stored[key], parsed[key]);
 }
 
-function readLifted(present: $ZodType, original: unknown, lift: () => unknown): StoredPayload {
+/**
+ * Whether a schema keeps a field of the stored value without knowing it, as arktype does with unknown keys. Then it
+ * takes the value without that field, and also passes on a symbol in its place.
+ */
+function isPassedOn(path: Issue["path"], stored: unknown, schema: Schema): boolean {
+  if (path.length === 0 || partAt(stored, path) === undefined) return false;
+  const probe = Symbol("probe");
+  const read = readStored(schema, withPart(stored, path, probe));
+  if (!read.ok || partAt(read.lifted?.original ?? read.output, path) !== probe) return false;
+  return readStored(schema, withPart(stored, path, undefined)).ok;
+}
+
+/** Copies a value with another part at a path. Undefined removes the part. */
+function withPart(value: unknown, [key, ...rest]: Issue["path"], part: unknown): unknown {
+  if (key === undefined || !isObject(value)) return part;
+  const entries = Object.entries({ ...value, [key]: withPart(value[key], rest, part) });
+  const kept = entries.filter(([, each]) => each !== undefined);
+  return Array.isArray(value) ? kept.map(([, each]) => each) : Object.fromEntries(kept);
+}
+
+function readLifted(present: Schema, original: unknown, lift: () => unknown): StoredPayload {
   let input: unknown;
   try {
     input = lift();
@@ -103,42 +131,3 @@ function readLifted(present: $ZodType, original: unknown, lift: () => unknown): 
   }));
   return { ok: false, isLiftFault: true, issues };
 }
-
-/** @throws {QueueError} `INVALID_OPTION` when it is no schema of zod 4. */
-export function checkSchema(option: string, schema: unknown): void {
-  if ((schema as Partial<$ZodType> | undefined)?._zod === undefined)
-    throw invalidOption(option, "a schema of zod 4", schema);
-}
-
-/** Where the definitions of zod hold other schemas, beside the `shape` of an object. */
-const PARTS = "element innerType options left right items rest valueType catchall in out".split(
-  " ",
-);
-
-/** A recursive schema may make new parts without end. */
-const MOST_PARTS = 10_000;
-
-/**
- * The names of all fields that a schema and its earlier shapes declare, at any depth. Any other key
- * in a payload is data, such as an address that is the key of a record.
- */
-export function fieldNamesOf(schema: $ZodType): ReadonlySet<string> {
-  const names = new Set<string>();
-  const parts = new Set([schema]);
-  // The loop also visits what it adds.
-  for (const part of parts) {
-    const def = part._zod.def as unknown as Properties;
-    const shape = isObject(def["shape"]) ? def["shape"] : {};
-    for (const name of Object.keys(shape)) names.add(name);
-    const inner = [
-      ...Object.values(shape),
-      ...PARTS.flatMap((key) => def[key]),
-      (part as $ZodLazy)._zod.innerType,
-      earlierShapeOf(part)?.from,
-    ];
-    if (parts.size < MOST_PARTS) for (const each of inner.filter(isSchema)) parts.add(each);
-  }
-  return names;
-}
-
-const isSchema = (value: unknown): value is $ZodType => isObject(value) && "_zod" in value;

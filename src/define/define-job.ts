@@ -1,9 +1,7 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
-import type { $ZodType, input, output } from "zod/v4/core";
 import { checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
-import { checkSchema } from "./changed-shape.js";
 import { earlierNamesOf } from "./earlier-names.js";
 import {
   DEFINITION,
@@ -14,6 +12,7 @@ import {
   SETTINGS,
   settingsOf,
 } from "./job-definition.js";
+import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
 
 type JsonLeaf = string | number | boolean | null | undefined;
 
@@ -52,25 +51,28 @@ type NonJson =
   | ArrayBufferView;
 
 /** Makes the compiler check that a schema's input survives JSON. */
-export type MustBeJson<S extends $ZodType> =
-  input<S> extends JsonCheck<input<S>>
+export type MustBeJson<S extends Schema> =
+  SchemaInput<S> extends JsonCheck<SchemaInput<S>>
     ? unknown
-    : { readonly __payloadMustBeJson: JsonCheck<input<S>> };
+    : { readonly __payloadMustBeJson: JsonCheck<SchemaInput<S>> };
 
 /** The options of {@link defineJob}. */
-export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
+export interface JobSpec<S extends Schema, R extends Schema | undefined>
   extends JobSettings,
-    OrderRules<output<S>> {
+    OrderRules<SchemaOutput<S>> {
   /**
-   * A zod schema for the payload. It checks the payload when a job is enqueued, and again before
-   * the handler runs. It must be synchronous. As JSON, the payload may be as large as the queue's
-   * `maxPayloadBytes`.
+   * A schema for the payload: of zod, or any other Standard Schema. It checks the payload when a
+   * job is enqueued, and again before the handler runs. It must be synchronous. As JSON, the
+   * payload may be as large as the queue's `maxPayloadBytes`.
    *
    * The parsed payload is stored: with defaults filled in, without unknown keys, and with codecs
    * encoded. If it would not parse to the same value again, the payload is stored as you gave it,
    * and the worker parses it anew. That is so with a one-way `transform`, an `overwrite`, a codec
    * that loses something, or a codec of a class other than `Date`, `Map` and `Set`. Do not combine
    * these with a random default: the worker would draw another one.
+   *
+   * A schema of another library is never encoded. Its input is stored, with defaults filled in and
+   * without the keys that it removes, and the worker applies each transform to that.
    *
    * If waiting jobs have an earlier shape, make the schema with `changedShape`.
    */
@@ -85,7 +87,7 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
    * SERIALIZABLE, you get a serialization error (40001) if another transaction has just taken the
    * key. @default no key
    */
-  readonly idempotencyKey?: ((payload: output<S>) => JobKey | null) | undefined;
+  readonly idempotencyKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
    * Derives the ordering key from the parsed payload, 1 to 512 bytes, or null for no key. Jobs of a
    * queue with the same key run one after the other, in the order in which they were enqueued,
@@ -95,7 +97,7 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
    * time or for a retry holds up the jobs behind it. So does a job that sleeps or waits in a step:
    * it holds its key until it has ended, for days if need be. @default no key
    */
-  readonly orderingKey?: ((payload: output<S>) => JobKey | null) | undefined;
+  readonly orderingKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
    * Derives the limit key from the parsed payload, 1 to 512 bytes, or null for no key: mostly the
    * customer. Of each key only so many jobs run at once as `perKey` of the queue's limit says, and
@@ -103,7 +105,7 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
    *
    * Needs `createQueue({ limits: { [queue]: { perKey: { running: 3 } } } })`. @default no key
    */
-  readonly limitKey?: ((payload: output<S>) => JobKey | null) | undefined;
+  readonly limitKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
    * Debounces the job with `keepLatest({ delayMs, maxDelayMs })`: an enqueue updates the job that
    * is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
@@ -111,7 +113,7 @@ export interface JobSpec<S extends $ZodType, R extends $ZodType | undefined>
    */
   readonly debounce?: Debounce | undefined;
   /**
-   * A zod schema for what the handler returns. As JSON, the result may be as large as the queue's
+   * A schema for what the handler returns. As JSON, the result may be as large as the queue's
    * `maxPayloadBytes`. It is converted like the value of a step before the schema checks it, so a
    * NUL in a text becomes U+FFFD.
    * @default the handler returns nothing
@@ -176,7 +178,7 @@ const MISPLACED = new Map([
  * });
  */
 export function defineJob<
-  S extends $ZodType,
+  S extends Schema,
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
 >(
@@ -188,8 +190,8 @@ export function defineJob<
 ): JobDefinition<S, undefined, F, C>;
 // A second signature, since a single one would infer `any` for the result inside `defineJobs`.
 export function defineJob<
-  S extends $ZodType,
-  R extends $ZodType,
+  S extends Schema,
+  R extends Schema,
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
 >(
@@ -199,7 +201,7 @@ export function defineJob<
     readonly whenCancelled?: C;
   },
 ): JobDefinition<S, R, F, C>;
-export function defineJob(spec: JobSpec<$ZodType, $ZodType | undefined>): JobDefinition {
+export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
   const { payload, result, idempotencyKey, orderingKey, limitKey, debounce } = spec;
   checkSchema("defineJob(): payload", payload);

@@ -1,5 +1,4 @@
 /** What a job definition holds. A setting is declared, given its default and checked here. */
-import type { $ZodType, input, output } from "zod/v4/core";
 import {
   checkFunction,
   checkInteger,
@@ -11,6 +10,7 @@ import {
   isObject,
   MAX_INT32,
 } from "../base/options.js";
+import type { AnySchema, Schema, SchemaInput, SchemaOutput } from "./schema.js";
 
 /**
  * Gives the delay before the next attempt, in milliseconds. `attempt` is the number of the attempt
@@ -154,8 +154,8 @@ type FilledIn<T> = { [K in keyof T]-?: Exclude<T[K], undefined> };
  * It has no handler, so a process that only enqueues never imports handler code.
  */
 export interface JobDefinition<
-  S extends $ZodType = $ZodType,
-  R extends $ZodType | undefined = $ZodType | undefined,
+  S extends Schema = AnySchema,
+  R extends Schema | undefined = AnySchema,
   F extends string | undefined = string | undefined,
   C extends string | undefined = string | undefined,
 > extends FilledIn<Omit<JobSettings, "backoff" | "startWithin">> {
@@ -193,22 +193,29 @@ export interface JobDefinition<
 export type JobMap = Readonly<Record<string, JobDefinition>>;
 
 /** The type of payload that `enqueue` takes: the schema's input. */
-export type PayloadInput<D> = D extends JobDefinition<infer S> ? input<S> : never;
+export type PayloadInput<D> = D extends JobDefinition<infer S> ? SchemaInput<S> : never;
 
 /** The type of payload that a handler gets: the schema's output. */
-export type PayloadOutput<D> = D extends JobDefinition<infer S> ? output<S> : never;
+export type PayloadOutput<D> = D extends JobDefinition<infer S> ? SchemaOutput<S> : never;
+
+/** The result schema of a job, or undefined. A job that the compiler does not know may have one. */
+export type ResultSchema<D> = D extends { readonly result: infer R }
+  ? unknown extends R
+    ? Schema | undefined
+    : R
+  : unknown;
 
 /** The type that a handler returns: the result schema's input, or void if there is none. */
 export type ResultInput<D> = D extends { readonly result: infer R }
-  ? R extends $ZodType
-    ? input<R>
+  ? R extends Schema
+    ? SchemaInput<R>
     : void
   : never;
 
 /** The type of a stored result: the result schema's output, or null if there is none. */
 export type ResultOutput<D> = D extends { readonly result: infer R }
-  ? R extends $ZodType
-    ? output<R>
+  ? R extends Schema
+    ? SchemaOutput<R>
     : null
   : never;
 

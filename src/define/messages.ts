@@ -1,20 +1,30 @@
 /** What an app declares for its durable functions beside its jobs: messages, and the classes of errors. */
-import type { $ZodType, $ZodUndefined, $ZodVoid, input, output } from "zod/v4/core";
+import type { $ZodUndefined, $ZodVoid } from "zod/v4/core";
 import { checkText, invalidOption, isObject } from "../base/options.js";
 import { QueueError } from "../errors.js";
-import { checkSchema } from "./changed-shape.js";
+import {
+  type AnySchema,
+  checkSchema,
+  isZod,
+  type Schema,
+  type SchemaInput,
+  type SchemaOutput,
+} from "./schema.js";
 
 /** The messages that an app sends to jobs that wait, by their names: a schema for each. */
-export type MessageMap = Readonly<Record<string, $ZodType>>;
+export type MessageMap = Readonly<Record<string, AnySchema>>;
+
+/** Makes the compiler check that each message has a schema. */
+export type Schemas = Readonly<Record<string, Schema>>;
 
 /** The messages of an app that declares none. */
 export type NoMessages = Readonly<Record<never, never>>;
 
 /** What `send` takes: the schema's input. */
-export type MessageInput<S> = S extends $ZodType ? input<S> : never;
+export type MessageInput<S> = S extends Schema ? SchemaInput<S> : never;
 
 /** What a job hears: the schema's output. */
-export type MessageOutput<S> = S extends $ZodType ? output<S> : never;
+export type MessageOutput<S> = S extends Schema ? SchemaOutput<S> : never;
 
 /**
  * What a wait with a time hears. A message without a value is `true`, since undefined means that the time is over.
@@ -27,11 +37,15 @@ export type HeardInTime<S, Wanted> = S extends $ZodVoid | $ZodUndefined
     : void extends Wanted
       ? Wanted
       : true
-  : MessageOutput<S>;
+  : S extends { readonly _zod: object }
+    ? MessageOutput<S>
+    : TrueForNothing<MessageOutput<S>>;
+
+type TrueForNothing<T> = T extends void ? true : T;
 
 /** Whether a message has no value, as {@link HeardInTime} tells it. */
-export const hasNoValue = ({ _zod: { def } }: $ZodType): boolean =>
-  def.type === "void" || def.type === "undefined";
+export const hasNoValue = (schema: Schema, output: unknown): boolean =>
+  isZod(schema) ? ["void", "undefined"].includes(schema._zod.def.type) : output === undefined;
 
 /** The message map of a queue. */
 export type MessagesOf<Q> = Q extends { readonly messages: infer S extends MessageMap }
@@ -39,9 +53,9 @@ export type MessagesOf<Q> = Q extends { readonly messages: infer S extends Messa
   : NoMessages;
 
 /** @throws {QueueError} `INVALID_OPTION` when a name or a schema is not valid. */
-export function checkMessages(messages: MessageMap = {}): MessageMap {
+export function checkMessages(messages: Schemas = {}): MessageMap {
   if (!isObject(messages)) throw invalidOption("createQueue(): messages", "an object", messages);
-  const checked: Record<string, $ZodType> = Object.create(null);
+  const checked: Record<string, Schema> = Object.create(null);
   for (const [name, schema] of Object.entries(messages)) {
     const of = `createQueue(): messages.${name}`;
     checkText(of, name);
@@ -56,7 +70,7 @@ export function checkMessages(messages: MessageMap = {}): MessageMap {
  *
  * @throws {QueueError} `INVALID_OPTION` when no message has this name.
  */
-export function messageSchema(messages: MessageMap, name: string): $ZodType {
+export function messageSchema(messages: Schemas, name: string): Schema {
   const schema = messages[name];
   if (schema !== undefined) return schema;
   const known = Object.keys(messages).join(", ") || "none";

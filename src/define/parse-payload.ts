@@ -1,10 +1,14 @@
 /** Checks payloads, results and messages by their schemas: before they are stored, and when they are read. */
-import { $ZodAsyncError, type $ZodIssue, type $ZodType, safeEncode, safeParse } from "zod/v4/core";
+import { safeEncode } from "zod/v4/core";
 import { isObject, type Properties } from "../base/options.js";
 import { type Issue, QueueError } from "../errors.js";
 import type { JobDefinition, ResultOutput } from "./job-definition.js";
 import { jsonForm, textWithGetters } from "./json-form.js";
 import { type Json, JsonFault, type JsonRules, toJson } from "./json-value.js";
+import { check, isAsyncFault, isZod, type Schema } from "./schema.js";
+
+/** The schemas of a job definition. */
+type JobSchemas = { readonly payload: Schema; readonly result: Schema | undefined };
 
 /** A payload that was accepted. */
 export interface ParsedPayload {
@@ -17,24 +21,34 @@ export interface ParsedPayload {
 }
 
 /**
- * Checks a payload before it is enqueued, and gives the text that is stored.
+ * Checks a value before it is stored, and gives the text that is stored.
  *
- * The schema gets the payload as it is after JSON, as in the worker. The text is the canonical
+ * The schema gets the value as it is after JSON, as in the worker. The text is the canonical
  * input: defaults are filled in, and unknown keys are removed. If there is no canonical input, or
- * the worker would read another value from it, the JSON text of the given payload is stored.
+ * the worker would read another value from it, the JSON text of the given value is stored.
  *
+ * @param what How an error names the value.
  * @throws {QueueError} `INVALID_PAYLOAD` with the paths of the issues, `INVALID_OPTION` for an
  * asynchronous schema.
  */
-export function parsePayload(
+export const parseValue = (
+  what: string,
+  schema: Schema,
+  value: unknown,
+  maxBytes: number,
+): ParsedPayload => toStored(what, schema, jsonOf(what, value, maxBytes), maxBytes);
+
+/**
+ * Checks a payload before it is enqueued.
+ *
+ * @throws {QueueError} as {@link parseValue} does.
+ */
+export const parsePayload = (
   name: string,
-  definition: JobDefinition,
+  definition: JobSchemas,
   payload: unknown,
   maxBytes: number,
-): ParsedPayload {
-  const what = `Payload of job "${name}"`;
-  return toStored(what, definition.payload, jsonOf(what, payload, maxBytes), maxBytes);
-}
+): ParsedPayload => parseValue(`Payload of job "${name}"`, definition.payload, payload, maxBytes);
 
 /**
  * Checks the result of a handler, and gives the JSON text that is stored, or null if the job has no
@@ -44,7 +58,7 @@ export function parsePayload(
  */
 export function parseResult(
   name: string,
-  definition: JobDefinition,
+  definition: JobSchemas,
   result: unknown,
   maxBytes: number,
 ): string | null {
@@ -65,27 +79,24 @@ export const storedText = (what: string, value: unknown, maxBytes: number): stri
 /**
  * Checks the value of a message, and gives the JSON text that is stored.
  *
- * @throws {QueueError} as {@link parsePayload} does.
+ * @throws {QueueError} as {@link parseValue} does.
  */
-export function parseMessage(
+export const parseMessage = (
   name: string,
-  schema: $ZodType,
+  schema: Schema,
   value: unknown,
   maxBytes: number,
-): string {
-  const what = `Value of message "${name}"`;
-  return toStored(what, schema, jsonOf(what, value, maxBytes), maxBytes).stored;
-}
+): string => parseValue(`Value of message "${name}"`, schema, value, maxBytes).stored;
 
 /**
  * Reads a stored payload for its handler. Never throws. The issues hold only paths and kinds, no
  * values, since they are stored and logged.
  */
-export const parseStored = (definition: JobDefinition, stored: unknown): StoredPayload =>
+export const parseStored = (definition: JobSchemas, stored: unknown): StoredPayload =>
   readStored(definition.payload, stored);
 
 /** Reads a stored payload with a schema alone. One of an earlier shape is lifted. */
-export function readStored(schema: $ZodType, stored: unknown): StoredPayload {
+export function readStored(schema: Schema, stored: unknown): StoredPayload {
   const read = readAnyShape(schema, stored);
   if (read.ok) return read;
   const inUtc = withTimesInUtc(
@@ -95,13 +106,13 @@ export function readStored(schema: $ZodType, stored: unknown): StoredPayload {
   return inUtc === stored ? read : readAnyShape(schema, inUtc);
 }
 
-function readAnyShape(schema: $ZodType, stored: unknown): StoredPayload {
+function readAnyShape(schema: Schema, stored: unknown): StoredPayload {
   const read = readPresent(schema, stored);
   return read.ok ? read : (earlierShapeOf(schema)?.read(schema, stored, read.issues) ?? read);
 }
 
 /** Reads a stored payload that has the present shape. */
-export function readPresent(schema: $ZodType, stored: unknown): StoredPayload {
+export function readPresent(schema: Schema, stored: unknown): StoredPayload {
   const checked = check(schema, stored);
   if (checked.success) return { ok: true, output: checked.data };
   // A payload of z.void() is stored as null.
@@ -113,13 +124,13 @@ export function readPresent(schema: $ZodType, stored: unknown): StoredPayload {
   };
 }
 
-function toStored(what: string, schema: $ZodType, json: Json, maxBytes: number): ParsedPayload {
+function toStored(what: string, schema: Schema, json: Json, maxBytes: number): ParsedPayload {
   const { value, text } = json;
   const checked = check(schema, value);
   if (!checked.success) throw refusal(what, checked.issues, checked.cause);
   const output = checked.data;
   // Mostly the schema has changed nothing. Then the text is reused, and not written again.
-  const stored = isAlike(value, output) ? text : canonical(schema, output, text, maxBytes);
+  const stored = isAlike(value, output) ? text : canonical(schema, output, json, maxBytes);
   return { output, stored, input: text };
 }
 
@@ -155,12 +166,15 @@ function haveAlikeParts(a: Properties, b: Properties): boolean {
 const classOf = (value: object): unknown => Object.getPrototypeOf(value)?.constructor;
 
 /**
- * Encodes the output back to an input, if the worker will get the same output from it. Otherwise
- * the given input stays.
+ * Finds the input that is stored for an output: zod encodes it, and for another library the given
+ * input is completed. If the worker would get another output from that, the given input stays.
  */
-function canonical(schema: $ZodType, output: unknown, input: string, maxBytes: number): string {
+function canonical(schema: Schema, output: unknown, json: Json, maxBytes: number): string {
+  const { value: given, text: input } = json;
   try {
-    const encoded = safeEncode(schema, output);
+    const encoded = isZod(schema)
+      ? safeEncode(schema, output)
+      : { success: true, data: withKeysOf(output, given) };
     if (!encoded.success) return input;
     const { value, text } = toJson(encoded.data, maxBytes);
     const again = check(schema, value);
@@ -170,6 +184,24 @@ function canonical(schema: $ZodType, output: unknown, input: string, maxBytes: n
     return input;
   }
 }
+
+/**
+ * Gives an input the keys of its output, at any depth. A key that only the output has is a default,
+ * and one that only the input has was removed. The input's values stay, since a transform has no way back.
+ */
+function withKeysOf(output: unknown, input: unknown): unknown {
+  if (input === undefined) return output;
+  if (Array.isArray(input) && Array.isArray(output) && input.length === output.length)
+    return input.map((item, at) => withKeysOf(output[at], item));
+  if (!isPlain(input) || !isPlain(output)) return input;
+  const given = new Map(Object.entries(input));
+  return Object.fromEntries(
+    Object.entries(output).map(([key, part]) => [key, withKeysOf(part, given.get(key))]),
+  );
+}
+
+const isPlain = (value: unknown): value is Properties =>
+  isObject(value) && classOf(value) === Object;
 
 const jsonOf = (what: string, given: unknown, maxBytes: number, rules?: JsonRules): Json =>
   refusingFaults(what, () => toJson(given, maxBytes, rules));
@@ -185,38 +217,6 @@ function refusingFaults<T>(what: string, convert: () => T): T {
   }
 }
 
-interface CodedIssue extends Issue {
-  readonly code: string;
-}
-
-type Checked =
-  | { readonly success: true; readonly data: unknown }
-  | { readonly success: false; readonly issues: readonly CodedIssue[]; readonly cause?: unknown };
-
-/**
- * Synchronous on purpose: after an `await`, the enqueue's statement could land in another
- * transaction.
- */
-function check(schema: $ZodType, value: unknown): Checked {
-  try {
-    const result = safeParse(schema, value);
-    if (result.success) return result;
-    return { success: false, issues: result.error.issues.map(toIssue) };
-  } catch (error) {
-    const message =
-      error instanceof $ZodAsyncError
-        ? "the schema must not be asynchronous"
-        : "the schema threw an error";
-    return { success: false, issues: [{ path: [], message, code: message }], cause: error };
-  }
-}
-
-const toIssue = (issue: $ZodIssue): CodedIssue => ({
-  path: issue.path.map((key) => (typeof key === "symbol" ? String(key) : key)),
-  message: issue.message,
-  code: issue.code,
-});
-
 /** How many issues a message lists. The property `issues` holds all of them. */
 const ISSUES_IN_MESSAGE = 5;
 
@@ -228,7 +228,7 @@ function refusal(what: string, issues: readonly Issue[], cause?: unknown): Queue
     );
   const more = issues.length > shown.length ? `; and ${issues.length - shown.length} more` : "";
   return new QueueError(
-    cause instanceof $ZodAsyncError ? "INVALID_OPTION" : "INVALID_PAYLOAD",
+    isAsyncFault(cause) ? "INVALID_OPTION" : "INVALID_PAYLOAD",
     `${what} is invalid: ${shown.join("; ")}${more}.`,
     {
       issues: issues.map(({ path, message }) => ({ path, message })),
@@ -292,7 +292,7 @@ function withTimesInUtc(value: unknown, paths: readonly Path[], depth = 0): unkn
  */
 export function readResult(
   { id, name }: { readonly id: number; readonly name: string },
-  { result: schema }: JobDefinition,
+  { result: schema }: JobSchemas,
   stored: unknown,
 ): ResultOutput<JobDefinition> {
   if (schema === undefined) return null;
@@ -323,17 +323,18 @@ interface Lifted {
   readonly input: unknown;
 }
 
-/** What `changedShape` adds to the definition of a schema. */
+/** What `changedShape` adds to a schema. */
 export interface EarlierShape {
-  readonly from: $ZodType;
+  readonly from: Schema;
   /** Lifts a value that `present` has refused. Undefined if it has no earlier shape either. */
   readonly read: (
-    present: $ZodType,
+    present: Schema,
     stored: unknown,
     refusals: readonly Issue[],
   ) => StoredPayload | undefined;
 }
 
 /** Undefined unless `changedShape` has made the schema. */
-export const earlierShapeOf = (schema: $ZodType): EarlierShape | undefined =>
-  (schema._zod.def as { readonly earlierShape?: EarlierShape }).earlierShape;
+export const earlierShapeOf = (schema: object): EarlierShape | undefined =>
+  ((isZod(schema) ? schema._zod.def : schema) as { readonly earlierShape?: EarlierShape })
+    .earlierShape;

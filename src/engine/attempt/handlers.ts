@@ -6,6 +6,7 @@ import type {
   PayloadInput,
   PayloadOutput,
   ResultInput,
+  ResultSchema,
 } from "../../define/job-definition.js";
 import type { MessageMap, MessagesOf, NoMessages } from "../../define/messages.js";
 import { QueueError } from "../../errors.js";
@@ -31,7 +32,7 @@ import type { HandlerJob } from "../hold/held-job.js";
 export type Commit<D, Tx> = (effect: (tx: Tx) => EffectReturn<D>) => Promise<ResultInput<D>>;
 
 /** In brackets, since inside of the worker the definition is `never`. */
-type EffectReturn<D> = [D] extends [{ readonly result: undefined }]
+type EffectReturn<D> = [ResultSchema<D>] extends [undefined]
   ? unknown
   : Promise<ResultInput<D>> | ResultInput<D>;
 

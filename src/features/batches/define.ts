@@ -6,6 +6,7 @@ import type {
   JobsOf,
   PayloadOutput,
   ResultInput,
+  ResultSchema,
 } from "../../define/job-definition.js";
 import type { HandlerJob } from "../../engine/hold/held-job.js";
 import type { Progress } from "../../row/types.js";
@@ -44,7 +45,7 @@ export interface BatchJob<D = JobDefinition, N extends string = string> {
  * What a batch gives back: nothing, or if the job has a `result` schema, a result for each of its
  * jobs, in their order. A job that was rejected needs none.
  */
-export type BatchResults<D> = [D] extends [{ readonly result: undefined }]
+export type BatchResults<D> = [ResultSchema<D>] extends [undefined]
   ? unknown
   : readonly (ResultInput<D> | undefined)[];
 

@@ -1,8 +1,9 @@
 /** The payloads of the jobs that `whenFailed` and `whenCancelled` name, and the types that check those options. */
-import { $ZodTransform, type $ZodType, type output } from "zod/v4/core";
+import { $ZodTransform, type $ZodType } from "zod/v4/core";
 import { isObject } from "../../base/options.js";
 import type { JobMap, PayloadInput } from "../../define/job-definition.js";
 import { readStored } from "../../define/parse-payload.js";
+import type { Schema, SchemaOutput } from "../../define/schema.js";
 
 /**
  * The payload of a job that `whenFailed` names. It describes the job that has failed.
@@ -41,9 +42,9 @@ export type FailedJob<P = unknown> = {
  *   chargeFailed: defineJob({ payload: failedJob(charge) }),
  * });
  */
-export function failedJob<S extends $ZodType>(
+export function failedJob<S extends Schema>(
   payload: S,
-): $ZodType<FailedJob<output<S> | null>, FailedJob> {
+): $ZodType<FailedJob<SchemaOutput<S> | null>, FailedJob> {
   const schema = followUpSchema("FailedJob", payload, (given) => isObject(given["error"]));
   return schema as ReturnType<typeof failedJob<S>>;
 }
@@ -99,9 +100,9 @@ export type DoneStep = {
  *   undoBooking: defineJob({ payload: cancelledJob(trip) }),
  * });
  */
-export function cancelledJob<S extends $ZodType>(
+export function cancelledJob<S extends Schema>(
   payload: S,
-): $ZodType<CancelledJob<output<S> | null>, CancelledJob> {
+): $ZodType<CancelledJob<SchemaOutput<S> | null>, CancelledJob> {
   const schema = followUpSchema("CancelledJob", payload, (given) => Array.isArray(given["steps"]));
   return schema as ReturnType<typeof cancelledJob<S>>;
 }
@@ -109,7 +110,7 @@ export function cancelledJob<S extends $ZodType>(
 /** Makes a schema for an object that describes a job, and parses that job's payload in it. */
 const followUpSchema = (
   type: string,
-  payload: $ZodType,
+  payload: Schema,
   fits: (given: Readonly<Record<string, unknown>>) => boolean,
 ): $ZodType<unknown, unknown> =>
   new $ZodTransform({

@@ -130,7 +130,8 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
       return undefined;
     }
     const read = readStored(schema, value);
-    if (read.ok) return hasNoValue(schema) && mayHaveTime(options) ? true : read.output;
+    if (read.ok)
+      return hasNoValue(schema, read.output) && mayHaveTime(options) ? true : read.output;
     throw new QueueError(
       "INVALID_PAYLOAD",
       `The value of message "${message}" does not fit the schema of this worker. Lift it with changedShape(), or give the new shape a new name.`,

@@ -151,8 +151,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    *
    * Its time is read when the wait first begins. If that is 0 or past, the wait takes a message that is there, or is over at once.
    *
-   * @returns Its value; with a time, undefined once that is over. Then a message of `z.void()` gives `true`. A value
-   * that may be missing needs `.nullable()`, since the undefined of `.optional()` looks like the end of the time.
+   * @returns Its value; with a time, undefined once that is over. Then a message of `z.void()` gives `true`. With zod,
+   * a value that may be missing needs `.nullable()`, since the undefined of `.optional()` looks like the end of the time.
    * @example
    * const approval = await step.waitFor("approved", userId, { days: 7 });
    */

@@ -3,7 +3,7 @@ import fc from "fast-check";
 import { expect, expectTypeOf, test } from "vitest";
 import { z } from "zod";
 import * as mini from "zod/mini";
-import { fieldNamesOf } from "../../../src/define/changed-shape.js";
+import { fieldNamesOf } from "../../../src/define/field-names.js";
 import { readStored } from "../../../src/define/parse-payload.js";
 import { prepareJob } from "../../../src/enqueue/prepare-job.js";
 
