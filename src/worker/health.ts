@@ -60,8 +60,8 @@ export function createHealthJudge(concurrency: number): (facts: HealthFacts) => 
       (isRunning || status === "resting") && isConnected && stuckHandlers >= concurrency;
     const fatal = [
       status === "stopped" && "The worker has stopped, or could not start.",
-      claimLasts(isRunning ? pendingClaim : undefined) && "The worker no longer claims jobs.",
       settleLasts(isRunning ? pendingSettle : undefined) && "The worker no longer writes outcomes.",
+      claimLasts(isRunning ? pendingClaim : undefined) && "The worker no longer claims jobs.",
       stuckLasts(isFullOfStuck ? 0 : undefined) &&
         "As many handlers ignore their signal as the worker has slots. The event handler.stuck names their jobs.",
     ].find((text) => text !== false);

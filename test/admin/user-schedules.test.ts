@@ -53,3 +53,27 @@ test("so does the dashboard, which finds them by their key", async () => {
   expect((await browser.get("/schedules?key=zoe")).text).toContain("None has this key.");
   expect((await browser.get("/schedules?key=%00")).status).toBe(400);
 });
+
+test("operators pause and resume them, and see the pause", async () => {
+  const admin = createAdmin({ queue });
+  const run = async (...args: string[]) =>
+    (await runCommand(args, { databaseUrl: room.url })).output;
+  const browser = browse(room);
+  expect(await run("pause-schedule", "digest", "--key", "bob<i>")).toContain("digest: paused");
+  expect(await run("pause-schedule", "digest", "--key", "zoe")).toContain("no user schedule");
+  expect(await run("user-schedules")).toMatch(/bob<i>.*paused/);
+  expect(await admin.listUserSchedules(room.db, { stuck: true })).toMatchObject([{ key: "eve" }]);
+  const { text, body } = await browser.get("/schedules");
+  expect(text).toMatch(/bob\S+ paused/);
+  expect(body).toContain('name="key" value="ada"');
+  await browser.post("/schedules", { action: "resume-schedule", name: "digest", key: "bob<i>" });
+  await browser.post("/schedules", { action: "pause-schedule", name: "digest", key: "ada" });
+  expect(await admin.listUserSchedules(room.db, { name: "digest" })).toMatchObject([
+    { key: "ada", pausedAt: expect.any(Date), nextDueAt: null },
+    { key: "bob<i>", pausedAt: null, nextDueAt: FAR_AT },
+  ]);
+  expect(await run("resume-schedule", "digest", "--key", "ada")).toContain("digest: resumed");
+  await expect(admin.pauseUserSchedule(room.db, { name: "digest" } as never)).rejects.toMatchObject({
+    code: "INVALID_OPTION",
+  });
+});

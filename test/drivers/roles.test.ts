@@ -169,6 +169,8 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
     send: (tx: Tx) => queue.send(tx, "seen", "key", {}),
     schedule: (tx: Tx) =>
       queue.schedule(tx, "plain", { way: "set role" }, { key: "a", cron: "0 8 * * *" }),
+    pauseSchedule: (tx: Tx) => queue.pauseSchedule(tx, "plain", { key: "a" }),
+    resumeSchedule: (tx: Tx) => queue.resumeSchedule(tx, "plain", { key: "a" }),
     unschedule: (tx: Tx) => queue.unschedule(tx, "plain", { key: "a" }),
   };
 

@@ -19,6 +19,7 @@ export type Rule =
   | "only a job with a successor is outdated"
   | "no job is lost"
   | "a handler starts in no foreign context"
+  | "a worker that works is alive"
   | "no statement errors";
 
 /** A job that the app has enqueued. `ref` names it in payloads and effects. */

@@ -1,5 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Retention } from "drizzle-queue/worker";
+import { setTiming } from "../support/timing.js";
 import type { App } from "./app.js";
 import { describe, type OpenJob, readOpenJobs, workIn } from "./open-jobs.js";
 import { tenants } from "./witness.js";
@@ -31,12 +32,15 @@ async function workers(app: App, retention: Retention): Promise<Runner> {
     await worker.start();
     return worker;
   };
+  setTiming({ wedgedMs: PATIENCE_MS / 2 });
   const fleet = [await start(), await start()];
   return {
     async settle() {
       const deadline = performance.now() + PATIENCE_MS;
       for (let looks = 1; ; looks++) {
         await sleep(40);
+        for (const health of fleet.map((worker) => worker.health()))
+          app.ledger.check("a worker that works is alive", health.isAlive, `${health.problem}`);
         const open = await readOpenJobs(app);
         if (workIn(open).length === 0 || performance.now() > deadline) return open;
         if (looks % 15 !== 0) continue;

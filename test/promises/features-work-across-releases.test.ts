@@ -146,6 +146,21 @@ test("old and new schedulers enqueue each occurrence of each other's user schedu
   expect(spy.all("schedule.errored")).toEqual([]);
 });
 
+test("a scheduler of the previous release keeps the pause of a user schedule", async () => {
+  const { db, pool } = database;
+  const shop = shopOn(present);
+  for (const key of ["paused", "other"])
+    await db.transaction((tx) => shop.schedule(tx, "digest", { key }, { key, cron: FIVE_YEARS }));
+  await pool.query(MOVE_BACK);
+  await db.transaction((tx) => shop.pauseSchedule(tx, "digest", { key: "paused" }));
+  const queue = shopOn(previous);
+  const scheduler = previous.scheduler.createScheduler({ queue, db, userSchedules: true });
+  await scheduler.start();
+  await scheduler.stop();
+  const { rows } = await pool.query("select payload from queue_jobs");
+  expect(rows).toEqual([{ payload: { key: "other" } }]);
+});
+
 describe("roles with the grants of the previous manual", () => {
   /** Creates the roles of that manual under names of this test, and connects as each. */
   async function connectRoles() {

@@ -100,11 +100,15 @@ describe("a user schedule", () => {
       calls: Promise.allSettled([
         queue.schedule(tx, "digest", ada, { key: "bob", cron: FAR }),
         queue.unschedule(tx, "digest", { key: "ada" }),
+        queue.pauseSchedule(tx, "digest", { key: "ada" }),
+        queue.resumeSchedule(tx, "digest", { key: "ada" }),
       ]),
     }));
     const refused = { reason: { code: "NOT_A_TRANSACTION" } };
-    expect(await calls.finally(() => client.release())).toMatchObject([refused, refused]);
-    expect(await stored()).toMatchObject([{ key: "ada" }]);
+    expect(await calls.finally(() => client.release())).toMatchObject(Array(4).fill(refused));
+    expect(await room.rows("select key, paused_at from queue_user_schedules")).toEqual([
+      { key: "ada", paused_at: null },
+    ]);
   });
 
   test("keeps what is due if it is stored with the same times, and otherwise begins now", async () => {
@@ -118,6 +122,53 @@ describe("a user schedule", () => {
     expect(room.spy.all("schedule.enqueued")).toMatchObject([
       { schedule: "digest", scheduleId: id },
     ]);
+  });
+
+  const change = (how: "pauseSchedule" | "resumeSchedule", key = "ada") =>
+    room.db.transaction((tx) => queue[how](tx, "digest", { key }));
+
+  test("is paused with its transaction, and a resume makes up for nothing", async () => {
+    const cron = "0 0 0 1 1 * 2020-2024,2070";
+    for (const user of ["ada", "bob"]) await store(room, user, { cron, missed: "all" });
+    await room.rows(MOVE_BACK);
+    const undone = room.db.transaction(async (tx) => {
+      expect(await queue.pauseSchedule(tx, "digest", { key: "bob" })).toBe("paused");
+      tx.rollback();
+    });
+    await expect(undone).rejects.toThrow("Rollback");
+    expect(await change("resumeSchedule", "bob")).toBe("unchanged");
+    expect(await change("pauseSchedule")).toBe("paused");
+    expect(await change("pauseSchedule")).toBe("unchanged");
+    expect(await change("pauseSchedule", "eve")).toBe("missing");
+    expect(await change("resumeSchedule", "eve")).toBe("missing");
+    await runDue();
+    expect(await change("resumeSchedule")).toBe("resumed");
+    const [resumed] = await createAdmin({ queue }).listUserSchedules(room.db, { key: "ada" });
+    expect(resumed).toMatchObject({ pausedAt: null, nextDueAt: FAR_AT });
+    await room.rows("update queue_user_schedules set next_due_at = now()");
+    await runDue();
+    expect(await enqueued(room)).toEqual([0, 1, 2, 3, 4].map((year) => `bob 202${year}`));
+  });
+
+  test("stays paused if it is stored again, and resumes with its new times", async () => {
+    const { id } = await store(room, "ada");
+    await change("pauseSchedule");
+    expect(await store(room, "ada", { cron: FAR })).toEqual({ id, nextDueAt: null });
+    const next = () => room.rows("select next_due_at as at from queue_user_schedules");
+    expect(await next()).toEqual([{ at: null }]);
+    await change("resumeSchedule");
+    expect(await next()).toEqual([{ at: FAR_AT }]);
+  });
+
+  test("stays paused if somebody else gives it a next time", async () => {
+    for (const user of ["ada", "bob"]) await store(room, user);
+    await change("pauseSchedule");
+    await room.rows(MOVE_BACK);
+    const scheduler = schedulerWith();
+    await scheduler.start();
+    await scheduler.stop();
+    expect(await enqueued(room)).toEqual(["bob 2024"]);
+    expect(await createAdmin({ queue }).listUserSchedules(room.db, { stuck: true })).toEqual([]);
   });
 
   test("skips an occurrence that overlaps, or whose key is taken", async () => {

@@ -85,4 +85,8 @@ test("a user schedule takes the payload of its job, without the field for the ti
   });
   // @ts-expect-error It needs a transaction.
   await queue.unschedule(db, "report", { key: "ada" });
+  // @ts-expect-error So does a pause.
+  await queue.pauseSchedule(db, "report", { key: "ada" });
+  // @ts-expect-error There is no such job.
+  await db.transaction((tx) => queue.resumeSchedule(tx, "repot", { key: "ada" }));
 });
