@@ -12,16 +12,17 @@ import {
   type Schemas,
 } from "./define/messages.js";
 import type { QueueLimits } from "./define/queue-limits.js";
-import { createEnqueue } from "./enqueue/enqueue.js";
+import { createEnqueue, type EnqueueParts } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
 import type { Enqueue } from "./enqueue/types.js";
 import type { createBacklogGuard } from "./features/backlog/enqueue.js";
 import { checkLimits } from "./features/limits/define.js";
+import type { WithSubscribers } from "./features/messages/define.js";
+import { createSend, type SendMessage } from "./features/messages/enqueue.js";
 import type { Answers } from "./features/results/define.js";
 import { createAnswers } from "./features/results/enqueue.js";
 import type { UserSchedules } from "./features/schedules/define.js";
 import { createUserSchedules } from "./features/schedules/enqueue.js";
-import { createSend, type SendMessage } from "./features/steps/enqueue.js";
 
 /** The options of {@link createQueue}. */
 export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessages> {
@@ -49,7 +50,10 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
    * time, and how many wait. Only for queues that a job definition names. @default no limits
    */
   readonly limits?: QueueLimits | undefined;
-  /** What the app sends to jobs that wait for it in a step: a schema for each message. @default none */
+  /**
+   * What the app sends with `send`: a schema for each message. A job subscribes to a message with
+   * `on`, or waits for it with `step.waitFor`. @default none
+   */
   readonly messages?: (S & Schemas) | undefined;
   /**
    * The classes by which your durable functions tell the errors of steps apart: `{ CardDeclined }`.
@@ -94,12 +98,15 @@ const MAX_PAYLOAD_BYTES = 32 * 1024 * 1024;
 /**
  * Creates the queue object of an app, which enqueues its jobs. Opens no connection.
  *
- * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+ * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range, or a job
+ * subscribes to a message that is not declared.
  * @example
  * export const queue = createQueue({ jobs });
  */
 export function createQueue<const M extends JobMap, const S extends MessageMap = NoMessages>(
-  options: Omit<QueueOptions<M, S>, "jobs"> & { readonly jobs: WithFollowUps<M> },
+  options: Omit<QueueOptions<M, S>, "jobs"> & {
+    readonly jobs: WithSubscribers<M, S, WithFollowUps<M>>;
+  },
 ): Queue<M, S> {
   refuseUnknownOptions("createQueue()", options, [
     "jobs",
@@ -116,7 +123,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const { maxStepBytes = Math.max(1_048_576, maxPayloadBytes) } = options;
   checkInteger("createQueue(): maxStepBytes", maxStepBytes, 1, MAX_PAYLOAD_BYTES);
   checkListeners("createQueue()", instrumentation);
-  const jobs = defineJobs<M>(options.jobs);
+  const jobs = defineJobs<M>(options.jobs as WithFollowUps<M>);
   const limits = checkLimits(options.limits, jobs);
   const messages = checkMessages(options.messages) as S;
   const errorClasses = checkErrorClasses(options.errorClasses);
@@ -125,7 +132,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const emit = emitter(instrumentation);
   const createGuard = Object.values(limits).find(({ waiting }) => waiting)?.waiting?.createGuard;
   const backlogs = (createGuard as typeof createBacklogGuard | undefined)?.(limits, tables, emit);
-  const functions = createEnqueue<M>({
+  const enqueueParts: EnqueueParts = {
     jobs,
     limits,
     maxPayloadBytes,
@@ -134,8 +141,9 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     idleWorkersIn: createIdleWorkerCaches(limits),
     emit,
     follow,
-  });
-  const send = createSend(tables, messages, maxPayloadBytes);
+  };
+  const functions = createEnqueue<M>(enqueueParts);
+  const send = createSend(enqueueParts, messages);
   const answers = createAnswers<M>({ jobs, tables, emit, follow });
   const parts = { jobs, tables, maxPayloadBytes, limits, messages, instrumentation };
   return Object.freeze({

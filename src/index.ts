@@ -82,6 +82,7 @@ export {
   type FailedJob,
   failedJob,
 } from "./features/follow-ups/define.js";
+export type { SendMessage, SendOptions, Sent } from "./features/messages/enqueue.js";
 export type {
   Answers,
   JobEnd,
@@ -98,5 +99,4 @@ export type {
   UserScheduleOptions,
   UserSchedules,
 } from "./features/schedules/define.js";
-export type { SendMessage } from "./features/steps/enqueue.js";
 export type { JobOutcome, JobState, Progress } from "./row/types.js";

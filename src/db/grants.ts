@@ -52,6 +52,8 @@ export const GRANTS = {
   "measure payloads": [["jobs", "select (payload)"]],
   "take back an enqueue batch": [["jobs", "delete"]],
   "send messages": [["messages", "insert, select (id)"]],
+  "send messages once": [["messages", "select (name, idempotency_key, input_hash)"]],
+  "take back a message": [["messages", "delete"]],
   "wait for jobs": [
     [
       "jobs",

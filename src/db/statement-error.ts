@@ -126,9 +126,11 @@ const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [
   [/_insert_\w*job|_wake_for_job$/, "enqueue"],
   [/_debounced_/, "debounce"],
   [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
-  [/_within_bytes$/, "measure payloads"],
+  [/_within_bytes/, "measure payloads"],
   [/_withdraw_jobs$/, "take back an enqueue batch"],
-  [/_send_message$/, "send messages"],
+  [/_send_\w*message$/, "send messages"],
+  [/_send_keyed_message$/, "send messages once"],
+  [/_withdraw_message$/, "take back a message"],
   [/_look_at_jobs/, "wait for jobs"],
 ];
 

@@ -1,6 +1,7 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
 import { checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
+import { subscriptionsOf } from "../features/messages/define.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
 import { earlierNamesOf } from "./earlier-names.js";
 import {
@@ -136,6 +137,12 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined>
    */
   readonly whenCancelled?: string | undefined;
   /**
+   * Subscribes the job to one or several messages of `createQueue({ messages })`. Each `queue.send`
+   * of one of them enqueues the job in the sender's transaction, with the message's value as its
+   * payload. So the payload's schema must take that value, and may leave fields out. @default none
+   */
+  readonly on?: string | readonly string[] | undefined;
+  /**
    * What the job was called before, the oldest name first. Its handler also runs jobs that wait
    * under these names.
    *
@@ -156,6 +163,7 @@ const OPTIONS = [
   "result",
   "whenFailed",
   "whenCancelled",
+  "on",
   "earlierNames",
   ...SETTINGS,
 ] as const;
@@ -181,26 +189,30 @@ export function defineJob<
   S extends Schema,
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
+  const O extends string = string,
 >(
   spec: JobSpec<S, undefined> & {
     readonly result?: undefined;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
+    readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, undefined, F, C>;
+): JobDefinition<S, undefined, F, C, O>;
 // A second signature, since a single one would infer `any` for the result inside `defineJobs`.
 export function defineJob<
   S extends Schema,
   R extends Schema,
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
+  const O extends string = string,
 >(
   spec: JobSpec<S, R> & {
     readonly result: R & MustBeJson<R>;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
+    readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, R, F, C>;
+): JobDefinition<S, R, F, C, O>;
 export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
   const { payload, result, idempotencyKey, orderingKey, limitKey, debounce } = spec;
@@ -223,6 +235,7 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     limitKey: limitKey as JobDefinition["limitKey"],
     debounce,
     ...followUpsOf(spec),
+    ...subscriptionsOf(spec.on),
     ...earlierNamesOf(spec.earlierNames),
     ...settingsOf(spec),
   });

@@ -158,6 +158,7 @@ export interface JobDefinition<
   R extends Schema | undefined = AnySchema,
   F extends string | undefined = string | undefined,
   C extends string | undefined = string | undefined,
+  O extends string = string,
 > extends FilledIn<Omit<JobSettings, "backoff" | "startWithin">> {
   readonly [DEFINITION]: true;
   readonly payload: S;
@@ -183,6 +184,8 @@ export interface JobDefinition<
   readonly whenFailed: F;
   /** The name of the job that is enqueued when this one was cancelled. */
   readonly whenCancelled: C;
+  /** The messages to which it subscribes. */
+  readonly on?: readonly O[];
   /** What the job was called before, the oldest name first. */
   readonly earlierNames?: readonly string[];
   /** What the job is called now. Only in the copies that a worker keeps for earlier names. */

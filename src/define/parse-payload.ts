@@ -77,7 +77,7 @@ export const storedText = (what: string, value: unknown, maxBytes: number): stri
   refusingFaults(what, () => textWithGetters(value, maxBytes));
 
 /**
- * Checks the value of a message, and gives the JSON text that is stored.
+ * Checks the value of a message before it is sent.
  *
  * @throws {QueueError} as {@link parseValue} does.
  */
@@ -86,7 +86,7 @@ export const parseMessage = (
   schema: Schema,
   value: unknown,
   maxBytes: number,
-): string => parseValue(`Value of message "${name}"`, schema, value, maxBytes).stored;
+): ParsedPayload => parseValue(`Value of message "${name}"`, schema, value, maxBytes);
 
 /**
  * Reads a stored payload for its handler. Never throws. The issues hold only paths and kinds, no

@@ -93,7 +93,7 @@ const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
  * The longest JSON text of a batch. PostgreSQL's jsonb ends at 256 MB, and may need six bytes for a
  * character (`1,`).
  */
-const MAX_ENQUEUE_BATCH_LENGTH = 40 * 1024 * 1024;
+export const MAX_ENQUEUE_BATCH_LENGTH = 40 * 1024 * 1024;
 
 /**
  * Checks the jobs of a batch and makes them ready to insert. Synchronous.

@@ -164,7 +164,7 @@ export async function traceEnqueue(
   // transaction. It stands before the try block, since an error that is thrown here comes from the
   // trace context and not from the enqueue.
   const enqueued = context.with(within, () => work.run(carrier));
-  let answers: readonly EnqueuedJob[] = [];
+  let answers: readonly EnqueuedJob[] | undefined;
   let failure = {};
   try {
     answers = [await enqueued].flat();
@@ -195,10 +195,11 @@ function carried(within: Context): TraceContext | undefined {
  * Counts the new jobs by queue and name. To call the counter once for each job of an enqueue batch would
  * take long.
  */
-function tally(jobs: readonly TracedJob[], answers: readonly EnqueuedJob[]) {
+function tally(jobs: readonly TracedJob[], answers: readonly EnqueuedJob[] | undefined) {
   const counts = new Map<string, { readonly job: TracedJob; count: number }>();
   for (const [index, job] of jobs.entries()) {
-    if (answers[index]?.created === false) continue;
+    // The subscribers of a duplicate message have no answers.
+    if (answers !== undefined && !answers[index]?.created) continue;
     const kind = `${job.queue}\0${job.jobName}`;
     const counted = counts.get(kind);
     if (counted === undefined) counts.set(kind, { job, count: 1 });

@@ -45,6 +45,8 @@ export interface NewJob {
   traceContext: string | null;
   /** The id of the step that waits for the job, if it is a child. */
   readonly parentId?: number;
+  /** Set if a message enqueues the job, and then for all jobs of its batch. */
+  readonly isSubscriber?: true;
 }
 
 /** What an insert answers for a job: the new job, or the earlier job with the same idempotency key. */
@@ -69,6 +71,7 @@ export type Feature =
   | "far"
   | "expiring"
   | "traced"
+  | "subscriber"
   | "child";
 
 /**
@@ -87,6 +90,7 @@ const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   far: ({ runAt }) => runAt !== null && runAt >= SHIFTED_YEARS.from && runAt < SHIFTED_YEARS.before,
   expiring: (job) => job.startWithinMs !== null,
   traced: (job) => job.traceContext !== null,
+  subscriber: (job) => job.isSubscriber === true,
   child: (job) => job.parentId !== undefined,
 };
 
@@ -242,6 +246,9 @@ const FIRST_SENT = "drizzle_queue.first_sent_at";
  */
 const CREATED_AT = `coalesce(nullif(current_setting('${FIRST_SENT}', true), '')::timestamptz, statement_timestamp())`;
 
+/** The same for a subscriber. Its time lies after that of its own message, so that a wait for this name hears the next one. */
+const AFTER_MESSAGE = "statement_timestamp() + interval '1 microsecond'";
+
 /** SQL that notes the time of a message for {@link CREATED_AT}. JSON writes a time in one way, whatever `DateStyle` is. */
 export const NOTE_FIRST_SENT = `set_config('${FIRST_SENT}', to_json(${CREATED_AT}) #>> '{}', true)`;
 
@@ -257,7 +264,7 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
   const row: Readonly<Record<string, string>> = {
     ...given,
     available_at: dueAt,
-    created_at: CREATED_AT,
+    created_at: shape.includes("subscriber") ? AFTER_MESSAGE : CREATED_AT,
     ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),
     ...(isPerKey !== undefined && { line_checked_at: lineCheckedAt(isPerKey) }),
     ...(startWithinMs !== undefined && { start_by: `${dueAt} + ${milliseconds(startWithinMs)}` }),

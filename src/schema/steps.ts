@@ -11,6 +11,8 @@ import {
 import type { StepChildren, StepKind } from "../row/steps.js";
 import {
   type BigInt53,
+  type Bytes,
+  bytes,
   type HasDefault,
   type Identity,
   type Instant,
@@ -113,6 +115,8 @@ export type QueueMessagesColumns = {
   name: NotNull<Text>;
   key: NotNull<Text>;
   value: NotNull<Json>;
+  idempotencyKey: Text;
+  inputHash: Bytes;
 };
 
 /** The messages table. */
@@ -123,7 +127,7 @@ export type QueueMessagesTable<Name extends string = string> = ReturnType<
 /**
  * Defines the messages table: what the app has sent to jobs that wait, or may do so later.
  *
- * No unique index: two senders of one key would wait for each other.
+ * Name and key have no unique index: two senders of one key would wait for each other.
  */
 export function defineMessagesTable<Name extends string>(
   table: typeof pgTable,
@@ -137,11 +141,17 @@ export function defineMessagesTable<Name extends string>(
     name: text("name").notNull(),
     key: text("key").notNull(),
     value: json("value").notNull(),
+    idempotencyKey: text("idempotency_key"),
+    // Tells a duplicate from another message with the same idempotency key.
+    inputHash: bytes("input_hash"),
   };
   return table(tableName, columns, (message) => [
     // Finds the first one of a name and key.
     index(`${tableName}_name_key_idx`).on(message.name, message.key, message.id),
     // Finds what is to be delivered.
     index(`${tableName}_new_idx`).on(message.id).where(sql`delivered_at is null`),
+    uniqueIndex(`${tableName}_idempotency_unique`)
+      .on(message.name, message.idempotencyKey)
+      .where(sql`idempotency_key is not null`),
   ]) as unknown as QueueMessagesTable<Name>;
 }

@@ -10,6 +10,7 @@ import { insertJobs } from "../../src/enqueue/insert-many.js";
 import { insertOrFind } from "../../src/enqueue/insert-one.js";
 import { backlogGate } from "../../src/features/backlog/sql.js";
 import { CLAIM_IN_TURNS } from "../../src/features/limits/turns-sql.js";
+import { messageGate } from "../../src/features/messages/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
@@ -42,6 +43,7 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   READ_PAYLOADS: PAGES,
   REQUEUE_JOBS: BOTH,
   SEARCH_HEADS: BOTH,
+  SEND_MESSAGE: BOTH,
   UNBLOCK_HEADS: BOTH,
   WRITE_STEPS: BOTH,
 };
@@ -109,6 +111,11 @@ const INSERTS: readonly Call[] = [
     return (executor) => insertJobs(executor, tables, [PLAIN], [backlogGate([check], () => {})]);
   }),
   (executor) => insertJobs(executor, tables, [KEYED, DEBOUNCED]),
+  ...[{}, { messageIdempotencyKey: "a", messageInput: "1" }].map((once): Call => {
+    const message = { message: "a", messageKey: "a", messageValue: "1", ...once };
+    const gate = messageGate(message, () => {});
+    return (executor) => insertJobs(executor, tables, [{ ...PLAIN, isSubscriber: true }], [gate]);
+  }),
 ];
 
 const SETTLED: readonly Pick<SettleItem, "settlement" | "progress" | "journalWorker">[] = [

@@ -16,10 +16,10 @@ import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
 import type { Pass, Pruner } from "../../engine/prune/pruning.js";
+import { MESSAGE_SENT } from "../messages/sql.js";
 import { createEnqueueChildren } from "./children.js";
 import { CHILDREN_TO_PRUNE } from "./children-sql.js";
 import { createSteps, type RunSteps } from "./create-steps.js";
-import { MESSAGE_SENT } from "./enqueue.js";
 import type { StepsParts } from "./known-steps.js";
 import { stepStatements } from "./statements.js";
 import {
@@ -40,7 +40,7 @@ export interface StepsWorker extends WorkerFeature {
   ofRun(held: HeldJob, holdings: Holdings): RunSteps;
 }
 
-/** How long messages are kept, taken or not, in days: a job may begin to wait for them later. */
+/** How long messages are kept, taken or not, in days: a job may begin to wait for them later, and a duplicate may come. */
 const MESSAGE_DAYS = 30;
 
 /** Creates the steps of one worker. */

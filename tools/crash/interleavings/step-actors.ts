@@ -3,8 +3,8 @@ import { type Answers, LOCKED } from "../../../src/db/gathering.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import type { Settlement } from "../../../src/engine/settle/sql.js";
 import { settleJobs } from "../../../src/engine/settle/sql.js";
+import { sendMessage } from "../../../src/features/messages/sql.js";
 import { endWaits } from "../../../src/features/steps/end-waits-sql.js";
-import { SEND_MESSAGE } from "../../../src/features/steps/enqueue.js";
 import { loadSteps } from "../../../src/features/steps/load-sql.js";
 import { type NewStep, writeStep, writeSteps } from "../../../src/features/steps/sql.js";
 import { deliverMessages, wakeParents } from "../../../src/features/steps/wake-sql.js";
@@ -152,7 +152,7 @@ export const sendSteps = (session: Session, isolationLevel: string): Step[] => [
   async () => {
     await session.client.query(`begin isolation level ${isolationLevel}`);
     await executorOf(session).run(
-      SEND_MESSAGE(tables, { name: "answer", key: "1", value: '"yes"' }),
+      sendMessage(tables, { message: "answer", messageKey: "1", messageValue: '"yes"' }),
     );
   },
   commits(session),

@@ -208,7 +208,7 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
     send(message, givenKey, value) {
       const schema = messageSchema(messages, message);
       const key = messageKeyOf(`Message "${message}": key`, givenKey);
-      store.send(message, key, parseMessage(message, schema, value, maxPayloadBytes));
+      store.send(message, key, parseMessage(message, schema, value, maxPayloadBytes).stored);
     },
     endJob(name, ...[result]) {
       const definition = definitionOf(jobs, name);

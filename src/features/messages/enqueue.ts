@@ -1,0 +1,212 @@
+/** `queue.send`, which enqueues the subscribers of a message, and stores it for the jobs that wait (ADR 0055). */
+import { isObject, refuseUnknownOptions } from "../../base/options.js";
+import {
+  drizzleExecutor,
+  isTransaction,
+  type PgExecutor,
+  type RequireTx,
+} from "../../db/executor.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import type { JobKey } from "../../define/job-definition.js";
+import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
+import { type ParsedPayload, parseMessage, parsePayload } from "../../define/parse-payload.js";
+import { type EnqueueParts, insertEnqueueBatch } from "../../enqueue/enqueue.js";
+import { keyContended, MAX_ROUNDS } from "../../enqueue/insert-many.js";
+import { keyOf, messageKeyOf } from "../../enqueue/options.js";
+import { MAX_ENQUEUE_BATCH_LENGTH, PARSED, prepareJob } from "../../enqueue/prepare-job.js";
+import { isQueueError, QueueError } from "../../errors.js";
+import type { NewJob } from "../../row/insert.js";
+import { subscribersOf } from "./define.js";
+import {
+  messageGate,
+  type NewMessage,
+  type SendAnswer,
+  sendMessage,
+  WITHDRAW_MESSAGE,
+} from "./sql.js";
+
+/** The options of {@link SendMessage.send}. */
+export interface SendOptions {
+  /**
+   * 1 to 512 bytes, such as the id of a webhook, or null for no key. For 30 days, another message of
+   * this name with the same idempotency key does nothing.
+   *
+   * It must have the same key and value, apart from fields that the schema drops or fills in.
+   * Otherwise it is an `IDEMPOTENCY_CONFLICT`. A duplicate waits while the first one's transaction
+   * is open. Under REPEATABLE READ or SERIALIZABLE, it then gets a serialization error (40001).
+   * @default no key
+   */
+  readonly idempotencyKey?: JobKey | null | undefined;
+}
+
+/** The answer of a `send` with options. */
+export interface Sent {
+  /** Whether the message was sent. False if an earlier message has its idempotency key. */
+  readonly created: boolean;
+}
+
+/** The way to send messages. */
+export interface SendMessage<S extends MessageMap> {
+  /**
+   * Sends a message as part of your transaction. `key` says what it is about, such as a user's id.
+   *
+   * - Every job that subscribes to it with `on` is enqueued, with the value as its payload.
+   * - Every job that waits for this name and key with `step.waitFor` hears it. So does a job that
+   *   waits later, if it was enqueued before, or in the same transaction.
+   *
+   * All of that happens or none, in one statement, even if you catch an error and commit.
+   *
+   * @throws {QueueError} `INVALID_PAYLOAD` or `INVALID_OPTION` before any SQL; `NOT_A_TRANSACTION`
+   * when `tx` is a database. Afterwards as `enqueue` does, if a subscriber is refused.
+   * @example
+   * await db.transaction((tx) => queue.send(tx, "approved", userId, { by: "ada" }));
+   */
+  readonly send: {
+    <T extends PgExecutor, N extends keyof S & string>(
+      tx: T & RequireTx<T>,
+      message: N,
+      key: JobKey,
+      value: MessageInput<S[N]>,
+      options: SendOptions | undefined,
+      // Always `Sent`. The compiler erases `N` when it compares overloads, so an app's stand-in may answer nothing.
+    ): Promise<N extends string ? Sent : void>;
+    <T extends PgExecutor, N extends keyof S & string>(
+      tx: T & RequireTx<T>,
+      message: N,
+      key: JobKey,
+      value: MessageInput<S[N]>,
+    ): Promise<void>;
+  };
+}
+
+/**
+ * Makes `send`, which awaits nothing before its statement is sent.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when a job subscribes to a message that is not declared.
+ */
+export function createSend<S extends MessageMap>(
+  parts: EnqueueParts,
+  messages: S,
+): SendMessage<S>["send"] {
+  const subscribers = subscribersOf(parts.jobs, messages);
+  async function send(
+    tx: PgExecutor,
+    name: string,
+    givenKey: JobKey,
+    given: unknown,
+    ...rest: readonly [options?: SendOptions | undefined]
+  ): Promise<Sent | undefined> {
+    if (!isTransaction(tx))
+      throw new QueueError(
+        "NOT_A_TRANSACTION",
+        "send() needs the `tx` of db.transaction(async (tx) => …).",
+      );
+    const [options = {}] = rest;
+    refuseUnknownOptions("send options", options, ["idempotencyKey"]);
+    const schema = messageSchema(messages, name);
+    const what = `Message "${name}"`;
+    const key = messageKeyOf(`${what}: key`, givenKey);
+    const once = keyOf(`${what}: idempotencyKey`, undefined, undefined, options.idempotencyKey);
+    const value = parseMessage(name, schema, given, parts.maxPayloadBytes);
+    const message: NewMessage = {
+      message: name,
+      messageKey: key,
+      messageValue: value.stored,
+      ...(once !== null && {
+        messageIdempotencyKey: once,
+        messageInput: `[${JSON.stringify(key)},${keptInput(value.input, value.stored)}]`,
+      }),
+    };
+    const jobs = prepareSubscribers(parts, what, subscribers.get(name) ?? [], given, value);
+    const created = await sendOnce(parts, tx, message, jobs);
+    return rest.length > 0 ? { created } : undefined;
+  }
+  return send as unknown as SendMessage<S>["send"];
+}
+
+/** Each subscriber parses the value as it is stored, so that all get the same defaults. */
+function prepareSubscribers(
+  parts: EnqueueParts,
+  what: string,
+  names: readonly string[],
+  given: unknown,
+  { input, stored }: ParsedPayload,
+): readonly NewJob[] {
+  let length = 0;
+  return names.map((name) => {
+    const definition = definitionOf(parts.jobs, name);
+    // JSON would turn undefined into null.
+    const value: unknown = stored === input ? given : JSON.parse(stored);
+    const own = parsePayload(name, definition, value, parts.maxPayloadBytes);
+    const parsed = definition.idempotencyKey
+      ? { ...own, input: keptInput(input, own.stored) }
+      : own;
+    const job = prepareJob(parts, name, value, { [PARSED]: parsed });
+    length += job.payload.length + (job.input?.length ?? 0);
+    if (length <= MAX_ENQUEUE_BATCH_LENGTH) return { ...job, isSubscriber: true };
+    throw new QueueError(
+      "INVALID_PAYLOAD",
+      `${what}: the payloads of its subscribers have more than ${MAX_ENQUEUE_BATCH_LENGTH} characters. Send a reference.`,
+    );
+  });
+}
+
+/**
+ * What an idempotency key compares, as JSON text: the input without the fields that a schema has dropped. A webhook
+ * may differ in those when it comes again, and a subscriber may take only a part of a message.
+ */
+const keptInput = (input: string, stored: string): string =>
+  input === stored ? input : JSON.stringify(kept(JSON.parse(input), JSON.parse(stored)));
+
+function kept(input: unknown, stored: unknown): unknown {
+  if (!isObject(input) || !isObject(stored)) return input;
+  const entries = Object.entries(input)
+    .filter(([field]) => Object.hasOwn(stored, field))
+    .map(([field, part]) => [field, kept(part, stored[field])] as const);
+  return Array.isArray(input) ? entries.map(([, part]) => part) : Object.fromEntries(entries);
+}
+
+/** @returns False if an earlier message has the idempotency key. */
+async function sendOnce(
+  parts: EnqueueParts,
+  tx: PgExecutor,
+  message: NewMessage,
+  jobs: readonly NewJob[],
+): Promise<boolean> {
+  for (let round = 0; round < MAX_ROUNDS; round += 1) {
+    const [answer]: readonly SendAnswer[] =
+      jobs.length === 0
+        ? await drizzleExecutor(tx).run(sendMessage(parts.tables, message))
+        : [await insertWithSubscribers(parts, tx, message, jobs)];
+    if (answer?.earlier === "other")
+      throw conflict(message, "Its idempotency key belongs to another key or value");
+    if (answer?.earlier !== "unseen") return answer?.earlier !== "same";
+  }
+  throw keyContended();
+}
+
+async function insertWithSubscribers(
+  parts: EnqueueParts,
+  tx: PgExecutor,
+  message: NewMessage,
+  jobs: readonly NewJob[],
+): Promise<SendAnswer> {
+  const answer: SendAnswer = {};
+  try {
+    const gate = messageGate(message, (row) => Object.assign(answer, row));
+    await insertEnqueueBatch(parts, tx, jobs, [gate]);
+    return answer;
+  } catch (error) {
+    const isConflict = isQueueError(error, "IDEMPOTENCY_CONFLICT");
+    // The batch has lost a race for a subscriber's key, and has withdrawn its jobs.
+    if (answer.message_id && (isConflict || isQueueError(error, "KEY_CONTENDED")))
+      await drizzleExecutor(tx).run(WITHDRAW_MESSAGE(parts.tables, { id: answer.message_id }));
+    throw isConflict ? conflict(message, error.issues[0]?.message) : error;
+  }
+}
+
+const conflict = ({ message }: NewMessage, reason: string | undefined): QueueError =>
+  new QueueError(
+    "IDEMPOTENCY_CONFLICT",
+    `Message "${message}" was not sent. ${reason}. Use another idempotency key.`,
+  );
