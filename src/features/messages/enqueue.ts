@@ -199,8 +199,8 @@ async function insertWithSubscribers(
   } catch (error) {
     const isConflict = isQueueError(error, "IDEMPOTENCY_CONFLICT");
     // The batch has lost a race for a subscriber's key, and has withdrawn its jobs.
-    if (answer.message_id && (isConflict || isQueueError(error, "KEY_CONTENDED")))
-      await drizzleExecutor(tx).run(WITHDRAW_MESSAGE(parts.tables, { id: answer.message_id }));
+    if (answer.sent && (isConflict || isQueueError(error, "KEY_CONTENDED")))
+      await drizzleExecutor(tx).run(WITHDRAW_MESSAGE(parts.tables, { id: answer.sent }));
     throw isConflict ? conflict(message, error.issues[0]?.message) : error;
   }
 }

@@ -21,10 +21,10 @@ export type NewMessage = {
   readonly messageInput?: string;
 };
 
-/** What a statement answers of a message. */
+/** What a statement answers of a message. Each column is one word, since postgres.js may rename columns. */
 export interface SendAnswer {
   /** The id of the new message, if a gate has inserted one. */
-  readonly message_id?: string | null;
+  readonly sent?: string | null;
   /**
    * Set if an earlier message has the idempotency key:
    *
@@ -94,7 +94,7 @@ export function messageGate(message: NewMessage, onAnswer: (answer: SendAnswer) 
     parts: (_, mayWrite) =>
       isKeyed ? keyedParts(mayWrite) : `sent as (${insertKeyless(` and ${mayWrite}`)})`,
     isOpen: "exists (select from sent)",
-    answer: `(select id from sent) as message_id${isKeyed ? `, ${EARLIER}` : ""}`,
+    answer: `(select id from sent) as sent${isKeyed ? `, ${EARLIER}` : ""}`,
     values: message,
     stops(row: Row) {
       onAnswer(row);
