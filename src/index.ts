@@ -46,6 +46,8 @@ export type {
   ResultOutput,
   RetryContext,
   RetryDecision,
+  TagFilter,
+  Tags,
 } from "./define/job-definition.js";
 export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./define/messages.js";
 export type { BacklogLimit, QueueLimit, QueueLimits, StartLimit } from "./define/queue-limits.js";

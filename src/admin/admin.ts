@@ -1,7 +1,9 @@
 /** The type `Admin`. The functions of the features are described in their `operate.ts`. */
 
 import type { PgExecutor } from "../db/executor.js";
+import type { TagFilter } from "../define/job-definition.js";
 import type { StoredJobDetails } from "../row/read.js";
+import type { JobState } from "../row/types.js";
 import type { ByIdempotencyKey, ByOrderingKey } from "./arguments.js";
 import type { JobAnswer } from "./change-jobs.js";
 import type { FeatureAdmin } from "./features.js";
@@ -14,17 +16,21 @@ import type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.j
 import type { JobCounts } from "./sql/count-jobs.js";
 import type { FailureGroups } from "./sql/list-failures.js";
 import type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
+import type { ByTags } from "./tag-lookup.js";
 
 /**
  * What an operator can do with jobs, queues and schedules.
  *
  * Each function takes the app's database or a transaction. In a transaction, changes are committed
  * together with yours. Each function also works alone, without the object.
+ *
+ * `N` is the names of the jobs, and `T` the tags by which they can be found. The functions that take tags are
+ * declared as methods, so that every admin fits the plain type `Admin`.
  */
-export interface Admin<N extends string = string>
-  extends KeyLookup<N>,
-    JobChanges<N>,
-    FeatureAdmin {
+export interface Admin<N extends string = string, T = TagFilter>
+  extends KeyLookup<N, T>,
+    JobChanges<N, T>,
+    FeatureAdmin<T> {
   /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
   readonly getJob: (db: PgExecutor, id: number) => Promise<StoredJobDetails | undefined>;
 
@@ -82,17 +88,30 @@ export interface Admin<N extends string = string>
    * oldest job comes first. Jobs that wait for an earlier job of their ordering key are among them.
    *
    * It reads every job of that state. If a queue is named, it reads only that queue's jobs, unless
-   * they have ended.
+   * they have ended. With `tags` it reads only the jobs that have these, and `status` may be left out.
    *
    * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
    * @example
    * const ids = await admin.listJobIds(db, { status: "failed", name: "report" });
    * await admin.requeueMany(db, ids);
    */
-  readonly listJobIds: (
+  listJobIds(
     db: PgExecutor,
-    selection: JobSelection & NamedFilter<N>,
-  ) => Promise<readonly number[]>;
+    selection: (JobSelection | ByTags<T>) & NamedFilter<N>,
+  ): Promise<readonly number[]>;
+
+  /**
+   * Counts the jobs that have all of these tags, by their states. It reads each of them, so name a `status` if a
+   * customer may have very many that are done.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when there is no tag, a tag has no value, or an option is unknown.
+   * @example
+   * const { queued, running, failed } = await admin.countTaggedJobs(db, { tags: { tenant: "acme" } });
+   */
+  countTaggedJobs(
+    db: PgExecutor,
+    filter: ByTags<T> & NamedFilter<N>,
+  ): Promise<Readonly<Record<JobState, number>>>;
 
   /**
    * Counts unfinished and failed jobs, by queue and name.
@@ -149,9 +168,9 @@ export interface Admin<N extends string = string>
 
 /**
  * The functions of `Admin` that change jobs. Those for one job take its id, or its name and
- * idempotency key. Those for many take ids, or a queue and an ordering key.
+ * idempotency key. Those for many take ids, tags, or a queue and an ordering key.
  */
-export interface JobChanges<N extends string> {
+export interface JobChanges<N extends string, T> {
   /**
    * Cancels a job that waits, or asks its worker to end a job that runs.
    *
@@ -181,18 +200,19 @@ export interface JobChanges<N extends string> {
 
   /**
    * Cancels any number of jobs, and answers in their order. If one job cannot be cancelled, the
-   * others still are. An ordering key stands for its jobs that are queued or running, and for a
-   * failed job that holds it.
+   * others still are. An ordering key or tags stand for their jobs that are queued or running, and for
+   * failed ones that hold their ordering key.
    *
    * Jobs with the same ordering key are cancelled together, so none of them starts in between.
    *
    * @example
    * await admin.cancelMany(db, { queue: "default", orderingKey: userId });
+   * await admin.cancelMany(db, { tags: { tenant: "acme" } });
    */
-  readonly cancelMany: (
+  cancelMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
-  ) => Promise<readonly JobAnswer<CancelAnswer>[]>;
+    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+  ): Promise<readonly JobAnswer<CancelAnswer>[]>;
 
   /**
    * Runs a failed or cancelled job again: it is due at once, and has all its attempts.
@@ -226,16 +246,16 @@ export interface JobChanges<N extends string> {
 
   /**
    * Requeues any number of jobs. They are queued in the order in which they were enqueued. Answers
-   * in the order of the ids. An ordering key stands for its failed jobs.
+   * in the order of the ids. An ordering key or tags stand for their failed jobs.
    *
    * Unlike `requeue`, it skips jobs whose run could be a second effect: their answer is `handled` or
    * `gave_up`, and `note` says why. So it is safe to pass all that `listJobIds` gives.
    */
-  readonly requeueMany: (
+  requeueMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
+    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
     options?: RequeueOptions,
-  ) => Promise<readonly JobAnswer<RequeueAnswer>[]>;
+  ): Promise<readonly JobAnswer<RequeueAnswer>[]>;
 
   /**
    * Makes a job due now that waits for `runAt`, for a delay, for its next attempt, or in a sleep,
@@ -251,13 +271,13 @@ export interface JobChanges<N extends string> {
   ) => Promise<RunNowAnswer>;
 
   /**
-   * Makes any number of jobs due now, and answers in their order. An ordering key stands for its
-   * queued jobs.
+   * Makes any number of jobs due now, and answers in their order. An ordering key or tags stand
+   * for their queued jobs.
    */
-  readonly runNowMany: (
+  runNowMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
-  ) => Promise<readonly JobAnswer<RunNowAnswer>[]>;
+    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+  ): Promise<readonly JobAnswer<RunNowAnswer>[]>;
 
   /**
    * Releases the ordering key that a failed job holds by `holdKeyWhenFailed`. The job stays failed.
@@ -272,9 +292,9 @@ export interface JobChanges<N extends string> {
     job: number | (ByIdempotencyKey & NamedFilter<N>),
   ) => Promise<SkipAnswer>;
 
-  /** Skips any number of jobs, or the failed job that holds an ordering key. */
-  readonly skipMany: (
+  /** Skips any number of jobs, the failed job that holds an ordering key, or all such jobs with some tags. */
+  skipMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
-  ) => Promise<readonly JobAnswer<SkipAnswer>[]>;
+    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+  ): Promise<readonly JobAnswer<SkipAnswer>[]>;
 }

@@ -22,6 +22,7 @@ export type AnyJobs = Readonly<
       readonly queue: string;
       readonly debounce?: unknown;
       readonly earlierNames?: readonly string[];
+      readonly "~tagNames"?: string;
     }
   >
 >;
@@ -126,7 +127,7 @@ export function byOrderingKey(
   };
 }
 
-/** The states of an ordering key's jobs that each function means, unless it is given one. */
+/** The states that each function means of the jobs of an ordering key, or of tags, unless it is given one. */
 export const USUAL_STATES = {
   findJobs: ["queued", "running", "failed"],
   cancel: ["queued", "running", "holding"],

@@ -1,4 +1,4 @@
-/** Changes any number of jobs, by ids or by a key: in chunks, and with further tries for rows that are locked. */
+/** Changes any number of jobs, by ids, by a key or by tags: in chunks, and with further tries for rows that are locked. */
 import { type Executor, isTransaction, type PgExecutor } from "../db/executor.js";
 import { isSerializationFailure } from "../db/sql-errors.js";
 import type { TableNames } from "../db/table-names.js";
@@ -18,6 +18,7 @@ import {
 import { findIds } from "./key-lookup.js";
 import type { ChangeAnswer, JobChange, Remark } from "./sql/change-jobs.js";
 import { findKeyMates } from "./sql/change-jobs.js";
+import { type ByTags, byTags, findTaggedIds, isByTags } from "./tag-lookup.js";
 
 /** The answer for one job. */
 export interface JobAnswer<A> extends Remark<A> {
@@ -31,7 +32,7 @@ interface Changes<A> {
   /** Answers in the order of the ids. */
   readonly many: (
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey,
+    jobs: readonly number[] | ByOrderingKey | ByTags,
   ) => Promise<readonly JobAnswer<A>[]>;
 }
 
@@ -75,6 +76,12 @@ export function changesOf<A>(
       return first.answer;
     },
     async many(db, jobs) {
+      if (isByTags(jobs)) {
+        const request = byTags(`${who}Many()`, jobs, names, USUAL_STATES[who]);
+        const call = callOf(`${who}Many`, db);
+        const { ids, transaction } = await findTaggedIds(call.executor, tables, request, call.isInTransaction);
+        return changeJobs(change, { ...call, transaction }, ids);
+      }
       if (isByKey(jobs)) {
         const key = byOrderingKey(`${who}Many()`, jobs, USUAL_STATES[who]);
         return changeByKey(callOf(`${who}Many`, db), key);

@@ -8,11 +8,12 @@ import {
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
 import { allNamesOf } from "../define/earlier-names.js";
+import type { TagFilter } from "../define/job-definition.js";
 import type { Admin } from "./admin.js";
 import { type AnyJobs, checkId, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
 import { featureAdmin } from "./features.js";
-import { checkFailuresFilter, checkFilter, checkSelection, writeCursor } from "./job-pages.js";
+import { checkFailuresFilter, checkFilter, checkSelection, TAGS_ELSEWHERE, writeCursor } from "./job-pages.js";
 import { keyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
 import { modeOf, requeueJobs, requeueReasons } from "./requeue/requeue.js";
@@ -23,6 +24,7 @@ import { listFailures } from "./sql/list-failures.js";
 import { listJobIds, listJobs } from "./sql/list-jobs.js";
 import { listPausedQueues, listWorkers, pauseQueue, resumeQueue } from "./sql/queue-controls.js";
 import { getJob } from "./sql/stored-job.js";
+import { byTags, countTaggedJobs, findTaggedIds, isByTags } from "./tag-lookup.js";
 
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
 
@@ -42,7 +44,7 @@ const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin(
  */
 export function createAdmin<const M extends AnyJobs>(options: {
   readonly queue: { readonly jobs: M; readonly tables: TableNames };
-}): Admin<keyof M & string> {
+}): Admin<keyof M & string, TagFilter<NonNullable<M[keyof M]["~tagNames"]>>> {
   refuseUnknownOptions("createAdmin()", options, ["queue"], QUEUE_ITSELF);
   const { queue } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))
@@ -55,7 +57,7 @@ export function createAdmin<const M extends AnyJobs>(options: {
   const cancel = changesOf(queue, "cancel", cancelJobs);
   const skip = changesOf(queue, "skip", skipJobs);
   const runNow = changesOf(queue, "runNow", runJobsNow);
-  return Object.freeze<Admin<keyof M & string>>({
+  return Object.freeze<Admin>({
     async getJob(db, id) {
       checkId("getJob(): id", id);
       return getJob(executorOf("getJob", db), tables, id);
@@ -72,11 +74,16 @@ export function createAdmin<const M extends AnyJobs>(options: {
       return { jobs, next: next === null ? null : writeCursor(request, next) };
     },
     async listJobIds(db, selection) {
-      const request = checkSelection(selection);
-      return listJobIds(executorOf("listJobIds", db), tables, request);
+      const executor = executorOf("listJobIds", db);
+      if (!isByTags(selection)) return listJobIds(executor, tables, checkSelection(selection));
+      return (await findTaggedIds(executor, tables, byTags("listJobIds()", selection, jobs))).ids;
+    },
+    async countTaggedJobs(db, filter) {
+      const request = byTags("countTaggedJobs()", filter, jobs);
+      return countTaggedJobs(executorOf("countTaggedJobs", db), tables, request);
     },
     async countJobs(db, options = {}) {
-      refuseUnknownOptions("countJobs()", options, ["limit", "failedLimit"]);
+      refuseUnknownOptions("countJobs()", options, ["limit", "failedLimit"], TAGS_ELSEWHERE);
       const { limit = 10_000, failedLimit = limit } = options;
       checkInteger("countJobs(): limit", limit, 1, 1_000_000);
       checkInteger("countJobs(): failedLimit", failedLimit, 1, 1_000_000);

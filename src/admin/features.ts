@@ -1,5 +1,6 @@
 /** What the features add to the admin and to `doctor`. Each has its part in its `operate.ts`. */
 
+import type { TagFilter } from "../define/job-definition.js";
 import { type ActivityAdmin, activityAdmin } from "../features/activity/operate.js";
 import { type BacklogAdmin, backlogAdmin, checkBacklogs } from "../features/backlog/operate.js";
 import { type JournalAdmin, journalAdmin } from "../features/journal/operate.js";
@@ -16,10 +17,10 @@ import type { AdminQueue } from "./arguments.js";
 import type { Check } from "./doctor/finding.js";
 
 /** The functions of `Admin` that belong to a feature. */
-export interface FeatureAdmin
+export interface FeatureAdmin<T = TagFilter>
   extends ActivityAdmin,
     BacklogAdmin,
-    JournalAdmin,
+    JournalAdmin<T>,
     LimitsAdmin,
     OrderingAdmin,
     SchedulesAdmin,

@@ -35,6 +35,7 @@ export {
 } from "./check-jobs.js";
 export { createAdmin } from "./create-admin.js";
 export type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
+export type { FoundPage } from "./key-lookup.js";
 export type { JobReason, JobReasonCode } from "./report/explain-job.js";
 export type { RequeueOptions } from "./requeue/requeue.js";
 export type { RequeueAnswer } from "./requeue/sql.js";
@@ -42,3 +43,4 @@ export type { CancelAnswer, RunNowAnswer, SkipAnswer } from "./sql/change-jobs.j
 export type { JobCounts } from "./sql/count-jobs.js";
 export type { FailureGroup, FailureGroups } from "./sql/list-failures.js";
 export type { PauseAnswer, PausedQueue, StoredWorker } from "./sql/queue-controls.js";
+export type { ByTags, TaggedJob } from "./tag-lookup.js";

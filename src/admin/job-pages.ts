@@ -45,6 +45,11 @@ export interface JobPage {
   readonly next: string | null;
 }
 
+/** For the functions that take no tags. */
+export const TAGS_ELSEWHERE: ReadonlyMap<string, string> = new Map([
+  ["tags", "findJobs() lists jobs by their tags, and countTaggedJobs() counts them."],
+]);
+
 /** The longest possible `next`: three names and a key, all escaped, and some numbers. */
 const MAX_CURSOR_BYTES = 8_000;
 
@@ -67,7 +72,7 @@ export function checkFilter(filter: JobFilter): JobsRequest {
     "error",
     "limit",
     "after",
-  ]);
+  ], TAGS_ELSEWHERE);
   const { limit = 100, after } = filter;
   const request = checked("listJobs()", filter);
   checkInteger("listJobs(): limit", limit, 1, 1_000);
@@ -95,7 +100,7 @@ function checked(who: string, { status, name, queue, error }: JobSelection): Sel
  *
  * @throws {QueueError} `INVALID_OPTION` when it is none.
  */
-function kindOf(option: string, error: unknown): string {
+export function kindOf(option: string, error: unknown): string {
   if (typeof error !== "string" || !/^[0-9a-f]{1,16}$/.test(error))
     throw invalidOption(option, "the `error` of a group that listFailures() gives", error);
   return String(BigInt.asIntN(64, BigInt(`0x${error}`)));

@@ -4,6 +4,7 @@ import { checkInteger, refuseUnknownOptions } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { readIntegers, statementByShape, textList } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
+import type { TagFilter } from "../define/job-definition.js";
 import type { StoredJob, StoredJobDetails } from "../row/read.js";
 import { hasEnded, hasOutcome, isBlocked, isHolder, isReady } from "../row/states.js";
 import {
@@ -19,9 +20,10 @@ import {
 import type { NamedFilter } from "./job-pages.js";
 import { ownTransaction } from "./sql/change-jobs.js";
 import { getJob, readStoredJob, storedJobColumns, withChildrenCounted } from "./sql/stored-job.js";
+import { type ByTags, byTags, findTaggedJobs, isByTags, type TaggedJob } from "./tag-lookup.js";
 
-/** The functions of `Admin` that find jobs by their keys. */
-export interface KeyLookup<N extends string> {
+/** The functions of `Admin` that find jobs by their keys or tags. */
+export interface KeyLookup<N extends string, T = TagFilter> {
   /**
    * Reads the job that has an idempotency key, in whatever state. Undefined if there is none, or if
    * its row was deleted: then the key may still be taken.
@@ -36,6 +38,17 @@ export interface KeyLookup<N extends string> {
   ) => Promise<StoredJobDetails | undefined>;
 
   /**
+   * Lists the jobs that have all of these tags, the newest first: in any state, unless you name a `status`. Only
+   * the last page has fewer jobs than `limit`.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when there is no tag, a tag has no value, or an option is unknown or
+   * out of its range.
+   * @example
+   * const ofTenant = await admin.findJobs(db, { tags: { tenant: "acme" } }, { limit: 20 });
+   */
+  findJobs(db: PgExecutor, filter: ByTags<T> & NamedFilter<N>, page?: FoundPage): Promise<readonly TaggedJob[]>;
+
+  /**
    * Lists the jobs of an ordering key, the oldest first: those that are queued, running or failed,
    * unless you name a `status`.
    *
@@ -43,16 +56,15 @@ export interface KeyLookup<N extends string> {
    * @example
    * const ofUser = await admin.findJobs(db, { queue: "default", orderingKey: userId });
    */
-  readonly findJobs: (
-    db: PgExecutor,
-    key: ByOrderingKey,
-    page?: {
-      /** How many jobs at most: 1 to 1,000. @default 100 */
-      readonly limit?: number | undefined;
-      /** The id of the last job of the page before. @default the first page */
-      readonly afterId?: number | undefined;
-    },
-  ) => Promise<readonly StoredJob[]>;
+  findJobs(db: PgExecutor, key: ByOrderingKey, page?: FoundPage): Promise<readonly StoredJob[]>;
+}
+
+/** Which page `findJobs` gives. */
+export interface FoundPage {
+  /** How many jobs at most: 1 to 1,000. @default 100 */
+  readonly limit?: number | undefined;
+  /** The id of the last job of the page before. @default the first page */
+  readonly afterId?: number | undefined;
 }
 
 export const keyLookup = ({ tables, jobs }: AdminQueue): KeyLookup<string> => ({
@@ -62,17 +74,19 @@ export const keyLookup = ({ tables, jobs }: AdminQueue): KeyLookup<string> => ({
     const [id] = (await findIds(executor, tables, request)).ids;
     return id === undefined ? undefined : getJob(executor, tables, id);
   },
-  async findJobs(db, key, page = {}) {
-    const request = byOrderingKey("findJobs()", key, USUAL_STATES.findJobs);
+  findJobs: (async (db: PgExecutor, given: ByTags | ByOrderingKey, page: FoundPage = {}) => {
     refuseUnknownOptions("findJobs()", page, ["limit", "afterId"]);
     const { limit = 100, afterId = 0 } = page;
     checkInteger("findJobs(): limit", limit, 1, 1_000);
     checkInteger("findJobs(): afterId", afterId, 0, Number.MAX_SAFE_INTEGER);
     const executor = executorOf("findJobs", db);
+    if (isByTags(given))
+      return findTaggedJobs(executor, tables, byTags("findJobs()", given, jobs), { limit, afterId });
+    const request = byOrderingKey("findJobs()", given, USUAL_STATES.findJobs);
     const values = { ...valuesOf(request), limit, afterId };
     const rows = await executor.run(FIND_JOBS(tables, request.kind, values));
     return (await withChildrenCounted(executor, tables, rows)).map(readStoredJob);
-  },
+  }) as KeyLookup<string>["findJobs"],
 });
 
 const STATES = "any($states::text::text[])";

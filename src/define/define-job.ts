@@ -12,6 +12,7 @@ import {
   type JobSettings,
   SETTINGS,
   settingsOf,
+  type Tags,
 } from "./job-definition.js";
 import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
 
@@ -58,7 +59,7 @@ export type MustBeJson<S extends Schema> =
     : { readonly __payloadMustBeJson: JsonCheck<SchemaInput<S>> };
 
 /** The options of {@link defineJob}. */
-export interface JobSpec<S extends Schema, R extends Schema | undefined>
+export interface JobSpec<S extends Schema, R extends Schema | undefined, T extends string = string>
   extends JobSettings,
     OrderRules<SchemaOutput<S>> {
   /**
@@ -107,6 +108,15 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined>
    * Needs `createQueue({ limits: { [queue]: { perKey: { running: 3 } } } })`. @default no key
    */
   readonly limitKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
+  /**
+   * Derives tags from the parsed payload, by which the admin finds, counts and cancels jobs: mostly the
+   * customer. At most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes.
+   *
+   * A job gets no tags from the job that enqueues it. @default no tags
+   * @example
+   * defineJob({ payload: z.object({ tenant: z.uuid() }), tags: ({ tenant }) => ({ tenant }) });
+   */
+  readonly tags?: ((payload: SchemaOutput<S>) => Tags<T> | null) | undefined;
   /**
    * Debounces the job with `keepLatest({ delayMs, maxDelayMs })`: an enqueue updates the job that
    * is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
@@ -159,6 +169,7 @@ const OPTIONS = [
   "holdKeyWhenFailed",
   "sequenceNumber",
   "limitKey",
+  "tags",
   "debounce",
   "result",
   "whenFailed",
@@ -190,14 +201,15 @@ export function defineJob<
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
   const O extends string = string,
+  T extends string = never,
 >(
-  spec: JobSpec<S, undefined> & {
+  spec: JobSpec<S, undefined, T> & {
     readonly result?: undefined;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, undefined, F, C, O>;
+): JobDefinition<S, undefined, F, C, O, NoInfer<T>>;
 // A second signature, since a single one would infer `any` for the result inside `defineJobs`.
 export function defineJob<
   S extends Schema,
@@ -205,20 +217,21 @@ export function defineJob<
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
   const O extends string = string,
+  T extends string = never,
 >(
-  spec: JobSpec<S, R> & {
+  spec: JobSpec<S, R, T> & {
     readonly result: R & MustBeJson<R>;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, R, F, C, O>;
+): JobDefinition<S, R, F, C, O, NoInfer<T>>;
 export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
-  const { payload, result, idempotencyKey, orderingKey, limitKey, debounce } = spec;
+  const { payload, result, idempotencyKey, orderingKey, limitKey, tags, debounce } = spec;
   checkSchema("defineJob(): payload", payload);
   if (result !== undefined) checkSchema("defineJob(): result", result);
-  for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey }))
+  for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey, tags }))
     if (derive !== undefined) checkFunction(`defineJob(): ${option}`, derive);
   if (debounce !== undefined && !(debounce?.statement && orderingKey && !idempotencyKey))
     throw new QueueError(
@@ -233,6 +246,7 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     orderingKey: orderingKey as JobDefinition["orderingKey"],
     ...orderRulesOf(spec),
     limitKey: limitKey as JobDefinition["limitKey"],
+    tags: tags as JobDefinition["tags"],
     debounce,
     ...followUpsOf(spec),
     ...subscriptionsOf(spec.on),

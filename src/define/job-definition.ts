@@ -24,6 +24,16 @@ export type Backoff = (attempt: number) => number;
 /** A key: a string, or a list of parts. Different parts always give different keys. */
 export type JobKey = string | readonly (string | number)[];
 
+/** The tags of a job, by their names `T`. A tag whose value is null, undefined or empty is left out. */
+export type Tags<T extends string = string> = {
+  readonly [Name in T]?: string | number | null | undefined;
+};
+
+/** The tags by which jobs are looked for: at least one of the names `T`, with its value. */
+export type TagFilter<T extends string = string> = T extends string
+  ? { readonly [Name in T]: string | number }
+  : never;
+
 /** What a {@link RetryDecision} knows beside the error. */
 export interface RetryContext {
   /** The attempt that errored, counted from 1. */
@@ -159,6 +169,7 @@ export interface JobDefinition<
   F extends string | undefined = string | undefined,
   C extends string | undefined = string | undefined,
   O extends string = string,
+  T extends string = string,
 > extends FilledIn<Omit<JobSettings, "backoff" | "startWithin">> {
   readonly [DEFINITION]: true;
   readonly payload: S;
@@ -179,6 +190,10 @@ export interface JobDefinition<
   readonly sequenceNumber: ((payload: never) => number | null) | undefined;
   /** Derives the limit key from the parsed payload. */
   readonly limitKey: ((payload: never) => JobKey | null) | undefined;
+  /** Derives the tags from the parsed payload. */
+  readonly tags: ((payload: never) => Tags | null) | undefined;
+  /** The names of its tags. Only the compiler knows them. */
+  readonly "~tagNames"?: T;
   readonly debounce: Debounce | undefined;
   /** The name of the job that is enqueued when this one has failed for good. */
   readonly whenFailed: F;

@@ -7,6 +7,7 @@ import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import { QueueError } from "../errors.js";
 import { NO_RULES, rulesOfJob } from "../features/ordering/define.js";
+import { tagsOf } from "../features/tags/define.js";
 import type { NewJob } from "../row/insert.js";
 import { checkOptions, type EnqueueOptions, keyOf } from "./options.js";
 import type { EnqueueItem } from "./types.js";
@@ -67,6 +68,7 @@ export function prepareJob(
     limitKey,
     maxDelayMs: orderingKey && debounce ? debounce.maxDelayMs : null,
     startWithinMs: definition.startWithinMs,
+    tags: tagsOf(name, definition, output),
     payload: parsed.stored,
     input,
     traceContext: null,
@@ -113,7 +115,7 @@ export function prepareEnqueueBatch(
       refuseUnknownOptions("job", item, ["name", "payload", "options"]);
       return prepareJob(admission, item.name, item.payload, item.options);
     });
-    length += job.payload.length + (job.input?.length ?? 0);
+    length += job.payload.length + (job.input?.length ?? 0) + (job.tags?.length ?? 0);
     if (length <= MAX_ENQUEUE_BATCH_LENGTH) return job;
     throw new QueueError(
       "INVALID_PAYLOAD",

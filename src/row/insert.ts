@@ -34,6 +34,8 @@ export interface NewJob {
   readonly maxDelayMs: number | null;
   /** How long after it is due the job may start at the latest. Null: at any time. */
   readonly startWithinMs: number | null;
+  /** JSON text of an object of texts. Null if the job's definition has no `tags`. */
+  readonly tags: string | null;
   /** JSON text. */
   readonly payload: string;
   /**
@@ -70,6 +72,7 @@ export type Feature =
   | "limited"
   | "far"
   | "expiring"
+  | "tagged"
   | "traced"
   | "subscriber"
   | "child";
@@ -89,6 +92,7 @@ const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   limited: (job) => job.limitKey !== null,
   far: ({ runAt }) => runAt !== null && runAt >= SHIFTED_YEARS.from && runAt < SHIFTED_YEARS.before,
   expiring: (job) => job.startWithinMs !== null,
+  tagged: (job) => job.tags !== null,
   traced: (job) => job.traceContext !== null,
   subscriber: (job) => job.isSubscriber === true,
   child: (job) => job.parentId !== undefined,
@@ -139,6 +143,8 @@ export const FIELDS: readonly Field[] = [
   { name: "limitKey", column: "fair_key", type: "text", feature: "limited" },
   // No column of the table: `start_by` follows from it.
   { name: "startWithinMs", column: "start_within_ms", type: "float8", feature: "expiring" },
+  // A text until `tagColumns` reads it.
+  { name: "tags", column: "tags", type: "text", feature: "tagged" },
   {
     name: "traceContext",
     column: "trace_context",
@@ -177,6 +183,15 @@ export const hashOf = (json: string): string =>
   // Qualified, since PostgreSQL would prefer a convert_to(text, text) of the app, in whatever
   // schema.
   `pg_catalog.sha256(pg_catalog.convert_to((${json})::text, 'UTF8'))`;
+
+/**
+ * SQL for the two columns of a job's tags, from JSON. The index holds 20 bits of a hash for each tag: it never deletes
+ * an entry, and would grow with each order that there ever was (ADR 0052).
+ */
+export const tagColumns = (json: string): Readonly<Record<"tags" | "tag_hashes", string>> => ({
+  tags: `(${json})::jsonb`,
+  tag_hashes: `(select array_agg(('x' || encode(${hashOf("key || '=' || value")}, 'hex'))::bit(20)::int) from jsonb_each_text((${json})::jsonb))`,
+});
 
 /**
  * The two tables that know an idempotency key, each with its condition: the job's row, and the row of the processed key
@@ -268,6 +283,7 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
     ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),
     ...(isPerKey !== undefined && { line_checked_at: lineCheckedAt(isPerKey) }),
     ...(startWithinMs !== undefined && { start_by: `${dueAt} + ${milliseconds(startWithinMs)}` }),
+    ...(given["tags"] !== undefined && tagColumns(given["tags"])),
     ...(isOrdered && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
     }),
@@ -303,6 +319,7 @@ export function toReplaced(shape: Shape, dueAt: string, more: Source["more"]): s
     ...(shape.includes("expiring") && {
       start_by: `greatest(${dueAt}, statement_timestamp()) + ${milliseconds("waiting.start_within_ms")}`,
     }),
+    ...(shape.includes("tagged") && tagColumns("waiting.tags")),
     ...more,
     available_at: dueAt,
     ...(shape.includes("far") && { unshifted_at: unshiftedAt(dueAt) }),

@@ -17,6 +17,8 @@ export interface StoredJob {
   readonly expiredLeases: number;
   readonly idempotencyKey: string | null;
   readonly orderingKey: string | null;
+  /** Its tags by their names, with numbers as texts. Empty if it has none. */
+  readonly tags: Readonly<Record<string, string>>;
   /** Whether it waits for an earlier job of its ordering key. */
   readonly isBlocked: boolean;
   readonly createdAt: Date;

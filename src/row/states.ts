@@ -121,6 +121,18 @@ export const NEVER_CHECKED = 0;
 export const isFromSql = (job = ""): string =>
   `${job}payload_version = ${NEVER_CHECKED} and ${job}trace_context is null`;
 
+// Where the index of tags holds a row. A change of these needs a new index.
+
+/** How many sections there are. Their numbers go in a ring, since a GIN index never deletes an entry. */
+export const SECTIONS = 1_024;
+
+/** The section of an id: each has 32,768 ids that follow each other. */
+export const sectionOf = (id: string): string => `${id} >> 15`;
+
+/** The entry for the rows of a section that have an outcome, or none. The outcomes differ in their first letters. */
+export const sectionEntry = (section: string, outcome: string): string =>
+  `(${section} & ${SECTIONS - 1}) * 256 + coalesce(ascii(${outcome}), 0)`;
+
 // What operators are shown. Each statement that shows a due time or a limit key reads it here.
 
 /** The job's due time, also in a row that is not converted yet. */
@@ -144,6 +156,11 @@ export const shownState = (job = ""): string => `
 /** What the job waits for. Null unless it is queued and not due, since the column may tell of an earlier wait. */
 export const shownWaitsFor = (job = ""): string =>
   `case when ${hasStatus("queued", job)} and not ${isShownDue(job)} then ${job}waits_for end`;
+
+/** The same with a word for each queued job. `whenDue` is that for a job which a claim could take. */
+export const shownWait = (whenDue: string): string => `
+  case when not ${hasStatus("queued")} then null when ${isBlocked()} then 'order'
+    when ${isShownDue("")} then ${whenDue} else coalesce(waits_for, 'time') end`;
 
 /** SQL for a time in milliseconds since 1970: now if it has passed, null if it never comes. */
 export const dueMs = (time: string): string =>

@@ -27,6 +27,7 @@ import {
   type Identity,
   type Instant,
   type Int,
+  type IntList,
   instant,
   type Json,
   json,
@@ -35,6 +36,7 @@ import {
   type SmallInt,
   type Text,
 } from "./portable-columns.js";
+import { tagsIndex } from "./tags.js";
 
 /** The columns of the jobs table, as types of the app's own drizzle-orm. */
 export type QueueJobsColumns = {
@@ -77,6 +79,8 @@ export type QueueJobsColumns = {
   errorHistory: Json<StoredError[]>;
   result: Json;
   progress: Json<StoredProgress>;
+  tags: Json<Record<string, string>>;
+  tagHashes: IntList;
 };
 
 /** The jobs table. */
@@ -176,6 +180,7 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_start_by_idx`)
       .on(job.startBy)
       .where(sql`start_by is not null and finished_at is null`),
+    tagsIndex(tableName),
     ...jobsChecks(tableName),
   ]) as unknown as QueueJobsTable<Name>;
 }
@@ -257,6 +262,10 @@ function jobsColumns() {
     unshiftedAt: instant("unshifted_at"),
     // By when the job must have started. Null once its handler was called.
     startBy: dueTime("start_by"),
+    // What the definition's `tags` gives, with texts as values.
+    tags: json("tags").$type<Record<string, string>>(),
+    // A hash of each tag, for the index. Null if there is no tag.
+    tagHashes: integer("tag_hashes").array(),
   };
 }
 

@@ -5,11 +5,15 @@ import {
   type BigInt53,
   type Instant,
   type Int,
+  type IntList,
   instant,
+  type Json,
+  json,
   type NotNull,
   type PrimaryKey,
   type Text,
 } from "./portable-columns.js";
+import { tagsIndex } from "./tags.js";
 
 /** The columns of the journal table, as types of the app's own drizzle-orm. */
 export type QueueJournalColumns = {
@@ -25,6 +29,8 @@ export type QueueJournalColumns = {
   orderingKey: Text;
   worker: Text;
   reusedId: BigInt53;
+  tags: Json<Record<string, string>>;
+  tagHashes: IntList;
 };
 
 /** The journal table. */
@@ -55,6 +61,8 @@ export function defineJournalTable<Name extends string>(
     worker: text("worker"),
     // The id that the job had, if `id` is negative. Otherwise null.
     reusedId: bigint("reused_id", { mode: "number" }),
+    tags: json("tags").$type<Record<string, string>>(),
+    tagHashes: integer("tag_hashes").array(),
   };
   return table(tableName, columns, (entry) => [
     // For pruning and lists.
@@ -65,5 +73,6 @@ export function defineJournalTable<Name extends string>(
     index(`${tableName}_key_idx`)
       .on(entry.name, entry.idempotencyKey)
       .where(sql`idempotency_key is not null`),
+    tagsIndex(tableName),
   ]) as unknown as QueueJournalTable<Name>;
 }

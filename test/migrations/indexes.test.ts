@@ -100,6 +100,7 @@ describe("the indexes of the jobs table", () => {
           "sequence_number",
         ],
         queue_jobs_start_by_idx: ["finished_at", "start_by"],
+        queue_jobs_tags_idx: ["id", "outcome", "tag_hashes"],
       }).flatMap(([index, columns]) => columns.map((column) => ({ index, column }))),
     );
   });

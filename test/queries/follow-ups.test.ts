@@ -46,6 +46,7 @@ const followUp = (change: Partial<NewJob> = {}): NewJob => ({
   limitKey: null,
   maxDelayMs: null,
   startWithinMs: null,
+  tags: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',
   input: null,
   traceContext: null,

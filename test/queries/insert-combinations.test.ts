@@ -29,6 +29,7 @@ const PLAIN: NewJob = {
   limitKey: null,
   maxDelayMs: null,
   startWithinMs: null,
+  tags: null,
   payload: "1",
   input: null,
   traceContext: null,

@@ -22,7 +22,7 @@ const PAGES = [
   { ...free, isFirst: true },
   { ...ofQueue(blocked), isFirst: false },
 ];
-const ALL_ENTRIES = { id: null, names: null, key: null, beforeMs: null, after: null };
+const ALL_ENTRIES = { id: null, names: null, key: null, tags: null, beforeMs: null, after: null };
 
 /** Shapes, by the name of the constant that defines their statement. */
 export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
@@ -39,7 +39,7 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LOOK_AT_JOBS: BOTH.map((reads) => ({ journal: reads, createdAt: reads, errors: reads })),
   OF_KIND: [CLAIM_IN_TURNS],
   READ_FAMILIES: BOTH,
-  READ_JOURNAL: [ALL_ENTRIES, { id: 1, names: ["a"], key: "a", beforeMs: 0, after: "0_0" }],
+  READ_JOURNAL: [ALL_ENTRIES, { id: 1, names: ["a"], key: "a", tags: null, beforeMs: 0, after: "0_0" }, { ...ALL_ENTRIES, names: ["a"], tags: "{}" }],
   READ_PAYLOADS: PAGES,
   REQUEUE_JOBS: BOTH,
   SEARCH_HEADS: BOTH,
@@ -67,6 +67,7 @@ export const PLAIN: NewJob = {
   limitKey: null,
   maxDelayMs: null,
   startWithinMs: null,
+  tags: null,
   payload: "{}",
   input: null,
   traceContext: null,
@@ -77,6 +78,7 @@ const WITH_COLUMNS = {
   isPerKey: true,
   limitKey: "a",
   runAt: "2300-01-01T00:00:00.000Z",
+  tags: "{}",
   traceContext: "{}",
 };
 const JOBS: readonly NewJob[] = [

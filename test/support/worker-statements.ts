@@ -296,6 +296,7 @@ const followUpOf = (id: number): NewJob => ({
   limitKey: null,
   maxDelayMs: null,
   startWithinMs: null,
+  tags: null,
   payload: "{}",
   input: null,
   traceContext: null,

@@ -29,7 +29,7 @@ const TIMES = ["created_at", "started_at", "finished_at", "lease_until", "cancel
 
 /** The columns of a {@link StoredJob}, for a select list. */
 export const storedJobColumns = `
-  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, ${isBlocked()} as is_blocked, locked_by, last_error,
+  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, tags, ${isBlocked()} as is_blocked, locked_by, last_error,
   date_part('epoch', ${shownDueAt()}) * 1000 as available_at, ${shownWaitsFor()} as waits_for,
   ${TIMES.map((column) => `date_part('epoch', ${column}) * 1000 as ${column}`).join(", ")}`;
 
@@ -61,6 +61,7 @@ interface JobJson {
   readonly expired_leases: number;
   readonly idempotency_key: string | null;
   readonly ordering_key: string | null;
+  readonly tags: StoredJob["tags"] | null;
   readonly is_blocked: boolean;
   readonly waits_for: WaitsFor | null;
   readonly locked_by: string | null;
@@ -116,6 +117,7 @@ function jobOf(json: JobJson): StoredJob {
     expiredLeases: json.expired_leases,
     idempotencyKey: json.idempotency_key,
     orderingKey: json.ordering_key,
+    tags: json.tags ?? {},
     isBlocked: json.is_blocked,
     createdAt: instant(json.created_at),
     availableAt: instant(json.available_at),

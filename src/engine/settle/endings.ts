@@ -96,7 +96,7 @@ export const ENDINGS: { readonly [O in Outcome as O["kind"]]: Ending<O> } = {
     says: (_, { dueInMs }) => ({ dueInMs: Number.isFinite(dueInMs) ? Math.round(dueInMs) : null }),
   },
   restart: {
-    settlement: (_, { payload, received }) => ({ way: "restart", payload, received }),
+    settlement: (_, { payload, tags, received }) => ({ way: "restart", payload, tags, received }),
     event: "job.restarted",
     says: () => ({}),
   },

@@ -54,6 +54,8 @@ export type Settlement =
 export interface Restart {
   /** The new payload, as JSON. */
   readonly payload: string;
+  /** The tags of the new payload, as JSON. Without them the job keeps the tags that it has. */
+  readonly tags?: string | null | undefined;
   /** For each `waitFor` of the run, by its name: whether the function has got its message. If not, that is heard again. */
   readonly received: Readonly<Record<string, boolean>>;
 }
@@ -423,7 +425,7 @@ function fieldsOf(settlement: Settlement): string | undefined {
   if (settlement.way === "end") return endText(settlement);
   if ("result" in settlement) return `{"result":${settlement.result}}`;
   if (settlement.way === "restart")
-    return `{"payload":${settlement.payload},"received":${JSON.stringify(settlement.received)}}`;
+    return `{"payload":${settlement.payload},"tags":${JSON.stringify(settlement.tags ?? null)},"received":${JSON.stringify(settlement.received)}}`;
   if (settlement.way !== "leave") return undefined;
   const { error, errorLine } = settlement;
   return `{"error":${error},"errorLine":${JSON.stringify(errorLine)}}`;

@@ -90,7 +90,7 @@ function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
 
 /**
  * If its schema or one of its key functions throws, the job is enqueued all the same: with the
- * payload as it is, and without keys. A strict schema that does not know `error.step` gets the
+ * payload as it is, and without keys or tags. A strict schema that does not know `error.step` gets the
  * payload without that.
  */
 function prepared(
@@ -117,7 +117,7 @@ function prepared(
   }
 }
 
-const NO_KEYS = { idempotencyKey: undefined, orderingKey: undefined, limitKey: undefined };
+const NO_KEYS = { idempotencyKey: undefined, orderingKey: undefined, limitKey: undefined, tags: undefined };
 
 type Followed = AwaitingJob & { readonly followUp: NewJob };
 

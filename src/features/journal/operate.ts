@@ -11,21 +11,27 @@ import {
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
 import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
+import type { TagFilter } from "../../define/job-definition.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
 import { hasEnded, hasOutcome } from "../../row/states.js";
 import { JOB_OUTCOMES, type JobOutcome } from "../../row/types.js";
+import { wantedTags } from "../tags/define.js";
+import { newestTagged, tagValues } from "../tags/sql.js";
 
 /** Which entries of the journal to list. */
-export interface JournalFilter {
+export interface JournalFilter<T = TagFilter> {
   /** Only the job with this id. */
   readonly id?: number | undefined;
   /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. */
   readonly name?: string | undefined;
   /** Only jobs with this idempotency key, as it is stored. Needs `name`. */
   readonly idempotencyKey?: string | undefined;
+  /** Only jobs with all of these tags. Then the job that was enqueued last comes first. Must not be undefined. */
+  readonly tags?: T;
   /** Only jobs that ended before this time. */
   readonly before?: Date | undefined;
   /** The `next` of the page before. */
@@ -37,7 +43,7 @@ export interface JournalFilter {
 const WHO = "listJournal()";
 
 /** The part of `Admin` that reads the journal. */
-export interface JournalAdmin {
+export interface JournalAdmin<T = TagFilter> {
   /**
    * Lists jobs that have ended, the latest first: those that workers with `retention: { done: "journal" }`
    * have moved to the journal, and those that are still in the jobs table.
@@ -47,7 +53,7 @@ export interface JournalAdmin {
    * @example
    * const { entries } = await admin.listJournal(db, { name: "charge", idempotencyKey: "INV-7" });
    */
-  readonly listJournal: (db: PgExecutor, filter?: JournalFilter) => Promise<JournalPage>;
+  listJournal(db: PgExecutor, filter?: JournalFilter<T>): Promise<JournalPage>;
 }
 
 export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
@@ -60,7 +66,7 @@ export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
 });
 
 function checkFilter(filter: JournalFilter, jobs: JobNames): JournalRequest {
-  refuseUnknownOptions(WHO, filter, ["id", "name", "idempotencyKey", "before", "after", "limit"]);
+  refuseUnknownOptions(WHO, filter, ["id", "name", "idempotencyKey", "tags", "before", "after", "limit"]);
   const { id, name, before, after = null, limit = 50 } = filter;
   if (id !== undefined) checkId(`${WHO}: id`, id);
   if (name !== undefined) checkText(`${WHO}: name`, name);
@@ -69,6 +75,7 @@ function checkFilter(filter: JournalFilter, jobs: JobNames): JournalRequest {
     id: id ?? null,
     names: name === undefined ? null : allNamesOf(jobs, name),
     key: keyOf(filter),
+    tags: "tags" in filter ? wantedTags(`${WHO}: tags`, filter.tags) : null,
     beforeMs: timeOf(before),
     after: cursorOf(after),
     limit,
@@ -104,6 +111,7 @@ export interface JournalEntry {
   readonly queue: string;
   readonly idempotencyKey: string | null;
   readonly orderingKey: string | null;
+  readonly tags: Readonly<Record<string, string>>;
   readonly outcome: JobOutcome;
   /** How many attempts it had used at its end. */
   readonly attempts: number;
@@ -120,6 +128,8 @@ interface JournalRequest {
   readonly id: number | null;
   readonly names: readonly string[] | null;
   readonly key: string | null;
+  /** JSON text. */
+  readonly tags: string | null;
   readonly beforeMs: number | null;
   /** The `next` of an earlier page. */
   readonly after: string | null;
@@ -155,48 +165,70 @@ const FILTERS = [
   ],
 ] as const;
 
-const LATEST = "order by finished_at desc, id desc limit $limit::int + 1";
+const ROWS = "$limit::int + 1";
+const LATEST = `order by finished_at desc, id desc limit ${ROWS}`;
 
-const latestOf = (table: string, own: string, conditions: readonly string[]): string => `(
-  select id, name, queue, idempotency_key, ordering_key, outcome, attempts, created_at, started_at, finished_at, ${own}
-  from ${table} where ${[hasEnded(), ...conditions].join(" and ")} ${LATEST}
+/** The columns in which the two tables differ. */
+const OWN = { "{journal}": "coalesce(reused_id, id) as job_id, worker", "{jobs}": "id, locked_by" };
+
+const rowsOf = (table: keyof typeof OWN, which: string): string => `(
+  select id, name, queue, idempotency_key, ordering_key, tags, outcome, attempts, created_at, started_at, finished_at, ${OWN[table]}
+  from ${table} where ${which}
 )`;
 
-/** One statement reads both tables, so a job that moves meanwhile is seen once. Each part follows an index. */
-function textOf(alternatives: readonly (readonly string[])[]): string {
-  const parts = alternatives.flatMap((conditions) => [
-    latestOf("{journal}", "coalesce(reused_id, id) as job_id, worker", conditions.map(inJournal)),
-    ...JOB_OUTCOMES.map((outcome) =>
-      latestOf("{jobs}", "id, locked_by", [hasOutcome(outcome), ...conditions]),
-    ),
+const latestOf = (table: keyof typeof OWN, conditions: readonly string[]): string =>
+  rowsOf(table, `${[hasEnded(), ...conditions].join(" and ")} ${LATEST}`);
+
+const taggedOf = (table: keyof typeof OWN, conditions: readonly string[]): string =>
+  rowsOf(table, `id = any(array(${newestTagged(table, ["true", ...conditions].join(" and "), ROWS)}))`);
+
+/** One statement reads both tables, so a job that moves meanwhile is seen once. */
+const entriesOf = (parts: readonly string[], order: string): string => `
+  select round(extract(epoch from finished_at) * 1000000) || '_' || id as place,
+    json_build_object(
+      'id', job_id, 'name', name, 'queue', queue, 'idempotencyKey', idempotency_key, 'orderingKey', ordering_key,
+      'tags', coalesce(tags, '{}'), 'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000,
+      'startedAt', extract(epoch from started_at) * 1000, 'finishedAt', extract(epoch from finished_at) * 1000,
+      'worker', worker
+    )::text as entry
+  from (${parts.join(" union all ")}) as ended ${order}`;
+
+/** Each part follows an index. */
+function byTime(names: JournalRequest["names"], conditions: readonly string[]): string {
+  // Each name by itself, since the index has the order of time only within a name.
+  const byName = names?.map((_, index) => [`name = $name${index}::text`, ...conditions]);
+  const parts = (byName ?? [conditions]).flatMap((each) => [
+    latestOf("{journal}", each.map(inJournal)),
+    ...JOB_OUTCOMES.map((outcome) => latestOf("{jobs}", [hasOutcome(outcome), ...each])),
   ]);
-  return `
-    select round(extract(epoch from finished_at) * 1000000) || '_' || id as place,
-      json_build_object(
-        'id', job_id, 'name', name, 'queue', queue, 'idempotencyKey', idempotency_key, 'orderingKey', ordering_key,
-        'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000,
-        'startedAt', extract(epoch from started_at) * 1000, 'finishedAt', extract(epoch from finished_at) * 1000,
-        'worker', worker
-      )::text as entry
-    from (${parts.join(" union all ")}) as ended ${LATEST}`;
+  return entriesOf(parts, LATEST);
+}
+
+/** The index of tags has the order of ids, so only the id of a cursor counts. */
+function byTags(names: JournalRequest["names"], conditions: readonly string[]): string {
+  const ofNames = names === null ? [] : [`name in (${names.map((_, index) => `$name${index}::text`)})`];
+  const all = [...ofNames, ...conditions];
+  const parts = [taggedOf("{journal}", all.map(inJournal)), taggedOf("{jobs}", all)];
+  return withoutJit(entriesOf(parts, `order by id desc limit ${ROWS}`), "place", "entry");
 }
 
 const filtersOf = (request: JournalRequest): readonly (typeof FILTERS)[number][] =>
-  FILTERS.filter(([filter]) => request[filter] !== null);
+  FILTERS.filter(
+    ([filter]) => request[filter] !== null && (filter !== "after" || request.tags === null),
+  );
 
 const READ_JOURNAL = statementByShape<JournalRequest>(
   (request) =>
     [
-      "read_journal",
+      request.tags === null ? "read_journal" : "read_tagged_journal",
       request.names?.length ?? 0,
       ...filtersOf(request).map(([filter]) => filter),
     ].join("_"),
-  (request) => {
-    const conditions = filtersOf(request).map(([, condition]) => condition);
-    // Each name by itself, since the index has the order of time only within a name.
-    const byName = request.names?.map((_, index) => [`name = $name${index}::text`, ...conditions]);
-    return textOf(byName ?? [conditions]);
-  },
+  (request) =>
+    (request.tags === null ? byTime : byTags)(
+      request.names,
+      filtersOf(request).map(([, condition]) => condition),
+    ),
 );
 
 /** An entry as JSON, which no driver parses in a way of its own. Times are milliseconds since 1970. */
@@ -221,7 +253,9 @@ async function readJournal(
 ): Promise<JournalPage> {
   const { names, ...values } = request;
   const byName = Object.fromEntries((names ?? []).map((name, index) => [`name${index}`, name]));
-  const rows = await executor.run(READ_JOURNAL(tables, request, { ...values, ...byName }));
+  const { tags, after } = request;
+  const ofTags = tags === null ? {} : tagValues(tags, JOB_OUTCOMES, Number(after?.split("_")[1] ?? 0));
+  const rows = await executor.run(READ_JOURNAL(tables, request, { ...values, ...byName, ...ofTags }));
   const page = rows.slice(0, request.limit);
   return {
     entries: page.map((row) => entryOf(JSON.parse(String(row["entry"])))),

@@ -13,10 +13,10 @@ import type { JournalSql } from "../../engine/settle/sql.js";
 function writeJournal(deleted: string, worker: string): string {
   const insert = `
     insert into {journal} (id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
-      finished_at, outcome, worker)
+      finished_at, outcome, worker, tags, tag_hashes)
     select id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
       -- A row that is deleted as its job completes has never said so.
-      coalesce(finished_at, statement_timestamp()), coalesce(outcome, 'done'), ${worker}
+      coalesce(finished_at, statement_timestamp()), coalesce(outcome, 'done'), ${worker}, tags, tag_hashes
     from ${deleted}`;
   return `
   ${deleted}_entry as (
@@ -32,6 +32,6 @@ function writeJournal(deleted: string, worker: string): string {
 
 /** The journal's part of the statements that delete jobs. */
 export const JOURNAL_SQL: JournalSql = {
-  columns: "queue, ordering_key, attempts, created_at, started_at, finished_at, outcome, locked_by",
+  columns: "queue, ordering_key, attempts, created_at, started_at, finished_at, outcome, locked_by, tags, tag_hashes",
   parts: writeJournal,
 };

@@ -32,6 +32,17 @@ export const LIMIT_STATE = `(
     )
   ) from {limits} as limited where limited.queue = job.queue)`;
 
+/** SQL for whether a limit holds back the due jobs of a queue and limit key. Both are SQL, and the limit key may be null. */
+export const isHeldBack = (queue: string, limitKey: string): string => `exists (
+  select from {limits} as limited where limited.queue = ${queue} and (
+    max_running <= (select count(*) ${runningOf("limited")})
+    or max_per_key <= (select count(*) ${runningOf("limited")} and fair_key = ${limitKey})
+    or max_starts <= (
+      select count(*) from (${startsOf("limited")}) as start
+      where counts_from / 1000 + per_ms > date_part('epoch', statement_timestamp()) * 1000
+    )
+  ))`;
+
 /** How a job stands among the jobs of its limit key, as of one moment. */
 export interface LimitKeyState {
   readonly key: string;

@@ -12,6 +12,7 @@ import type { Holdings } from "../../engine/hold/holdings.js";
 import { databaseTime, messageKeyOf } from "../../enqueue/options.js";
 import { isQueueError, JobFailedError, MAX_DELAY_MS, QueueError } from "../../errors.js";
 import { failureOf } from "../../row/how-it-ended.js";
+import { tagsOf } from "../tags/define.js";
 import { callStep, type StepCall, type Try } from "./call-step.js";
 import type { WriteStep } from "./children.js";
 import { type ChildEnd, MAX_RESULTS_BYTES } from "./children-sql.js";
@@ -192,10 +193,8 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
   const restart = async (interest: Interest, payload: unknown): Promise<void> => {
     const { definition } = held;
     const name = definition.presentName ?? held.job.name;
-    await run.restart(
-      parsePayload(name, definition, payload, parts.maxResultBytes).stored,
-      interest,
-    );
+    const { stored, output } = parsePayload(name, definition, payload, parts.maxResultBytes);
+    await run.restart(stored, tagsOf(name, definition, output), interest);
   };
 
   const track =

@@ -205,7 +205,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * Ends this round of the function, and begins the next one with this payload and without steps. So a function can go
    * on for ever. Return what it gives: only a `finally` may take further steps.
    *
-   * The job keeps its id, its keys and its progress, and has all its attempts again. The next round hears each message
+   * The job keeps its id, its keys and its progress, and has all its attempts again. Its tags follow the payload. The next round hears each message
    * that this one has not got. Steps that are at work end first. Child jobs run on, and nothing waits for them any more.
    *
    * @throws {QueueError} `INVALID_PAYLOAD` when the payload does not fit the job's schema. Then nothing changes.

@@ -217,10 +217,10 @@ export class StepRun {
    *
    * It begins when the handler awaits it or returns. So a `finally` around `return step.restart()` may still take steps.
    */
-  restart(payload: string, interest: Interest): Promise<void> {
+  restart(payload: string, tags: string | null, interest: Interest): Promise<void> {
     refuseInside(this.#held, "step.restart was called");
     // A message that comes from now on cannot have gone into the payload.
-    const outcome: Outcome = { kind: "restart", payload, received: this.waits.received() };
+    const outcome: Outcome = { kind: "restart", payload, tags, received: this.waits.received() };
     return new Promise((resolve) => {
       this.#beginRestart = () => {
         this.#beginRestart = undefined;

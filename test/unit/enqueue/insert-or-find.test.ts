@@ -20,6 +20,7 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   limitKey: null,
   maxDelayMs: null,
   startWithinMs: null,
+  tags: null,
   payload: "1",
   input: null,
   traceContext: null,
