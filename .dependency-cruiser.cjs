@@ -17,7 +17,7 @@ const LAYERS = [
 const UPWARD = {
   // The options of a feature are options of a definition, and its rules are part of the one insert.
   define: ["features/[^/]+/define"],
-  enqueue: ["features/[^/]+/(define|enqueue)", "features/debounce/sql"],
+  enqueue: ["features/[^/]+/(define|enqueue)", "features/(debounce|keep-key)/sql"],
   engine: [
     // Handler batches are on the path of every job, where a hook would cost time.
     "features/batches/(define|sql)",

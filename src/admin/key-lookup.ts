@@ -26,7 +26,7 @@ import { type ByTags, byTags, findTaggedJobs, isByTags, type TaggedJob } from ".
 export interface KeyLookup<N extends string, T = TagFilter> {
   /**
    * Reads the job that has an idempotency key, in whatever state. Undefined if there is none, or if
-   * its row was deleted: then the key may still be taken.
+   * its row was deleted: then the key may still be taken. With `keepKey` it is the latest job of the key.
    *
    * @throws {QueueError} `INVALID_OPTION` when name or key is missing.
    * @example

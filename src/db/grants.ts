@@ -49,6 +49,10 @@ export const GRANTS = {
     ],
   ],
   "debounce with limit keys": [["jobs", "update (fair_key, line_checked_at, unshifted_at)"]],
+  "free idempotency keys": [
+    ["jobs", "select (keep_key_ms), update (idempotency_key, freed_key)"],
+    ["processed_keys", "select (id, processed_at), update (idempotency_key, expires_at)"],
+  ],
   "measure payloads": [["jobs", "select (payload)"]],
   "take back an enqueue batch": [["jobs", "delete"]],
   "send messages": [["messages", "insert, select (id)"]],

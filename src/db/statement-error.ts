@@ -125,6 +125,7 @@ type SentStatement = Readonly<Record<"name" | "text", string>>;
 const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [
   [/_insert_\w*job|_wake_for_job$/, "enqueue"],
   [/_debounced_/, "debounce"],
+  [/_insert_\w*freeing_/, "free idempotency keys"],
   [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
   [/_within_bytes/, "measure payloads"],
   [/_withdraw_jobs$/, "take back an enqueue batch"],

@@ -2,6 +2,7 @@
 import { checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import { subscriptionsOf } from "../features/messages/define.js";
+import { type KeepKey, keepKeyMsOf } from "../features/keep-key/define.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
 import { earlierNamesOf } from "./earlier-names.js";
 import {
@@ -83,13 +84,22 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * Derives the idempotency key from the parsed payload, 1 to 512 bytes, or null for no key. Two
    * enqueues with the same key give one job.
    *
-   * The key is taken for as long as the job's row or its processed key exists, even after the job
-   * was done or has failed. The second enqueue must have the same input as the first, before
+   * Without `keepKey`, the key is taken for as long as the job's row or its processed key exists, even
+   * after the job was done or has failed. The second enqueue must have the same input as the first, before
    * defaults are filled in. Otherwise it is an `IDEMPOTENCY_CONFLICT`. Under REPEATABLE READ or
    * SERIALIZABLE, you get a serialization error (40001) if another transaction has just taken the
    * key. @default no key
    */
   readonly idempotencyKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
+  /**
+   * When the idempotency key is free again: with `"while open"` as soon as the job is done, has failed
+   * or is cancelled, and with a duration such as `{ minutes: 5 }` so long after that. Until then an
+   * enqueue returns the job that has the key, whatever its payload. A failed or cancelled job that is
+   * pruned earlier frees its key earlier.
+   *
+   * Needs an `idempotencyKey`, and excludes `holdKeyWhenFailed`. @default the key stays taken
+   */
+  readonly keepKey?: KeepKey | undefined;
   /**
    * Derives the ordering key from the parsed payload, 1 to 512 bytes, or null for no key. Jobs of a
    * queue with the same key run one after the other, in the order in which they were enqueued,
@@ -165,6 +175,7 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
 const OPTIONS = [
   "payload",
   "idempotencyKey",
+  "keepKey",
   "orderingKey",
   "holdKeyWhenFailed",
   "sequenceNumber",
@@ -243,6 +254,7 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     payload,
     result,
     idempotencyKey: idempotencyKey as JobDefinition["idempotencyKey"],
+    keepKeyMs: keepKeyMsOf(spec),
     orderingKey: orderingKey as JobDefinition["orderingKey"],
     ...orderRulesOf(spec),
     limitKey: limitKey as JobDefinition["limitKey"],

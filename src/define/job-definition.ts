@@ -51,6 +51,7 @@ export type RetryDecision = (error: unknown, context: RetryContext) => boolean;
 export interface Debounce {
   readonly delayMs: number;
   readonly maxDelayMs: number;
+  readonly cancelsRunning?: boolean;
   /** The kind of statement that enqueues the job. It tells the result of `keepLatest` from a plain object. */
   readonly statement: string;
 }
@@ -183,6 +184,8 @@ export interface JobDefinition<
    * fit into one map.
    */
   readonly idempotencyKey: ((payload: never) => JobKey | null) | undefined;
+  /** `keepKey` in milliseconds after the job's end. Null if the job keeps its idempotency key for good. */
+  readonly keepKeyMs: number | null;
   /** Derives the ordering key from the parsed payload. */
   readonly orderingKey: ((payload: never) => JobKey | null) | undefined;
   readonly holdKeyWhenFailed: boolean;

@@ -69,8 +69,9 @@ async function insertAndWake(
   return answer;
 }
 
-/** Whether the statements of this file can insert the job. A debounced job goes as a batch of one. */
-export const fitsSingleInsert = ({ maxDelayMs }: NewJob): boolean => maxDelayMs === null;
+/** Whether the statements of this file can insert the job. A job that may change an earlier one goes as a batch of one. */
+export const fitsSingleInsert = ({ maxDelayMs, keepKeyMs }: NewJob): boolean =>
+  maxDelayMs === null && keepKeyMs === null;
 
 // The statement
 

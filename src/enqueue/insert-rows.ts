@@ -1,16 +1,25 @@
 /** SQL that inserts jobs which come as the rows of a query: those of an enqueue batch, and follow-ups. */
 import type { Row } from "../db/executor.js";
 import type { Values } from "../db/statement.js";
-import { replacedPart, waitingPart } from "../features/debounce/sql.js";
+import { OUTDATE_OLDER, replacedPart, waitingPart } from "../features/debounce/sql.js";
+import { FREE_KEYS, withFreesKey } from "../features/keep-key/sql.js";
 import { blockersOf } from "../row/heads.js";
-import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, type Source } from "../row/insert.js";
+import {
+  BY_IDEMPOTENCY_KEY,
+  hashOf,
+  insertSql,
+  rowsOfIdempotencyKey,
+  type Shape,
+  type Source,
+} from "../row/insert.js";
 import { BLOCKED, DEBOUNCED } from "../row/states.js";
 
 /** Jobs that come as the rows of a query: a batch, or the follow-ups of a settling statement. */
 export interface Rows {
   /**
    * The query. It has the columns of `fieldsOf(shape)`, `place` for the order of the jobs, and
-   * `due_at`. If the shape is keyed it has `input`, and if it is debounced `max_delay`.
+   * `due_at`. If the shape is keyed it has `input`, and if it is debounced `max_delay`. A batch that
+   * is cancelling has `cancels_running`.
    */
   readonly given: (shape: Shape) => string;
   /**
@@ -48,16 +57,19 @@ const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
  * PostgreSQL's estimate for any JSON text.
  *
  * The jobs are searched before the processed keys, since their rows say more.
+ *
+ * @param isFreeing Whether some jobs have `keepKey`. Their idempotency keys name a subject, so no input is a conflict.
  */
-const lookUp = (given: string, idColumn: string): string => `
+const lookUp = (given: string, idColumn: string, isFreeing: boolean): string => `
   select given.*, case when idempotency_key is not null then ${hashOf("coalesce(input, payload)")} end as hash,
-    known.id as ${idColumn}, known.status as known_status, known.input_hash as known_hash
-  from (${given}) given
+    known.id as ${idColumn}, known.status as known_status,
+    ${isFreeing ? "case when keep_key_ms is null then known.input_hash end" : "known.input_hash"} as known_hash
+  from (${isFreeing ? withFreesKey(given) : given}) given
   left join lateral (
     select id, status, input_hash from ${known.jobs}
     union all select job_id, 'done', input_hash from ${known.processedKeys}
     limit 1
-  ) known on true`;
+  ) known on ${isFreeing ? "not frees_key" : "true"}`;
 
 /** SQL that draws the id of a new job. It needs the value `jobsTable`, and the privilege to use the sequence. */
 export const NEXT_JOB_ID =
@@ -74,12 +86,6 @@ const withBlockers = (jobs: string): string => `
   from (
     select *, row_number() over (partition by queue, ordering_key order by id) as nth from (${jobs}) drawn
   ) added`;
-
-/**
- * Every transaction inserts its idempotency keys in the same order. Otherwise two could wait for
- * each other.
- */
-const BY_IDEMPOTENCY_KEY = 'name collate "C", idempotency_key collate "C"';
 
 /** Without ids that were drawn before, the jobs of an ordering key have to be inserted in their order. */
 const BY_ORDERING_KEY = `ordering_key collate "C" nulls first, case when ordering_key is not null then place end, ${BY_IDEMPOTENCY_KEY}`;
@@ -108,17 +114,32 @@ function addedOf(shape: Shape, kind: Rows["kind"], jobs: string): string {
   return shape.includes("ordered") ? withBlockers(withIds(jobs)) : withIds(jobs);
 }
 
+/** What a statement does to earlier jobs before it inserts those of the part `added`. */
+interface Preparation {
+  readonly parts: string;
+  /** A list of values that cannot be computed before the parts have run. */
+  readonly done: string;
+}
+
+/** A follow-up outdates older jobs without a lock, for which its worker must not wait. */
+const preparationsOf = (shape: Shape, kind: Rows["kind"]): readonly Preparation[] => [
+  ...(shape.includes("freeing") ? [FREE_KEYS] : []),
+  ...(shape.includes("cancelling") && kind === "batch" ? [OUTDATE_OLDER] : []),
+];
+
 /** Inserts the jobs of the part `added`. A debounced one gets its mark in place of a hash. */
 function insertAdded(shape: Shape, kind: Rows["kind"]): string {
+  const done = preparationsOf(shape, kind).map((each) => each.done);
+  const added = done.length === 0 ? "added" : `added where concat(${done.join(", ")}) <> ''`;
   const source: Source =
     kind === "batch"
       ? {
           ...FROM_ROWS,
           blockers: "blockers",
           more: { id: "id" },
-          from: `added order by ${BY_IDEMPOTENCY_KEY}`,
+          from: `${added} order by ${BY_IDEMPOTENCY_KEY}`,
         }
-      : { ...FROM_ROWS, from: `added order by ${BY_ORDERING_KEY}` };
+      : { ...FROM_ROWS, from: `${added} order by ${BY_ORDERING_KEY}` };
   if (!shape.includes("debounced")) return insertSql(shape, source, returned(shape));
   const hash = `case when max_delay is null then hash else ${DEBOUNCED} end`;
   return insertSql([...shape, "keyed"], { ...source, hash }, returned(shape));
@@ -136,7 +157,8 @@ function insertAdded(shape: Shape, kind: Rows["kind"]): string {
 export function insertRowsParts(shape: Shape, rows: Rows): string {
   const { given, kind, gates = [] } = rows;
   const isDebounced = shape.includes("debounced");
-  const listed = lookUp(given([...shape, "keyed"]), isDebounced ? "found_id" : "known_id");
+  const idColumn = isDebounced ? "found_id" : "known_id";
+  const listed = lookUp(given([...shape, "keyed"]), idColumn, shape.includes("freeing"));
   const [source, isNew] = isDebounced
     ? ["listed", "found_id is null and place not in (select place from waiting)"]
     : ["item", "known_id is null"];
@@ -148,6 +170,7 @@ export function insertRowsParts(shape: Shape, rows: Rows): string {
   const added = [
     ...gates.map((gate, nth) => gate.parts(newJobs, `true${noConflict}${areOpen(nth)}`)),
     `added as (${addedOf(shape, kind, `select * from ${newJobs}${noConflict}${areOpen()}`)})`,
+    ...preparationsOf(shape, kind).map(({ parts }) => parts),
   ].join(", ");
   const insert = insertAdded(shape, kind);
   if (!isDebounced) return `item as (${listed}), ${added}, written as (${insert})`;

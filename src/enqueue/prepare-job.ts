@@ -61,12 +61,14 @@ export function prepareJob(
     runAt,
     delayMs,
     idempotencyKey,
+    keepKeyMs: idempotencyKey === null ? null : definition.keepKeyMs,
     orderingKey,
     holdsKey: rules.holdsKey,
     sequenceNumber: rules.sequenceNumber,
     isPerKey,
     limitKey,
     maxDelayMs: orderingKey && debounce ? debounce.maxDelayMs : null,
+    cancelsRunning: orderingKey && debounce?.cancelsRunning ? true : null,
     startWithinMs: definition.startWithinMs,
     tags: tagsOf(name, definition, output),
     payload: parsed.stored,
@@ -176,7 +178,7 @@ export function findDuplicates(jobs: readonly NewJob[]): EnqueueBatchDuplicates 
     const first = firstOfIdempotencyKey.get(identity) ?? unique.length;
     const earlier = unique[first];
     if (earlier === undefined) firstOfIdempotencyKey.set(identity, add(job));
-    else if (!sameInput(earlier, job)) conflicts.push(index);
+    else if (job.keepKeyMs === null && !sameInput(earlier, job)) conflicts.push(index);
     return first;
   });
   return { unique, uniqueIndexes, conflicts };

@@ -19,6 +19,9 @@ const HEADS = "'drizzle_queue.heads'";
 /** The setting is an empty text after a transaction that has set it. */
 const headsMade = `coalesce(nullif(current_setting(${HEADS}, true), ''), '0')::int`;
 
+/** The payload of a notification for all workers: a newer job has outdated the head of an ordering key. */
+export const HEAD_OUTDATED = "outdated";
+
 /** Whether the transaction sees the data as it was when the transaction began. */
 export const HAS_OLD_SNAPSHOT =
   "current_setting('transaction_isolation') in ('repeatable read', 'serializable')";
@@ -67,10 +70,12 @@ export const firstOf = (
 /**
  * SQL for the last blocked job of an ordering key, found in the same way. Its range compares no rows: with these, PostgreSQL 14
  * reads the blocked jobs of all keys when it scans backwards.
+ *
+ * @param conditions Further conditions on the job. Each begins with `and`.
  */
-export const lastWaitingOf = (queue: string, key: string): string => `
+export const lastWaitingOf = (queue: string, key: string, conditions = ""): string => `
   select id from {jobs}
-  where ${isBlocked()} and queue = ${queue} and ordering_key >= ${key} and ordering_key <= ${key}
+  where ${isBlocked()} and queue = ${queue} and ordering_key >= ${key} and ordering_key <= ${key}${conditions}
   order by ordering_key desc, id desc limit 1`;
 
 /**

@@ -43,6 +43,16 @@ export function failureOf(chain: ErrorChain | null | undefined): JobFailure {
   return { ...(code !== undefined && { code }), ...(cause && { cause }) };
 }
 
+/** SQL for what stands between an idempotency key and a random text in a processed key, once a later job has taken the key. */
+export const FREED = "' freed '";
+
+/** SQL for how long a processed key stays once its idempotency key is free, for whoever waits for its result. */
+export const RESULT_STAYS = "interval '24 hours'";
+
+/** SQL for whether the processed key at hand was recorded under this idempotency key. */
+export const wasRecordedAs = (key: string): string =>
+  `(idempotency_key = ${key} or pg_catalog.starts_with(idempotency_key, (${key}) || ${FREED}))`;
+
 /** Which job to look for, as SQL. */
 export interface WantedJob {
   readonly id: string;

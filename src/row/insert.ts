@@ -19,6 +19,8 @@ export interface NewJob {
   readonly runAt: string | null;
   readonly delayMs: number;
   readonly idempotencyKey: string | null;
+  /** How long after its end it keeps its idempotency key. Null: for good, or it has none. */
+  readonly keepKeyMs: number | null;
   readonly orderingKey: string | null;
   /** True if it holds its ordering key once it has failed. */
   readonly holdsKey: true | null;
@@ -32,6 +34,8 @@ export interface NewJob {
    * it. Null if this job is not debounced.
    */
   readonly maxDelayMs: number | null;
+  /** True if this debounced job cancels the older ones that it cannot replace. */
+  readonly cancelsRunning: true | null;
   /** How long after it is due the job may start at the latest. Null: at any time. */
   readonly startWithinMs: number | null;
   /** JSON text of an object of texts. Null if the job's definition has no `tags`. */
@@ -65,8 +69,10 @@ export interface InsertedJob {
 /** What only some jobs have. */
 export type Feature =
   | "debounced"
+  | "cancelling"
   | "ordered"
   | "keyed"
+  | "freeing"
   | "ruled"
   | "perKey"
   | "limited"
@@ -85,8 +91,10 @@ export type Shape = readonly Feature[];
 
 const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   debounced: (job) => job.maxDelayMs !== null,
+  cancelling: (job) => job.cancelsRunning !== null,
   ordered: (job) => job.orderingKey !== null,
   keyed: (job) => job.idempotencyKey !== null,
+  freeing: (job) => job.keepKeyMs !== null,
   ruled: (job) => job.holdsKey !== null || job.sequenceNumber !== null,
   perKey: (job) => job.isPerKey,
   limited: (job) => job.limitKey !== null,
@@ -130,6 +138,7 @@ export const FIELDS: readonly Field[] = [
   { name: "maxAttempts", column: "max_attempts", type: "integer", inEnqueueBatch: "usual" },
   { name: "orderingKey", column: "ordering_key", type: "text", feature: "ordered" },
   { name: "idempotencyKey", column: "idempotency_key", type: "text", feature: "keyed" },
+  { name: "keepKeyMs", column: "keep_key_ms", type: "bigint", feature: "freeing" },
   { name: "holdsKey", column: "holds_key", type: "boolean", feature: "ruled" },
   { name: "sequenceNumber", column: "sequence_number", type: "bigint", feature: "ruled" },
   // No column of the table: `line_checked_at` follows from it.
@@ -207,6 +216,9 @@ export function rowsOfIdempotencyKey(
     processedKeys: `{processedKeys} ${match} and coalesce(expires_at > statement_timestamp(), true)`,
   };
 }
+
+/** Every transaction takes its idempotency keys in this order. Otherwise two could wait for each other. */
+export const BY_IDEMPOTENCY_KEY = 'name collate "C", idempotency_key collate "C"';
 
 /** Where an insert finds its jobs. Each value is SQL. */
 export interface Source {

@@ -138,6 +138,9 @@ export const sectionEntry = (section: string, outcome: string): string =>
 /** The job's due time, also in a row that is not converted yet. */
 export const shownDueAt = (job = ""): string => trueDueAt(job);
 
+/** The job's idempotency key, also if a later job has taken it since. */
+export const SHOWN_IDEMPOTENCY_KEY = "coalesce(idempotency_key, freed_key)";
+
 /** The job's limit key. Null if it has none. */
 export const shownLimitKey = (job = ""): string => trueLimitKey(job);
 

@@ -89,7 +89,7 @@ export const listedChildren = (step: string): string =>
 export const isListedChild = (step: string): string => `
   id = listed.id
   and (parent_id = ${step}.id or (
-    -- A replaced job has lost its key, and kept the hash of its input.
+    -- A job that has lost its key to a later one has kept the hash of its input.
     name = (select ${step}.children ->> 'name') and listed.key is not null
     and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
   )) is true`;

@@ -66,6 +66,8 @@ export type QueueJobsColumns = {
   oldLimitKey: Text;
   unshiftedAt: Instant;
   startBy: Instant;
+  keepKeyMs: BigInt53;
+  freedKey: Text;
   holdsKey: ReturnType<typeof boolean>;
   sequenceNumber: BigInt53;
   parentId: BigInt53;
@@ -266,6 +268,10 @@ function jobsColumns() {
     tags: json("tags").$type<Record<string, string>>(),
     // A hash of each tag, for the index. Null if there is no tag.
     tagHashes: integer("tag_hashes").array(),
+    // For how many milliseconds after its end the job keeps its idempotency key. Null: for good.
+    keepKeyMs: bigint("keep_key_ms", { mode: "number" }),
+    // The idempotency key that the job had, once a later job has taken it.
+    freedKey: text("freed_key"),
   };
 }
 

@@ -36,6 +36,7 @@ export function claimedInTest(
     place: { atUs: nowMs * 1_000, id },
     createdMs,
     isProcessed: false,
+    sharesIdempotencyKey: job.keepKeyMs !== null,
     parentId: null,
     isRecovered: false,
     hasErrored: false,

@@ -12,7 +12,7 @@ import type { TableNames } from "../db/table-names.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
 import { PAUSED } from "../engine/claim/request.js";
 import type { Workload } from "../engine/workload.js";
-import { hasStatus, isDue, isDueLater, isOpen, shownWaitsFor } from "../row/states.js";
+import { hasEnded, hasStatus, isDue, isDueLater, isOpen, shownWaitsFor } from "../row/states.js";
 import { isOwnStep } from "../row/steps.js";
 import { dueAt } from "../row/transitions.js";
 import type { ServedJobs } from "../worker/find-next-due.js";
@@ -323,13 +323,17 @@ export async function makeDue(
   return (await executor.run(MAKE_DUE(tables, { ids, versions, count: jobs.length }))).length;
 }
 
-/** Lets time pass for the waits and deadlines of jobs that do not run. The jobs still have to be made due. */
+/** Lets time pass for the waits, deadlines and kept idempotency keys of jobs that do not run. The jobs still have to be made due. */
 const PASS_TIME = statement(
   "pass_time",
   `
   with deadlines as (
     update {jobs} set start_by = start_by - $ms::float8 * interval '1 millisecond'
     where id = any(array(select id from {jobs} where ${IS_HELD_UP} for no key update skip locked))
+  ),
+  kept_keys as (
+    update {jobs} set keep_key_ms = greatest(keep_key_ms - $ms::float8, 0)
+    where id = any(array(select id from {jobs} where keep_key_ms > 0 and ${hasEnded()} for no key update skip locked))
   )
   update {steps} set due_at = due_at - $ms::float8 * interval '1 millisecond'
   -- A wait that has lost a race has no position either. It may open again.

@@ -4,6 +4,8 @@ import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transaction-settings.js";
 import type { WorkerContext, WorkerSetup } from "../engine/context.js";
 import { type DuePiece, type NextDue, nextDueText } from "../engine/next-due.js";
+import { type CancellingNames, outdatedDue } from "../features/debounce/outdated-sql.js";
+import { cancellingNames } from "../features/debounce/worker.js";
 import { followUpsDue } from "../features/follow-ups/cancelled-sql.js";
 import { namesWithWhenCancelled } from "../features/follow-ups/worker.js";
 import { type ClaimLimit, limitsDue } from "../features/limits/sql.js";
@@ -33,6 +35,8 @@ export interface NextDueOptions extends ServedJobs {
   readonly hasMessages: boolean;
   /** Those of its names that have `whenCancelled`. @default none */
   readonly cancelNames?: readonly string[];
+  /** Those of its names that have `cancelsRunning`. @default none */
+  readonly cancellingNames?: CancellingNames;
   /** Those of its names that have `startWithin`. @default none */
   readonly expiringNames?: readonly string[];
   /** How long it leaves a job that was unreadable to other workers, in milliseconds. */
@@ -54,6 +58,7 @@ export const nextDueOptions = (
   hasOrderRules: hasOrderRules(jobs),
   hasMessages: Object.keys(messages).length > 0,
   cancelNames: namesWithWhenCancelled(jobs, names),
+  cancellingNames: cancellingNames(jobs, names),
   expiringNames: namesWithStartWithin(jobs, names),
   staysAwayMs: STAYS_AWAY_MS,
 });
@@ -69,6 +74,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
   limitsDue(options.limits),
   unreadableDue(options.staysAwayMs),
   orderingDue(options.hasOrderRules),
+  outdatedDue(options.cancellingNames ?? {}),
   stepsDue(options.hasMessages),
   followUpsDue(options.cancelNames ?? []),
   startWithinDue(options.expiringNames ?? []),
@@ -81,7 +87,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
  * `drainJobs` all go by this answer, so it must count whatever a worker finds by a timer:
  *
  * - Jobs, when their time has come, their lease has run out, and the limits of their queue and key allow it.
- * - Ordering keys that have no head.
+ * - Ordering keys that have no head, or one that a newer job has outdated.
  * - Jobs whose wait for other jobs is over, and messages that were not delivered.
  * - Cancelled jobs that await their follow-ups.
  * - Jobs that have not started in time, also in a paused queue.

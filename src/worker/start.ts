@@ -22,7 +22,7 @@ import {
 import { createDuties, type Duty } from "../engine/duties.js";
 import { createCapacity } from "../engine/hold/capacity.js";
 import { createHeldJobs } from "../engine/hold/held-job.js";
-import { createHoldings, type RunJob } from "../engine/hold/holdings.js";
+import { createHoldings, type Holdings, type RunJob } from "../engine/hold/holdings.js";
 import { createLeaseKeeper } from "../engine/hold/leases.js";
 import { createJobLoops } from "../engine/job-loops.js";
 import { createArrivals, createPausedQueues } from "../engine/listen/arrivals.js";
@@ -32,6 +32,7 @@ import { createMaintenance } from "../engine/prune/maintenance.js";
 import { createWorkload, type Workload } from "../engine/workload.js";
 import { activityWorker } from "../features/activity/worker.js";
 import { batchesWorker } from "../features/batches/worker.js";
+import { debounceWorker } from "../features/debounce/worker.js";
 import { followUpsWorker } from "../features/follow-ups/worker.js";
 import { journalWorker } from "../features/journal/worker.js";
 import { limitedPlans, limitsWorker } from "../features/limits/worker.js";
@@ -81,14 +82,15 @@ export function createRun(given: WorkerSetup): Run {
   // Every loop sleeps on an alarm of the rest.
   const rest = restWorker(setup, restQuestions);
   const { context, plan, planOptions, alarms } = createContext(setup, rest, lifetime);
-  const inRun = { ...context, emit: attempts.emit };
+  const debounce = debounceWorker(context, (held) => holdings.cancel(held));
+  const inRun = { ...context, transact: debounce.transact, emit: attempts.emit };
   const { workerId, tables, names, settings, connections, duties, report, emit } = context;
 
   const activity = activityWorker(context);
   const steps = stepsWorker(inRun);
   const progress = progressWorker(context);
   const unreadable = unreadableWorker(context);
-  const ordering = orderingWorker(context);
+  const ordering = orderingWorker(context, debounce.endHeads);
   const features: readonly WorkerFeature[] = [
     rest,
     activity,
@@ -99,6 +101,7 @@ export function createRun(given: WorkerSetup): Run {
     limitsWorker(context, plan, planOptions),
     journalWorker(context),
     oldRowsWorker(context),
+    debounce,
   ];
 
   const runJob = createJobRunner(inRun, {
@@ -106,7 +109,7 @@ export function createRun(given: WorkerSetup): Run {
     progress: progress.report,
     onUnreadable: unreadable.met,
   });
-  const holdings = createHoldings(
+  const holdings: Holdings = createHoldings(
     context,
     features,
     runningInTime(context, attempts.around(runJob)),

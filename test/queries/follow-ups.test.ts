@@ -45,6 +45,8 @@ const followUp = (change: Partial<NewJob> = {}): NewJob => ({
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  cancelsRunning: null,
+  keepKeyMs: null,
   startWithinMs: null,
   tags: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',

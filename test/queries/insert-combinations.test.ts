@@ -28,6 +28,8 @@ const PLAIN: NewJob = {
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  cancelsRunning: null,
+  keepKeyMs: null,
   startWithinMs: null,
   tags: null,
   payload: "1",

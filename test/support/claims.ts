@@ -30,6 +30,7 @@ export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {
     isRecovered: false,
     hasErrored: false,
     hasDeadline: false,
+    sharesIdempotencyKey: false,
     ...change,
   };
 }

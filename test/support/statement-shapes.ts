@@ -66,6 +66,8 @@ export const PLAIN: NewJob = {
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  cancelsRunning: null,
+  keepKeyMs: null,
   startWithinMs: null,
   tags: null,
   payload: "{}",
@@ -88,7 +90,9 @@ const JOBS: readonly NewJob[] = [
   { ...PLAIN, orderingKey: "a", holdsKey: true },
   { ...PLAIN, ...WITH_COLUMNS },
   { ...PLAIN, startWithinMs: 1 },
+  { ...KEYED, keepKeyMs: 0 },
   DEBOUNCED,
+  { ...DEBOUNCED, cancelsRunning: true },
   { ...DEBOUNCED, ...WITH_COLUMNS },
 ];
 

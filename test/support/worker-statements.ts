@@ -295,6 +295,8 @@ const followUpOf = (id: number): NewJob => ({
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  cancelsRunning: null,
+  keepKeyMs: null,
   startWithinMs: null,
   tags: null,
   payload: "{}",

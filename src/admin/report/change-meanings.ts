@@ -90,8 +90,8 @@ export const REQUEUE_MEANINGS: Meanings<RequeueAnswer> = {
     isWrong: true,
   },
   outdated: {
-    text: "nothing was changed: it is debounced, and a later one of its key has newer data",
-    counted: "left as it was: it is debounced, and a later one of its key has newer data",
+    text: "nothing was changed: a later one of its key has newer data",
+    counted: "left as it was: a later one of its key has newer data",
     isWrong: true,
   },
   unknown: {

@@ -35,7 +35,10 @@ export interface FamilyJob {
   readonly version: string;
   /** Whether a worker holds it. */
   readonly isHeld: boolean;
+  /** Whether another job has taken its place, so that it never runs again. */
   readonly isReplaced: boolean;
+  /** Whether a later job has taken its idempotency key, by `keepKey`. */
+  readonly hasFreedKey: boolean;
   /** Whether it is cancelled, and its `whenCancelled` job was enqueued. */
   readonly isFollowedUp: boolean;
   readonly hasIdempotencyKey: boolean;
@@ -105,23 +108,27 @@ export type Families = ReadonlyMap<number, FamilyJob>;
 
 /** 0.2.0 has no column for it. It took the idempotency key from a replaced child, and left the hash of its input. */
 const IS_REPLACED = `(
-  replaced_at is not null or (parent_id is not null and idempotency_key is null and length(input_hash) > 0) is true
+  replaced_at is not null or case when freed_key is not null then ${HAS_BAD_STATUS}
+    else parent_id is not null and idempotency_key is null and length(input_hash) > 0 end is true
 )`;
 
 /** Whether the journal says that the job `listed` was done. A processed key needs no look: a new step would find it. */
 const isJournaled = `(select ${hasOutcome("done")} from {journal} where id = listed.id limit 1)`;
+
+/** Whether a new step would find the job `listed` by its idempotency key, although it is done. */
+const KEEPS_KEY = "(listed.key is not null and keep_key_ms is distinct from 0)";
 
 /** The children of `step`. Its value tells of those that were done and are pruned. */
 const children = (readsJournal: boolean): string => `
   select json_build_object(
     'name', step.children ->> 'name',
     'ids', coalesce(json_agg(listed.id) filter (where ${HAS_BAD_STATUS} or $anew::boolean and (
-      not ${hasStatus("done")} or listed.key is null and (
+      not ${hasStatus("done")} or not ${KEEPS_KEY} and (
         select id from {steps} where job_id = child.id and kind = 'jobs' limit 1
       ) is not null
     )), '[]'),
     'doneWithKey', coalesce(json_agg(listed.id) filter (
-      where $anew::boolean and listed.key is not null and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
+      where $anew::boolean and ${KEEPS_KEY} and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
     ), '[]'),
     'areGone', bool_or(child.id is not null or listed.recorded ->> 'status' = 'done'${readsJournal ? ` or ${isJournaled}` : ""}) is not true
   )
@@ -129,7 +136,7 @@ const children = (readsJournal: boolean): string => `
     unnest(${childIds("step")}), ${childIdempotencyKeys("step")}, jsonb_array_elements(${childEnds("step.value")})
   ) as listed(id, key, recorded)
   left join lateral (
-    select id, status from {jobs} where ${isListedChild("step")} and not ${IS_REPLACED} limit 1
+    select id, status, keep_key_ms from {jobs} where ${isListedChild("step")} and not ${IS_REPLACED} limit 1
   ) as child on true`;
 
 /**
@@ -222,7 +229,7 @@ const parents = `
 const familiesText = (readsJournal: boolean): string => `
   with job as materialized (
     select found.* from unnest($ids::text::bigint[]) as given(id) cross join lateral (
-      select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, ordering_key,
+      select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, freed_key, ordering_key,
         ${IS_REPLACED} as is_replaced, (${isHolder()}) is true as is_holder,
         ${hasStatus("cancelled")} and (${lacksFollowUp("listed.")}) is not true as is_followed_up,
         case when ${hasStatus("failed")} then error_history -> -1 end as error
@@ -232,7 +239,7 @@ const familiesText = (readsJournal: boolean): string => `
   select coalesce(json_agg(json_build_object(
     'id', id, 'name', name, 'status', status, 'version', version, 'isHeld', (${hasLiveLease()}) is true,
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
-    'isFollowedUp', is_followed_up, 'isHolder', is_holder, 'parentStepId', parent_id, 'waits', (${waits(readsJournal)}),
+    'hasFreedKey', freed_key is not null, 'isFollowedUp', is_followed_up, 'isHolder', is_holder, 'parentStepId', parent_id, 'waits', (${waits(readsJournal)}),
     'error', case when error is not null then
       json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep'))
     end

@@ -205,6 +205,11 @@ const REPLACED: JobReason = {
   text: "Its parent began anew, and has replaced it. It is never requeued.",
 };
 
+const KEY_FREED: JobReason = {
+  reason: "replaced",
+  text: "A later job has taken its idempotency key. It is never requeued.",
+};
+
 const ADVICE = {
   handled: "A requeue by a filter skips it. By its id it runs, which may be a second effect.",
   gave_up: "A requeue by a filter skips it. If it has undone earlier steps, requeue it anew.",
@@ -226,6 +231,7 @@ export async function requeueReasons(
   if (job === undefined) return [];
   const decision = decideRequeue(families, job, modeOf("requeueMany"));
   if (decision.answer === "replaced") return [REPLACED];
+  if (decision.answer === "outdated") return [KEY_FREED];
   if (decision.answer !== "refused" || decision.objection.answer === "keys_taken") return [];
   const { objection } = decision;
   const text = `${objectionText(job, objection)} ${ADVICE[objection.answer]}`;

@@ -36,7 +36,7 @@ export type Objection =
 
 /** What the rule says of a job. */
 export type Decision =
-  | { readonly answer: "open" | "done" | "replaced" | "no_such_step" | "busy" }
+  | { readonly answer: "open" | "done" | "replaced" | "outdated" | "no_such_step" | "busy" }
   | { readonly answer: "refused"; readonly objection: Objection }
   | {
       readonly answer: "requeued";
@@ -59,7 +59,7 @@ export function decideRequeue(
   mode: RequeueMode,
   forgetting: ReadonlySet<number> = new Set(),
 ): Decision {
-  if (root.isReplaced) return { answer: "replaced" };
+  if (root.isReplaced) return { answer: root.hasFreedKey ? "outdated" : "replaced" };
   if (!isOver(root)) return { answer: isOpen(root) ? "open" : "done" };
   if (mode.from !== undefined && !stepNames(root).includes(mode.from))
     return { answer: "no_such_step" };

@@ -33,7 +33,7 @@ import { lockedItems, tellOfCancelled } from "../sql/change-jobs.js";
  *   idempotency key. These would not run again.
  * - `no_such_step`: the job has no step of the name in `from`.
  * - `outdated`: the job is debounced, and there is or was a later job of its ordering key. Its data
- *   may be old.
+ *   may be old. Or it has `keepKey`, and a later job has taken its idempotency key.
  * - `unknown`: the job is debounced, and no table tells whether there was a later job of its key,
  *   such as with `retention: { done: 0 }`.
  * - `busy`: another transaction has locked a row that the requeue needs, or the parent that waits

@@ -18,6 +18,7 @@ import {
 import {
   isBlocked,
   isFromSql,
+  SHOWN_IDEMPOTENCY_KEY,
   shownDueAt,
   shownLimitKey,
   shownWaitsFor,
@@ -29,7 +30,7 @@ const TIMES = ["created_at", "started_at", "finished_at", "lease_until", "cancel
 
 /** The columns of a {@link StoredJob}, for a select list. */
 export const storedJobColumns = `
-  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, idempotency_key, ordering_key, tags, ${isBlocked()} as is_blocked, locked_by, last_error,
+  ${presentProgress} as progress, ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children, id, name, queue, status, priority, attempts, max_attempts, expired_leases, ${SHOWN_IDEMPOTENCY_KEY} as idempotency_key, ordering_key, tags, ${isBlocked()} as is_blocked, locked_by, last_error,
   date_part('epoch', ${shownDueAt()}) * 1000 as available_at, ${shownWaitsFor()} as waits_for,
   ${TIMES.map((column) => `date_part('epoch', ${column}) * 1000 as ${column}`).join(", ")}`;
 

@@ -4,14 +4,18 @@ import { ACCEPT, isAccepted, reasonOfRefusal, refusal } from "../../db/refusal.j
 import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
+import { RESULT_STAYS } from "../../row/how-it-ended.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
 
+/** What {@link recordProcessedKeys} reads of a job, beside its id and its result. */
+export const KEY_COLUMNS = "name, idempotency_key, input_hash, keep_key_ms";
+
 /**
  * Records the keys of jobs that are done, out of `source`: a table expression
- * with id, name, idempotency_key, input_hash and result of jobs that were
- * completed under their guard in the same statement. They expire after `$processed_keys_ms`, or never.
+ * with id, {@link KEY_COLUMNS} and result of jobs that were completed under their guard in the same statement.
+ * The key of a job with `keepKey` expires some time after it is free. Others expire after `$processed_keys_ms`, or never.
  *
  * A key whose time has run out is taken over. One that stands is not touched,
  * and has no row in the answer. Waits only for whoever is recording the same
@@ -20,7 +24,9 @@ import type { StoredProgress } from "../../row/types.js";
 export const recordProcessedKeys = (source: string): string => `
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name, idempotency_key, id, input_hash, result, statement_timestamp(),
-    statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+    statement_timestamp() + coalesce(
+      keep_key_ms * interval '1 millisecond' + ${RESULT_STAYS}, $processed_keys_ms::float8 * interval '1 millisecond'
+    )
   from ${source} where idempotency_key is not null
   on conflict (name, idempotency_key) do update
   set job_id = excluded.job_id, input_hash = excluded.input_hash, result = excluded.result,
@@ -74,7 +80,7 @@ const GUARD = statementByShape(
     update {jobs} as job
     set ${toDone()}${stores ? STORED : ""}
     where id = $id::bigint and ${FENCE} and ${hasStatus("running")} and ${hasLiveLease()}
-    returning id${recordsKey ? ", name, idempotency_key, input_hash, result" : ""}
+    returning id${recordsKey ? `, ${KEY_COLUMNS}, result` : ""}
   )
   -- The key comes second: an attempt that froze between key and job would hold all who settle this key.
   ${recordsKey ? `, recorded as (${recordProcessedKeys("done")})` : ""}

@@ -30,6 +30,8 @@ export type TransactionFate<T> =
 export interface GuardedWork<T> {
   /** The app's writes. `executor` is for statements of ours that come before them. */
   readonly effect: (tx: PgTransaction, executor: Executor) => Promise<T> | T;
+  /** Statements of ours between the effect and the guard, under the role of the guard. If it throws, nothing is committed. */
+  readonly beforeGuard?: (executor: Executor) => Promise<void>;
   /**
    * Guards them by one statement, or throws. Not needed if the effect guards itself.
    *
@@ -84,6 +86,8 @@ export function createGuardedTransaction({
           });
         const result = await work.effect(tx, link.executor);
         if (isLost()) throw new Error("The connection was lost before the effect was complete.");
+        if (work.beforeGuard !== undefined)
+          await work.beforeGuard(asFirstRole({ ...link, commitAfter: undefined }, () => {}));
         const executor = asFirstRole(link, (mayBeCommitted) => {
           known.complete = mayBeCommitted ? { result } : undefined;
         });

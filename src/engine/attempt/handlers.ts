@@ -237,6 +237,11 @@ function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): C
   refuseUnknownOptions(`${what}: batch`, batch, ["max"]);
   checkInteger(`${what}: batch.max`, batch.max, 1, MOST_TOGETHER);
   checkFunction(`${what}: run`, run);
+  if (jobs[name]?.debounce?.cancelsRunning)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${what} has cancelsRunning, and the jobs of a batch share one signal and one commit. Give it a function that takes one job.`,
+    );
   if (jobs[name]?.maxAttempts === 1)
     throw new QueueError(
       "INVALID_OPTION",

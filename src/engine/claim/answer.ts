@@ -8,6 +8,8 @@ interface Extras {
   readonly idempotencyKey: string | null;
   /** Whether the job's idempotency key is recorded as processed. Then its effect stands already. */
   readonly isProcessed: boolean;
+  /** Whether earlier and later jobs may have the same idempotency key, by `keepKey`. */
+  readonly sharesIdempotencyKey: boolean;
   readonly orderingKey: string | null;
   /** What a tracer has stored with the job. */
   readonly traceContext: Readonly<Record<string, string>> | null;
@@ -112,6 +114,7 @@ interface Extra {
 const EXTRAS: Readonly<Record<keyof Extras, Extra>> = {
   idempotencyKey: { column: "idempotency_key" },
   isProcessed: { column: "idempotency_key", value: IS_PROCESSED },
+  sharesIdempotencyKey: { column: "idempotency_key", value: "keep_key_ms >= 0" },
   orderingKey: { column: "ordering_key" },
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
@@ -192,6 +195,7 @@ function readJob(said: Said, words: readonly string[], claimedUs: number): Claim
     isRecovered: about !== "claimed",
     idempotencyKey: null,
     isProcessed: false,
+    sharesIdempotencyKey: false,
     orderingKey: null,
     traceContext: null,
     parentId: null,

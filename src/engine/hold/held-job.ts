@@ -244,7 +244,10 @@ export interface HandlerJob<N extends string = string> {
    * last attempt, it stays true for the steps that undo or report, and the job fails when the error is thrown on.
    */
   readonly isLastAttempt: boolean;
-  /** The idempotency key. Pass it on to other services, so that they refuse a second call. */
+  /**
+   * The idempotency key. Pass it on to other services, so that they refuse a second call. With `keepKey` it ends in the
+   * job's id and the time of its enqueue, so that they do not refuse the next job.
+   */
   readonly idempotencyKey: string | null;
   readonly createdAt: Date;
 }
@@ -259,7 +262,9 @@ export function describeJob({ job, definition }: HeldJob): HandlerJob {
     attempt: job.attempts,
     maxAttempts: job.maxAttempts,
     isLastAttempt: isLastAttempt(job),
-    idempotencyKey: job.idempotencyKey,
+    idempotencyKey: job.sharesIdempotencyKey
+      ? `${job.idempotencyKey}-${job.id}-${job.createdMs}`
+      : job.idempotencyKey,
     createdAt: new Date(job.createdMs),
   };
 }

@@ -19,7 +19,7 @@ import {
   toDone,
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
-import { recordProcessedKeys } from "../attempt/commit-sql.js";
+import { KEY_COLUMNS, recordProcessedKeys } from "../attempt/commit-sql.js";
 
 /** How a job leaves the hands of its worker. */
 export type Settlement =
@@ -269,7 +269,7 @@ const ITEM = {
   text: (field: Field): string => `((select by_id from said) -> job.id::text ->> '${field}')`,
 };
 
-const PROCESSED_KEY_COLUMNS = "name, idempotency_key, input_hash, result, status";
+const PROCESSED_KEY_COLUMNS = `${KEY_COLUMNS}, result, status`;
 const NEW_RESULT = `coalesce(${ITEM.json("result")}, result)`;
 const NEW_PROGRESS =
   "progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)";
@@ -350,7 +350,7 @@ function returned(way: Way, shape: SettleShape, features: FeatureSql): string {
   // The row of a job that is removed never had its result.
   const columns =
     way === "remove" && shape.keepsDetails
-      ? `name, idempotency_key, input_hash, ${NEW_RESULT} as result, status`
+      ? `${KEY_COLUMNS}, ${NEW_RESULT} as result, status`
       : PROCESSED_KEY_COLUMNS;
   if (shape.keepsJournal && deletes(way)) return `id, ${columns}, ${features.journal.columns}`;
   return shape.recordsIdempotencyKeys || way === "end" ? `id, ${columns}` : "id";

@@ -5,6 +5,7 @@ import { readIntegers, statement, statementByShape } from "../../db/statement.js
 import type { TableNames } from "../../db/table-names.js";
 import {
   ALREADY_PROCESSED,
+  KEY_COLUMNS,
   LEASE_LOST,
   recordProcessedKeys,
 } from "../../engine/attempt/commit-sql.js";
@@ -72,7 +73,7 @@ const COMPLETE_BATCH = statementByShape(
     update {jobs} as job
     set ${toDone()} ${isFull ? stored : ""}
     where ${IS_HELD}
-    returning id${isFull ? ", name, idempotency_key, input_hash, result" : ""}
+    returning id${isFull ? `, ${KEY_COLUMNS}, result` : ""}
   )
   ${isFull ? `, recorded as (${recordProcessedKeys("completed")})` : ""}
   select where ${isAccepted(isFull ? `coalesce(${PROCESSED_VERDICT}, ${COUNT_VERDICT})` : COUNT_VERDICT)}`,

@@ -5,7 +5,15 @@
  * transaction ends, and until then workers skip it. The statement that would insert the job does that. A second statement would
  * be sent after an `await`. If the app forgets to await the enqueue, it could end up in another transaction.
  */
-import { firstOf, HAS_OLD_SNAPSHOT, headLock, lastWaitingOf } from "../../row/heads.js";
+import { IS_ALIVE } from "../../enqueue/wake.js";
+import {
+  firstOf,
+  HAS_OLD_SNAPSHOT,
+  HEAD_OUTDATED,
+  headLock,
+  headOf,
+  lastWaitingOf,
+} from "../../row/heads.js";
 import { type Shape, toReplaced } from "../../row/insert.js";
 import {
   hasEnded,
@@ -67,6 +75,40 @@ export function replacedPart(
     returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
   )`;
 }
+
+/**
+ * SQL that locks the jobs which a new one with `cancelsRunning` outdates: the head, and the job that may become the head
+ * meanwhile. The lock is that of a foreign key. It holds up no claim and no renewal, only a commit (`worker.ts`).
+ */
+export const lockOlder = (ofQueue: string, ofKey: string, name: string): string => `
+  id from {jobs}
+  where id = any(array[(${headOf(ofQueue, ofKey)}), (${lastWaitingOf(ofQueue, ofKey, ` and name = ${name}`)})])
+  for key share`;
+
+/** SQL that has workers search for outdated jobs, if the condition holds. */
+export const tellOfOutdated = (condition: string): string =>
+  `(select pg_notify('{channel}', '${HEAD_OUTDATED}')::text from (select from {workers} where ${IS_ALIVE} and ${condition} limit 1) as worker)`;
+
+/** A setting that lasts until its transaction ends: the ids of the debounced jobs that it has added. */
+const OWN = "'drizzle_queue.debounced_ids'";
+const ownText = `coalesce(current_setting(${OWN}, true), '')`;
+
+/** SQL for these ids, as an array. */
+export const OWN_IDS = `string_to_array(${ownText}, ',')::bigint[]`;
+
+/** SQL that adds to them. `ids` is a text with commas. */
+export const noteOwn = (ids: string): string =>
+  `set_config(${OWN}, concat_ws(',', nullif(${ownText}, ''), ${ids}), true)`;
+
+/** Outdates the older jobs for those of the part `added` that have `cancelsRunning`. */
+export const OUTDATE_OLDER = {
+  parts: `
+  older as materialized (
+    select from added as given cross join lateral (select ${lockOlder(queue, key, "given.name")}) as job where cancels_running
+  )`,
+  done: `(select count(*) from older), ${tellOfOutdated("exists (select from older)")},
+    (select ${noteOwn("string_agg(id::text, ',')")} = '' from added where cancels_running)`,
+};
 
 /** How many of the latest jobs are checked for gaps in their ids. */
 const LATEST = 1_000;

@@ -1,4 +1,5 @@
 import type { JournalSql } from "../../engine/settle/sql.js";
+import { SHOWN_IDEMPOTENCY_KEY } from "../../row/states.js";
 
 /**
  * CTEs that write an entry for each job that the same statement deletes (ADR 0039).
@@ -14,7 +15,7 @@ function writeJournal(deleted: string, worker: string): string {
   const insert = `
     insert into {journal} (id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
       finished_at, outcome, worker, tags, tag_hashes)
-    select id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at,
+    select id, queue, name, ${SHOWN_IDEMPOTENCY_KEY}, ordering_key, attempts, created_at, started_at,
       -- A row that is deleted as its job completes has never said so.
       coalesce(finished_at, statement_timestamp()), coalesce(outcome, 'done'), ${worker}, tags, tag_hashes
     from ${deleted}`;
@@ -32,6 +33,6 @@ function writeJournal(deleted: string, worker: string): string {
 
 /** The journal's part of the statements that delete jobs. */
 export const JOURNAL_SQL: JournalSql = {
-  columns: "queue, ordering_key, attempts, created_at, started_at, finished_at, outcome, locked_by, tags, tag_hashes",
+  columns: "queue, ordering_key, freed_key, attempts, created_at, started_at, finished_at, outcome, locked_by, tags, tag_hashes",
   parts: writeJournal,
 };

@@ -33,6 +33,12 @@ export interface OrderingKey {
   readonly key: string;
 }
 
+/** Up to `limit` ordering keys that have blocked jobs, after the key `after`. Null begins at the first key. */
+export interface KeyRange {
+  readonly after: OrderingKey | null;
+  readonly limit: number;
+}
+
 /** The claims of the worker that unblocks jobs. The jobs are placed where these claims find them. */
 export interface Claims {
   /** The scan position of the worker's next claim, for each queue and priority. */
@@ -201,7 +207,7 @@ const waitingAfter = (queue: string, key: string): string => `
  * SQL for the next `limit` ordering keys with blocked jobs, found by one index lookup for each. A scan would read every
  * blocked job.
  */
-const keysWithBlockedJobs = (limit: string, afterQueue = "''", afterKey = "''"): string => `
+export const keysWithBlockedJobs = (limit: string, afterQueue = "''", afterKey = "''"): string => `
   with recursive found as (
     (${waitingAfter(afterQueue, afterKey)})
     union all
@@ -228,12 +234,8 @@ export interface UnblockHeads {
     keys: readonly OrderingKey[],
     claims: Claims,
   ): Promise<{ readonly freed: number; readonly again: readonly OrderingKey[] }>;
-  /** For up to `limit` keys after the key `after`. Null begins at the first key. */
-  search(
-    executor: Executor,
-    range: { readonly after: OrderingKey | null; readonly limit: number },
-    claims: Claims,
-  ): Promise<KeySearch>;
+  /** For a range of keys. */
+  search(executor: Executor, range: KeyRange, claims: Claims): Promise<KeySearch>;
 }
 
 /** @param hasRules Whether a job of the app has an order rule. */

@@ -7,16 +7,32 @@
  */
 import { readError } from "../../base/read-error.js";
 import { jittered, monotonicMs } from "../../base/time.js";
+import type { Executor } from "../../db/executor.js";
 import { UncheckedClaimError } from "../../engine/claim/request.js";
 import type { RefusedJobs, WorkerContext, WorkerFeature } from "../../engine/context.js";
+import { HEAD_OUTDATED } from "../../row/heads.js";
 import { hasOrderRules } from "./define.js";
-import { type Claims, checkOrder, type OrderingKey, UNBLOCK_DUTY, unblockHeads } from "./sql.js";
+import {
+  type Claims,
+  checkOrder,
+  type KeyRange,
+  type OrderingKey,
+  UNBLOCK_DUTY,
+  unblockHeads,
+} from "./sql.js";
 import { type AnswerWithSuccessors, successorHooks } from "./successors.js";
 
 interface OrderingWorker extends WorkerFeature {
   /** Frees the next job of this ordering key, if none is before it. */
   readonly unblock: (key: OrderingKey) => void;
 }
+
+/** Ends the heads that must not go on, among these ordering keys and those of the range. */
+export type EndHeads = (
+  executor: Executor,
+  keys: readonly OrderingKey[],
+  range?: KeyRange,
+) => Promise<void>;
 
 /** A worker whose jobs have ordering keys searches all of them once in so many polls. */
 const POLLS_PER_SEARCH = 10;
@@ -36,15 +52,20 @@ type KeysToFree = Readonly<Record<"ended" | "again", readonly OrderingKey[]>>;
 
 const NONE: KeysToFree = { ended: [], again: [] };
 
-/** Adds the duty for ordering keys. */
+/**
+ * Adds the duty for ordering keys.
+ *
+ * @param endHeads Runs before each statement that unblocks jobs. With it, the worker searches with each poll.
+ */
 export function orderingWorker(
   context: WorkerContext,
+  endHeads: EndHeads | undefined,
   heads = unblockHeads(context.tables, hasOrderRules(context.jobs)),
 ): OrderingWorker {
   const { jobs, names, over, loops, capacity } = context;
   const usesOrderingKeys = names.some((name) => jobs[name]?.orderingKey !== undefined);
   const intervalMs = usesOrderingKeys
-    ? context.settings.pollIntervalMs * POLLS_PER_SEARCH
+    ? context.settings.pollIntervalMs * (endHeads ? 1 : POLLS_PER_SEARCH)
     : RARE_SEARCH_MS;
   /** The ordering keys to try now: by the id of the job that has ended, or else by their text. */
   let keys = new Map<number | string, OrderingKey>();
@@ -84,10 +105,15 @@ export function orderingWorker(
     return { ended, again };
   };
 
+  const unblockKeys = async (some: readonly OrderingKey[]): ReturnType<typeof heads.ofKeys> => {
+    if (endHeads) await endHeads(over("aside"), some);
+    return heads.ofKeys(over("aside"), some, claims());
+  };
+
   /** Each ordering key is tried twice at most. The search finds a job that is committed later still. */
   const free = async ({ ended, again }: KeysToFree): Promise<void> => {
     isFreeing = ended.length > 0;
-    const answer = await heads.ofKeys(over("aside"), [...ended, ...again], claims()).finally(() => {
+    const answer = await unblockKeys([...ended, ...again]).finally(() => {
       isFreeing = false;
     });
     if (answer.freed > 0) loops.expect(monotonicMs());
@@ -105,6 +131,7 @@ export function orderingWorker(
     // A wake-up from now on brings another search, since this one may not see its cause.
     if (cursor === null) pauseMs = jittered(intervalMs);
     const range = { after: cursor, limit: KEYS_PER_STATEMENT };
+    if (endHeads) await endHeads(over("aside"), [], range);
     const { seen, freed, held, next } = await heads.search(over("aside"), range, claims());
     const nowMs = monotonicMs();
     cursor = next;
@@ -151,6 +178,14 @@ export function orderingWorker(
     },
   });
 
+  /** A job of some ordering key may have ended elsewhere, so a search follows as soon as it may. */
+  const searchSoon = (): void => {
+    if (!usesOrderingKeys) return;
+    pauseMs = 0;
+    searchAtMs = Math.min(searchAtMs, restedAtMs);
+    ring();
+  };
+
   return {
     ...(usesOrderingKeys && successorHooks(context, (id) => keys.delete(id))),
     unblock(key) {
@@ -163,12 +198,9 @@ export function orderingWorker(
       keys.set(id, { queue, key });
       ring();
     },
-    // A job of some ordering key may have ended elsewhere, so a search follows as soon as it may.
-    onWake() {
-      if (!usesOrderingKeys) return;
-      pauseMs = 0;
-      searchAtMs = Math.min(searchAtMs, restedAtMs);
-      ring();
+    onWake: searchSoon,
+    onNotification(payload) {
+      if (endHeads && payload === HEAD_OUTDATED) searchSoon();
     },
   };
 }

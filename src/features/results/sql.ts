@@ -3,7 +3,7 @@ import type { Executor, Row } from "../../db/executor.js";
 import { integerList, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { microsecondsOf } from "../../row/fence.js";
-import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
+import { deletedJob, type ErrorChain, errorChain, wasRecordedAs } from "../../row/how-it-ended.js";
 import { hasFinalStatus, hasStatus } from "../../row/states.js";
 import type { JobState, Progress } from "../../row/types.js";
 import {
@@ -71,7 +71,7 @@ const openWriters = `
 /** A job whose row is gone. `$known` has the name of each job, and its idempotency key if that is known, by the id. */
 const GONE = {
   id: "gone.id",
-  isItsProcessedKey: `(known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))`,
+  isItsProcessedKey: `(known is null or (name = known ->> 0 and (known -> 1 is null or ${wasRecordedAs("known ->> 1")})))`,
   isItsEntry: "(known ->> 1 is null or idempotency_key = known ->> 1)",
 };
 

@@ -15,6 +15,7 @@ import type { EnqueueOptions } from "../../enqueue/options.js";
 import { type Admission, prepareJob } from "../../enqueue/prepare-job.js";
 import type { PayloadOf } from "../../enqueue/types.js";
 import { QueueError } from "../../errors.js";
+import type { NewJob } from "../../row/insert.js";
 import { type Occurrences, occurrencesOf } from "./occurrences.js";
 
 /** Which occurrences of a schedule become jobs. */
@@ -276,21 +277,21 @@ function checkSchedule(name: string, given: Given): CheckedSchedule {
 export function hasConstantKey(
   occurrences: Occurrences,
   dueMs: number,
-  keyAt: (dueMs: number) => string | null,
+  jobAt: (dueMs: number) => NewJob,
 ): boolean {
-  const key = keyAt(dueMs);
-  if (key === null) return false;
+  const { idempotencyKey: key, keepKeyMs } = jobAt(dueMs);
+  // With `keepKey`, one key is the way to skip an occurrence while the last job keeps it.
+  if (key === null || keepKeyMs !== null) return false;
   const later = occurrences.nextAfter(dueMs + YEAR_MS - 1) ?? occurrences.nextAfter(dueMs);
-  return later !== undefined && key === keyAt(later);
+  return later !== undefined && key === jobAt(later).idempotencyKey;
 }
 
 /** Checks the next job of a schedule. */
 function tryOut(admission: Admission, schedule: CheckedSchedule): void {
   const { job, occurrences, payloadAt, options } = schedule;
-  const keyAt = (dueMs: number): string | null =>
-    prepareJob(admission, job, payloadAt(dueMs), options).idempotencyKey;
+  const jobAt = (dueMs: number): NewJob => prepareJob(admission, job, payloadAt(dueMs), options);
   const first = occurrences.nextAfter(Date.now());
-  if (first !== undefined && hasConstantKey(occurrences, first, keyAt))
+  if (first !== undefined && hasConstantKey(occurrences, first, jobAt))
     throw new QueueError(
       "INVALID_OPTION",
       `Its idempotency key is the same at its next occurrence and at one a year later, so not each would become a job. Let the payload, or the key that job "${job}" derives from it, depend on dueAt, or set options.idempotencyKey to null.`,

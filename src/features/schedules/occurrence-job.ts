@@ -92,7 +92,7 @@ export const repeatsKey = (
 ): boolean =>
   hasConstantKey(occurrences, dueMs, (ms) => {
     const { name, payload, options } = occurrenceJob(admission.jobs, pattern, ms);
-    return prepareJob(admission, name, payload, options).idempotencyKey;
+    return prepareJob(admission, name, payload, options);
   });
 
 /**

@@ -1,5 +1,5 @@
 import type { JobsToPrune } from "../../engine/prune/sql.js";
-import { deletedJob, type ErrorChain, errorChain } from "../../row/how-it-ended.js";
+import { deletedJob, type ErrorChain, errorChain, wasRecordedAs } from "../../row/how-it-ended.js";
 import {
   childCount,
   childEnds,
@@ -70,7 +70,7 @@ const inRange = `
 /** A child whose row is gone. The subquery runs once: without it, the whole list would be read again for each child. */
 const GONE = {
   id: "case when job.id is null then listed.id end",
-  isItsProcessedKey: "name = (select wait.children ->> 'name') and idempotency_key = listed.key",
+  isItsProcessedKey: `name = (select wait.children ->> 'name') and ${wasRecordedAs("listed.key")}`,
   isItsEntry:
     "name = (select wait.children ->> 'name') and idempotency_key is not distinct from listed.key",
 };

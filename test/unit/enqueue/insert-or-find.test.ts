@@ -19,6 +19,8 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   isPerKey: false,
   limitKey: null,
   maxDelayMs: null,
+  cancelsRunning: null,
+  keepKeyMs: null,
   startWithinMs: null,
   tags: null,
   payload: "1",

@@ -264,7 +264,7 @@ export function createStepStore(admission: Admission): StepStore {
       const jobs = prepareChildren(admission, parent, added);
       const step = await write.inTransaction(NOWHERE);
       const { unique, uniqueIndexes, conflicts } = findDuplicates([
-        ...children.map(({ job }) => job),
+        ...children.map((child) => withKeptKey(child, nowMs())),
         ...jobs,
       ]);
       if (conflicts.length > 0) {
@@ -342,4 +342,10 @@ export function createStepStore(admission: Admission): StepStore {
     },
   };
   return store;
+}
+
+/** The job of a child, without its idempotency key once `keepKey` has freed that. */
+function withKeptKey({ job, end, endedAtMs }: StoredChild, nowMs: number): NewJob {
+  const isFree = end !== undefined && endedAtMs + (job.keepKeyMs ?? Infinity) <= nowMs;
+  return isFree ? { ...job, idempotencyKey: null } : job;
 }

@@ -34,7 +34,7 @@ function createRun(answers: {
       if (answers.statementMs === undefined) resolve();
       else setTimeout(resolve, answers.statementMs);
     });
-  const ordering = orderingWorker(context, {
+  const ordering = orderingWorker(context, undefined, {
     async ofKeys(_, keys) {
       looks.push({ keys, atMs: sinceMs() });
       await working();

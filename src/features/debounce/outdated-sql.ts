@@ -1,0 +1,140 @@
+/**
+ * The statements of workers for `cancelsRunning` (ADR 0025).
+ *
+ * A job is *outdated* if it is the head of its ordering key, and a job of its name waits behind it. No column says so: an
+ * enqueue that wrote to a running job would keep its lease from being renewed.
+ */
+import type { Executor } from "../../db/executor.js";
+import { readIntegers, statement, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import type { ClaimedJob } from "../../engine/claim/answer.js";
+import type { DuePiece } from "../../engine/next-due.js";
+import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
+import { firstOf, openOf } from "../../row/heads.js";
+import { BLOCKED, hasStatus, isOpen } from "../../row/states.js";
+import { TO_CANCELLED } from "../../row/transitions.js";
+import { tellOfCancels } from "../follow-ups/cancelled-sql.js";
+import {
+  type KeyRange,
+  keysWithBlockedJobs,
+  type OrderingKey,
+  UNBLOCK_DUTY,
+} from "../ordering/sql.js";
+import { OWN_IDS } from "./sql.js";
+
+/** The present name of each job that has `cancelsRunning`, by all its names. */
+export type CancellingNames = Readonly<Record<string, string>>;
+
+/** Null for a job without the option. */
+const presentName = (name: string): string => `((select $cancelling::text::jsonb) ->> ${name})`;
+
+/**
+ * SQL for the outdated jobs of these ordering keys. What the transaction itself has enqueued does not count, so a job
+ * may enqueue its successor in `commit`.
+ *
+ * @param keys A relation with the columns `queue` and `key`.
+ */
+const outdatedOf = (keys: string): string => `
+  select head.* from ${keys} as given cross join lateral (
+    ${firstOf("given.queue", "given.key", 0, "id, name, cancel_requested_at")}
+  ) as head
+  where case when ${presentName("head.name")} is not null then (
+    select true from ${openOf("given.queue", "given.key", BLOCKED)}
+      and ${presentName("name")} = ${presentName("head.name")} and id <> all(${OWN_IDS})
+    order by queue, ordering_key, id limit 1
+  ) end`;
+
+const CANCEL_OUTDATED = statement(
+  "cancel_outdated",
+  `
+  with searched as materialized (
+    select * from unnest($key_queues::text::text[], $keys::text::text[]) as listed (queue, key)
+    union (${keysWithBlockedJobs("$limit::int", "$after_queue::text", "$after_key::text")})
+  ),
+  outdated as materialized (${outdatedOf("searched")}),
+  cancelled as (
+    update {jobs} set ${TO_CANCELLED}
+    where id = any(array(
+      select job.id from outdated cross join lateral (
+        select id from {jobs} where id = outdated.id and ${isOpen()} and cancel_requested_at is null
+        for no key update skip locked
+      ) as job
+    ))
+    returning name, status
+  )
+  select string_agg(id::text, ',') as ids, ${tellOfCancels(`select name from cancelled where ${hasStatus("cancelled")}`)} as told
+  from outdated`,
+);
+
+/**
+ * Cancels the outdated jobs of these ordering keys and of a range of others, as an operator would. Waits for no lock.
+ *
+ * @returns The ids of all outdated jobs among them, also of those that were locked or had been asked before.
+ */
+export async function cancelOutdated(
+  executor: Executor,
+  tables: TableNames,
+  names: CancellingNames,
+  keys: readonly OrderingKey[],
+  { after, limit }: KeyRange = { after: null, limit: 0 },
+): Promise<readonly number[]> {
+  const [row] = await executor.run(
+    CANCEL_OUTDATED(tables, {
+      cancelling: JSON.stringify(names),
+      key_queues: textList(keys.map(({ queue }) => queue)),
+      keys: textList(keys.map(({ key }) => key)),
+      after_queue: after?.queue ?? "",
+      after_key: after?.key ?? "",
+      limit,
+    }),
+  );
+  return readIntegers(row?.["ids"]);
+}
+
+const LOCK_ALONE = statement(
+  "lock_alone",
+  `
+  select id from {jobs} as job
+  where id = $id::bigint and ${FENCE} and (select id from {jobs} where id = job.id for update skip locked) is null`,
+);
+
+/**
+ * Locks the row of an attempt's job against enqueues, until the transaction ends. Waits for no lock.
+ *
+ * @returns False if another transaction has a lock on the row. True if the attempt has lost its job: the guard tells that.
+ */
+export async function lockAlone(
+  executor: Executor,
+  tables: TableNames,
+  attempt: Attempt,
+): Promise<boolean> {
+  return (await executor.run(LOCK_ALONE(tables, fenceValues(attempt)))).length === 0;
+}
+
+const IS_OUTDATED = statement(
+  "is_outdated",
+  `${outdatedOf("(select $queue::text as queue, $key::text as key)")} and head.id = $id::bigint`,
+);
+
+/** Tells whether a job is outdated. Locks nothing. */
+export async function isOutdated(
+  executor: Executor,
+  tables: TableNames,
+  names: CancellingNames,
+  { id, queue, orderingKey: key }: ClaimedJob,
+): Promise<boolean> {
+  const values = { id, queue, key, cancelling: JSON.stringify(names) };
+  return (await executor.run(IS_OUTDATED(tables, values))).length > 0;
+}
+
+/** An outdated job is work for the duty that unblocks jobs. The part `ordering_key` is that of `orderingDue`. */
+export const outdatedDue = (names: CancellingNames): DuePiece =>
+  Object.keys(names).length === 0
+    ? {}
+    : {
+        duty: {
+          name: UNBLOCK_DUTY,
+          hasWork: `exists (${outdatedOf("ordering_key")} and head.cancel_requested_at is null)`,
+        },
+        values: { cancelling: JSON.stringify(names) },
+      };

@@ -1,0 +1,28 @@
+/** The option `keepKey` of a job. */
+import { type Duration, durationMs, invalidOption, isObject } from "../../base/options.js";
+
+/** How long a job keeps its idempotency key: until it has ended, or for this time after its end. */
+export type KeepKey = "while open" | Duration;
+
+/** The option, and the options that it depends on. */
+type Given = { readonly keepKey?: KeepKey | undefined } & {
+  readonly [Other in "idempotencyKey" | "holdKeyWhenFailed"]?: unknown;
+};
+
+/**
+ * Tells for how many milliseconds after its end a job keeps its idempotency key. Null: for good.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when `keepKey` is wrong, or does not go with the other options.
+ */
+export function keepKeyMsOf({ keepKey, idempotencyKey, holdKeyWhenFailed }: Given): number | null {
+  if (keepKey === undefined) return null;
+  const option = "defineJob(): keepKey";
+  // A failed job that has lost its idempotency key is never requeued, and a holder waits for just that.
+  if (idempotencyKey === undefined || holdKeyWhenFailed)
+    throw invalidOption(option, "given with an idempotencyKey and no holdKeyWhenFailed", keepKey);
+  if (keepKey === "while open") return 0;
+  const ms = isObject(keepKey) ? durationMs(option, keepKey) : undefined;
+  if (ms === undefined)
+    throw invalidOption(option, '"while open", or a duration such as { minutes: 5 }', keepKey);
+  return Math.ceil(ms);
+}

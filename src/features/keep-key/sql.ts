@@ -1,0 +1,52 @@
+/**
+ * The parts that `keepKey` adds to an insert (ADR 0054).
+ *
+ * Invariant: at most one job has an idempotency key, by the unique index, and only a job that has ended loses it. The
+ * enqueue of the next job takes it away. So no statement that ends a job has to know the option.
+ *
+ * All parts read rows `given` that have `name`, `idempotency_key` and `keep_key_ms`.
+ */
+import { FREED, RESULT_STAYS } from "../../row/how-it-ended.js";
+import { BY_IDEMPOTENCY_KEY, milliseconds, rowsOfIdempotencyKey } from "../../row/insert.js";
+
+const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
+
+/** The time of the enqueue's definition also counts for a job that was enqueued without the option. */
+const isOver = (endedAt: string, keptMs = "null"): string =>
+  `(${endedAt} + ${milliseconds(`least(${keptMs}, given.keep_key_ms)`)} <= statement_timestamp()) is true`;
+
+const JOB_IS_OVER = isOver("finished_at", "keep_key_ms");
+
+/** Adds `frees_key` to the rows of a query: whether an earlier job has the idempotency key, and may lose it. */
+export const withFreesKey = (rows: string): string => `
+  select given.*, keep_key_ms is not null and coalesce(
+    (select ${JOB_IS_OVER} from ${known.jobs}), (select ${isOver("processed_at")} from ${known.processedKeys}), false
+  ) as frees_key
+  from (${rows}) given`;
+
+/**
+ * Locks the rows that lose their idempotency keys, in the order in which all transactions insert keys. If another enqueue
+ * is taking a key, this one waits for it, and then finds that job in its next round.
+ */
+const isLosing = (rows: string): string => `id = any(array(
+    select losing.id from (select * from added where frees_key order by ${BY_IDEMPOTENCY_KEY}) given
+    cross join lateral (select id from ${rows} for no key update) losing
+  ))`;
+
+/**
+ * Frees the idempotency keys for the jobs of the part `added`. A processed key is renamed and not deleted, since somebody may
+ * still wait for its result.
+ */
+export const FREE_KEYS = {
+  parts: `
+  freed_jobs as (
+    update {jobs} set freed_key = idempotency_key, idempotency_key = null
+    where ${isLosing(`${known.jobs} and ${JOB_IS_OVER}`)} returning id
+  ),
+  freed_keys as (
+    update {processedKeys}
+    set idempotency_key = idempotency_key || ${FREED} || pg_catalog.gen_random_uuid(), expires_at = statement_timestamp() + ${RESULT_STAYS}
+    where ${isLosing(known.processedKeys)} returning id
+  )`,
+  done: "(select count(*) from freed_jobs), (select count(*) from freed_keys)",
+};
