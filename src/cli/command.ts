@@ -10,6 +10,8 @@ export interface CommandOption {
   readonly type: "string" | "boolean";
   /** The name of its value in the help: "name" is shown as `<name>`. */
   readonly value?: string;
+  /** Whether it may be given several times. */
+  readonly multiple?: true;
   readonly about: string;
 }
 
@@ -17,7 +19,11 @@ export type CommandOptions = Readonly<Record<string, CommandOption>>;
 
 /** The values of the options. */
 export type OptionValues<O extends CommandOptions> = {
-  readonly [K in keyof O]?: O[K]["type"] extends "boolean" ? boolean : string;
+  readonly [K in keyof O]?: O[K]["type"] extends "boolean"
+    ? boolean
+    : O[K] extends { readonly multiple: true }
+      ? readonly string[]
+      : string;
 };
 
 /** What a command gets. */

@@ -1,8 +1,10 @@
 /** The options by which commands select jobs. */
 
 import { byOrderingKey, type KeyState } from "../admin/arguments.js";
-import type { ByIdempotencyKey, ByOrderingKey } from "../admin/index.js";
+import type { ByIdempotencyKey, ByOrderingKey, ByTags } from "../admin/index.js";
 import { findIds } from "../admin/key-lookup.js";
+import { readTags } from "../admin/report/texts.js";
+import { byTags, findTaggedIds } from "../admin/tag-lookup.js";
 import { drizzleExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobState } from "../row/types.js";
@@ -15,6 +17,20 @@ export const filterOptions = (states: readonly JobState[]) =>
     name: { type: "string", value: "name", about: "only those of this name" },
     queue: { type: "string", value: "queue", about: "only those of this queue" },
   }) as const satisfies CommandOptions;
+
+/** The option that selects jobs by their tags. */
+export const tagOption = {
+  tag: {
+    type: "string",
+    multiple: true,
+    value: "name=value",
+    about: "only those with this tag; several must all fit",
+  },
+} as const satisfies CommandOptions;
+
+/** Reads `--tag`, as a part of a filter. Undefined if it is not given. */
+export const tagsOf = ({ tag }: OptionValues<typeof tagOption>): Pick<ByTags, "tags"> | undefined =>
+  tag && { tags: readTags(tag) };
 
 /** The option that selects failed jobs by their error. */
 export const errorOption = {
@@ -55,7 +71,7 @@ export const keyOptions = {
 } as const satisfies CommandOptions;
 
 type Filter = keyof typeof keyOptions | "name" | "queue" | "status" | "error";
-type Given = { readonly [K in Filter]?: string | undefined };
+type Given = { readonly [K in Filter]?: string | undefined } & OptionValues<typeof tagOption>;
 
 /**
  * Reads `--key`. Undefined if it is not given.
@@ -65,9 +81,9 @@ type Given = { readonly [K in Filter]?: string | undefined };
 export function idempotencyKeyOf(
   given: Given,
 ): (ByIdempotencyKey & { readonly idempotencyKey: string }) | undefined {
-  const { key, name, queue, status, error } = given;
+  const { key, name, queue, status, error, tag } = given;
   if (key === undefined) return undefined;
-  if (name === undefined || (queue ?? status ?? error ?? given["ordering-key"]) !== undefined)
+  if (name === undefined || (queue ?? status ?? error ?? tag ?? given["ordering-key"]) !== undefined)
     throw new UsageError("--key needs --name, and takes no other filter: --name report --key 42");
   return { name, idempotencyKey: key };
 }
@@ -81,9 +97,9 @@ export function keyOf(
   given: Given,
   status: JobState | undefined,
 ): ByIdempotencyKey | ByOrderingKey | undefined {
-  const { "ordering-key": orderingKey, key, name, queue, error } = given;
+  const { "ordering-key": orderingKey, key, name, queue, error, tag } = given;
   if (key !== undefined || orderingKey === undefined) return idempotencyKeyOf(given);
-  if (queue === undefined || (name ?? error) !== undefined)
+  if (queue === undefined || (name ?? error ?? tag) !== undefined)
     throw new UsageError(
       "--ordering-key needs --queue, and takes no other filter than --status: --queue default --ordering-key 42",
     );
@@ -91,15 +107,17 @@ export function keyOf(
 }
 
 /**
- * Finds the ids of a key's jobs.
+ * Finds the ids of the jobs of a key, or of tags.
  *
- * @param usual The states of an ordering key's jobs that are meant if it names none.
+ * @param usual The states that an ordering key or tags mean if they name none.
  */
-export async function idsOfKey(
+export async function idsOf(
   { admin, db, tables }: Pick<OpenQueue, "admin" | "db"> & { readonly tables: TableNames },
-  key: ByIdempotencyKey | ByOrderingKey,
+  key: ByIdempotencyKey | ByOrderingKey | ByTags,
   usual: readonly KeyState[],
 ): Promise<readonly number[]> {
+  if ("tags" in key)
+    return (await findTaggedIds(drizzleExecutor(db), tables, byTags("findJobs()", key, {}, usual))).ids;
   if ("idempotencyKey" in key) {
     const job = await admin.findJob(db, key);
     return job === undefined ? [] : [job.id];

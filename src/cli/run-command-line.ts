@@ -171,7 +171,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   },
   {
     name: "jobs",
-    summary: "list jobs by state, name and queue",
+    summary: "list jobs by state, name, queue and tags",
     load: async () => (await import("./commands/jobs.js")).jobs,
   },
   {

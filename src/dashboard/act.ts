@@ -3,7 +3,7 @@ import type { Admin, JobAnswer } from "../admin/index.js";
 import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
 import { encodeResults } from "./layout.js";
-import { type PageRequest, type Route, selectionOf } from "./request.js";
+import { linkOf, type PageRequest, type Route, selectionOf } from "./request.js";
 
 /** @param key The key of a user schedule. Null in all other forms. */
 type NameChange = (
@@ -121,7 +121,7 @@ async function chosen(
     return atMost(await admin.listJobIds(db, { status: "failed", error, queue, name }));
   }
   if (scope !== "all") return idsOf(form, scope);
-  const ids = await admin.listJobIds(db, selectionOf(query));
+  const ids = await admin.listJobIds(db, selectionOf(linkOf(query)));
   query.delete("after");
   return atMost(ids);
 }

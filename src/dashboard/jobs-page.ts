@@ -1,12 +1,12 @@
 /** The page that lists jobs. */
-import type { StoredJob } from "../admin/index.js";
+import type { TaggedJob } from "../admin/index.js";
 import { fillPage } from "../admin/report/fill-page.js";
 import { isNever } from "../admin/report/texts.js";
-import type { JobState } from "../row/types.js";
+import { JOB_STATES, type JobState } from "../row/types.js";
 import { MAX_LISTED } from "./act.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { type JobsLink, type Page, type PageRequest, selectionOf } from "./request.js";
+import { type JobsLink, linkOf, type Page, type PageRequest, selectionOf } from "./request.js";
 import { button, capital, jobLink, moment, quantity, STATE_ACTIONS } from "./widgets.js";
 
 const PAGE_SIZE = 50;
@@ -20,7 +20,7 @@ const TIMES = {
   done: ["Done", "finishedAt"],
   failed: ["Failed", "finishedAt"],
   cancelled: ["Cancelled", "finishedAt"],
-} as const satisfies Record<JobState, readonly [string, keyof StoredJob]>;
+} as const satisfies Record<JobState, readonly [string, keyof TaggedJob]>;
 
 /** How long a first page searches for jobs that fill it, in milliseconds. */
 const FILL_MS = 100;
@@ -33,21 +33,23 @@ const LONG_FILL_MS = 2_000;
 const fillMsOf = ({ status, error }: JobsLink, after: string | undefined): number =>
   after !== undefined || status === "running" || error !== undefined ? LONG_FILL_MS : FILL_MS;
 
-/** The list of jobs of one state, page by page. */
+/** The list of the jobs of one state or one tag, page by page. */
 export async function jobsPage(request: PageRequest): Promise<Page> {
   const { admin, db, query, paths } = request;
-  const selection = selectionOf(query);
+  const selection = linkOf(query);
   const after = query.get("after") || undefined;
-  const filter = { ...selection, after, limit: PAGE_SIZE, fillMs: fillMsOf(selection, after) };
+  const filter = { ...selectionOf(selection), after, limit: PAGE_SIZE, fillMs: fillMsOf(selection, after) };
   const { jobs, next, searched } = await fillPage(admin, db, filter);
   const failures = after === undefined ? await failuresOf(request, selection) : undefined;
-  const title = `${capital(selection.status)} jobs`;
+  const { status, tag } = selection;
+  const title = capital(selectionText({ status, tag }));
   const further = searched > 0 ? "Search further" : "Next page";
   return {
     status: 200,
     title,
     content: html`<h1 id="title">${title}</h1>
 ${filterForm(request, selection)}
+${tag !== undefined && stateLinks(request, selection)}
 ${failures}
 ${jobs.length === 0 ? html`<p class="none">${searched === 0 ? noneText(request, selection) : `None among the ${reachText(searched, next)}.`}</p>` : jobsForm(request, selection, jobs)}
 ${jobs.length > 0 && searched > 0 && html`<p class="none">These are among the ${reachText(searched, next)}.</p>`}
@@ -58,15 +60,23 @@ ${next !== null && html`<a rel="next" href="${paths.toJobs({ ...selection, after
   };
 }
 
+/** Links to the jobs of the same tag in each state. */
+const stateLinks = ({ paths }: PageRequest, { error: _, ...link }: JobsLink): Markup =>
+  html`<nav class="states" aria-label="States">${[undefined, ...JOB_STATES].map(
+    (status) =>
+      html`<a href="${paths.toJobs({ ...link, status })}"${status === link.status && html` aria-current="true"`}>${capital(status ?? "any state")}</a>`,
+  )}</nav>`;
+
 /** So many groups are shown above the list of failed jobs. */
 const GROUPS_SHOWN = 20;
 
 /** Failed jobs by their error. After "Count all", so many are looked at as one request may change. */
 async function failuresOf(
   request: PageRequest,
-  { status, ...filter }: JobsLink,
+  { status, tag, ...filter }: JobsLink,
 ): Promise<Markup | undefined> {
-  if (status !== "failed") return undefined;
+  // The groups and their buttons know no tags.
+  if (status !== "failed" || tag !== undefined) return undefined;
   const isOne = filter.error !== undefined;
   const countsAll = isOne && request.query.get("count") === "all";
   const failures = await request.admin.listFailures(request.db, {
@@ -96,21 +106,22 @@ function noneText({ defined }: PageRequest, { name, queue }: JobsLink): string {
 const reachText = (searched: number, next: string | null): string =>
   `${quantity(searched)} that were searched${next === null ? " of each queue and priority: choose a queue to search all of it" : ""}`;
 
-function filterForm({ defined }: PageRequest, { status, queue, name, error }: JobsLink): Markup {
+function filterForm({ defined }: PageRequest, { status, tag, queue, name, error }: JobsLink): Markup {
   const options = (id: string, values: readonly string[]): Markup =>
     html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
   return html`<form class="filter">
 <input type="hidden" name="status" value="${status}">${error !== undefined && html`<input type="hidden" name="error" value="${error}">`}
 <label>Name <input name="name" value="${name}" list="names" maxlength="128" autocomplete="off"></label>${options("names", defined.names)}
 <label>Queue <input name="queue" value="${queue}" list="queues" maxlength="128" autocomplete="off"></label>${options("queues", defined.queues)}
+<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>
 <label>or number <input name="id" inputmode="numeric" pattern=" *#?[0-9]+ *" size="8" autocomplete="off"></label>
 <button>Show</button>
 </form>`;
 }
 
-function jobsForm(request: PageRequest, selection: JobsLink, jobs: readonly StoredJob[]): Markup {
+function jobsForm(request: PageRequest, selection: JobsLink, jobs: readonly TaggedJob[]): Markup {
   const { status } = selection;
-  const actions = request.mayAct ? STATE_ACTIONS[status] : [];
+  const actions = request.mayAct && status !== undefined ? STATE_ACTIONS[status] : [];
   const table = jobsTable(request, status, jobs, actions.length > 0);
   if (actions.length === 0) return table;
   const shown = jobs.map(({ id }) => id).join(",");
@@ -129,34 +140,35 @@ ${actions.map(([action, text]) => button(`${action}:all`, text, `${text}: all ${
 }
 
 /** Describes a filter: 'queued jobs "report" in queue "default"'. */
-const selectionText = ({ status, queue, name, error }: JobsLink): string =>
+const selectionText = ({ status, tag, queue, name, error }: JobsLink): string =>
   [
-    `${status} jobs`,
+    status === undefined ? "jobs" : `${status} jobs`,
     ...(name === undefined ? [] : [`"${name}"`]),
+    ...(tag === undefined ? [] : [`of ${tag}`]),
     ...(queue === undefined ? [] : [`in queue "${queue}"`]),
     ...(error === undefined ? [] : ["with this error"]),
   ].join(" ");
 
 /** A job's time, and what the job waits for. */
-function timeOf({ waitsFor }: StoredJob, at: Date, now: Date): Markup {
+function timeOf({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
   if (waitsFor === null) return moment(at, now);
   return html`<span class="badge">${waitsFor}</span>${!isNever(at) && html` ${moment(at, now)}`}`;
 }
 
 function jobsTable(
   { paths, now }: PageRequest,
-  status: JobState,
-  jobs: readonly StoredJob[],
+  status: JobState | undefined,
+  jobs: readonly TaggedJob[],
   canChoose: boolean,
 ): Markup {
-  const [heading, time] = TIMES[status];
+  const heading = status === undefined ? "Time" : TIMES[status][0];
   return html`<table class="jobs" aria-labelledby="title">
-<thead><tr>${canChoose && html`<th scope="col" class="choice"><span class="unseen">Choose</span></th>`}<th scope="col">Job</th><th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
+<thead><tr>${canChoose && html`<th scope="col" class="choice"><span class="unseen">Choose</span></th>`}<th scope="col">Job</th>${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
-    const at = job[time];
+    const at = job[TIMES[job.status][1]];
     return html`<tr>
 ${canChoose && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Choose job ${job.id}"></td>`}
-<td>${jobLink(paths, job)}</td>
+<td>${jobLink(paths, job)}</td>${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
 <td class="wide">${job.queue}</td>
 <td class="wide end">${job.attempts} of ${job.maxAttempts}</td>
 <td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && timeOf(job, at, now)}</td>

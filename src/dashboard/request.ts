@@ -1,5 +1,6 @@
 /** What a page gets and gives, and the addresses of pages: their paths and filters. */
-import type { ActivityPeriod, Admin, JobSelection } from "../admin/index.js";
+import type { ActivityPeriod, Admin, ByTags, JobSelection } from "../admin/index.js";
+import { readTags } from "../admin/report/texts.js";
 import { checkText, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
@@ -40,7 +41,10 @@ export type Route =
 
 /** The filter of a link to jobs. */
 export interface JobsLink {
-  readonly status: JobState;
+  /** May be left out beside a tag, for jobs of any state. */
+  readonly status?: JobState | undefined;
+  /** Such as "tenant=acme". */
+  readonly tag?: string | undefined;
   readonly queue?: string | undefined;
   readonly name?: string | undefined;
   /** The kind of error of failed jobs. */
@@ -149,20 +153,33 @@ function jobRoute(id = ""): Route | undefined {
  *
  * @throws {QueueError} `INVALID_OPTION` when its state is unknown.
  */
-export function selectionOf(query: URLSearchParams): JobSelection {
+export function linkOf(query: URLSearchParams): JobsLink {
   const status = statusOf(query);
-  if (status === undefined) throw notOneOf(query, "status", JOB_STATES);
+  if (status === undefined && filterOf(query, "status") !== undefined)
+    throw notOneOf(query, "status", JOB_STATES);
   return {
     status,
+    tag: filterOf(query, "tag"),
     queue: filterOf(query, "queue"),
     name: filterOf(query, "name"),
     error: filterOf(query, "error"),
   };
 }
 
-/** Reads the state of a list. Without one it is `failed`, since those jobs need somebody. */
+/**
+ * The same filter as the admin takes it.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when its tag is not written as name=value.
+ */
+export const selectionOf = ({ status, tag, queue, name, error }: JobsLink): JobSelection | ByTags =>
+  tag === undefined
+    ? { status: status ?? "failed", queue, name, error }
+    : { tags: readTags([tag]), status, queue, name, error };
+
+/** Reads the state of a list. Without a state and a tag it is `failed`, since those jobs need somebody. */
 export function statusOf(query: URLSearchParams): JobState | undefined {
-  const given = filterOf(query, "status")?.toLowerCase() ?? "failed";
+  const given = filterOf(query, "status")?.toLowerCase();
+  if (given === undefined) return filterOf(query, "tag") === undefined ? "failed" : undefined;
   return JOB_STATES.find((state) => state === (given === "canceled" ? "cancelled" : given));
 }
 

@@ -85,6 +85,9 @@ td button { margin: -3px 0; padding: 2px 8px; }
 .all summary { color: var(--soft); }
 .all button { margin: 8px 8px 0 0; }
 table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-width: none; background: var(--paper); }
+.tag { display: inline-block; border-radius: 4px; padding: 0 6px; background: var(--line); color: var(--ink); font-size: 12px; font-weight: 400; }
+.states { display: flex; flex-wrap: wrap; gap: 4px 16px; margin-bottom: 12px; }
+.states [aria-current] { color: var(--ink); font-weight: 600; }
 .filter { display: flex; flex-wrap: wrap; align-items: center; gap: 8px 14px; margin-bottom: 12px; color: var(--soft); }
 .filter label { display: flex; align-items: center; gap: 6px; }
 .filter input { font: inherit; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 8px; width: 160px; }

@@ -1,7 +1,7 @@
 /** Small parts that several pages show. */
-import type { StoredJob } from "../admin/index.js";
+import type { StoredJob, TaggedJob } from "../admin/index.js";
 import { progressText } from "../admin/report/features.js";
-import { distanceText, utcText, type Word } from "../admin/report/texts.js";
+import { distanceText, tagTexts, utcText, type Word } from "../admin/report/texts.js";
 import type { JobState, Progress } from "../row/types.js";
 import { html, type Markup, type Part } from "./html.js";
 import type { Page, PageRequest, Paths } from "./request.js";
@@ -22,6 +22,8 @@ export function wordMarkup({ paths, now }: PageRequest, word: Word): Part {
       return html`${jobAnchor(paths, word)}${word.status && html` <span class="badge ${word.status}">${word.status}</span>`}`;
     case "jobs":
       return html`<a href="${paths.toJobs(word.filter)}">${word.text}</a>`;
+    case "tags":
+      return tagLinks(paths, word.tags);
     case "schedules":
       return html`<a href="${paths.to({ page: "schedules" })}">${word.text}</a>`;
   }
@@ -50,12 +52,16 @@ const progressBar = (progress: Progress | null): Markup | null =>
 export const jobAnchor = (paths: Paths, { id, name }: Pick<StoredJob, "id" | "name">): Markup =>
   html`<a href="${paths.to({ page: "job", id })}">${name} <small>#${id}</small></a>`;
 
-/** A link to a job, and below it how far it is, and the latest error. */
+/** For each tag, a link to the jobs that have it. */
+const tagLinks = (paths: Paths, tags: StoredJob["tags"]): readonly Markup[] =>
+  tagTexts(tags).map((tag) => html` <a class="tag" href="${paths.toJobs({ tag })}">${tag}</a>`);
+
+/** A link to a job with its tags, and below it how far it is, and the latest error. */
 export const jobLink = (
   paths: Paths,
-  { id, name, status, lastError, progress }: StoredJob,
+  { id, name, status, tags, lastError, progress }: TaggedJob,
 ): Markup =>
-  html`${jobAnchor(paths, { id, name })}
+  html`${jobAnchor(paths, { id, name })}${tagLinks(paths, tags)}
 ${(status === "running" || (status === "queued" && progress !== null)) && html`<small>${progressBar(progress)}</small>`}
 ${lastError !== null && html`<span class="error">${lastError}</span>`}`;
 

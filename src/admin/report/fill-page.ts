@@ -1,10 +1,10 @@
 /** Fills a page of jobs by as many calls of `listJobs` as that takes. */
 import type { PgExecutor } from "../../db/executor.js";
-import type { StoredJob } from "../../row/read.js";
 import type { Admin } from "../admin.js";
 import type { JobFilter, JobPage } from "../job-pages.js";
 import type { JobCounts } from "../sql/count-jobs.js";
 import { REACH } from "../sql/list-jobs.js";
+import { type ByTags, isByTags, type TaggedJob } from "../tag-lookup.js";
 
 /** Selects the jobs of a page. */
 export interface FillFilter extends JobFilter {
@@ -17,7 +17,8 @@ export interface FillFilter extends JobFilter {
 }
 
 /** A page, and how many jobs were searched for it. */
-export interface FilledPage extends JobPage {
+export interface FilledPage extends Pick<JobPage, "next"> {
+  readonly jobs: readonly TaggedJob[];
   /**
    * How many jobs were searched, if the search ended before the list did. Otherwise 0.
    *
@@ -30,16 +31,27 @@ export interface FilledPage extends JobPage {
 /**
  * Lists jobs as `listJobs` does, and goes on searching until the page is full or the time is over.
  *
- * It also finds the running jobs of all queues, however many jobs wait in front of them.
+ * It also finds the running jobs of all queues, however many jobs wait in front of them. With tags it
+ * lists jobs as `findJobs` does.
  */
 export function fillPage(
   admin: Admin,
   db: PgExecutor,
-  { fillMs = 0, ...filter }: FillFilter,
+  { fillMs = 0, ...filter }: FillFilter | (ByTags & Pick<FillFilter, "limit" | "after" | "fillMs">),
 ): Promise<FilledPage> {
+  if (isByTags(filter)) return taggedPage(admin, db, filter);
   const untilMs = performance.now() + fillMs;
   const fill = filter.status === "running" && filter.queue === undefined ? fillRunning : fillAny;
   return fill(admin, db, filter, untilMs);
+}
+
+async function taggedPage(
+  admin: Admin,
+  db: PgExecutor,
+  { limit, after = "0", ...filter }: ByTags & Pick<FillFilter, "limit" | "after">,
+): Promise<FilledPage> {
+  const jobs = await admin.findJobs(db, filter, { limit, afterId: Number(after) });
+  return { jobs, next: jobs[limit - 1]?.id.toString() ?? null, searched: 0 };
 }
 
 async function fillAny(
@@ -48,7 +60,7 @@ async function fillAny(
   { limit, after, ...filter }: FillFilter,
   untilMs: number,
 ): Promise<FilledPage> {
-  const jobs: StoredJob[] = [];
+  const jobs: TaggedJob[] = [];
   let cursor = after;
   let calls = 0;
   do {
@@ -80,7 +92,7 @@ async function fillRunning(
     return { ...(await admin.listJobs(db, { ...filter, after })), searched: 0 };
   const counts = await admin.countJobs(db, { limit: COUNTED });
   const running = runningByQueue(counts, filter.name);
-  const jobs: StoredJob[] = [];
+  const jobs: TaggedJob[] = [];
   for (const queue of [...running.keys()].toSorted().filter((each) => each >= reached)) {
     const wanted = Math.min(limit - jobs.length, running.get(queue) ?? 0);
     const from = queue === reached ? after : undefined;
@@ -108,7 +120,7 @@ function hasMoreOpen(counts: readonly JobCounts[]): boolean {
  * Whether there is more after a page. If the page continues an earlier one, the counted jobs may
  * have been on that one.
  */
-const isCutShort = ({ jobs, next }: JobPage, wanted: number, from: string | undefined): boolean =>
+const isCutShort = ({ jobs, next }: FilledPage, wanted: number, from: string | undefined): boolean =>
   next !== null && jobs.length < wanted && (from === undefined || jobs.length > 0);
 
 /** The queue in which an earlier page ended. Its `next` begins with its filter. */

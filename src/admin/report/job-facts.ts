@@ -2,7 +2,7 @@
 import type { StoredJobDetails } from "../../row/read.js";
 import { WAITS_FOR_TEXTS } from "./explain-job.js";
 import { progressText } from "./features.js";
-import { isNever, timeText, type Word } from "./texts.js";
+import { isNever, tagTexts, timeText, type Word } from "./texts.js";
 
 /** One thing that is stored about a job. */
 export interface Fact {
@@ -27,7 +27,8 @@ export function jobFacts(
   parent: Pick<StoredJobDetails, "id" | "name" | "status"> | null,
   now: Date,
 ): readonly Fact[] {
-  const { queue, name, status, progress, availableAt, waitsFor } = job;
+  const { queue, name, status, progress, availableAt, waitsFor, tags } = job;
+  const tagsText = tagTexts(tags).join(", ");
   const time = (what: string, at: Date | null): Fact | null =>
     at && { name: what, text: timeText(at, now), word: { kind: "time", at } };
   const facts: readonly (Fact | null)[] = [
@@ -37,6 +38,7 @@ export function jobFacts(
       word: { kind: "jobs", text: queue, filter: { status, queue, name } },
     },
     { name: "priority", text: String(job.priority), isAside: true },
+    tagsText === "" ? null : { name: "tags", text: tagsText, word: { kind: "tags", tags } },
     plain("attempts", `${job.attempts} of ${job.maxAttempts}`),
     progress && {
       name: "progress",

@@ -1,4 +1,6 @@
 /** Words for operators: times, lengths, and names that are safe to show. */
+import { QueueError } from "../../errors.js";
+import type { StoredJob } from "../../row/read.js";
 import { MAX_DATE_MS } from "../../row/states.js";
 import type { JobState, Progress } from "../../row/types.js";
 
@@ -13,6 +15,7 @@ export type Word =
   | { readonly kind: "progress"; readonly progress: Progress }
   | { readonly kind: "job"; readonly id: number; readonly name: string; readonly status?: JobState }
   | { readonly kind: "jobs"; readonly text: string; readonly filter: JobsFilter }
+  | { readonly kind: "tags"; readonly tags: StoredJob["tags"] }
   | { readonly kind: "schedules"; readonly text: string };
 
 /** The list of jobs that a word leads to. */
@@ -92,6 +95,29 @@ export const harmlessJson = (value: unknown): string =>
     ACTING,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );
+
+/** Writes each tag as an operator types it: "tenant=acme". */
+export const tagTexts = (tags: StoredJob["tags"]): readonly string[] =>
+  Object.entries(tags).map(([name, value]) => `${name}=${value}`);
+
+/**
+ * Reads such texts.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when one has no "=", or two have the same name.
+ */
+export function readTags(texts: readonly string[]): StoredJob["tags"] {
+  const tags = new Map<string, string>();
+  for (const text of texts) {
+    const [name = "", ...value] = text.split("=");
+    if (value.length === 0 || tags.has(name))
+      throw new QueueError(
+        "INVALID_OPTION",
+        `A tag is written as name=value, such as tenant=acme, and each name only once. Got "${text}".`,
+      );
+    tags.set(name, value.join("="));
+  }
+  return Object.fromEntries(tags);
+}
 
 /** Quotes a name for a shell, which then takes it as one word and runs nothing in it. */
 export const shellWord = (name: string): string =>

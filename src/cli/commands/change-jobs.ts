@@ -21,10 +21,12 @@ import {
 import {
   errorOption,
   filterOptions,
-  idsOfKey,
+  idsOf,
   keyOf,
   keyOptions,
   stateOf,
+  tagOption,
+  tagsOf,
 } from "../job-options.js";
 import { type Output, paragraphs, printable, table } from "../output.js";
 
@@ -59,7 +61,7 @@ interface ChangeCommand<A extends string> extends Pick<Command, "about" | "examp
   readonly name: string;
   /** The states that a filter may ask for. The first one is the default. */
   readonly states: readonly [JobState, ...JobState[]];
-  /** The states of an ordering key's jobs that are meant without --status. @default the first state */
+  /** The states that an ordering key or tags mean without --status. @default the first state */
   readonly statesOfKey?: readonly KeyState[];
   readonly flags?: readonly Flag[];
   readonly change: (request: ChangeRequest) => Promise<readonly JobAnswer<A>[]>;
@@ -84,7 +86,7 @@ interface ChangeCommand<A extends string> extends Pick<Command, "about" | "examp
 /** Defines a command that changes jobs, and reports what became of each. */
 const defineChange = <A extends string>(command: ChangeCommand<A>): Command =>
   defineCommand({
-    takes: "<id> … | --name <name> | --queue <queue> | --status <state>",
+    takes: "<id> … | --name <name> | --queue <queue> | --status <state> | --tag <name=value>",
     about: `${command.about}
 
 Takes ids, or a filter: then it is for all jobs that "drizzle-queue jobs" lists with the same
@@ -93,6 +95,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
     options: {
       ...filterOptions(command.states),
       ...keyOptions,
+      ...tagOption,
       ...((command.states.includes("failed") ? errorOption : {}) as Partial<typeof errorOption>),
       ...flagOptions(command.flags),
     },
@@ -101,8 +104,9 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const ids = args.map((id) => integerOf("An id", id));
       const { name, queue, error } = options;
       const state = stateOf(options, command.states);
-      const key = keyOf(options, state);
-      const isFiltered = [state, name, queue, error].some((part) => part !== undefined);
+      const tags = tagsOf(options);
+      const key = keyOf(options, state) ?? (tags && { ...tags, status: state, name, queue, error });
+      const isFiltered = [state, name, queue, error, tags].some((part) => part !== undefined);
       const given = command.flags?.filter((flag) => Object.hasOwn(options, flag.name)) ?? [];
       const flags = new Map(given.map((flag) => [flag.name, textOf(options, flag)]));
       const isOne = options.key !== undefined;
@@ -114,7 +118,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
         carryOut(command, { admin, db, ids: meant, areNamed, flags }, filter);
       if (!isFiltered) return change(ids);
       if (key !== undefined) {
-        const found = await idsOfKey(
+        const found = await idsOf(
           { admin, db, tables },
           key,
           command.statesOfKey ?? [command.states[0]],
@@ -249,8 +253,9 @@ const WITH_CHILDREN = "with-children";
 export const cancel = defineChange({
   name: "cancel",
   about: `Cancels jobs that wait, and asks the workers of running ones to end them.
---ordering-key means both, and a failed job that holds the key, unless --status says otherwise.`,
-  examples: ["cancel 4711 4712", "cancel --name report --queue default"],
+--ordering-key and --tag mean both, and failed jobs that hold their ordering key, unless --status
+says otherwise.`,
+  examples: ["cancel 4711 4712", "cancel --name report --queue default", "cancel --tag tenant=acme"],
   states: ["queued", "running"],
   statesOfKey: USUAL_STATES.cancel,
   flags: [{ name: WITH_CHILDREN, about: "also the jobs that their steps have enqueued" }],

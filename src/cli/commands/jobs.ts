@@ -1,13 +1,17 @@
 /** The commands that list jobs: `jobs`, `failures` and `journal`. */
 
 import type {
+  Admin,
   ByIdempotencyKey,
   ByOrderingKey,
+  ByTags,
   FailureGroup,
+  FoundPage,
   JournalEntry,
   JournalPage,
   StoredJob,
   StoredJobDetails,
+  TaggedJob,
 } from "../../admin/index.js";
 import { type FilledPage, fillPage } from "../../admin/report/fill-page.js";
 import {
@@ -15,8 +19,10 @@ import {
   isNever,
   lengthText,
   preciseText,
+  tagTexts,
   utcText,
 } from "../../admin/report/texts.js";
+import type { PgExecutor } from "../../db/executor.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
 import {
   type Answer,
@@ -27,7 +33,7 @@ import {
   timeOf,
   UsageError,
 } from "../command.js";
-import { errorOption, filterOptions, keyOf, keyOptions, stateOf } from "../job-options.js";
+import { errorOption, filterOptions, keyOf, keyOptions, stateOf, tagOption, tagsOf } from "../job-options.js";
 import { type Column, type Output, paragraphs, table } from "../output.js";
 
 /** How many jobs of each state are shown if no state is asked for. */
@@ -41,16 +47,19 @@ export const jobs = defineCommand({
 latest first. Without --status the first ${FIRST} of each state. Queued jobs that wait for an earlier
 one of their ordering key stand behind the others, as "blocked".
 
---ordering-key lists the oldest first: without --status those that are queued, running or failed.`,
+--ordering-key lists the oldest first: without --status those that are queued, running or failed.
+--tag lists the newest first: without --status those of any state.`,
   options: {
     ...filterOptions(JOB_STATES),
     ...errorOption,
     ...keyOptions,
+    ...tagOption,
     limit: { type: "string", value: "n", about: "how many at most: 1 to 1000 (20)" },
     after: { type: "string", value: "place", about: "go on where an earlier page says" },
   },
   examples: [
     "jobs --status failed --name report",
+    "jobs --tag tenant=acme",
     "jobs --status failed --json | jq '.jobs[].lastError'",
   ],
   async run({ options, open }) {
@@ -58,6 +67,8 @@ one of their ordering key stand behind the others, as "blocked".
     const status = stateOf(options, JOB_STATES);
     const key = keyOf(options, status);
     if (key !== undefined) return jobsOfKey(await open(), key, options);
+    const tags = tagsOf(options);
+    if (tags !== undefined) return jobsOfKey(await open(), { ...tags, status, name, queue, error }, options);
     if (status === undefined && options.after !== undefined)
       throw new UsageError("--after needs the --status, --name and --queue of the earlier page.");
     const limit = limitOf(options);
@@ -99,23 +110,32 @@ one of their ordering key stand behind the others, as "blocked".
   },
 });
 
+/** Lists the jobs of a key, or of tags. */
 async function jobsOfKey(
   { admin, look }: OpenQueue,
-  key: ByIdempotencyKey | ByOrderingKey,
+  key: ByIdempotencyKey | ByOrderingKey | ByTags,
   page: { readonly limit?: string; readonly after?: string },
 ): Promise<Answer> {
   const limit = limitOf(page) ?? 20;
   const afterId = page.after === undefined ? undefined : integerOf("--after", page.after);
   return look(async (tx, { now }) => {
-    const isOne = "idempotencyKey" in key;
-    const found = isOne
-      ? withoutDetails(await admin.findJob(tx, key))
-      : await admin.findJobs(tx, key, { limit, afterId });
-    const next = isOne ? null : (found[limit - 1]?.id.toString() ?? null);
+    const found = await find(admin, tx, key, { limit, afterId });
+    const next = "idempotencyKey" in key ? null : (found[limit - 1]?.id.toString() ?? null);
     const more =
       next === null ? "" : `\n\nThere may be more. Go on with the same and --after ${next}`;
     return { data: { jobs: found, next }, text: (output) => jobsText(output, found, now) + more };
   });
+}
+
+async function find(
+  admin: Admin,
+  tx: PgExecutor,
+  key: ByIdempotencyKey | ByOrderingKey | ByTags,
+  page: FoundPage,
+): Promise<readonly TaggedJob[]> {
+  if ("idempotencyKey" in key) return withoutDetails(await admin.findJob(tx, key));
+  if ("tags" in key) return admin.findJobs(tx, key, page);
+  return admin.findJobs(tx, key, page);
 }
 
 /** A list shows no payloads, which may hold secrets. */
@@ -149,17 +169,28 @@ function remarkOn({ status, next, searched }: StatePage): readonly string[] {
 const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");
 const decodeCursor = (cursor: string): string => Buffer.from(cursor, "base64url").toString();
 
-const WAITS_FOR: Column<StoredJob> = { head: "waits for", value: ({ waitsFor }) => waitsFor ?? "" };
+const TAGS: Column<Pick<StoredJob, "tags">> = {
+  head: "tags",
+  value: ({ tags }) => tagTexts(tags).join(" "),
+  mayShrink: true,
+};
 
-function jobsText(output: Output, found: readonly StoredJob[], now: Date): string {
+/** The column of tags, if any of these has one. */
+const tagsColumn = (rows: readonly Pick<StoredJob, "tags">[]): readonly (typeof TAGS)[] =>
+  rows.some((row) => TAGS.value(row) !== "") ? [TAGS] : [];
+
+const WAITS_FOR: Column<TaggedJob> = { head: "waits for", value: ({ waitsFor }) => waitsFor ?? "" };
+
+function jobsText(output: Output, found: readonly TaggedJob[], now: Date): string {
   if (found.length === 0) return "No such job here.";
-  return table<StoredJob>(
+  return table<TaggedJob>(
     output,
     [
       { head: "id", value: ({ id }) => String(id) },
       { head: "state", value: (job) => stateText(job, now) },
       { head: "queue", value: ({ queue }) => queue, mayShrink: true },
       { head: "name", value: ({ name }) => name, mayShrink: true },
+      ...tagsColumn(found),
       { head: "attempts", value: ({ attempts, maxAttempts }) => `${attempts} of ${maxAttempts}` },
       { head: "time", value: (job) => whenText(job, now) },
       ...(found.some(({ waitsFor }) => waitsFor !== null) ? [WAITS_FOR] : []),
@@ -170,13 +201,13 @@ function jobsText(output: Output, found: readonly StoredJob[], now: Date): strin
 }
 
 /** A job whose worker was lost is still `running` in its row. A blocked job is still `queued`. */
-function stateText({ status, leaseUntil, isBlocked }: StoredJob, now: Date): string {
+function stateText({ status, leaseUntil, isBlocked }: TaggedJob, now: Date): string {
   if (leaseUntil !== null && leaseUntil <= now) return "lost";
   return isBlocked ? "blocked" : status;
 }
 
 /** The time that matters most in the job's state. */
-function whenText({ status, availableAt, startedAt, finishedAt }: StoredJob, now: Date): string {
+function whenText({ status, availableAt, startedAt, finishedAt }: TaggedJob, now: Date): string {
   const at = finishedAt ?? (status === "running" ? startedAt : null) ?? availableAt;
   const ms = Number(now) - Number(at);
   if (isNever(at)) return "no time-out";
@@ -247,6 +278,7 @@ retention: { done: "journal" } have moved to the journal, and those still in the
       value: "key",
       about: "only those with this idempotency key; needs --name",
     },
+    ...tagOption,
     before: {
       type: "string",
       value: "time",
@@ -262,6 +294,7 @@ retention: { done: "journal" } have moved to the journal, and those still in the
       id: id === undefined ? undefined : integerOf("--id", id),
       name,
       idempotencyKey: key,
+      ...tagsOf(options),
       before: before === undefined ? undefined : timeOf("--before", before),
       limit: integerOf("--limit", limit),
       after,
@@ -282,6 +315,7 @@ function journalPageText(output: Output, { entries, next }: JournalPage): string
       { head: "outcome", value: ({ outcome }) => outcome },
       { head: "name", value: ({ name }) => name, mayShrink: true },
       { head: "key", value: ({ idempotencyKey }) => idempotencyKey ?? "", mayShrink: true },
+      ...tagsColumn(entries),
       { head: "attempts", value: ({ attempts }) => String(attempts) },
       { head: "took", value: tookText },
       { head: "worker", value: ({ worker }) => worker ?? "", mayShrink: true },
