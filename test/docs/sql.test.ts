@@ -258,6 +258,21 @@ describe("the roles of docs/schema.md", () => {
     await worker.stop();
     expect(spy.all("statement.errored")).toEqual([]);
   });
+
+  test("an app with the further grants sends a message once, to its subscribers", async () => {
+    const outbox = createQueue({
+      jobs: defineJobs({ note: defineJob({ payload, on: "noted", orderingKey: () => "notes" }) }),
+      messages: { noted: payload },
+    });
+    const web = connectAs("app_web");
+    const send = () =>
+      web.transaction((tx) => outbox.send(tx, "noted", "one", { n: 1 }, { idempotencyKey: "a" }));
+    await expect(send()).rejects.toThrow("grant select (name, idempotency_key, input_hash) on");
+    for (const [grant] of schemaPage.text.matchAll(/(?<=`)grant [^`]*\) on queue_messages[^`]*/g))
+      await database.pool.query(named(grant));
+    expect([await send(), await send()]).toEqual([{ created: true }, { created: false }]);
+    await database.pool.query("delete from queue_jobs where name = 'note'");
+  });
 });
 
 describe("the statements of docs/schema.md and docs/operating.md", () => {

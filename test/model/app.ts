@@ -2,7 +2,7 @@ import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import { z } from "zod";
 import type { Ledger } from "./ledger.js";
-import type { Release } from "./releases.js";
+import { type Release, second } from "./releases.js";
 import { createWitness, tenants } from "./witness.js";
 
 /** Every effect is a row that a `commit` writes. Nothing in the table keeps one from being there twice. */
@@ -19,6 +19,7 @@ const RATE = { count: 2, perMs: 100 };
 const named = z.object({ ref: z.string() });
 const booking = named.extend({ account: z.string(), turn: z.int().optional() });
 const ofTenant = named.extend({ tenant: z.string() });
+const announcement = booking.extend(ofTenant.shape);
 const order = named.extend({
   /** The ref of a child with an idempotency key. Without it the child has no key. */
   key: z.string().optional(),
@@ -37,6 +38,12 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
   const payment = { ...usual, payload: named, result: z.string(), queue: "payments" };
   const ofAccount = { ...usual, orderingKey: ({ account }: { account: string }) => account };
   const fair = { ...usual, queue: "sync", limitKey: ({ tenant }: { tenant: string }) => tenant };
+  /** 0.2.0 knows no subscribers. */
+  const hasSubscribers = release !== second;
+  const subscriber = {
+    payload: announcement,
+    ...(hasSubscribers && { on: "announced" as const }),
+  };
 
   const queue = createQueue({
     jobs: defineJobs({
@@ -70,8 +77,10 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
       import: defineJob({ ...fair, payload: ofTenant }),
       mail: defineJob({ ...usual, payload: ofTenant }),
       call: defineJob({ ...usual, payload: named, queue: "calls" }),
+      notice: defineJob({ ...ofAccount, ...subscriber }),
+      audit: defineJob({ ...fair, ...subscriber, idempotencyKey: ({ ref }) => ref }),
     }),
-    messages: { approved: z.object({}) },
+    messages: { approved: z.object({}), announced: announcement },
     limits: {
       sync: { running: 2, perKey: { running: 1 } },
       calls: { running: 1, starts: RATE },
@@ -214,6 +223,19 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
         });
       },
     },
+    notice: async ({ job, payload: { ref, account, turn }, commit }) => {
+      witness.starts(job, ref);
+      witness.takesKey(job, account, turn);
+      await witness.works({ [account]: 1 });
+      mayFail(`${ref}/notice`, job);
+      await commit(effect(`${ref}/notice`));
+    },
+    audit: async ({ job, payload: { ref, tenant }, commit }) => {
+      witness.starts(job, ref);
+      await within({ sync: 2, [`tenant ${tenant}`]: 1 });
+      mayFail(`${ref}/audit`, job);
+      await commit(effect(`${ref}/audit`));
+    },
     call: async ({ job, payload: { ref }, commit }) => {
       witness.starts(job, ref);
       if (limits.areKept) witness.isCalled(RATE);
@@ -230,6 +252,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
     queue,
     handlers,
     limits,
+    hasSubscribers,
     admin: release.admin.createAdmin({ queue }),
   };
 }

@@ -1,3 +1,4 @@
+import { sql } from "drizzle-orm";
 import type { Random } from "../../tools/crash/plan/random.js";
 import { type App, FAR_MS, type Order } from "./app.js";
 
@@ -96,8 +97,33 @@ export const REQUESTS = {
 /** The name of a request. */
 export type RequestName = keyof typeof REQUESTS;
 
-/** @returns A function that makes up the jobs of a request, and enqueues them. */
-export function createRequests({ db, queue, ledger }: App, random: Random) {
+/** Sends a message as a webhook does: twice at once. The one before comes again too, after its jobs may have gone. */
+function createAnnouncer({ db, queue, ledger }: App, { next }: Dice): () => Promise<void> {
+  let sendEarlier = async (): Promise<void> => {};
+  return async () => {
+    const { ref, turn } = next();
+    const value = { ref, turn, account: turn % 2 === 0 ? "ada" : "ben", tenant: "a" };
+    if (turn % 5 < 2) ledger.broken.add(`${ref}/${turn % 5 === 0 ? "notice" : "audit"}`);
+    const send = () =>
+      db.transaction(async (tx) => {
+        const { created } = await queue.send(tx, "announced", ref, value, { idempotencyKey: ref });
+        if (!created) return;
+        const { rows } = await tx.execute<{ id: number; name: string }>(
+          sql`select id::int, name from queue_jobs where payload ->> 'ref' = ${ref} order by id`,
+        );
+        for (const { id, name } of rows) ledger.enqueued.push({ id, name, ref: `${ref}/${name}` });
+        ledger.note(`send ${JSON.stringify(value)} to ${JSON.stringify(rows)}`);
+      });
+    await Promise.all([send(), send(), sendEarlier()]);
+    sendEarlier = send;
+    const names = ledger.enqueued.filter((job) => job.ref.startsWith(`${ref}/`)).map((job) => job.name);
+    ledger.check("a message reaches each subscriber once", names.join() === "notice,audit", ref);
+  };
+}
+
+/** @returns A function that makes up the jobs of a request, and enqueues them. After some it sends a message. */
+export function createRequests(app: App, random: Random) {
+  const { db, queue, ledger } = app;
   let turn = 0;
   const dice: Dice = {
     random,
@@ -108,6 +134,7 @@ export function createRequests({ db, queue, ledger }: App, random: Random) {
     },
     versions: ledger.versions,
   };
+  const announce = createAnnouncer(app, dice);
   return async (request: RequestName): Promise<void> => {
     const items: Item[] = REQUESTS[request](dice);
     const jobs = await db.transaction((tx) => queue.enqueueMany(tx, items));
@@ -116,5 +143,6 @@ export function createRequests({ db, queue, ledger }: App, random: Random) {
       ledger.enqueued.push({ id, name, ref: (payload as { ref: string }).ref });
       ledger.note(`enqueue ${name} ${id} ${JSON.stringify({ ...payload, ...options })}`);
     }
+    if (app.hasSubscribers && turn % 3 === 0) await announce();
   };
 }

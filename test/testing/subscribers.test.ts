@@ -1,0 +1,146 @@
+import { changedShape, createQueue, defineJob, fixed } from "drizzle-queue";
+import { drainJobs } from "drizzle-queue/testing";
+import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { z } from "zod";
+import { forEveryJob, openRoom, type Room } from "../worker/room.js";
+
+let room: Room;
+beforeAll(async () => {
+  room = await openRoom();
+});
+afterEach(() => room.clear());
+afterAll(() => room.close());
+
+test("each subscriber reads the value by its own schema, and all get the same defaults", async () => {
+  const date = z.codec(z.iso.datetime(), z.date(), {
+    decode: (text) => new Date(text),
+    encode: (value) => value.toISOString(),
+  });
+  const seen = z.object({ at: date, id: z.number().default(Math.random) });
+  const length = z.string().transform((text) => text.length);
+  const queue = createQueue({
+    messages: { seen, said: length, tick: z.void() },
+    jobs: {
+      decoded: defineJob({ on: "seen", payload: seen }),
+      raw: defineJob({
+        on: "seen",
+        payload: z.object({ at: z.string(), id: z.number().optional() }),
+      }),
+      counted: defineJob({ on: "said", payload: length }),
+      ticked: defineJob({ on: "tick", payload: z.void() }),
+    },
+  });
+  const at = "2030-01-01T00:00:00.000Z";
+  await room.db.transaction(async (tx) => {
+    await queue.send(tx, "seen", "a", { at });
+    await queue.send(tx, "said", "a", "hello");
+    await queue.send(tx, "tick", "a", undefined);
+  });
+  const got = new Map<string, unknown>();
+  const note = ({ job, payload }: { job: { name: string }; payload: unknown }): void => {
+    got.set(job.name, payload);
+  };
+  await drainJobs({ queue, db: room.db, handlers: forEveryJob(queue, note) });
+  const [row] = await room.rows("select value -> 'id' as id from queue_messages order by sent_at");
+  expect(Object.fromEntries(got)).toStrictEqual({
+    decoded: { at: new Date(at), id: row?.["id"] },
+    raw: { at, id: row?.["id"] },
+    counted: 5,
+    ticked: undefined,
+  });
+});
+
+test("a subscriber that was renamed and reshaped runs what the earlier version has sent", async () => {
+  const from = z.object({ name: z.string() });
+  const earlier = createQueue({
+    messages: { joined: from },
+    jobs: { greet: defineJob({ on: "joined", payload: from }) },
+  });
+  const joined = changedShape({
+    from,
+    to: z.object({ names: z.array(z.string()) }),
+    lift: ({ name }) => ({ names: [name] }),
+  });
+  const queue = createQueue({
+    messages: { joined },
+    jobs: { welcome: defineJob({ on: "joined", payload: joined, earlierNames: ["greet"] }) },
+  });
+  await room.db.transaction(async (tx) => {
+    await earlier.send(tx, "joined", "a", { name: "ada" });
+    await queue.send(tx, "joined", "b", { names: ["ben"] });
+  });
+  const names: string[] = [];
+  await drainJobs({
+    queue,
+    db: room.db,
+    handlers: { welcome: ({ payload }) => void names.push(...payload.names) },
+  });
+  expect(names.sort()).toEqual(["ada", "ben"]);
+});
+
+const retried = { backoff: fixed({ delayMs: 1 }) };
+
+test("a function sends once from each commit, and its subscriber keeps the order through a retry", async () => {
+  const queue = createQueue({
+    messages: { counted: z.number() },
+    jobs: {
+      count: defineJob({ ...retried, payload: z.null() }),
+      note: defineJob({ ...retried, on: "counted", payload: z.number(), orderingKey: () => "a" }),
+    },
+  });
+  await queue.enqueueNow(room.db, "count", null);
+  const noted: number[] = [];
+  await drainJobs({
+    queue,
+    db: room.db,
+    runsScheduled: true,
+    concurrency: 4,
+    handlers: {
+      async count({ job, step, commit }) {
+        await step.commit("first", (tx) => queue.send(tx, "counted", "a", 1));
+        await commit(async (tx) => {
+          await Promise.all([2, 3].map((number) => queue.send(tx, "counted", "a", number)));
+          if (job.attempt === 1) throw new Error("Not yet.");
+        });
+      },
+      note({ job, payload }) {
+        if (payload === 1 && job.attempt === 1) throw new Error("Not yet.");
+        noted.push(payload);
+      },
+    },
+  });
+  expect(noted).toEqual([1, 2, 3]);
+});
+
+test("a waiting job hears a duplicate once, and a subscriber hears what follows its own message", async () => {
+  const queue = createQueue({
+    messages: { changed: z.number() },
+    jobs: {
+      watch: defineJob({ payload: z.literal(0) }),
+      remind: defineJob({ on: "changed", payload: z.number() }),
+    },
+  });
+  await room.db.transaction(async (tx) => {
+    await queue.enqueue(tx, "watch", 0);
+    for (const number of [1, 1, 2])
+      await queue.send(tx, "changed", "cart", number, { idempotencyKey: [number] });
+  });
+  const heard: unknown[] = [];
+  await drainJobs({
+    queue,
+    db: room.db,
+    runsScheduled: true,
+    handlers: {
+      async watch({ step }) {
+        heard[0] = [
+          await step.waitFor("changed", "cart"),
+          await step.waitFor("changed", "cart", { as: "second" }),
+        ];
+      },
+      async remind({ payload, step }) {
+        heard[payload] = (await step.waitFor("changed", "cart", { hours: 1 })) ?? "nothing";
+      },
+    },
+  });
+  expect(heard).toEqual([[1, 2], 2, "nothing"]);
+});

@@ -1,0 +1,70 @@
+import {
+  createQueue,
+  defineJob,
+  defineJobs,
+  type JobMap,
+  type MessageMap,
+  type PgTransaction,
+  type SendMessage,
+  type Sent,
+} from "drizzle-queue";
+import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
+
+declare const tx: PgTransaction;
+const user = z.object({ user: z.string() });
+const messages = { signedUp: user.extend({ plan: z.string() }), invited: user, count: z.number() };
+const welcome = defineJob({ on: ["signedUp", "invited"], payload: user });
+const queue = createQueue({ jobs: { welcome }, messages });
+
+test("a definition keeps the names of its messages", () => {
+  expectTypeOf(welcome.on).toEqualTypeOf<readonly ("signedUp" | "invited")[] | undefined>();
+});
+
+test("a subscriber must take the value of each of its messages", () => {
+  const payload = messages.signedUp;
+  createQueue({
+    jobs: defineJobs({
+      plain: defineJob({ payload }),
+      bill: defineJob({ on: "signedUp", payload, result: z.string() }),
+    }),
+    messages,
+  });
+  createQueue({
+    // @ts-expect-error -- An invitation has no plan.
+    jobs: defineJobs({ bill: defineJob({ on: ["signedUp", "invited"], payload }) }),
+    messages,
+  });
+  createQueue({
+    // @ts-expect-error -- The name is misspelt.
+    jobs: defineJobs({ bill: defineJob({ on: "signdUp", payload }) }),
+    messages,
+  });
+  // @ts-expect-error -- No message is declared.
+  createQueue({ jobs: { welcome } });
+});
+
+test("jobs and messages that are not known yet are checked at run time", () => {
+  const make = <M extends JobMap, S extends MessageMap>(jobs: M, given: S) =>
+    createQueue({ jobs, messages: given });
+  expectTypeOf(make({ welcome }, messages).messages).toEqualTypeOf<typeof messages>();
+  const wide: MessageMap = messages;
+  expectTypeOf(createQueue({ jobs: { welcome }, messages: wide }).jobs).toHaveProperty("welcome");
+});
+
+test("only a send with options answers", () => {
+  expectTypeOf(queue.send(tx, "count", "a", 1)).toEqualTypeOf<Promise<void>>();
+  expectTypeOf(queue.send(tx, "count", "a", 1, { idempotencyKey: ["a", 1] })).toEqualTypeOf<
+    Promise<Sent>
+  >();
+  // @ts-expect-error -- There is no such option.
+  void queue.send(tx, "count", "a", 1, { delayMs: 1 });
+});
+
+test("a stand-in for send may answer nothing", () => {
+  const names: string[] = [];
+  const standIn: SendMessage<typeof messages> = {
+    send: async (_tx, name) => void names.push(name),
+  };
+  expectTypeOf(standIn.send).toEqualTypeOf(queue.send);
+});
