@@ -1,7 +1,14 @@
+import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config";
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url));
+
+/** A place of the matrix names the folder of another drizzle-orm. The drivers that set up the tests stay as installed. */
+const { DRIZZLE_ORM } = process.env;
+const otherDrizzle = DRIZZLE_ORM
+  ? [{ find: /^drizzle-orm(\/pg-core)?$/, replacement: `${DRIZZLE_ORM}$1/index.js` }]
+  : [];
 
 /** To optimise JavaScript, and PGlite's WebAssembly, takes V8 longer than it saves short tests. */
 const NO_OPTIMISER = ["--no-opt", "--liftoff-only"];
@@ -114,6 +121,7 @@ export default defineConfig({
       { find: /^drizzle-queue\/drain$/, replacement: source("drain/index.ts") },
       { find: /^drizzle-queue\/otel$/, replacement: source("otel/index.ts") },
       { find: /^drizzle-queue\/testing$/, replacement: source("testing/index.ts") },
+      ...otherDrizzle,
     ],
   },
   test: {

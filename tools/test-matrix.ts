@@ -1,6 +1,6 @@
 /**
  * Runs the rooms that need a database on every PostgreSQL major, on the oldest and the newest Node,
- * and on the oldest postgres.js.
+ * on the oldest postgres.js, and on the own driver of drizzle-orm 1.0.
  *
  * `npm run test:matrix` runs all; `npm run test:matrix -- postgres-14 node-24 --project slow/guarantees`
  * runs two places of the matrix and hands the rest to vitest.
@@ -17,6 +17,8 @@ interface Place {
   /** The Node that runs vitest and all that the tests start. */
   readonly node: () => string;
   readonly env: () => Readonly<Record<string, string>>;
+  /** Only tests with this in their name run here. @default all */
+  readonly only?: string;
 }
 
 const projectFolder = fileURLToPath(new URL("..", import.meta.url));
@@ -33,6 +35,17 @@ const places: readonly Place[] = [
     env: () => ({}),
   })),
   { name: "postgres-js-3.4", node: () => process.execPath, env: withOldestPostgresJs },
+  {
+    name: "drizzle-1.0",
+    node: () => process.execPath,
+    env: () => ({
+      DRIZZLE_ORM: join(
+        installFixture("test/support/matrix/drizzle-v1"),
+        "node_modules/drizzle-orm",
+      ),
+    }),
+    only: "drizzle-orm/postgres",
+  },
 ];
 
 const databaseRooms = [
@@ -63,7 +76,8 @@ function withOldestPostgresJs(): Record<string, string> {
 function runIn(place: Place, vitestArgs: readonly string[]): boolean {
   console.log(`\n== ${place.name} ==`);
   const vitest = join(projectFolder, "node_modules/vitest/vitest.mjs");
-  const run = spawnSync(place.node(), [vitest, "run", ...vitestArgs], {
+  const only = place.only === undefined ? [] : ["-t", place.only];
+  const run = spawnSync(place.node(), [vitest, "run", ...only, ...vitestArgs], {
     cwd: projectFolder,
     stdio: "inherit",
     env: { ...process.env, ...place.env() },

@@ -12,9 +12,14 @@ interface WithSession {
   readonly session?: { readonly client?: Client; readonly options?: { readonly logger?: unknown } };
 }
 
+type Address = Readonly<Record<"host" | "port" | "database", string | number>>;
+
 interface Client {
   /** Of one connection of node-postgres. */
-  readonly connectionParameters?: Readonly<Record<"host" | "port" | "database", string | number>>;
+  readonly connectionParameters?: Address;
+  /** Of one connection of `drizzle-orm/postgres`. Its pools have a `cfg` too, but no `backendKey`. */
+  readonly cfg?: Address;
+  readonly backendKey?: object | null;
 }
 
 /** The addresses that the transactions of each Drizzle database have reached. */
@@ -28,9 +33,9 @@ const reached = new WeakMap<object, Map<string, object>>();
 export function destinationOf(target: object): object | undefined {
   const { client } = primaryOf(target).session ?? {};
   const database = databaseOf(target);
-  if (client?.connectionParameters === undefined)
-    return isDriversOwn(client) ? database : undefined;
-  const { host, port, database: name } = client.connectionParameters;
+  const parameters = client?.backendKey ? client.cfg : client?.connectionParameters;
+  if (parameters === undefined) return isDriversOwn(client) ? database : undefined;
+  const { host, port, database: name } = parameters;
   const address = `${host}:${port}/${name}`;
   // Mostly there is one address. It is the same destination as that of the pool.
   const addresses = reached.get(database) ?? new Map([[address, database]]);
@@ -54,8 +59,8 @@ export function senderOf(db: object): object | undefined {
 
 const primaryOf = (target: WithSession): WithSession => target.$primary ?? target;
 
-/** Methods by which the classes of node-postgres (pool, client) and PGlite are known. */
-const DRIVER_METHODS = ["_pulseQueue", "_pulseQueryQueue", "describeQuery"];
+/** Methods by which the classes of node-postgres (pool, client), PGlite and `drizzle-orm/postgres` are known. */
+const DRIVER_METHODS = ["_pulseQueue", "_pulseQueryQueue", "describeQuery", "outsideTransaction"];
 
 /** Whether the client is as a known driver has made it: no proxy, and nothing replaced that Drizzle calls. */
 function isDriversOwn(client: Client | undefined): boolean {

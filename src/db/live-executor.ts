@@ -3,6 +3,7 @@ import { after } from "../base/time.js";
 import { isQueueError } from "../errors.js";
 import { tellOfUse } from "./destination.js";
 import { type Driver, overNewConnection } from "./drivers/driver.js";
+import { isDrizzlePool, sendOverDrizzlePool } from "./drivers/drizzle-postgres.js";
 import { isPgPool, watchAppPool } from "./drivers/node-postgres.js";
 import {
   drizzleExecutor,
@@ -99,6 +100,7 @@ interface Pool {
 function sendOverPool(db: PgExecutor, statement: Statement): SentOverPool {
   const pool = (db as { readonly $client?: unknown }).$client;
   if (isPgPool(pool)) return sendOverPgPool(pool as unknown as Pool, statement);
+  if (isDrizzlePool(pool)) return sendOverDrizzlePool(pool, statement);
   const sql = pool as { readonly stats?: unknown; close?(): Promise<unknown> };
   return {
     answer: drizzleExecutor(db, false).run(statement),

@@ -1,3 +1,5 @@
+import process from "node:process";
+import { pathToFileURL } from "node:url";
 import { drizzle as drizzleNodePostgres } from "drizzle-orm/node-postgres";
 import { drizzle as drizzlePglite } from "drizzle-orm/pglite";
 import { drizzle as drizzlePostgresJs } from "drizzle-orm/postgres-js";
@@ -20,9 +22,31 @@ interface PoolOptions {
 
 /** One of the drivers that a worker runs on in full. */
 export interface DriverUnderTest {
-  readonly driver: "node-postgres" | "postgres.js";
+  readonly driver: "node-postgres" | "postgres.js" | "drizzle-orm/postgres";
   /** Opens a pool of up to `max` connections; through a pooler, without prepared statements. */
   open(url: string, options?: PoolOptions): AppDatabase;
+}
+
+/** Loads the own driver of the drizzle-orm 1.0 in a folder. */
+export async function loadDrizzlePostgres(folder: string) {
+  const { drizzle } = await import(pathToFileURL(`${folder}/postgres/index.js`).href);
+  return (connection: object): AppDatabase => {
+    const db: AppDatabase["db"] & { $client: { end(): Promise<void> } } = drizzle({ connection });
+    return { db, close: () => db.$client.end() };
+  };
+}
+
+/** Only in the matrix, where the tables and the library are on drizzle-orm 1.0 too. */
+async function driversOfDrizzle(folder: string | undefined): Promise<DriverUnderTest[]> {
+  if (folder === undefined) return [];
+  const open = await loadDrizzlePostgres(folder);
+  return [
+    {
+      driver: "drizzle-orm/postgres",
+      open: (url, { max = 5, throughPooler = false } = {}) =>
+        open({ url, max, pooler: throughPooler }),
+    },
+  ];
 }
 
 /** Every driver that the core tests run on. */
@@ -52,6 +76,7 @@ export const DRIVERS: readonly DriverUnderTest[] = [
       return { db, close: () => client.end({ timeout: 1 }) };
     },
   },
+  ...(await driversOfDrizzle(process.env["DRIZZLE_ORM"])),
 ];
 
 /** A database of its own on every driver. */

@@ -2,6 +2,7 @@
 import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";
 import type { Driver } from "./driver.js";
+import { drizzlePostgresDriver, isDrizzlePool, isOnPGlite } from "./drizzle-postgres.js";
 import { isPgPool, nodePostgresDriver } from "./node-postgres.js";
 import { isPGlite, pgliteDriver } from "./pglite.js";
 import { isPostgresJs, postgresJsDriver } from "./postgres-js.js";
@@ -16,6 +17,7 @@ export function driverOf(who: string, db: object): Driver {
   if (isPostgresJs(client)) return postgresJsDriver(client);
   if (isPGlite(client)) return pgliteDriver(client);
   if (isPgPool(client)) return nodePostgresDriver(client);
+  if (isDrizzlePool(client) && !isOnPGlite(client)) return drizzlePostgresDriver(client);
   throw new QueueError(
     "UNSUPPORTED_DRIVER",
     `${who}: db must be a Drizzle database on a node-postgres Pool, a postgres.js instance or PGlite; this one is on ${describe(client)}.`,
@@ -31,9 +33,13 @@ export function schedulerDriverOf(who: string, db: object): Driver {
 function describe(client: unknown): string {
   if (isBunSql(client))
     return `Bun's SQL, on which jobs cannot run. Install pg, and make this db with drizzle() of "drizzle-orm/node-postgres". The rest of the app can keep Bun's SQL`;
+  if (isDrizzlePool(client))
+    return `"drizzle-orm/postgres/pglite". Make this db with drizzle() of "drizzle-orm/pglite"`;
   if (client === undefined || client === null) return "nothing: was its connection string empty?";
   const name = (client as { readonly constructor?: { readonly name?: string } }).constructor?.name;
   if (name === "Client") return "a single Client: give drizzle() a Pool";
+  if (name === "Pool" || name === "Connection")
+    return `a ${name} that it does not know. With "drizzle-orm/postgres" it takes a pool, and drizzle-orm 1.0.0-rc.6 or later`;
   return name === "Function"
     ? "an HTTP driver, which has no sessions"
     : `a ${name ?? "client"} that it does not know`;

@@ -4,7 +4,7 @@ import type { Executor, Row, Statement } from "../executor.js";
 
 /** Opens connections of the worker's own, beside the app's pool. */
 export interface Driver {
-  readonly kind: "node-postgres" | "postgres.js" | "pglite" | "bun-sql";
+  readonly kind: "node-postgres" | "postgres.js" | "drizzle-postgres" | "pglite" | "bun-sql";
   /** Whether each connection is the worker's alone. PGlite has one connection for everybody, and on Bun's SQL the app's pool is used. */
   readonly hasOwnConnections: boolean;
   connect(options: ConnectOptions): Promise<DriverConnection>;

@@ -5,7 +5,7 @@ import { preparedName } from "../statement.js";
 import type { ConnectOptions, Driver, DriverConnection } from "./driver.js";
 
 /** A socket. A WebSocket in its place does not count its bytes. */
-interface PgStream {
+export interface Stream {
   readonly bytesRead?: number;
   readonly bytesWritten?: number;
   readonly writableLength?: number;
@@ -23,7 +23,7 @@ interface PgClient {
   on(event: string, listener: (argument: never) => void): unknown;
   /** Made from the connection string, the options and the environment. */
   readonly connectionParameters?: object;
-  readonly connection?: { readonly stream?: PgStream };
+  readonly connection?: { readonly stream?: Stream };
   readonly processID?: number | null;
   readonly readyForQuery?: boolean;
   once(event: "drain", listener: () => void): unknown;
@@ -124,7 +124,8 @@ function wrap(client: PgClient, { onLost }: ConnectOptions): DriverConnection {
       onNotification = listener;
       await oneAtATime(() => client.query(`listen "${channel}"`));
     },
-    ...countOf(client),
+    // With TLS the socket is replaced while connecting.
+    ...countOf(() => client.connection?.stream),
     async end() {
       isOver = true;
       await client.end();
@@ -136,16 +137,14 @@ function wrap(client: PgClient, { onLost }: ConnectOptions): DriverConnection {
   };
 }
 
-/** Reads the socket at each call: with TLS it is replaced while connecting. */
-function countOf(client: PgClient): Pick<DriverConnection, "transferredBytes"> {
-  if (client.connection?.stream?.bytesRead === undefined) return {};
+/** Counts the bytes of a socket, if it knows them. */
+export function countOf(
+  socket: () => Stream | undefined,
+): Pick<DriverConnection, "transferredBytes"> {
+  if (socket()?.bytesRead === undefined) return {};
   return {
     transferredBytes() {
-      const {
-        bytesRead = 0,
-        bytesWritten = 0,
-        writableLength = 0,
-      } = client.connection?.stream ?? {};
+      const { bytesRead = 0, bytesWritten = 0, writableLength = 0 } = socket() ?? {};
       // `bytesWritten` includes bytes that still wait in this process.
       return bytesRead + bytesWritten - writableLength;
     },

@@ -11,6 +11,7 @@ import {
 import { isMissingPrepared } from "../sql-errors.js";
 import { plainText, type Sql } from "../statement.js";
 import type { Driver } from "./driver.js";
+import { type DrizzleConnection, drop } from "./drizzle-postgres.js";
 import { type CommitAfter, type LentClient, lendClient } from "./lent-client.js";
 import { type Client, takesPipelines } from "./pipeline.js";
 
@@ -61,6 +62,7 @@ const SET_READ_COMMITTED = "set transaction isolation level read committed";
 export function transactOf(driver: Driver): Transact {
   if (driver.kind === "postgres.js") return transactOnPostgresJs(pipelined);
   if (driver.kind === "bun-sql") return transactOnPostgresJs(oneByOne);
+  if (driver.kind === "drizzle-postgres") return transactOnDrizzlePostgres;
   return driver.kind === "pglite" ? transactOnPGlite : transactOnNodePostgres;
 }
 
@@ -94,7 +96,7 @@ export const oneByOne =
     await drizzleExecutor(tx).run(second),
   ];
 
-/** postgres.js sends at once what it is given, unless a statement with values is ahead of it. */
+/** Sends both without waiting. postgres.js sends at once what it is given, unless a statement with values is ahead of it. */
 const pipelined =
   (tx: PgTransaction): RunBoth =>
   (first, second) =>
@@ -180,7 +182,7 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   };
   try {
     await Promise.race([
-      takingFrom(pool, onConnected, () => db.transaction(run, READ_COMMITTED)),
+      replacing(pool, "connect", taking(onConnected), () => db.transaction(run, READ_COMMITTED)),
       surrendered,
     ]);
     return;
@@ -195,32 +197,81 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   await transactOnNodePostgres(db, opening, work);
 };
 
+/** What stands for a method of a pool. It gets that method, and the arguments of the call. */
+type Replacement = (method: (...given: unknown[]) => unknown, given: unknown[]) => unknown;
+
 /**
- * Starts a transaction, and replaces the client of the pool that it takes.
+ * Starts a transaction while a method of the pool is replaced.
  *
- * Drizzle does not tell which one it is. But it asks the pool for a client before `transaction`
- * returns. So the pool's `connect` is replaced for that moment, in which no other code can run.
+ * Drizzle does not tell which connection a transaction takes. But it asks the pool for one before
+ * `transaction` returns. So a method is replaced for that moment, in which no other code can run.
  */
-function takingFrom<T>(
-  pool: object,
-  onConnected: (client: Client) => object,
-  start: () => Promise<T>,
-): Promise<T> {
-  const { connect } = pool as { connect?: (...given: unknown[]) => unknown };
-  if (typeof connect !== "function") return start();
-  const isOwn = Object.hasOwn(pool, "connect");
-  const listened = (...given: unknown[]): unknown => {
-    const connecting = connect.apply(pool, given);
-    return connecting instanceof Promise ? connecting.then(onConnected) : connecting;
-  };
-  Object.assign(pool, { connect: listened });
+function replacing<T>(pool: object, name: string, replacement: Replacement, start: () => T): T {
+  const method: unknown = Reflect.get(pool, name);
+  if (typeof method !== "function") return start();
+  const isOwn = Object.hasOwn(pool, name);
+  Object.assign(pool, { [name]: (...given: unknown[]) => replacement(method.bind(pool), given) });
   try {
     return start();
   } finally {
-    if (isOwn) Object.assign(pool, { connect });
-    else Reflect.deleteProperty(pool, "connect");
+    if (isOwn) Object.assign(pool, { [name]: method });
+    else Reflect.deleteProperty(pool, name);
   }
 }
+
+/** Has the connection that a pool lends go through `onConnected`, which gives what Drizzle gets. */
+const taking =
+  (onConnected: (connection: never) => object): Replacement =>
+  (connect, given) => {
+    const connecting = connect(...given);
+    return connecting instanceof Promise
+      ? (connecting as Promise<never>).then(onConnected)
+      : connecting;
+  };
+
+/**
+ * Drizzle would begin with `read write`. That overrules a server which was set to read-only, and
+ * on a standby BEGIN itself errors, before we can find out why.
+ */
+const withoutAccessMode: Replacement = (transaction, [options, ...rest]) =>
+  transaction({ ...(options as object), readOnly: undefined }, ...rest);
+
+/** Runs a transaction on `drizzle-orm/postgres`. When it is given up, its connection is dropped. */
+const transactOnDrizzlePostgres: Transact = async (db, opening, work) => {
+  const { surrendered, reason, giveUp: surrender } = createSurrender();
+  const pool = (db as { readonly $client?: unknown }).$client as object;
+  let connection: DrizzleConnection | undefined;
+  let callOff = (): void => {};
+  const giveUp = (error: Error): void => {
+    surrender(error);
+    if (connection !== undefined) drop(connection);
+  };
+  const onConnected = (taken: DrizzleConnection): object => {
+    connection = taken;
+    // The wait for a free connection does not count: the app's pool limits it.
+    callOff = after(timing.answerMs, () => giveUp(noAnswer()));
+    return taken;
+  };
+  const run = async (tx: PgTransaction): Promise<void> => {
+    // The client takes one statement in a text, and sends those together that it gets at once.
+    const rows = await Promise.all(opening().map((sql) => open(tx, [sql])));
+    callOff();
+    const isLost = (): boolean => reason() !== undefined || connection?.state === "closed";
+    const link = { opened: Object.assign({}, ...rows), isLost, giveUp, runBoth: pipelined(tx) };
+    await work(tx, { ...link, ...throughDrizzle(tx) });
+    const given = reason();
+    if (given !== undefined) throw given;
+  };
+  const begin = (): Promise<unknown> =>
+    replacing(pool, "transaction", withoutAccessMode, () => db.transaction(run, READ_COMMITTED));
+  try {
+    await Promise.race([replacing(pool, "acquire", taking(onConnected), begin), surrendered]);
+  } finally {
+    callOff();
+    // The pool may by now have lent the connection to another transaction.
+    connection = undefined;
+  }
+};
 
 /** How long after a connection's last error the driver may report its end, in milliseconds. */
 const LOSS_MS = 1_000;
