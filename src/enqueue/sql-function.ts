@@ -1,8 +1,9 @@
 /** The PL/pgSQL functions by which other writers enqueue a job (ADR 0036). */
 import type { TableNames } from "../db/table-names.js";
 import { replacedPart, waitingPart } from "../features/debounce/sql.js";
+import { MAX_TAG_BYTES, MAX_TAGS } from "../features/tags/define.js";
 import { blockersOf } from "../row/heads.js";
-import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape } from "../row/insert.js";
+import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, tagColumns } from "../row/insert.js";
 import { DEBOUNCED, NEVER_CHECKED } from "../row/states.js";
 import { tooLate, wakeForOne } from "./wake.js";
 
@@ -242,22 +243,43 @@ const DEBOUNCE: SqlFunction = {
 
 const FUNCTIONS = [ENQUEUE, DEBOUNCE];
 
+/** Replaces the tags of a job. One that has them already is not locked: it may be an earlier job of an idempotency key. */
+const TAG = {
+  name: "tag",
+  parameters: `
+  job_id bigint,
+  tags jsonb`,
+  body: `
+declare
+  new_tags jsonb;
+begin${check("jsonb_typeof($tags) = 'object'", "tags must be a JSON object")}
+  select coalesce(jsonb_object_agg(key, value), '{}') into new_tags from jsonb_each_text($tags) where value <> '';${check(
+    `select count(*) <= ${MAX_TAGS} and bool_and(octet_length(key) between 1 and 128 and strpos(key, '=') = 0 and octet_length(value) <= ${MAX_TAG_BYTES}) is not false
+    from jsonb_each_text(new_tags)`,
+    `tags must be at most ${MAX_TAGS}, each with a name of 1 to 128 bytes without "=", and a value of up to ${MAX_TAG_BYTES} bytes`,
+  )}
+  update {jobs} set tags = new_tags, tag_hashes = ${tagColumns("new_tags").tag_hashes}
+  where id = $job_id and tags is distinct from new_tags;
+  return $job_id;
+end`,
+};
+
 /** The names of the functions in the schema of these tables. */
 export const enqueueFunctionNames = ({ prefix }: TableNames): readonly string[] =>
-  FUNCTIONS.map(({ name }) => prefix + name);
+  [...FUNCTIONS, TAG].map(({ name }) => prefix + name);
 
-function functionSql(tables: TableNames, maxPayloadBytes: number, own: SqlFunction): string {
-  const name = `"${tables.prefix}${own.name}"`;
-  const body = `
-#variable_conflict use_column
+const bodyOf = (own: SqlFunction, maxPayloadBytes: number): string => `
 declare${own.variables}
   new_blockers smallint := 0;
   is_per_key boolean := false;
   found_id bigint;
 begin${own.checks.join("")}${sharedChecks(maxPayloadBytes)}
 ${rounds(own.round)}
-end
-`;
+end`;
+
+function functionSql(tables: TableNames, own: typeof TAG): string {
+  const name = `"${tables.prefix}${own.name}"`;
+  const body = `\n#variable_conflict use_column${own.body}\n`;
   // In one pass, since the name of a table may look like a mark.
   const text = body.replaceAll(
     /\$(\w+)|\{([a-z]\w*)\}/g,
@@ -276,6 +298,7 @@ language plpgsql ${FUNCTION_SETTINGS} as $${tag}$${text}$${tag}$;`;
  * are made of the same parts as the library's own inserts.
  */
 export const enqueueFunctionSql = (tables: TableNames, maxPayloadBytes: number): string =>
-  FUNCTIONS.map((own) => functionSql(tables, maxPayloadBytes, own))
+  [...FUNCTIONS.map((own) => ({ ...own, body: bodyOf(own, maxPayloadBytes) })), TAG]
+    .map((own) => functionSql(tables, own))
     // The comment makes drizzle-kit send two statements, since some drivers take only one at a time.
     .join("\n--> statement-breakpoint\n");
