@@ -1,5 +1,5 @@
 /** Checks payloads, results and messages by their schemas: before they are stored, and when they are read. */
-import { safeEncode } from "zod/v4/core";
+import { encode } from "zod/v4/core";
 import { isObject, type Properties } from "../base/options.js";
 import { type Issue, QueueError } from "../errors.js";
 import type { JobDefinition, ResultOutput } from "./job-definition.js";
@@ -134,8 +134,8 @@ function toStored(what: string, schema: Schema, json: Json, maxBytes: number): P
   return { output, stored, input: text };
 }
 
-/** Compares two values part by part. Two instances of an unknown class always differ. */
-function isAlike(a: unknown, b: unknown): boolean {
+/** Compares two values part by part. Two instances of one unknown class differ, unless `ifUnknown` is true. */
+function isAlike(a: unknown, b: unknown, ifUnknown = false): boolean {
   if (a === b) return true;
   if (!isObject(a) || !isObject(b)) return false;
   const kind = classOf(a);
@@ -143,22 +143,22 @@ function isAlike(a: unknown, b: unknown): boolean {
   switch (kind) {
     case Object:
     case Array:
-      return haveAlikeParts(a, b);
+      return haveAlikeParts(a, b, ifUnknown);
     case Map:
     case Set:
       return isAlike([...(a as unknown as Set<unknown>)], [...(b as unknown as Set<unknown>)]);
     case Date:
       return Number(a) === Number(b);
     default:
-      return false;
+      return ifUnknown;
   }
 }
 
-function haveAlikeParts(a: Properties, b: Properties): boolean {
+function haveAlikeParts(a: Properties, b: Properties, ifUnknown: boolean): boolean {
   const keys = Object.keys(a);
   return (
     keys.length === Object.keys(b).length &&
-    keys.every((key) => Object.hasOwn(b, key) && isAlike(a[key], b[key]))
+    keys.every((key) => Object.hasOwn(b, key) && isAlike(a[key], b[key], ifUnknown))
   );
 }
 
@@ -169,35 +169,42 @@ const classOf = (value: object): unknown => Object.getPrototypeOf(value)?.constr
  * Finds the input that is stored for an output: zod encodes it, and for another library the given
  * input is completed. If the worker would get another output from that, the given input stays.
  */
-function canonical(schema: Schema, output: unknown, json: Json, maxBytes: number): string {
-  const { value: given, text: input } = json;
-  try {
-    const encoded = isZod(schema)
-      ? safeEncode(schema, output)
-      : { success: true, data: withKeysOf(output, given) };
-    if (!encoded.success) return input;
-    const { value, text } = toJson(encoded.data, maxBytes);
-    const again = check(schema, value);
-    return again.success && isAlike(again.data, output) ? text : input;
-  } catch {
-    // The schema has a one-way transform, or JSON cannot hold the encoded value. Both are normal.
-    return input;
-  }
+function canonical(schema: Schema, output: unknown, given: Json, maxBytes: number): string {
+  const textIfAlike = (makeInput: () => unknown, ifUnknown?: boolean): string | undefined => {
+    try {
+      const { value, text } = toJson(makeInput(), maxBytes);
+      const again = check(schema, value);
+      return again.success && isAlike(again.data, output, ifUnknown) ? text : undefined;
+    } catch {
+      // The schema has a one-way transform, or JSON cannot hold the input. Both are normal.
+      return undefined;
+    }
+  };
+  if (isZod(schema)) return textIfAlike(() => encode(schema, output)) ?? given.text;
+  return (
+    textIfAlike(() => completed(given.value, output, false)) ??
+    // A transform may need the keys that the output lacks. With all of them it makes the same instances again.
+    textIfAlike(() => completed(given.value, output, true), true) ??
+    given.text
+  );
 }
 
 /**
- * Gives an input the keys of its output, at any depth. A key that only the output has is a default,
- * and one that only the input has was removed. The input's values stay, since a transform has no way back.
+ * Adds the keys to an input that only its output has, at any depth: these are defaults. The input's
+ * values stay, since a transform has no way back.
+ *
+ * @param keepsAll Whether the keys stay that the output lacks.
  */
-function withKeysOf(output: unknown, input: unknown): unknown {
+function completed(input: unknown, output: unknown, keepsAll: boolean): unknown {
   if (input === undefined) return output;
   if (Array.isArray(input) && Array.isArray(output) && input.length === output.length)
-    return input.map((item, at) => withKeysOf(output[at], item));
+    return input.map((item, at) => completed(item, output[at], keepsAll));
   if (!isPlain(input) || !isPlain(output)) return input;
   const given = new Map(Object.entries(input));
-  return Object.fromEntries(
-    Object.entries(output).map(([key, part]) => [key, withKeysOf(part, given.get(key))]),
+  const parts = Object.entries(output).map(
+    ([key, part]) => [key, completed(given.get(key), part, keepsAll)] as const,
   );
+  return Object.fromEntries(keepsAll ? [...given, ...parts] : parts);
 }
 
 const isPlain = (value: unknown): value is Properties =>

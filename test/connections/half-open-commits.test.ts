@@ -32,8 +32,8 @@ afterAll(() => room.close());
 /** What the app's connection says last, or asks last without hearing the answer. */
 interface Silence {
   readonly at: RegExp;
-  /** Whether it happens only on node-postgres, where the guard travels with COMMIT, or only on other drivers. */
-  readonly isOnNodePostgres?: boolean;
+  /** The driver on which it cannot happen. On node-postgres the guard travels with COMMIT. */
+  readonly notOn?: string;
   /** Whether the server still hears that statement. */
   readonly isHeard: boolean;
   /** How often the job starts. A start may use no attempt: while its guard holds the row, its lease cannot be renewed. */
@@ -43,11 +43,11 @@ interface Silence {
 const GUARD = /lease_version = /;
 const SILENCES: Readonly<Record<string, Silence>> = {
   // postgres.js does not tell waiting for its pool from waiting for BEGIN.
-  "before BEGIN is heard": { at: /\bbegin\b/i, isOnNodePostgres: true, isHeard: false, claims: 2 },
+  "before BEGIN is heard": { at: /\bbegin\b/i, notOn: "postgres.js", isHeard: false, claims: 2 },
   "before the effect is heard": { at: /insert into effects/, isHeard: false, claims: 2 },
   "before the effect is answered": { at: /insert into effects/, isHeard: true, claims: 2 },
-  "before the guard is heard": { at: GUARD, isOnNodePostgres: false, isHeard: false, claims: 2 },
-  "before the guard is answered": { at: GUARD, isOnNodePostgres: false, isHeard: true, claims: 2 },
+  "before the guard is heard": { at: GUARD, notOn: "node-postgres", isHeard: false, claims: 2 },
+  "before the guard is answered": { at: GUARD, notOn: "node-postgres", isHeard: true, claims: 2 },
   "before COMMIT is heard": { at: /\bcommit\b/i, isHeard: false, claims: 2 },
   "before COMMIT is answered": { at: /\bcommit\b/i, isHeard: true, claims: 1 },
 };
@@ -71,7 +71,7 @@ function silenceOne(proxy: TcpProxy, { at, isHeard }: Silence): () => boolean {
 
 const cases = DRIVERS.flatMap(({ driver, open }) =>
   Object.entries(SILENCES)
-    .filter(([, { isOnNodePostgres }]) => isOnNodePostgres !== (driver !== "node-postgres"))
+    .filter(([, { notOn }]) => notOn !== driver)
     .map(([when, silence]) => ({ driver, open, when, silence })),
 );
 

@@ -42,7 +42,7 @@ describe.each(DRIVERS)("a drain that was frozen, on $driver", ({ driver, open })
   test("runs its jobs although the network has forgotten them", async () => {
     const { drain, proxy, client } = await frozenDrain(10);
     // The pool of postgres.js 3.4 cannot be made to discard connections, so a commit would wait for one of them.
-    const canCommit = driver === "node-postgres" || "stats" in client;
+    const canCommit = driver !== "postgres.js" || "stats" in client;
     await (canCommit
       ? queue.enqueueNow(room.db, "chain", {})
       : queue.enqueueNow(room.db, "note", {}));
@@ -51,7 +51,7 @@ describe.each(DRIVERS)("a drain that was frozen, on $driver", ({ driver, open })
   });
 
   // postgres.js cannot be made to drop a connection that has a statement under way.
-  test.runIf(driver === "node-postgres")("commits then too, with a pool of one", async () => {
+  test.runIf(driver !== "postgres.js")("commits then too, with a pool of one", async () => {
     const { drain, proxy } = await frozenDrain(1);
     await queue.enqueueNow(room.db, "chain", { n: 1 });
     silence(proxy);

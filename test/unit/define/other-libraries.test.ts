@@ -141,12 +141,21 @@ test("a changed schema of arktype can still be called", () => {
   expect([changed("a"), changed.allows(1)]).toEqual(["a", false]);
 });
 
-test("a transform that renames fields stores the input", () => {
+test("a random default is drawn once beside a class, and a key stays that only a transform reads", () => {
+  const link = v.pipe(
+    v.object({ id: v.optional(v.string(), draw), page: v.optional(v.string()) }),
+    v.transform(({ id, page = "" }) => ({ id, url: new URL(page, "https://example.com") })),
+  );
+  const { output, stored } = parse(link, { page: "a" });
+  expect(readStored(link, JSON.parse(stored))).toEqual({ ok: true, output });
+});
+
+test("a transform that renames fields gets them all again", () => {
   const renamed = v.pipe(
     v.object({ a: v.number(), b: v.optional(v.number(), 0) }),
     v.transform(({ a, b }) => ({ a, sum: a + b })),
   );
-  expect(JSON.parse(parse(renamed, { a: 1, b: 2 }).stored)).toEqual({ a: 1, b: 2 });
+  expect(JSON.parse(parse(renamed, { a: 1, b: 2 }).stored)).toMatchObject({ a: 1, b: 2 });
 });
 
 test("a schema that says it is asynchronous is refused when it is defined", () => {
