@@ -1,6 +1,13 @@
 /** The PL/pgSQL functions by which other writers enqueue a job (ADR 0036). */
 import type { TableNames } from "../db/table-names.js";
-import { replacedPart, waitingPart } from "../features/debounce/sql.js";
+import {
+  lockOlder,
+  noteOwn,
+  replacedPart,
+  tellOfOutdated,
+  waitingPart,
+} from "../features/debounce/sql.js";
+import { FREE_KEYS, withFreesKey } from "../features/keep-key/sql.js";
 import { MAX_TAG_BYTES, MAX_TAGS } from "../features/tags/define.js";
 import { blockersOf } from "../row/heads.js";
 import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, tagColumns } from "../row/insert.js";
@@ -72,7 +79,7 @@ const FIND_PER_KEY = `
 const indented = (text: string, spaces: number): string =>
   text.replaceAll("\n", `\n${" ".repeat(spaces)}`);
 
-/** The checks of the arguments that both functions have. */
+/** The checks of the arguments that all functions which enqueue have. */
 const sharedChecks = (maxPayloadBytes: number): string =>
   [
     ...["name", "queue"].map(checkName),
@@ -106,6 +113,7 @@ const sharedChecks = (maxPayloadBytes: number): string =>
 /** The values of the columns that have no argument of their own name. */
 const VALUES: Readonly<Record<string, string>> = {
   holds_key: "nullif($hold_key_when_failed, false)",
+  keep_key_ms: "new_keep_ms",
   fair_key: "$limit_key",
   is_per_key: "is_per_key",
 };
@@ -144,13 +152,41 @@ interface SqlFunction {
   /** Without the prefix of the tables. */
   readonly name: string;
   readonly parameters: string;
-  /** Beside those that both functions have. */
+  /** Beside those that all of them have. */
   readonly variables: string;
   readonly checks: readonly string[];
   readonly round: string;
 }
 
 const known = rowsOfIdempotencyKey("$name", "$idempotency_key");
+
+const REFUSE_CONFLICT = `
+    -- An earlier version of this function has hashed the numbers as they were written.
+    if found_hash not in (new_hash, ${hashOf("$payload")}) then
+      raise unique_violation using message =
+        format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key', found_id);
+    end if;`;
+
+const ENQUEUE_SHAPE: Shape = ["ordered", "keyed", "ruled", "perKey", "limited", "far"];
+
+/** Returns the job that has the idempotency key, or inserts the new one. */
+const findOrInsert = (checkFound: string, shape: Shape): string => `
+  if $idempotency_key is not null then
+    new_hash := ${hashOf("$payload")};
+    if $payload::text ~ '[0-9][.][0-9]' then
+      new_hash := ${hashOf(indented(inJavaScriptForm, 6))};
+    end if;
+    select id, input_hash into found_id, found_hash from (
+      select id, input_hash from ${known.jobs}
+      union all select job_id, input_hash from ${known.processedKeys}
+    ) as known limit 1;${checkFound}
+    if found_id is not null then
+      return found_id;
+    end if;
+  end if;
+  if $ordering_key is not null then
+    ${indented(FIND_BLOCKERS, 2)}
+  end if;${insert(shape)}`;
 
 /** Its parameters never change: other ones would make a second function of this name, and each call would be ambiguous. */
 const ENQUEUE: SqlFunction = {
@@ -183,27 +219,30 @@ const ENQUEUE: SqlFunction = {
       "run_at must be null or in the years 1 to 9999",
     ),
   ],
+  round: findOrInsert(REFUSE_CONFLICT, ENQUEUE_SHAPE),
+};
+
+/** The same for a job with `keepKey`. */
+const ENQUEUE_UNIQUE: SqlFunction = {
+  name: "enqueue_unique",
+  parameters: `${ENQUEUE.parameters},
+  keep_key interval default '0'`,
+  variables: `${ENQUEUE.variables}
+  new_keep_ms bigint;
+  freed text;`,
+  checks: [
+    ...ENQUEUE.checks,
+    check("$keep_key between '0' and '10 years'", "keep_key must be from 0 to ten years"),
+    check(
+      "$idempotency_key is not null and $hold_key_when_failed is not true",
+      "keep_key needs an idempotency_key and no hold_key_when_failed",
+    ),
+  ],
   round: `
-  if $idempotency_key is not null then
-    new_hash := ${hashOf("$payload")};
-    if $payload::text ~ '[0-9][.][0-9]' then
-      new_hash := ${hashOf(indented(inJavaScriptForm, 6))};
-    end if;
-    select id, input_hash into found_id, found_hash from (
-      select id, input_hash from ${known.jobs}
-      union all select job_id, input_hash from ${known.processedKeys}
-    ) as known limit 1;
-    -- An earlier version of this function has hashed the numbers as they were written.
-    if found_hash not in (new_hash, ${hashOf("$payload")}) then
-      raise unique_violation using message =
-        format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key', found_id);
-    elsif found_id is not null then
-      return found_id;
-    end if;
-  end if;
-  if $ordering_key is not null then
-    ${indented(FIND_BLOCKERS, 2)}
-  end if;${insert(["ordered", "keyed", "ruled", "perKey", "limited", "far"])}`,
+  new_keep_ms := ceil(date_part('epoch', $keep_key) * 1000);
+  with added as (${withFreesKey("select $name as name, $idempotency_key as idempotency_key, new_keep_ms as keep_key_ms")}
+  ),${FREE_KEYS.parts}
+  select concat(${FREE_KEYS.done}) into freed;${findOrInsert("", [...ENQUEUE_SHAPE, "freeing"])}`,
 };
 
 /** Replaces the waiting job, if there is one. */
@@ -222,7 +261,8 @@ const DEBOUNCE: SqlFunction = {
   ordering_key text,
   delay interval,
   max_delay interval,${SETTINGS}
-  limit_key text default null`,
+  limit_key text default null,
+  cancels_running boolean default false`,
   variables: `
   new_due_at timestamptz;`,
   checks: [
@@ -237,11 +277,16 @@ const DEBOUNCE: SqlFunction = {
   else${indented(replace([]), 2)}
   end if;
   if found_id is null then
+    if $cancels_running then
+      perform ${indented(lockOlder("$queue", "$ordering_key", "$name"), 6)};
+      perform ${tellOfOutdated("found")};
+    end if;
     ${indented(FIND_BLOCKERS + insert(["ordered", "perKey", "limited"], { input_hash: DEBOUNCED }), 2)}
+    perform ${noteOwn("found_id")};
   end if;`,
 };
 
-const FUNCTIONS = [ENQUEUE, DEBOUNCE];
+const FUNCTIONS = [ENQUEUE, ENQUEUE_UNIQUE, DEBOUNCE];
 
 /** Replaces the tags of a job. One that has them already is not locked: it may be an earlier job of an idempotency key. */
 const TAG = {

@@ -236,7 +236,7 @@ test("the statement of a driver's batch and the SQL function take the key too", 
   await room.rows(enqueueFunctionSql(queue.tables, 1_000));
   const db = Object.assign(drizzle(room.pool), { batch: () => undefined });
   const bySql = (does: string) =>
-    room.rows("select queue_enqueue('sync', $1, idempotency_key => 'ada', keep_key => '0')", [
+    room.rows("select queue_enqueue_unique('sync', $1, idempotency_key => 'ada')", [
       { user: "ada", does },
     ]);
   const inBatch = (does: string) => queue.enqueueInBatch(db, "sync", { user: "ada", does });
