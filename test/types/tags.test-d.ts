@@ -1,0 +1,53 @@
+import { createQueue, defineJob, defineJobs, type PgExecutor } from "drizzle-queue";
+import { type Admin, createAdmin, type StoredJob, type TaggedJob } from "drizzle-queue/admin";
+import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
+
+declare const db: PgExecutor;
+declare const maybe: string | undefined;
+
+const payload = z.object({ tenant: z.string(), orderId: z.int().optional(), at: z.object({}) });
+const jobs = defineJobs({
+  invoice: defineJob({ payload, tags: ({ tenant, orderId }) => ({ tenant, order: orderId }) }),
+  answer: defineJob({ payload, result: z.string(), tags: ({ tenant }) => (tenant ? { user: tenant } : null) }),
+  plain: defineJob({ payload }),
+});
+const admin = createAdmin({ queue: createQueue({ jobs }) });
+const untagged = createAdmin({ queue: createQueue({ jobs: { plain: defineJob({ payload }) } }) });
+
+test("the admin takes the names of the tags of all jobs", async () => {
+  const found = await admin.findJobs(db, { tags: { tenant: "acme", order: 7 }, status: ["done"] });
+  expectTypeOf(found).toEqualTypeOf<readonly TaggedJob[]>();
+  const ofKey = await admin.findJobs(db, { queue: "default", orderingKey: "a" });
+  expectTypeOf(ofKey).toEqualTypeOf<readonly StoredJob[]>();
+  await admin.cancelMany(db, { tags: { user: "ada" } });
+  // @ts-expect-error No job has this tag.
+  await admin.findJobs(db, { tags: { tenat: "acme" } });
+  // @ts-expect-error Nor beside one that is known.
+  await admin.requeueMany(db, { tags: { tenant: "acme", ordr: 7 } });
+  // @ts-expect-error The journal has the same tags.
+  await admin.listJournal(db, { tags: { tenat: "acme" } });
+  // @ts-expect-error No job of this queue has tags.
+  await untagged.countTaggedJobs(db, { tags: { tenant: "acme" } });
+});
+
+test("a filter has a tag, and that has a value", async () => {
+  // @ts-expect-error It is empty.
+  await admin.cancelMany(db, { tags: {} });
+  // @ts-expect-error The value may be missing.
+  await admin.cancelMany(db, { tags: { tenant: maybe } });
+});
+
+test("a tag is a text or a number from the payload", () => {
+  // @ts-expect-error An object is no value.
+  defineJob({ payload, tags: ({ at }) => ({ at }) });
+  // @ts-expect-error The payload has no such field.
+  defineJob({ payload, tags: ({ customer }) => ({ customer }) });
+});
+
+test("each admin fits the plain type, which takes any tag", async () => {
+  const all: readonly Admin[] = [admin, untagged];
+  const named: Admin<"plain"> = untagged;
+  expectTypeOf(await all[0]?.listJobIds(db, { tags: { any: 1 } })).toExtend<readonly number[] | undefined>();
+  expectTypeOf(named).toExtend<Admin>();
+});
