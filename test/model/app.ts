@@ -27,6 +27,12 @@ const order = named.extend({
   waits: z.enum(["no", "briefly", "a month", "for approval", "in a race"]),
 });
 
+/** The tags of any job: one that all have, and its ref. */
+export function tagsOf(payload: object): { readonly app: string; readonly ref: string } {
+  const { ref = "none", payload: before } = payload as { ref?: string; payload?: object };
+  return before === undefined ? { app: "model", ref } : tagsOf(before);
+}
+
 /** What an order does. */
 export type Order = z.infer<typeof order>;
 
@@ -34,7 +40,10 @@ export type Order = z.infer<typeof order>;
 export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) {
   const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = release.queue;
   const { FailJob, JobFailedError } = release.queue;
-  const usual = { maxAttempts: 2, backoff: fixed({ delayMs: SOON_MS }) };
+  /** 0.2.0 knows no tags. A follow-up has the ref of its job. */
+  const hasTags = release !== second;
+  const tagged = hasTags ? { tags: tagsOf } : {};
+  const usual = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SOON_MS }) };
   const payment = { ...usual, payload: named, result: z.string(), queue: "payments" };
   const ofAccount = { ...usual, orderingKey: ({ account }: { account: string }) => account };
   const fair = { ...usual, queue: "sync", limitKey: ({ tenant }: { tenant: string }) => tenant };
@@ -50,9 +59,10 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
       order: defineJob({ ...usual, payload: order }),
       charge: defineJob({ ...payment, whenFailed: "alert" }),
       keyedCharge: defineJob({ ...payment, idempotencyKey: ({ ref }) => ref }),
-      alert: defineJob({ payload: failedJob(named) }),
+      alert: defineJob({ ...tagged, payload: failedJob(named) }),
       book: defineJob({ ...ofAccount, payload: booking, whenFailed: "digest" }),
       digest: defineJob({
+        ...tagged,
         payload: failedJob(booking),
         orderingKey: () => "digest",
         debounce: keepLatest({ delayMs: 86_400_000, maxDelayMs: 86_400_000 }),
@@ -253,6 +263,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
     handlers,
     limits,
     hasSubscribers,
+    hasTags,
     admin: release.admin.createAdmin({ queue }),
   };
 }

@@ -1,7 +1,7 @@
 import { sql } from "drizzle-orm";
 import type { JobReasonCode } from "drizzle-queue/admin";
 import type { Retention } from "drizzle-queue/worker";
-import type { App } from "./app.js";
+import { type App, tagsOf } from "./app.js";
 import type { Enqueued } from "./ledger.js";
 import { describe, type OpenJob, workIn } from "./open-jobs.js";
 
@@ -17,7 +17,7 @@ const SAID: Partial<Record<OpenJob["waitsFor"], readonly JobReasonCode[]>> = {
 type Effects = ReadonlyMap<string, number>;
 
 /** Checks the rules that are about a queue at rest, and about a whole story. */
-export function createJudge({ db, queue, admin, ledger }: App, retention: Retention) {
+export function createJudge({ db, queue, admin, ledger, hasTags }: App, retention: Retention) {
   /** The waiting digest of the last rest. */
   let digestId: number | undefined;
 
@@ -81,6 +81,25 @@ export function createJudge({ db, queue, admin, ledger }: App, retention: Retent
     digestId = digests.at(-1);
   };
 
+  const checkTags = (open: readonly OpenJob[]): Promise<void> =>
+    db.transaction(
+      async (tx) => {
+        const { rows } = await tx.execute<{ id: number; name: "order"; payload: object }>(
+          sql`select id::int, name, payload from queue_jobs order by id desc`,
+        );
+        const stored = rows.filter(({ name }) => queue.jobs[name].tags !== undefined);
+        const expected = stored.map(({ id, payload }) => `${id} ${tagsOf(payload).ref}`).join();
+        const jobs = await admin.findJobs(tx, { tags: { app: "model" } }, { limit: 1_000 });
+        const found = jobs.map(({ id, tags }) => `${id} ${tags["ref"]}`).join();
+        ledger.check("tags find their jobs", found === expected, `${found}, not ${expected}`);
+        const idle = open.filter(({ job }) =>
+          jobs.some(({ id, waitsFor }) => id === job.id && waitsFor === "worker"),
+        );
+        ledger.check("a job says what it waits for", idle.length <= workIn(open).length, describe(idle));
+      },
+      { isolationLevel: "repeatable read" },
+    );
+
   const checkFollowUps = (effects: Effects): void => {
     for (const [id, { name, count }] of ledger.failures) {
       if (name !== "charge") continue;
@@ -122,6 +141,7 @@ export function createJudge({ db, queue, admin, ledger }: App, retention: Retent
       checkEffects(await readEffects());
       checkWaits(open);
       checkKeys(open);
+      if (hasTags) await checkTags(open);
       for (const { queue: name } of await admin.listPausedQueues(db)) ledger.paused.add(name);
     },
 

@@ -18,6 +18,7 @@ export type Rule =
   | "the end of a job is told as it was"
   | "only a job with a successor is outdated"
   | "no job is lost"
+  | "tags find their jobs"
   | "a message reaches each subscriber once"
   | "a handler starts in no foreign context"
   | "a worker that works is alive"

@@ -16,7 +16,7 @@ const hasEnded = ({ status }: Listed) => status === "failed" || status === "canc
 const isOpen = ({ status }: Listed) => status === "queued" || status === "running";
 
 /** Everything that an operator can do. Each action writes into the ledger first, since workers may answer at once. */
-export function createOperator({ db, queue, admin, ledger }: App, random: Random) {
+export function createOperator({ db, queue, admin, ledger, hasTags }: App, random: Random) {
   // By ref, since the ids of children differ from run to run. Follow-ups have no ref, and are left alone.
   const list = async (): Promise<Listed[]> =>
     (
@@ -76,7 +76,16 @@ export function createOperator({ db, queue, admin, ledger }: App, random: Random
     ledger.givenUp.add(job.id);
     return act(job.id);
   };
-  const cancelInTransaction = giveUp((id) => db.transaction((tx) => admin.cancel(tx, id)));
+  /** By its tags, if these find no other job. */
+  const cancelInTransaction = (job: Listed) =>
+    giveUp((id) =>
+      db.transaction(async (tx) => {
+        const tags = { ref: job.payload.ref };
+        const found = hasTags ? await admin.listJobIds(tx, { tags }) : [];
+        const isAlone = !job.isChild && found.join() === `${id}`;
+        return isAlone ? admin.cancelMany(tx, { tags, name: job.name }) : admin.cancel(tx, id);
+      }),
+    )(job);
 
   const approve = async (ref: string) => {
     await db.transaction((tx) => queue.send(tx, "approved", ref, {}));

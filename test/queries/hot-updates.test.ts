@@ -5,6 +5,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import type { ClaimedJob } from "../../src/engine/claim/answer.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
+import { tagColumns } from "../../src/row/insert.js";
 import { claimRequest } from "../support/claims.js";
 import { createDatabaseOn, type TestDatabase } from "../support/database.js";
 import { type PostgresServer, startPostgresServer } from "../support/postgres-server.js";
@@ -37,13 +38,15 @@ async function updates(): Promise<{ all: number; hot: number }> {
   return rows[0] ?? { all: -1, hot: -1 };
 }
 
-test("at least 95 % of claims and renewals touch no index, with the optional settings and no snapshot held", async () => {
+test("at least 95 % of claims and renewals touch no index, also of jobs with tags, with the optional settings and no snapshot held", async () => {
   for (const statement of queueExtrasSql().split("--> statement-breakpoint")) {
     await database.pool.query(statement);
   }
+  const tags = tagColumns("case when n > 1000 then jsonb_build_object('tenant', 't' || n % 7, 'order', n::text) end");
   await database.pool.query(
-    `insert into queue_jobs (queue, name, payload, idempotency_key, input_hash)
-       select 'default', 'note', jsonb_build_object('id', gen_random_uuid()), 'key ' || n, sha256(n::text::bytea)
+    `insert into queue_jobs (queue, name, payload, idempotency_key, input_hash, tags, tag_hashes)
+       select 'default', 'note', jsonb_build_object('id', gen_random_uuid()), 'key ' || n, sha256(n::text::bytea),
+         ${tags.tags}, ${tags.tag_hashes}
        from generate_series(1, ${JOBS}) as n`,
   );
   const executor: Executor = {

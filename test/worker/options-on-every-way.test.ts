@@ -7,6 +7,7 @@ import {
   type JobDefinition,
   keepLatest,
 } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerContext } from "drizzle-queue/worker";
@@ -47,6 +48,7 @@ const PLAIN_ROW = {
   is_in_line: null,
   due_in_hours: 0,
   start_within_hours: null,
+  tags: null,
   is_new_payload: true,
 };
 const KEYED = { idempotency_key: expect.stringMatching(/^key of /), hash_bytes: 32 };
@@ -57,6 +59,9 @@ const SQL_KEY = `idempotency_key => 'key of ${PAYLOAD.at}'`;
 const LIMITED = { queue: "limited", limitKey: () => "tenant" };
 const SQL_LIMITED = "queue => 'limited', limit_key => 'tenant'";
 const LIMITED_ROW = { queue: "limited", fair_key: "tenant", is_in_line: true };
+
+const tags = ({ at }: z.output<typeof payload>) => (at === "old" ? { old: 1 } : { tenant: "acme", order: 7 });
+const TAGGED_ROW = { tags: { tenant: "acme", order: "7" } };
 
 const CASES: Readonly<Record<string, Case>> = {
   plain: { sql: "run_at => null", row: {} },
@@ -119,6 +124,12 @@ const CASES: Readonly<Record<string, Case>> = {
     sql: "",
     row: { due_in_hours: 1, start_within_hours: 2 },
   },
+  tags: { definition: { tags }, sql: "run_at => null", row: TAGGED_ROW },
+  debounceAgainWithTags: {
+    definition: { orderingKey: () => "tagged", debounce, tags },
+    sql: `ordering_key => 'tagged', ${DELAYS}`,
+    row: { ...DEBOUNCED, ...TAGGED_ROW, ordering_key: "tagged" },
+  },
   callSettings: {
     options: { queue: "other", priority: 0, maxAttempts: 1 },
     sql: "'other', 0, 1",
@@ -165,7 +176,7 @@ const rowsOf = (name: string) =>
        sequence_number::int, fair_key, available_at <= line_checked_at as is_in_line,
        round(extract(epoch from available_at - now()) / 3600)::int as due_in_hours,
        round(extract(epoch from start_by - available_at) / 3600)::int as start_within_hours,
-       payload <> '{"at": "old"}' as is_new_payload
+       tags, payload <> '{"at": "old"}' as is_new_payload
      from queue_jobs where name = $1 order by id`,
     [name],
   );
@@ -301,6 +312,7 @@ const WAYS: Readonly<Record<string, Way>> = {
         const called = name.startsWith("debounce") ? "queue_debounce" : "queue_enqueue";
         await room.rows(`select ${called}($1, $2, ${CASES[name]?.sql})`, [name, PAYLOAD]);
       }
+      await room.rows("select queue_tag(id, $1) from queue_jobs where name ilike '%tags'", [tags(PAYLOAD)]);
     },
   },
 };
@@ -320,6 +332,11 @@ describe.for(Object.keys(WAYS))("%s", (way) => {
     const rows = await rowsOf(name);
     const counted = repeats && !name.startsWith("debounce") ? rows.slice(0, 1) : rows;
     expect(counted).toEqual([{ ...PLAIN_ROW, ...CASES[name]?.row }]);
+  });
+
+  test("lets the index find the tags", async () => {
+    const found = await createAdmin({ queue }).findJobs(room.db, TAGGED_ROW);
+    expect(new Set(found.map(({ name }) => name))).toEqual(new Set(names.filter((name) => /tags$/i.test(name))));
   });
 
   test("stores the hash that an enqueue makes of the same payload", async () => {

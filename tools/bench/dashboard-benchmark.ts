@@ -16,6 +16,11 @@ export const ROWS_PER_JOB = 100;
 /** Begins the label of a count that a visitor asks for, and that reads all failed jobs. */
 export const ON_REQUEST = "on request:";
 
+/** Begins the label of a page that lists the jobs of a customer. */
+export const BY_TAG = "by tag:";
+
+const ofTenant = (tenant: string): string => `/jobs?tag=${encodeURIComponent(`tenant=${tenant}`)}`;
+
 /** The pages, by their labels. */
 const pagesOf = (rows: number, groups: readonly FailureGroup[]): Record<string, string> => ({
   overview: "/",
@@ -34,6 +39,12 @@ const pagesOf = (rows: number, groups: readonly FailureGroup[]): Record<string, 
   "a failed job": `/jobs/${groups.at(0)?.latest.id}`,
   "a job far back in its queue": `/jobs/${Math.round(rows * 0.98)}`,
   schedules: "/schedules",
+  [`${BY_TAG} a customer with a tenth of all jobs`]: ofTenant("large"),
+  [`${BY_TAG} its failed jobs`]: `${ofTenant("large")}&status=failed`,
+  [`${BY_TAG} its cancelled jobs, from the middle on`]: `${ofTenant("large")}&status=cancelled&after=${rows / 2}`,
+  [`${BY_TAG} a customer with the oldest tenth of all jobs`]: ofTenant("past"),
+  [`${BY_TAG} a customer with one job in 1,250`]: ofTenant("usual 7"),
+  [`${BY_TAG} a customer with the three oldest jobs`]: ofTenant("rare"),
   [`${ON_REQUEST} "Count more" of the overview`]: "/?failed=all",
   [`${ON_REQUEST} "Count all" of the rarest error`]: `/jobs?status=failed&error=${groups.at(-1)?.error}&count=all`,
 });
@@ -76,7 +87,7 @@ export const dashboardPages: Benchmark = {
       columns: ["ms", "statements"],
       rows,
       notes: [
-        `From the request to the last byte, without a network; the first visit counts too. ${size.toLocaleString("en")} jobs of 20 names in 4 queues: a tenth is open, and ${failed.toLocaleString("en")} have failed, spread over a week. The table has just been vacuumed, and no worker runs.`,
+        `From the request to the last byte, without a network; the first visit counts too. ${size.toLocaleString("en")} jobs of 20 names in 4 queues: a tenth is open, and ${failed.toLocaleString("en")} have failed, spread over a week. Each has a tag. The table has just been vacuumed, and no worker runs.`,
         "The counts on request read all failed jobs.",
       ],
     };

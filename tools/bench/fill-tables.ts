@@ -1,5 +1,8 @@
+import { drizzle } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob } from "drizzle-queue";
 import { queueExtrasSql } from "drizzle-queue/schema";
 import type pg from "pg";
+import { z } from "zod";
 
 /** Twenty job names in four queues, by the number `n`. */
 const QUEUE = "(array['default', 'mails', 'media', 'billing'])[1 + n % 4]";
@@ -11,34 +14,58 @@ const ERROR = `case n % 7
   when 2 then 'TypeError: Cannot read properties of undefined (reading ''address'')'
   else 'Error: Order ' || n || ' was not found' end`;
 
+/**
+ * The customers, whose names are the tag "tenant". Of all jobs, "rare" has the three oldest, "past" the next tenth, and
+ * "large" a tenth that is spread over the rest. A thousand others share what is left.
+ */
+const TENANTS = ["rare", "past", "large", ...Array.from({ length: 1_000 }, (_, nth) => `usual ${nth}`)];
+
+/** The two columns of the tags of a customer, by SQL for its number from 1 on. */
+const tagsOf = (nth: string): string =>
+  `(select array_agg(tags order by id) from tenants)[${nth}], array[(select array_agg(tag_hashes[1] order by id) from tenants)[${nth}]]`;
+
+const SPREAD_TENANT = "case when n % 9 = 0 then 3 else 4 + n / 9 % 1000 end";
+
+/** Has the library write the tags of each customer, and moves these rows to the table `tenants`. */
+async function writeTenants(client: pg.Client): Promise<void> {
+  const note = defineJob({ payload: z.string(), tags: (tenant) => ({ tenant }) });
+  const items = TENANTS.map((payload) => ({ name: "note" as const, payload }));
+  await drizzle(client).transaction((tx) => createQueue({ jobs: { note } }).enqueueMany(tx, items));
+  await client.query(`create temporary table tenants as select id, tags, tag_hashes from queue_jobs;
+    truncate queue_jobs restart identity`);
+}
+
 /** The name of the five oldest failed jobs, and of no others. */
 export const RARE_NAME = "refund";
 
 const RARE_JOBS = `
-  insert into queue_jobs (queue, name, payload, status, outcome, finished_at, last_error)
-  select 'billing', '${RARE_NAME}', ${PAYLOAD}, 'failed', 'failed', now() - interval '8 days', 'Error: The card has expired'
-  from generate_series(1, 5)`;
+  insert into queue_jobs (queue, name, payload, status, outcome, finished_at, last_error, tags, tag_hashes)
+  select 'billing', '${RARE_NAME}', ${PAYLOAD}, 'failed', 'failed', now() - interval '8 days', 'Error: The card has expired',
+    ${tagsOf("case when n <= 3 then 1 else 2 end")}
+  from generate_series(1, 5) as n`;
 
 /** Spread over a week. The failed ones lie evenly between the others, so few of them share a page. */
 const endedJobs = (count: number, failed: number): string => `
-  insert into queue_jobs (queue, name, payload, attempts, created_at, available_at, started_at, finished_at, status, outcome, last_error, error_history)
+  insert into queue_jobs (queue, name, payload, attempts, created_at, available_at, started_at, finished_at, status, outcome, last_error, error_history, tags, tag_hashes)
   select ${QUEUE}, ${NAME}, ${PAYLOAD}, 1, at, at, at, at, status, status,
     case when status = 'failed' then ${ERROR} end,
-    case when status = 'failed' then jsonb_build_array(jsonb_build_object('attempt', 1, 'at', at, 'name', 'Error', 'message', ${ERROR})) end
+    case when status = 'failed' then jsonb_build_array(jsonb_build_object('attempt', 1, 'at', at, 'name', 'Error', 'message', ${ERROR})) end,
+    ${tagsOf("tenant")}
   from (
-    select hashint8(nth) & 16777215 as n, now() - (${count} - nth) * (interval '168 hours' / ${count}) as at,
+    select n, case when nth <= ${count} / 9 then 2 else ${SPREAD_TENANT} end as tenant, now() - (${count} - nth) * (interval '168 hours' / ${count}) as at,
       case when nth * ${failed} % ${count} < ${failed} then 'failed' when nth % 997 = 0 then 'cancelled' else 'done' end as status
-    from (select generate_series(1, ${count}::bigint) as nth) as series
+    from (select generate_series(1, ${count}::bigint) as nth) as series, lateral (select hashint8(nth) & 16777215 as n) as hashed
     offset 0
   ) as job`;
 
 /** The first hundred run, the last tenth is due later, and the last thousand share 100 ordering keys. */
 const openJobs = (count: number): string => `
-  insert into queue_jobs (queue, name, payload, available_at, status, attempts, started_at, lease_until, locked_by, ordering_key, blockers)
+  insert into queue_jobs (queue, name, payload, available_at, status, attempts, started_at, lease_until, locked_by, ordering_key, blockers, tags, tag_hashes)
   select ${QUEUE}, ${NAME}, ${PAYLOAD}, now() + (n::float8 / ${count} - 0.9) * interval '1 hour',
     case when runs then 'running' else 'queued' end, runs::int, case when runs then now() end,
     case when runs then now() + interval '1 day' end, case when runs then 'worker-1:7:5f3a9c01d2e4' end,
-    case when n > ${count} - 1000 then 'account ' || n % 100 end, (n > ${count} - 900 and not runs)::int
+    case when n > ${count} - 1000 then 'account ' || n % 100 end, (n > ${count} - 900 and not runs)::int,
+    ${tagsOf(SPREAD_TENANT)}
   from (select n, n <= 100 as runs from generate_series(1, ${count}) as n) as job`;
 
 /** Counts of times around one bucket. */
@@ -58,25 +85,26 @@ const ACTIVITY = `
 /**
  * Fills empty tables as a busy week does: of `rows` jobs a tenth is open, and `failed` have failed.
  *
- * For speed the jobs table is unlogged, which changes nothing for those who read it, and its two
+ * For speed the jobs table is unlogged, which changes nothing for those who read it, and its three
  * large indexes are built afterwards.
  */
 export async function fillTables(client: pg.Client, rows: number, failed: number): Promise<void> {
   const open = Math.round(rows / 10);
-  const index = await client.query(
-    "select pg_get_indexdef('queue_jobs_outcome_idx'::regclass) as text",
+  const indexes = await client.query(
+    "select pg_get_indexdef(unnest('{queue_jobs_outcome_idx, queue_jobs_tags_idx}'::regclass[])) as text",
   );
+  await writeTenants(client);
   for (const statement of [
     "set maintenance_work_mem = '1GB'",
     queueExtrasSql(),
     "alter table queue_jobs set unlogged, set (autovacuum_enabled = off), drop constraint queue_jobs_pkey",
-    "drop index queue_jobs_outcome_idx",
+    "drop index queue_jobs_outcome_idx, queue_jobs_tags_idx",
     RARE_JOBS,
     endedJobs(rows - open - 5, failed - 5),
     openJobs(open),
     ACTIVITY,
     "alter table queue_jobs add primary key (id)",
-    String(index.rows[0].text),
+    ...indexes.rows.map(({ text }) => String(text)),
     "vacuum analyze",
     "checkpoint",
   ])

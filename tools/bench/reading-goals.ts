@@ -1,6 +1,6 @@
 import { FIRST_SECOND } from "./answers-benchmark.js";
 import type { Figure } from "./benchmark.js";
-import { ON_REQUEST, ROWS_PER_JOB } from "./dashboard-benchmark.js";
+import { BY_TAG, ON_REQUEST, ROWS_PER_JOB } from "./dashboard-benchmark.js";
 import type { Goal } from "./goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
 
@@ -10,7 +10,13 @@ export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
     what: "the slowest page of the dashboard, with 10,000,000 jobs in the table, except for counts on request",
     unit: "ms",
     atMost: 300,
-    measured: slowestPage(outcomes),
+    measured: slowestPage(outcomes, (label) => !label.startsWith(ON_REQUEST)),
+  },
+  {
+    what: "a page of one customer's jobs among 10,000,000, for the slowest kind of customer",
+    unit: "ms",
+    atMost: 50,
+    measured: slowestPage(outcomes, (label) => label.startsWith(BY_TAG)),
   },
   {
     what: "from a job's end to the answer of `waitForJob`, in its first second, p50",
@@ -27,10 +33,10 @@ export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
 ];
 
 /** A run with a smaller table says nothing about the goal. */
-const slowestPage = (outcomes: readonly Outcome[]): Figure | undefined =>
+const slowestPage = (outcomes: readonly Outcome[], fits: (label: string) => boolean): Figure | undefined =>
   outcomes
     .find(({ name, run }) => name === "dashboard" && run.jobs * ROWS_PER_JOB >= 10_000_000)
-    ?.result.rows.filter(({ label }) => !label.startsWith(ON_REQUEST))
+    ?.result.rows.filter(({ label }) => fits(label))
     .flatMap(({ cells }) => asFigure(cells[0]) ?? [])
     .toSorted((a, b) => a.median - b.median)
     .at(-1);
