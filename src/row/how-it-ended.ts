@@ -43,8 +43,10 @@ export function failureOf(chain: ErrorChain | null | undefined): JobFailure {
   return { ...(code !== undefined && { code }), ...(cause && { cause }) };
 }
 
-/** SQL for what stands between an idempotency key and a random text in a processed key, once a later job has taken the key. */
-export const FREED = "' freed '";
+const FREED = "' freed '";
+
+/** SQL for what a processed key is called once its idempotency key is free. No job has this key, and its result can still be found. */
+export const FREED_KEY = `idempotency_key || ${FREED} || pg_catalog.gen_random_uuid()`;
 
 /** SQL for how long a processed key stays once its idempotency key is free, for whoever waits for its result. */
 export const RESULT_STAYS = "interval '24 hours'";

@@ -123,6 +123,19 @@ describe("the roles of docs/schema.md", () => {
     expect(await queue.enqueueNow(db, "index", { n: 2 })).toMatchObject({ created: false });
   });
 
+  test("with the further grants it can free idempotency keys, and cancel running jobs", async () => {
+    const db = connectAs("app_web");
+    const sync = defineJob({ payload, idempotencyKey: () => "sync", keepKey: "while open" });
+    const debounce = keepLatest({ cancelsRunning: true });
+    const answer = defineJob({ payload, orderingKey: () => "index", debounce });
+    const queue = createQueue({ jobs: defineJobs({ sync, answer }) });
+    await expect(queue.enqueueNow(db, "sync", { n: 1 })).rejects.toThrow("freed_key");
+    const grants = /(?<=`)grant select \((created_at|keep_key_ms|id, processed_at)[^`]*/g;
+    for (const [grant] of schemaPage.text.matchAll(grants)) await database.pool.query(named(grant));
+    for (const name of ["sync", "answer"] as const)
+      expect(await queue.enqueueNow(db, name, { n: 1 })).toMatchObject({ created: true });
+  });
+
   test("with the further grants it can wait for jobs", async () => {
     const db = connectAs("app_web");
     const queue = createQueue({ jobs });

@@ -20,6 +20,7 @@ const named = z.object({ ref: z.string() });
 const booking = named.extend({ account: z.string(), turn: z.int().optional() });
 const ofTenant = named.extend({ tenant: z.string() });
 const announcement = booking.extend(ofTenant.shape);
+const ofProduct = named.extend({ product: z.string(), version: z.int() });
 const order = named.extend({
   /** The ref of a child with an idempotency key. Without it the child has no key. */
   key: z.string().optional(),
@@ -78,9 +79,21 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
       }),
       index: defineJob({
         ...usual,
-        payload: named.extend({ product: z.string(), version: z.int() }),
+        payload: ofProduct,
         orderingKey: ({ product }) => product,
         debounce: keepLatest({ delayMs: SOON_MS, maxDelayMs: 5 * SOON_MS }),
+      }),
+      refresh: defineJob({
+        ...usual,
+        payload: ofProduct,
+        idempotencyKey: ({ product }) => product,
+        ...(release !== second && { keepKey: "while open" as const }),
+      }),
+      answer: defineJob({
+        ...usual,
+        payload: ofProduct,
+        orderingKey: ({ product }) => product,
+        debounce: release === second ? undefined : keepLatest({ cancelsRunning: true }),
       }),
       fanOut: defineJob({ ...usual, payload: named.extend({ of: z.enum(["sync", "mail"]) }) }),
       sync: defineJob({ ...fair, payload: ofTenant }),
@@ -198,6 +211,21 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
     index: async ({ job, payload: { ref, product, version }, commit }) => {
       witness.starts(job, ref);
       witness.rises(product, version);
+      mayFail(ref, job);
+      await commit(effect(ref));
+    },
+    refresh: async ({ job, payload: { ref, product }, commit }) => {
+      witness.starts(job, ref);
+      witness.handsOut(job, job.idempotencyKey);
+      await witness.works({ [product]: 1 });
+      mayFail(ref, job);
+      await commit(effect(ref));
+    },
+    answer: async ({ job, payload: { ref, version }, step, commit }) => {
+      witness.starts(job, ref);
+      await step.commit("draft", effect(ref, "draft"));
+      if (version % 2 === 0) await step.sleep("month", { days: 30 });
+      await witness.works({});
       mayFail(ref, job);
       await commit(effect(ref));
     },

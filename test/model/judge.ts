@@ -51,6 +51,14 @@ export function createJudge({ db, queue, admin, ledger, hasTags }: App, retentio
     }
   };
 
+  const checkOutdated = (effects: Effects): void => {
+    for (const [ref, { id, byId, effects: before }] of ledger.outdated) {
+      const now = [...effects.keys()].filter((effect) => effect.startsWith(`${ref}: `)).length;
+      const isByOperator = ledger.requeued.has(id) || ledger.givenUp.has(byId);
+      ledger.check("an outdated job commits nothing", now === before || isByOperator, ref);
+    }
+  };
+
   const checkWaits = (open: readonly OpenJob[]): void => {
     const work = workIn(open);
     ledger.check("no work is left behind", work.length === 0, describe(work));
@@ -114,7 +122,7 @@ export function createJudge({ db, queue, admin, ledger, hasTags }: App, retentio
 
   const checkEnd = async ({ id, name, ref }: Enqueued, effects: Effects): Promise<void> => {
     const isDone = effects.has(`${ref}: done`);
-    const hasEndedBadly = ledger.failures.has(id) || ledger.givenUp.has(id);
+    const hasEndedBadly = ledger.failures.has(id) || ledger.givenUp.has(id) || ledger.outdated.has(ref);
     ledger.check("no job is lost", isDone || hasEndedBadly, `${name} ${id}`);
     const told = await queue
       .waitForJob(db, { id, name: name as "order" }, { timeoutMs: 20_000 })
@@ -123,7 +131,7 @@ export function createJudge({ db, queue, admin, ledger, hasTags }: App, retentio
         (error: Error & { code?: string }) => error.code ?? error.message,
       );
     const isKnown = isDone
-      ? retention.done !== 0 || name === "keyedCharge"
+      ? retention.done !== 0 || name === "keyedCharge" || name === "refresh"
       : retention.failed === undefined || retention.done === "journal";
     const mayBe = [
       ...(isDone ? ["done"] : ["failed", "cancelled"]),
@@ -149,6 +157,7 @@ export function createJudge({ db, queue, admin, ledger, hasTags }: App, retentio
     async atEnd(): Promise<void> {
       const effects = await readEffects();
       checkFollowUps(effects);
+      checkOutdated(effects);
       // A debounced job has the ref of its last change.
       const jobs = new Map(ledger.enqueued.map((job) => [job.id, job]));
       await Promise.all([...jobs.values()].map((job) => checkEnd(job, effects)));

@@ -10,6 +10,8 @@ export type Rule =
   | "a limit holds"
   | "a paused queue starts nothing"
   | "a debounce is kept"
+  | "a key is taken while its job is open"
+  | "an outdated job commits nothing"
   | "a failure has one follow-up"
   | "no jobs wait in a ring"
   | "no work is left behind"
@@ -47,6 +49,12 @@ export class Ledger {
   readonly paused = new Set<string>();
   /** The latest version of each product that was enqueued. */
   readonly versions = new Map<string, number>();
+
+  /** The jobs that a newer one has outdated, by their refs, with the effects that they had by then. */
+  readonly outdated = new Map<
+    string,
+    { readonly id: number; readonly byId: number; readonly effects: number }
+  >();
 
   /** How often each ref was requeued anew. */
   readonly anews = new Map<string, number>();

@@ -72,7 +72,8 @@ function hindrance(
   const head = jobs.find(
     ({ orderingKey, isBlocked }) => orderingKey === job.orderingKey && !isBlocked,
   );
-  return head === undefined ? { waitsFor: "nothing" } : { waitsFor: "other jobs", ids: [head.id] };
+  // An outdated head is to be cancelled.
+  return head === undefined || head.name === "answer" ? { waitsFor: "nothing" } : { waitsFor: "other jobs", ids: [head.id] };
 }
 
 function wait(job: StoredJobDetails, waits: StoredStep[], approved: Set<string>): Wait {

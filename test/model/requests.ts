@@ -1,6 +1,8 @@
 import { sql } from "drizzle-orm";
 import type { Random } from "../../tools/crash/plan/random.js";
 import { type App, FAR_MS, type Order } from "./app.js";
+import { refresh, regenerate } from "./clicks.js";
+import { second } from "./releases.js";
 
 type Item = Parameters<App["queue"]["enqueueMany"]>[1][number];
 
@@ -144,5 +146,7 @@ export function createRequests(app: App, random: Random) {
       ledger.note(`enqueue ${name} ${id} ${JSON.stringify({ ...payload, ...options })}`);
     }
     if (app.hasSubscribers && turn % 3 === 0) await announce();
+    if (app.release !== second && turn % 4 < 3)
+      await (turn % 4 === 0 ? refresh : regenerate)(app, dice);
   };
 }

@@ -18,6 +18,7 @@ export function createWitness(ledger: Ledger) {
   const lastOfKey = new Map<string, number>();
   const highest = new Map<string, number>();
   const running = new Map<string, number>();
+  const jobOfHandedKey = new Map<string | null, number>();
   const calledMs: number[] = [];
 
   /** Within `series`, numbers never fall. */
@@ -70,6 +71,13 @@ export function createWitness(ledger: Ledger) {
       ledger.restarting.delete(job.id);
       started.add(job.id);
       lastOfKey.set(key, job.id);
+    },
+
+    /** A handler hands its idempotency key to a service. */
+    handsOut({ id }: Job, key: string | null): void {
+      const owner = jobOfHandedKey.get(key) ?? id;
+      ledger.check("a key is taken while its job is open", owner === id, `two jobs sent ${key}`);
+      jobOfHandedKey.set(key, id);
     },
 
     /** Counts the call of a handler for a rate limit. */

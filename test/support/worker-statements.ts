@@ -9,6 +9,7 @@ import { renewLeases } from "../../src/engine/hold/leases.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { settleJobs, settlePiece } from "../../src/engine/settle/sql.js";
+import { cancelOutdated, lockAlone } from "../../src/features/debounce/outdated-sql.js";
 import { findCancelled, followUpCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { failLostJobs } from "../../src/features/follow-ups/sql.js";
 import { withinLimit } from "../../src/features/limits/sql.js";
@@ -259,6 +260,19 @@ export const STATEMENTS: readonly (readonly [
         { after: null, limit: 200 },
         { pairs: request().pairs, names: ["note"], inFront: 10 },
       ),
+  ],
+  [
+    "cancel outdated jobs",
+    (executor) =>
+      cancelOutdated(executor, tables, { note: "note" }, [{ queue: "default", key: "key 1" }], {
+        after: null,
+        limit: 200,
+      }),
+  ],
+  [
+    "lock a job against enqueues",
+    (executor) => lockAlone(executor, tables, { id: 0, leaseVersion: 1, claimedUs: 0 }),
+    HELD_JOB,
   ],
   [
     "find unanswered jobs",

@@ -2,7 +2,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
-import { drainJobs, runHandler } from "drizzle-queue/testing";
+import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Retention } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -183,6 +183,19 @@ describe("concurrent enqueues", () => {
   });
 });
 
+test("a job runs although another one of its key has come and gone since its snapshot", async () => {
+  await using _ = await start({ done: 0 });
+  const late = await room.db.transaction(
+    async (tx) => {
+      await tx.execute("select 1");
+      await isDeleted(await enqueue());
+      return queue.enqueue(tx, "sync", { user: "ada" });
+    },
+    { isolationLevel: "repeatable read" },
+  );
+  expect(await queue.waitForJob(room.db, late)).toMatchObject({ result: late.id });
+});
+
 test("only the latest job of a key is requeued, and a rolled-back enqueue takes no key", async () => {
   const first = await enqueue("fail");
   await drain();
@@ -219,9 +232,12 @@ test.for([
   const { id } = await queue.enqueueNow(room.db, "parent", given);
   await drain();
   expect(new Set((await room.job(id))?.result as number[]).size).toBe(count);
-  const inMemory = await runHandler({ queue, handlers, name: "parent", payload: given });
-  expect(inMemory.status).toBe("done");
-  expect(new Set((inMemory as { result?: number[] }).result).size).toBe(count);
+  const steps = createTestSteps(queue);
+  const run = () => runHandler({ queue, handlers, name: "parent", payload: given, steps });
+  for (let runs = 0; runs < 5 && (await run()).kind !== "done"; runs += 1)
+    if (steps.waits[0]?.kind === "sleep") steps.pass({ minutes: 6 });
+    else steps.endJob(does, 0);
+  expect(steps.jobs).toHaveLength(count);
 });
 
 test("a follow-up takes the key of the follow-up before it", async () => {

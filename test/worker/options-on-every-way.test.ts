@@ -41,6 +41,7 @@ const PLAIN_ROW = {
   max_attempts: 10,
   idempotency_key: null,
   hash_bytes: null,
+  keep_key_ms: null,
   ordering_key: null,
   holds_key: null,
   sequence_number: null,
@@ -71,6 +72,11 @@ const CASES: Readonly<Record<string, Case>> = {
     row: { queue: "own", priority: 2, max_attempts: 3 },
   },
   idempotencyKey: { definition: { idempotencyKey }, sql: SQL_KEY, row: KEYED },
+  uniqueForATime: {
+    definition: { idempotencyKey, keepKey: { minutes: 1 } },
+    sql: `${SQL_KEY}, keep_key => '1 minute'`,
+    row: { ...KEYED, keep_key_ms: 60_000 },
+  },
   orderingKey: {
     definition: { orderingKey: () => "a" },
     sql: "ordering_key => 'a'",
@@ -101,6 +107,11 @@ const CASES: Readonly<Record<string, Case>> = {
     definition: { orderingKey: () => "e", debounce },
     sql: `ordering_key => 'e', ${DELAYS}`,
     row: { ...DEBOUNCED, ordering_key: "e" },
+  },
+  debounceCancelling: {
+    definition: { orderingKey: () => "i", debounce: { ...debounce, cancelsRunning: true } },
+    sql: `ordering_key => 'i', ${DELAYS}, cancels_running => true`,
+    row: { ...DEBOUNCED, ordering_key: "i" },
   },
   debounceAgain: {
     definition: { orderingKey: () => "f", debounce, priority: 1 },
@@ -173,7 +184,7 @@ afterAll(() => room.close());
 const rowsOf = (name: string) =>
   room.rows(
     `select queue, priority, max_attempts, idempotency_key, length(input_hash) as hash_bytes, ordering_key, holds_key,
-       sequence_number::int, fair_key, available_at <= line_checked_at as is_in_line,
+       keep_key_ms::int, sequence_number::int, fair_key, available_at <= line_checked_at as is_in_line,
        round(extract(epoch from available_at - now()) / 3600)::int as due_in_hours,
        round(extract(epoch from start_by - available_at) / 3600)::int as start_within_hours,
        tags, payload <> '{"at": "old"}' as is_new_payload
@@ -309,7 +320,9 @@ const WAYS: Readonly<Record<string, Way>> = {
     async bring(names) {
       await room.rows("insert into queue_limits (queue, max_per_key) values ('limited', 1)");
       for (const name of names) {
-        const called = name.startsWith("debounce") ? "queue_debounce" : "queue_enqueue";
+        const called = name.startsWith("debounce")
+          ? "queue_debounce"
+          : `queue_enqueue${name.startsWith("unique") ? "_unique" : ""}`;
         await room.rows(`select ${called}($1, $2, ${CASES[name]?.sql})`, [name, PAYLOAD]);
       }
       await room.rows("select queue_tag(id, $1) from queue_jobs where name ilike '%tags'", [tags(PAYLOAD)]);

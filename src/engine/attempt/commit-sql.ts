@@ -4,7 +4,7 @@ import { ACCEPT, isAccepted, reasonOfRefusal, refusal } from "../../db/refusal.j
 import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
-import { RESULT_STAYS } from "../../row/how-it-ended.js";
+import { FREED_KEY, RESULT_STAYS } from "../../row/how-it-ended.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { toDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
@@ -23,7 +23,7 @@ export const KEY_COLUMNS = "name, idempotency_key, input_hash, keep_key_ms";
  */
 export const recordProcessedKeys = (source: string): string => `
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
-  select name, idempotency_key, id, input_hash, result, statement_timestamp(),
+  select name, case when keep_key_ms = 0 then ${FREED_KEY} else idempotency_key end, id, input_hash, result, statement_timestamp(),
     statement_timestamp() + coalesce(
       keep_key_ms * interval '1 millisecond' + ${RESULT_STAYS}, $processed_keys_ms::float8 * interval '1 millisecond'
     )

@@ -6,7 +6,7 @@
  *
  * All parts read rows `given` that have `name`, `idempotency_key` and `keep_key_ms`.
  */
-import { FREED, RESULT_STAYS } from "../../row/how-it-ended.js";
+import { FREED_KEY, RESULT_STAYS } from "../../row/how-it-ended.js";
 import { BY_IDEMPOTENCY_KEY, milliseconds, rowsOfIdempotencyKey } from "../../row/insert.js";
 
 const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
@@ -45,7 +45,7 @@ export const FREE_KEYS = {
   ),
   freed_keys as (
     update {processedKeys}
-    set idempotency_key = idempotency_key || ${FREED} || pg_catalog.gen_random_uuid(), expires_at = statement_timestamp() + ${RESULT_STAYS}
+    set idempotency_key = ${FREED_KEY}, expires_at = statement_timestamp() + ${RESULT_STAYS}
     where ${isLosing(known.processedKeys)} returning id
   )`,
   done: "(select count(*) from freed_jobs), (select count(*) from freed_keys)",

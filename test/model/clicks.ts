@@ -1,0 +1,45 @@
+/** Buttons that users press again and again: "Sync now" and "Regenerate". */
+import { sql } from "drizzle-orm";
+import type { App } from "./app.js";
+
+interface Dice {
+  readonly next: () => { readonly ref: string; readonly turn: number };
+}
+
+/** Makes up the payload of a click. Some fail until the operator mends them. */
+function payloadOf({ ledger }: App, { next }: Dice, product: string) {
+  const { ref, turn: version } = next();
+  if (version % 5 === 0) ledger.broken.add(ref);
+  return { ref, product, version };
+}
+
+/** A double click on "Sync now". */
+export async function refresh(app: App, dice: Dice): Promise<void> {
+  const { db, queue, ledger } = app;
+  const click = async () => {
+    const payload = payloadOf(app, dice, "stock");
+    const job = await db.transaction((tx) => queue.enqueue(tx, "refresh", payload));
+    ledger.note(`refresh ${payload.ref}: ${JSON.stringify(job)}`);
+    const isOpen = job.status === "queued" || job.status === "running";
+    ledger.check("a key is taken while its job is open", isOpen, `job ${job.id} has ended`);
+    if (job.created) ledger.enqueued.push({ id: job.id, name: "refresh", ref: payload.ref });
+    return { ...payload, ...job };
+  };
+  const clicks = await Promise.all([click(), click()]);
+  for (const { created, product, version } of clicks.toSorted((a, b) => a.id - b.id))
+    if (created) ledger.versions.set(product, version);
+}
+
+/** A click on "Regenerate". Notes what the older job has committed until then. */
+export async function regenerate(app: App, dice: Dice): Promise<void> {
+  const { db, queue, ledger } = app;
+  const payload = payloadOf(app, dice, "chat");
+  const older = ledger.enqueued.findLast(({ name }) => name === "answer");
+  const { id } = await db.transaction((tx) => queue.enqueue(tx, "answer", payload));
+  ledger.note(`regenerate ${payload.ref}: job ${id}`);
+  ledger.versions.set(payload.product, payload.version);
+  ledger.enqueued.push({ id, name: "answer", ref: payload.ref });
+  if (older === undefined || older.id === id) return;
+  const { rows } = await db.execute(sql`select from effects where ref = ${older.ref}`);
+  ledger.outdated.set(older.ref, { id: older.id, byId: id, effects: rows.length });
+}
