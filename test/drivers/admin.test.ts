@@ -1,7 +1,8 @@
 import { sql } from "drizzle-orm";
-import { createQueue } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { checkJobs, createAdmin } from "drizzle-queue/admin";
 import { expect, test } from "vitest";
+import { z } from "zod";
 import { admin, queue } from "../admin/fixture.js";
 import { createDatabase, createEmptyDatabase } from "../support/database.js";
 import { DATABASES, DRIVERS } from "./drivers.js";
@@ -28,6 +29,7 @@ test.each(DATABASES)(
       expiredLeases: 0,
       idempotencyKey: "report 1",
       orderingKey: null,
+      tags: {},
       limitKey: null,
       sequenceNumber: null,
       startBy: null,
@@ -139,6 +141,21 @@ test.each(DATABASES)(
     await close();
   },
 );
+
+test.each(DATABASES)("on $driver jobs are found and changed by their tags", { timeout: 60_000 }, async ({ open }) => {
+  const { db, close } = await open();
+  const note = defineJob({ payload: z.string(), tags: (tenant) => ({ tenant_id: tenant }) });
+  const tagged = createQueue({ jobs: { note } });
+  const own = createAdmin({ queue: tagged });
+  const { id } = await tagged.enqueueNow(db, "note", "10.5");
+  await tagged.enqueueNow(db, "note", "other");
+  const filter = { tags: { tenant_id: "10.5" } };
+  expect(await own.findJobs(db, filter)).toMatchObject([{ id, ...filter, waitsFor: "worker" }]);
+  expect(await db.transaction((tx) => own.cancelMany(tx, filter))).toEqual([{ id, answer: "cancelled" }]);
+  expect(await own.countTaggedJobs(db, filter)).toMatchObject({ queued: 0, cancelled: 1 });
+  expect(await own.listJournal(db, filter)).toMatchObject({ entries: [{ id, ...filter }] });
+  await close();
+});
 
 test("speaks of the tables of its queue, whatever the session's search path", async () => {
   const database = await createDatabase();

@@ -21,6 +21,7 @@ const reasonsOf = (job: Partial<StoredJob>, around: Partial<JobCircumstances> = 
     expiredLeases: 0,
     idempotencyKey: null,
     orderingKey: null,
+    tags: {},
     isBlocked: false,
     waitsFor: null,
     createdAt: at(-60),
