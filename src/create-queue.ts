@@ -2,6 +2,7 @@ import { emitter, follower, type Listeners } from "./base/instrumentation.js";
 import { checkInteger, checkListeners, refuseUnknownOptions } from "./base/options.js";
 import { type TableNames, type TablePlace, tableNames } from "./db/table-names.js";
 import { defineJobs, type WithFollowUps } from "./define/define-jobs.js";
+import { type ContextOptions, checkJobContext, type JobContext } from "./define/job-context.js";
 import type { JobMap } from "./define/job-definition.js";
 import {
   checkErrorClasses,
@@ -12,6 +13,7 @@ import {
   type Schemas,
 } from "./define/messages.js";
 import type { QueueLimits } from "./define/queue-limits.js";
+import type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 import { createEnqueue, type EnqueueParts } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
 import type { Enqueue } from "./enqueue/types.js";
@@ -25,7 +27,11 @@ import type { UserSchedules } from "./features/schedules/define.js";
 import { createUserSchedules } from "./features/schedules/enqueue.js";
 
 /** The options of {@link createQueue}. */
-export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessages> {
+export interface QueueOptions<
+  M extends JobMap,
+  S extends MessageMap = NoMessages,
+  C extends Schema = never,
+> {
   /** Every job of the app, from `defineJobs`. */
   readonly jobs: M;
   /**
@@ -56,6 +62,11 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
    */
   readonly messages?: (S & Schemas) | undefined;
   /**
+   * What travels with each job from its enqueue to its handler, such as a tenant and a request id. It also reaches
+   * children, follow-ups, and the jobs that a handler enqueues. @default none
+   */
+  readonly context?: ContextOptions<C> | undefined;
+  /**
    * The classes by which your durable functions tell the errors of steps apart: `{ CardDeclined }`.
    *
    * If a function has caught the error of a step, later runs get a copy of it. `instanceof` holds for
@@ -76,9 +87,16 @@ export interface QueueOptions<M extends JobMap, S extends MessageMap = NoMessage
   readonly instrumentation?: Listeners | undefined;
 }
 
-/** The jobs of an app, with the functions that enqueue them, send them messages, and wait for them. */
-export interface Queue<M extends JobMap = JobMap, S extends MessageMap = NoMessages>
-  extends Enqueue<M>,
+/**
+ * The jobs of an app, with the functions that enqueue them, send them messages, and wait for them.
+ * An enqueue takes the context `Given`, and handlers get it as `C`.
+ */
+export interface Queue<
+  M extends JobMap = JobMap,
+  S extends MessageMap = NoMessages,
+  Given = never,
+  C = unknown,
+> extends Enqueue<M, Given>,
     SendMessage<S>,
     UserSchedules<M>,
     Answers<M> {
@@ -88,9 +106,12 @@ export interface Queue<M extends JobMap = JobMap, S extends MessageMap = NoMessa
   readonly maxStepBytes: number;
   readonly limits: QueueLimits;
   readonly messages: S;
+  readonly jobContext?: JobContext<C> | undefined;
   readonly errorClasses: ErrorClasses;
   readonly instrumentation: Listeners | undefined;
 }
+
+type Parsed<C> = [C] extends [never] ? unknown : SchemaOutput<C>;
 
 /** A batch with a few payloads of this size still fits into one statement. */
 const MAX_PAYLOAD_BYTES = 32 * 1024 * 1024;
@@ -103,11 +124,15 @@ const MAX_PAYLOAD_BYTES = 32 * 1024 * 1024;
  * @example
  * export const queue = createQueue({ jobs });
  */
-export function createQueue<const M extends JobMap, const S extends MessageMap = NoMessages>(
-  options: Omit<QueueOptions<M, S>, "jobs"> & {
+export function createQueue<
+  const M extends JobMap,
+  const S extends MessageMap = NoMessages,
+  C extends Schema = never,
+>(
+  options: Omit<QueueOptions<M, S, C>, "jobs"> & {
     readonly jobs: WithSubscribers<M, S, WithFollowUps<M>>;
   },
-): Queue<M, S> {
+): Queue<M, S, SchemaInput<C>, Parsed<C>> {
   refuseUnknownOptions("createQueue()", options, [
     "jobs",
     "tables",
@@ -115,6 +140,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     "maxStepBytes",
     "limits",
     "messages",
+    "context",
     "errorClasses",
     "instrumentation",
   ]);
@@ -126,6 +152,7 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
   const jobs = defineJobs<M>(options.jobs as WithFollowUps<M>);
   const limits = checkLimits(options.limits, jobs);
   const messages = checkMessages(options.messages) as S;
+  const jobContext = checkJobContext(options.context) as JobContext<Parsed<C>> | undefined;
   const errorClasses = checkErrorClasses(options.errorClasses);
   const tables = tableNames(options.tables);
   const follow = follower(instrumentation);
@@ -136,16 +163,17 @@ export function createQueue<const M extends JobMap, const S extends MessageMap =
     jobs,
     limits,
     maxPayloadBytes,
+    jobContext,
     tables,
     backlogs,
     idleWorkersIn: createIdleWorkerCaches(limits),
     emit,
     follow,
   };
-  const functions = createEnqueue<M>(enqueueParts);
+  const functions = createEnqueue<M, SchemaInput<C>>(enqueueParts);
   const send = createSend(enqueueParts, messages);
   const answers = createAnswers<M>({ jobs, tables, emit, follow });
-  const parts = { jobs, tables, maxPayloadBytes, limits, messages, instrumentation };
+  const parts = { jobs, tables, maxPayloadBytes, limits, messages, jobContext, instrumentation };
   return Object.freeze({
     ...parts,
     maxStepBytes,

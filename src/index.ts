@@ -33,6 +33,7 @@ export {
 export { changedShape, type ShapeChange } from "./define/changed-shape.js";
 export { defineJob, type JobSpec } from "./define/define-job.js";
 export { defineJobs } from "./define/define-jobs.js";
+export type { ContextOf, ContextOptions, JobContext } from "./define/job-context.js";
 export type {
   Backoff,
   Debounce,

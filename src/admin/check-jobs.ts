@@ -4,6 +4,7 @@ import type { Executor, PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { presentNameOf } from "../define/earlier-names.js";
 import { fieldNamesOf } from "../define/field-names.js";
+import type { JobContext } from "../define/job-context.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap } from "../define/messages.js";
 import { readStored } from "../define/parse-payload.js";
@@ -25,6 +26,7 @@ export interface CheckJobsOptions {
     readonly maxPayloadBytes: number;
     readonly limits?: QueueLimits | undefined;
     readonly messages?: MessageMap | undefined;
+    readonly jobContext?: JobContext | undefined;
   };
   /** The database, or a replica of it. */
   readonly db: PgExecutor;
@@ -95,7 +97,7 @@ export async function checkJobs(options: CheckJobsOptions): Promise<JobsCheck> {
       for (const job of page) {
         const check = checks.get(job.name) ?? checkOf(job.name, options);
         checks.set(job.name, check);
-        check.add(job);
+        check.add(job, () => contextProblem(options, job.context));
         queues.add(job.queue);
       }
   const names = resultsOf(checks);
@@ -107,6 +109,12 @@ export async function checkJobs(options: CheckJobsOptions): Promise<JobsCheck> {
     canRun(names.concat(userSchedules ?? []), waits) &&
     unservedOf(otherQueues, options).length === 0;
   return { ok, names, userSchedules, otherQueues, ...(waits.length > 0 && { waits }) };
+}
+
+function contextProblem({ queue }: CheckJobsOptions, context: unknown): string | undefined {
+  if (queue.jobContext === undefined || readStored(queue.jobContext.schema, context).ok)
+    return undefined;
+  return context === null ? "the context is missing" : "the context does not fit";
 }
 
 const canRun = (names: readonly CheckedName[], waits: readonly CheckedWaits[]): boolean =>
@@ -146,7 +154,8 @@ async function checkUserSchedules(
     if (options.queues?.every((ours) => ours !== queue)) continue;
     const check = checks.get(schedule.name) ?? checkOf(schedule.name, options);
     checks.set(schedule.name, check);
-    check.add(schedule, () => problemOf(schedule));
+    const { context = null }: { readonly context?: unknown } = schedule.settings;
+    check.add(schedule, () => problemOf(schedule) ?? contextProblem(options, context));
     if (schedule.queue !== null) queues.add(schedule.queue);
   }
   return resultsOf(checks);
@@ -203,7 +212,7 @@ export interface CheckedName {
   readonly jobs: number;
   /** How many of them have an earlier shape, and fit once they are lifted. */
   readonly lifted: number;
-  /** How many of them have a payload that does not fit. Of user schedules, also those that could enqueue no job. */
+  /** How many of them have a payload or a context that does not fit. Of user schedules, also those that could enqueue no job. */
   readonly unfit: number;
   /** Why these do not fit: up to 20 problems, the most common first. */
   readonly problems: readonly PayloadProblem[];

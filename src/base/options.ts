@@ -45,9 +45,9 @@ export function invalidOption(option: string, must: string, got: unknown): Queue
  * forgotten.
  */
 type NamesAll<O, Known extends readonly unknown[]> =
-  Exclude<keyof O, Known[number]> extends never
+  Exclude<keyof O, Known[number] | symbol> extends never
     ? unknown
-    : { readonly __missing: Exclude<keyof O, Known[number]> };
+    : { readonly __missing: Exclude<keyof O, Known[number] | symbol> };
 
 /**
  * Refuses options that do not exist, such as a misspelt name.
@@ -135,10 +135,10 @@ export function refusePromise(option: string, answer: unknown): void {
  * @throws {QueueError} `INVALID_OPTION` when the instrumentation is given, and is neither a
  * listener nor a list of listeners.
  */
-export function checkListeners(who: string, given: unknown): void {
+export function checkListeners(who: string, given: unknown, option = "instrumentation"): void {
   const listeners = given === undefined ? [] : [given].flat();
   for (const listener of listeners as ({ readonly event?: unknown } | null)[])
-    checkFunction(`${who}: instrumentation.event`, listener?.event);
+    checkFunction(`${who}: ${option}.event`, listener?.event);
 }
 
 /** A length of time: the sum of its parts, more than 0 and up to ten years. That of a sleep or a wait may be 0 or less. */

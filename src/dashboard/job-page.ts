@@ -125,7 +125,7 @@ ${earlier.map((error) => html`<details class="attempt"><summary>${heading(error)
 
 function contents(
   { showPayloads }: PageRequest,
-  { payload, result, status }: StoredJobDetails,
+  { payload, context, result, status }: StoredJobDetails,
 ): Markup {
   if (!showPayloads)
     return html`<h2>Payload</h2><p class="none">Hidden, and so are results. The option <code>showPayloads</code> shows them.</p>`;
@@ -135,7 +135,7 @@ function contents(
     return html`<pre tabindex="0">${text.slice(0, PAYLOAD_CHARACTERS)}</pre>
 ${left > 0 && html`<p class="none">And ${left} characters more.</p>`}`;
   };
-  return html`<h2>Payload</h2>${json(payload)}
+  return html`<h2>Payload</h2>${json(payload)}${context !== null && html`<h2>Context</h2>${json(context)}`}
 ${status === "done" && html`<h2>Result</h2>${json(result)}`}`;
 }
 

@@ -1,5 +1,6 @@
 /** What runs our statements, and the types by which a Drizzle database or transaction is known. */
 import { SQL, type SQLWrapper } from "drizzle-orm";
+import { sharedStore } from "../base/async-context.js";
 import { tellOfUse } from "./destination.js";
 import { explained, repeatRefusal } from "./statement-error.js";
 
@@ -52,6 +53,16 @@ export interface PgExecutor {
  * @param isUse Whether its statements are worth waking a worker of this process that rests.
  */
 export function drizzleExecutor(target: PgExecutor, isUse = true): Executor {
+  const plain = plainExecutor(target, isUse);
+  const send = isTransaction(target) ? sendInCommit.get() : undefined;
+  return send === undefined ? plain : { run: (statement) => send(plain, statement) };
+}
+
+/** How our statements are sent inside of a `commit` whose hook may have set a role. */
+export const sendInCommit =
+  sharedStore<(executor: Executor, statement: Statement) => Promise<readonly Row[]>>("in-commit");
+
+function plainExecutor(target: PgExecutor, isUse: boolean): Executor {
   return {
     async run(statement) {
       if (isUse) tellOfUse(target);

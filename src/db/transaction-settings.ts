@@ -1,5 +1,5 @@
 /** What we set in a transaction on the app's connections: its role, its time limits, and that nothing is compiled. */
-import type { Executor, Row, Statement } from "./executor.js";
+import { type Executor, type Row, type Statement, sendInCommit } from "./executor.js";
 import { type Sql, serverStatement } from "./statement.js";
 
 /**
@@ -15,20 +15,36 @@ export const KEEP_ROLE = `set_config(${OTHER_ROLE}, current_setting('role'), tru
 /** Whether the two roles differ. The setting is empty after a "reset all". */
 const isOther = (other: string, present: string): string => `${other} not in (${present}, '')`;
 
+/** SQL that swaps the roles, and answers a row. If they are the same, it sets nothing and answers none. */
+const swapRoles = (isLocal: boolean): string => `
+  select set_config('role', other, ${isLocal}) as role, set_config(${OTHER_ROLE}, present, true) as other
+  -- "offset 0" has both roles read before either is set.
+  from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles
+  where ${isOther("other", "present")}`;
+
+const SWAP_ROLES: Statement = serverStatement("swap_roles", swapRoles(true))();
+
 /**
- * Swaps the roles, and answers a row. If they are the same, it sets nothing and answers none.
+ * Calls the effect of a commit. Each statement that it has the queue send, such as an enqueue, goes between two swaps of
+ * the roles. In a transaction that keeps no other role, they change nothing.
+ *
+ * The three are given to the driver at once. Otherwise a statement of the app could come between them, and would run
+ * without its row-level security.
+ */
+export const sendingAsFirstRole = <T>(effect: () => T): T =>
+  sendInCommit.run(async (executor, statement) => {
+    const sent = [SWAP_ROLES, statement, SWAP_ROLES].map((each) => executor.run(each));
+    const [, rows = []] = await Promise.all(sent);
+    return rows;
+  }, effect);
+
+/**
+ * Swaps the roles for the last statement of ours.
  *
  * The role is set for the session, so that the pool gets its connection back as it was, also after
  * the app's `set role` or `reset role`, which outlive a transaction.
  */
-export const TO_FIRST_ROLE: Statement = serverStatement(
-  "to_first_role",
-  `
-  select set_config('role', other, false) as role, set_config(${OTHER_ROLE}, present, true) as other
-  -- "offset 0" has both roles read before either is set.
-  from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles
-  where ${isOther("other", "present")}`,
-)();
+export const TO_FIRST_ROLE: Statement = serverStatement("to_first_role", swapRoles(false))();
 
 /** Takes the other role until the transaction ends. The app's deferred triggers run at COMMIT, and need its role back. */
 export const TO_OTHER_ROLE: Statement = serverStatement(

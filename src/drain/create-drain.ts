@@ -1,24 +1,18 @@
 /** `createDrain`: its options, its wiring, and its answers to requests. */
 import { captureContext, listeningIn, workEndsWithRequest } from "../base/async-context.js";
-import {
-  emitter,
-  followedInBackground,
-  follower,
-  type Instrumentation,
-  type Listeners,
-} from "../base/instrumentation.js";
-import { consoleWarnings } from "../base/logging.js";
+import { emitter, followedInBackground, follower } from "../base/instrumentation.js";
 import type { AnswerRequest } from "../base/node-listener.js";
 import { checkFunction, checkInteger, MAX_INT32, refuseUnknownOptions } from "../base/options.js";
 import { eventError } from "../base/read-error.js";
 import { createAlarm } from "../base/time.js";
 import { driverOf } from "../db/drivers/driver-of.js";
-import type { PgDatabase } from "../db/executor.js";
+import type { PgDatabase, TxOf } from "../db/executor.js";
 import { liveExecutor } from "../db/live-executor.js";
 import { isPermissionDenied } from "../db/sql-errors.js";
 import { jobsByAllNames } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
+import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { isQueueError, QueueError } from "../errors.js";
 import { requireInstalled } from "../row/installed.js";
 import { createScheduler, type SchedulerOptions, type Schedules } from "../scheduler/index.js";
@@ -26,6 +20,7 @@ import { createWorkerFor } from "../worker/create-worker.js";
 import { findNextDue, nextDueOptions } from "../worker/find-next-due.js";
 import {
   checkRequired,
+  listenersOf,
   servedBy,
   type WorkerOptions,
   type WorkerQueue,
@@ -39,11 +34,21 @@ export interface CreateDrainOptions<
   DB extends PgDatabase,
   N extends keyof M & string,
   S extends MessageMap = NoMessages,
+  C = unknown,
+  D = unknown,
 > extends Pick<
-    WorkerOptions<M, DB, N, S>,
-    "db" | "handlers" | "only" | "queues" | "concurrency" | "retention" | "instrumentation"
-  > {
-  readonly queue: WorkerQueue<M, S> & SchedulerOptions<M>["queue"];
+      WorkerOptions<M, DB, N, S, C, D>,
+      | "db"
+      | "handlers"
+      | "only"
+      | "queues"
+      | "concurrency"
+      | "retention"
+      | "instrumentation"
+      | "addInstrumentation"
+    >,
+    Hooks<TxOf<DB>, C, D, N> {
+  readonly queue: WorkerQueue<M, S, C> & SchedulerOptions<M>["queue"];
   /**
    * How long a call may take, in milliseconds: 5,000 to 2,147,483,647. Choose some seconds less than
    * your platform allows.
@@ -112,6 +117,8 @@ const OPTIONS = [
   "retention",
   "authorize",
   "instrumentation",
+  "addInstrumentation",
+  ...HOOK_OPTIONS,
 ] as const;
 
 /** Shorter calls would have no time left for jobs. */
@@ -140,7 +147,9 @@ export function createDrain<
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
->(options: CreateDrainOptions<M, DB, N, S>): Drain {
+  C = unknown,
+  D = unknown,
+>(options: CreateDrainOptions<M, DB, N, S, C, D>): Drain {
   refuseUnknownOptions("createDrain()", options, OPTIONS);
   checkInteger("createDrain(): maxDurationMs", options.maxDurationMs, LEAST_MS, MAX_INT32);
   if (options.authorize !== undefined) checkFunction("createDrain(): authorize", options.authorize);
@@ -212,19 +221,23 @@ function wireDrain<
   DB extends PgDatabase,
   N extends keyof M & string,
   S extends MessageMap,
->(options: CreateDrainOptions<M, DB, N, S>): WiredDrain {
+  C,
+  D,
+>(options: CreateDrainOptions<M, DB, N, S, C, D>): WiredDrain {
   const { queue, db, schedules, userSchedules = false, maxDurationMs } = options;
   const alarm = createAlarm();
   const tally = createTally(alarm.ring);
   const listeners = listenersOf(options);
   const instrumentation = [tally, ...listeners];
   const driver = driverOf("createDrain()", db);
-  const worker = createWorkerFor(
+  const worker = createWorkerFor<M, DB, N, S, C, D>(
     { purpose: "drain", drainEndsAtMs: () => run.abortsAtMs() },
     {
       queue,
       db,
       handlers: options.handlers,
+      around: options.around,
+      beforeCommit: options.beforeCommit,
       only: options.only,
       queues: options.queues,
       concurrency: options.concurrency,
@@ -263,13 +276,6 @@ function wireDrain<
   });
   return { run, tally };
 }
-
-/** The listeners to the events of a drain. */
-const listenersOf = (options: {
-  readonly instrumentation?: Listeners | undefined;
-  readonly queue: { readonly instrumentation: Listeners | undefined };
-}): readonly Instrumentation[] =>
-  [options.instrumentation ?? options.queue.instrumentation ?? consoleWarnings].flat();
 
 const METHODS = ["GET", "POST"];
 

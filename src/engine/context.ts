@@ -7,11 +7,13 @@ import type { Connection } from "../db/connection.js";
 import type { Driver } from "../db/drivers/driver.js";
 import type { PgDatabase } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
+import type { JobContext } from "../define/job-context.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { ErrorClasses, MessageMap } from "../define/messages.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { GuardedTransaction } from "./attempt/guarded-transaction.js";
 import type { CheckedHandlers } from "./attempt/handlers.js";
+import type { CheckedHooks } from "./attempt/hooks.js";
 import type { Outcome } from "./attempt/outcome.js";
 import type { ClaimAnswer, ClaimedJob } from "./claim/answer.js";
 import type { ClaimPlans } from "./claim/plan.js";
@@ -38,7 +40,7 @@ export interface CheckedSettings {
 }
 
 /** What the app has said about a worker, checked and complete. */
-export interface WorkerSetup {
+export interface WorkerSetup extends CheckedHooks {
   readonly workerId: string;
   readonly tables: TableNames;
   readonly jobs: JobMap;
@@ -47,6 +49,7 @@ export interface WorkerSetup {
   readonly settings: CheckedSettings;
   readonly limits: QueueLimits;
   readonly messages: MessageMap;
+  readonly jobContext: JobContext | undefined;
   readonly maxResultBytes: number;
   readonly maxStepBytes: number;
   readonly errorClasses: ErrorClasses;

@@ -34,7 +34,7 @@ export interface EnqueueParts extends Admission, InsertParts {
  * They are async, so that every error is a rejection. But they await nothing before their statement
  * is sent. After an `await`, the statement could land in the transaction of another request.
  */
-export function createEnqueue<M extends JobMap>(parts: EnqueueParts): Enqueue<M> {
+export function createEnqueue<M extends JobMap, C = never>(parts: EnqueueParts): Enqueue<M, C> {
   const functions = {
     async enqueue(tx: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
       requireTransaction("enqueue", tx);
@@ -63,7 +63,7 @@ export function createEnqueue<M extends JobMap>(parts: EnqueueParts): Enqueue<M>
       return unsentQuery(db, insertInDriverBatch(parts.tables, job));
     },
   };
-  return functions as unknown as Enqueue<M>;
+  return functions as unknown as Enqueue<M, C>;
 }
 
 async function insertOne(

@@ -216,8 +216,8 @@ const newJob = (id: string | undefined): InsertedJob | undefined =>
 // of the 13 µs that a job takes.
 
 /** An option of one job: its own value if it differs from the first job, otherwise the value of the first job. */
-const option = (name: string, type: string): string =>
-  `coalesce((other->>'${name}')::${type}, $${name}::${type})`;
+const option = (name: keyof NewJob, type: string): string =>
+  `coalesce((other->>'${name}')::${type}, ${parameterOf({ name, type })})`;
 
 function fieldOfJob(field: Field): string {
   const { name, type, inEnqueueBatch } = field;

@@ -14,8 +14,8 @@ import { MAX_DELAY_MS, QueueError } from "../errors.js";
 /** The longest key of a job, in bytes of UTF-8. An index entry cannot hold much more. */
 const MAX_KEY_BYTES = 512;
 
-/** Options for one job. Every option that is left out comes from the job's definition. */
-export interface EnqueueOptions {
+/** Options for one job. Every option that is left out comes from the job's definition. `C` is the queue's context. */
+export interface EnqueueOptions<C = never> {
   /**
    * The earliest start, in the years 1 to 9999. A time in the past means at once. The database's
    * clock decides when the time has come. Not together with `delayMs`. @default at once
@@ -44,6 +44,11 @@ export interface EnqueueOptions {
    * definition's `queue`
    */
   readonly queue?: string | undefined;
+  /**
+   * The job's context, or null for none. @default what the queue's `context.current` gives,
+   * otherwise the context of the job whose handler enqueues
+   */
+  readonly context?: C | null | undefined;
 }
 
 /** The options of one job, checked and complete. */
@@ -56,13 +61,24 @@ export interface CheckedOptions {
   readonly delayMs: number;
 }
 
-const OPTIONS = ["runAt", "delayMs", "priority", "idempotencyKey", "maxAttempts", "queue"] as const;
+const OPTIONS = [
+  "runAt",
+  "delayMs",
+  "priority",
+  "idempotencyKey",
+  "maxAttempts",
+  "queue",
+  "context",
+] as const;
 
 /**
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, out of its range, or clashes
  * with another.
  */
-export function checkOptions(definition: JobDefinition, options: EnqueueOptions): CheckedOptions {
+export function checkOptions(
+  definition: JobDefinition,
+  options: EnqueueOptions<unknown>,
+): CheckedOptions {
   refuseUnknownOptions("enqueue options", options, OPTIONS);
   const {
     queue = definition.queue,
@@ -95,7 +111,7 @@ export function databaseTime(time: Date, of: "job" | "wait"): string {
   return (toStore === undefined ? time : new Date(toStore(time.getTime(), of))).toISOString();
 }
 
-function startOf({ runAt, delayMs }: EnqueueOptions): string | null {
+function startOf({ runAt, delayMs }: EnqueueOptions<unknown>): string | null {
   if (runAt === undefined) return null;
   if (delayMs !== undefined)
     throw new QueueError("INVALID_OPTION", "runAt and delayMs exclude each other.");

@@ -2,6 +2,7 @@
 import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
 import { definitionOf } from "../define/define-jobs.js";
 import { firstNameOf } from "../define/earlier-names.js";
+import { contextToStore, type JobContext } from "../define/job-context.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
 import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
@@ -17,14 +18,16 @@ export interface Admission {
   readonly jobs: JobMap;
   readonly limits?: QueueLimits | undefined;
   readonly maxPayloadBytes: number;
+  readonly jobContext?: JobContext | undefined;
 }
 
 /** By `Symbol.for`, since an app may have bundled the entries of this package apart. */
 export const PARSED: unique symbol = Symbol.for("drizzle-queue.parsed");
 
-/** The options of a job whose payload may have been read already, as that of a user schedule is. */
-export interface ParsedOptions extends EnqueueOptions {
-  readonly [PARSED]?: ParsedPayload;
+/** The options of a job whose payload and context were stored before, as those of a user schedule are. */
+export interface ParsedOptions extends EnqueueOptions<unknown> {
+  /** The context is JSON text. */
+  readonly [PARSED]?: ParsedPayload & { readonly context?: string | undefined };
 }
 
 /**
@@ -33,7 +36,7 @@ export interface ParsedOptions extends EnqueueOptions {
  * @throws {QueueError} when the name, the payload, an option or a key is not valid.
  */
 export function prepareJob(
-  { jobs, limits, maxPayloadBytes }: Admission,
+  { jobs, limits, maxPayloadBytes, jobContext }: Admission,
   name: string,
   payload: unknown,
   options: ParsedOptions = {},
@@ -73,6 +76,7 @@ export function prepareJob(
     tags: tagsOf(name, definition, output),
     payload: parsed.stored,
     input,
+    context: options[PARSED]?.context ?? contextToStore(jobContext, name, options.context),
     traceContext: null,
   };
 }
@@ -81,7 +85,7 @@ function idempotencyKeyOf(
   name: string,
   definition: JobDefinition,
   payload: unknown,
-  options: EnqueueOptions,
+  options: EnqueueOptions<unknown>,
 ): string | null {
   const what = `Job "${name}": idempotencyKey`;
   const key = keyOf(what, definition.idempotencyKey, payload, options.idempotencyKey);

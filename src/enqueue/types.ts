@@ -46,11 +46,11 @@ export type PayloadOf<M extends JobMap, N extends keyof M> =
  *   return queue.enqueueMany(tx, later);
  * }
  */
-export type EnqueueItem<M extends JobMap> = {
+export type EnqueueItem<M extends JobMap, C = never> = {
   [N in keyof M & string]: {
     readonly name: N;
     readonly payload: PayloadInput<M[N]>;
-    readonly options?: EnqueueOptions | undefined;
+    readonly options?: EnqueueOptions<C> | undefined;
   };
 }[keyof M & string];
 
@@ -60,7 +60,7 @@ export interface BatchDatabase extends PgExecutor {
 }
 
 /** The functions that enqueue jobs. Each also works alone, without the queue object. */
-export interface Enqueue<M extends JobMap> {
+export interface Enqueue<M extends JobMap, C = never> {
   /**
    * Adds a job as part of your transaction.
    *
@@ -87,7 +87,7 @@ export interface Enqueue<M extends JobMap> {
     tx: T & RequireTx<T>,
     name: N,
     payload: PayloadOf<M, N>,
-    options?: EnqueueOptions,
+    options?: EnqueueOptions<C>,
   ) => Promise<Enqueued<N>>;
 
   /**
@@ -102,7 +102,7 @@ export interface Enqueue<M extends JobMap> {
    */
   readonly enqueueMany: <T extends PgExecutor>(
     tx: T & RequireTx<T>,
-    items: readonly EnqueueItem<M>[],
+    items: readonly EnqueueItem<M, C>[],
   ) => Promise<readonly Enqueued<keyof M & string>[]>;
 
   /**
@@ -114,7 +114,7 @@ export interface Enqueue<M extends JobMap> {
     db: PgExecutor,
     name: N,
     payload: PayloadOf<M, N>,
-    options?: EnqueueOptions,
+    options?: EnqueueOptions<C>,
   ) => Promise<Enqueued<N>>;
 
   /**
@@ -143,6 +143,6 @@ export interface Enqueue<M extends JobMap> {
     db: DB,
     name: N,
     payload: PayloadOf<M, N>,
-    options?: EnqueueOptions,
+    options?: EnqueueOptions<C>,
   ) => QueryOf<DB>;
 }

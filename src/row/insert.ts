@@ -47,6 +47,11 @@ export interface NewJob {
    * idempotency key or the input equals `payload`.
    */
   readonly input: string | null;
+  /**
+   * JSON text of its context, which is `null` if it has none. So a debounced job always replaces the
+   * context with the payload. Null if the queue has no such option.
+   */
+  readonly context: string | null;
   /** JSON text that a tracer sets when the job is sent. Null for queues without a tracer. */
   traceContext: string | null;
   /** The id of the step that waits for the job, if it is a child. */
@@ -79,6 +84,7 @@ export type Feature =
   | "far"
   | "expiring"
   | "tagged"
+  | "context"
   | "traced"
   | "subscriber"
   | "child";
@@ -101,6 +107,7 @@ const HAS: Readonly<Record<Feature, (job: NewJob) => boolean>> = {
   far: ({ runAt }) => runAt !== null && runAt >= SHIFTED_YEARS.from && runAt < SHIFTED_YEARS.before,
   expiring: (job) => job.startWithinMs !== null,
   tagged: (job) => job.tags !== null,
+  context: (job) => job.context !== null,
   traced: (job) => job.traceContext !== null,
   subscriber: (job) => job.isSubscriber === true,
   child: (job) => job.parentId !== undefined,
@@ -155,6 +162,13 @@ export const FIELDS: readonly Field[] = [
   // A text until `tagColumns` reads it.
   { name: "tags", column: "tags", type: "text", feature: "tagged" },
   {
+    name: "context",
+    column: "context",
+    type: "jsonb",
+    feature: "context",
+    inEnqueueBatch: "usual",
+  },
+  {
     name: "traceContext",
     column: "trace_context",
     type: "jsonb",
@@ -175,7 +189,7 @@ export const fieldsOf = (shape: Shape): readonly Field[] =>
   FIELDS.filter(({ feature }) => feature === undefined || shape.includes(feature));
 
 /** SQL for the parameter that holds a field. JSON is sent as text, which every driver leaves alone. */
-export const parameterOf = ({ name, type }: Field): string =>
+export const parameterOf = ({ name, type }: Pick<Field, "name" | "type">): string =>
   `$${name}::${type === "jsonb" ? "text::jsonb" : type}`;
 
 /** SQL for an interval of so many milliseconds. */
@@ -322,6 +336,7 @@ export function toReplaced(shape: Shape, dueAt: string, more: Source["more"]): s
     priority: "waiting.priority",
     max_attempts: "waiting.max_attempts",
     trace_context: shape.includes("traced") ? "coalesce(waiting.trace_context, 'null')" : "'null'",
+    ...(shape.includes("context") && { context: "waiting.context" }),
     ...(shape.includes("limited") && {
       fair_key: "waiting.fair_key",
       // The replaced job may be older than the queue's `perKey`.

@@ -54,6 +54,8 @@ export interface StoredJob {
 export interface StoredJobDetails extends StoredJob {
   /** The payload as it is stored, not parsed by its schema. */
   readonly payload: unknown;
+  /** The context as it is stored. Null if it has none. */
+  readonly context: unknown;
   /** The result as it is stored. Null unless the job is done and its definition has a result. */
   readonly result: unknown;
   /** Only so many jobs of its queue and limit key run at once. Null if it has none. */

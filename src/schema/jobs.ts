@@ -71,6 +71,7 @@ export type QueueJobsColumns = {
   holdsKey: ReturnType<typeof boolean>;
   sequenceNumber: BigInt53;
   parentId: BigInt53;
+  context: Json;
   traceContext: Json;
   cancelRequestedAt: Instant;
   replacedAt: Instant;
@@ -272,6 +273,8 @@ function jobsColumns() {
     keepKeyMs: bigint("keep_key_ms", { mode: "number" }),
     // The idempotency key that the job had, once a later job has taken it.
     freedKey: text("freed_key"),
+    // What the app passes from the enqueue to the handler, such as a tenant.
+    context: json("context"),
   };
 }
 

@@ -28,6 +28,7 @@ export function claimedInTest(
     orderingKey,
     payload: JSON.parse(inJsonbOrder(payload)),
     length: payload.length,
+    context: JSON.parse(inJsonbOrder(job.context ?? "null")),
     traceContext: null,
     attempts: attempt,
     leaseVersion,

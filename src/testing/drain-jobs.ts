@@ -7,12 +7,19 @@ import {
   refuseUnknownOptions,
 } from "../base/options.js";
 import { type Alarm, createAlarm, within } from "../base/time.js";
-import { drizzleExecutor, type Executor, isTransaction, type PgDatabase } from "../db/executor.js";
+import {
+  drizzleExecutor,
+  type Executor,
+  isTransaction,
+  type PgDatabase,
+  type TxOf,
+} from "../db/executor.js";
 import { presentNameOf } from "../define/earlier-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { HIGHEST_LIMIT, type QueueLimits } from "../define/queue-limits.js";
 import { untilDrained } from "../drain/drain-round.js";
+import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { hasDueWork, type Workload } from "../engine/workload.js";
 import type { QueueError } from "../errors.js";
 import { createWorkerFor, type DrainWorker } from "../worker/create-worker.js";
@@ -34,7 +41,10 @@ export interface DrainOptions<
   DB extends PgDatabase,
   N extends keyof M & string,
   S extends MessageMap = NoMessages,
-> extends Pick<WorkerOptions<M, DB, N, S>, "queue" | "db" | "handlers" | "only" | "queues"> {
+  C = unknown,
+  D = unknown,
+> extends Pick<WorkerOptions<M, DB, N, S, C, D>, "queue" | "db" | "handlers" | "only" | "queues">,
+    Hooks<TxOf<DB>, C, D, N> {
   /**
    * How many handlers run at once: 1 to 10,000. @default 1: one after the other, in the order of a
    * worker
@@ -66,6 +76,7 @@ const OPTIONS = [
   "concurrency",
   "runsScheduled",
   "timeoutMs",
+  ...HOOK_OPTIONS,
 ] as const;
 
 /** How often the worker polls, in milliseconds. */
@@ -103,7 +114,9 @@ export async function drainJobs<
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
->(options: DrainOptions<M, DB, N, S>): Promise<DrainReport<N>> {
+  C = unknown,
+  D = unknown,
+>(options: DrainOptions<M, DB, N, S, C, D>): Promise<DrainReport<N>> {
   refuseUnknownOptions("drainJobs()", options, OPTIONS);
   const misuse = fakeTimers("drainJobs()");
   if (misuse !== undefined) throw misuse;
@@ -120,7 +133,7 @@ export async function drainJobs<
   const log = createDrainLog(alarm.ring, (name) => presentNameOf(options.queue.jobs, name));
   const queue = { ...options.queue, limits: withoutLimits(options.queue?.limits) };
   const time = createDrainTime(options.db, runsScheduled);
-  const { worker, workload } = createWorkerFor(
+  const { worker, workload } = createWorkerFor<M, DB, N, S, C, D>(
     { purpose: "test", wrap: time.showTo },
     {
       ...served,

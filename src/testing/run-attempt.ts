@@ -10,8 +10,10 @@ import type { MessageMap } from "../define/messages.js";
 import { type CommitJob, createCommit } from "../engine/attempt/commit.js";
 import type { GuardedTransaction } from "../engine/attempt/guarded-transaction.js";
 import type { CheckedHandlers } from "../engine/attempt/handlers.js";
+import type { CheckedHooks } from "../engine/attempt/hooks.js";
 import type { Outcome } from "../engine/attempt/outcome.js";
 import { createRunJob, type RunJobOptions, resultText } from "../engine/attempt/run-job.js";
+import { withHooks } from "../engine/attempt/run-with-hooks.js";
 import type { ClaimAnswer, ClaimedJob } from "../engine/claim/answer.js";
 import type { WorkerFeature } from "../engine/context.js";
 import { createCapacity } from "../engine/hold/capacity.js";
@@ -47,6 +49,7 @@ export interface Attempt {
   readonly store: StepStore;
   readonly definition: JobDefinition;
   readonly handlers: CheckedHandlers;
+  readonly hooks?: CheckedHooks;
   readonly db: PgDatabase | undefined;
   readonly abort: AbortCode | PromiseLike<AbortCode> | undefined;
 }
@@ -130,7 +133,10 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     emit,
     hearsEachJob: true,
   };
-  const runJob = createRunJob(options, createRunBatch(options));
+  const runJob = withHooks(
+    { ...options, ...attempt.hooks, jobContext: queue.jobContext },
+    createRunJob(options, createRunBatch(options)),
+  );
   const context = contextOf(attempt, emit);
   const followUps: WorkerFeature = {
     settleRules: {

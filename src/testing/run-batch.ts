@@ -1,10 +1,11 @@
 /** `runBatch`: one call of a batch handler, without a worker. */
 import { invalidOption, refuseUnknownOptions } from "../base/options.js";
-import type { PgDatabase } from "../db/executor.js";
+import type { PgDatabase, TxOf } from "../db/executor.js";
 import { definitionOf } from "../define/define-jobs.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type CheckedBatch, checkHandlers } from "../engine/attempt/handlers.js";
+import { checkHooks, HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { prepareJob } from "../enqueue/prepare-job.js";
 import type { PayloadOf } from "../enqueue/types.js";
 import { QueueError } from "../errors.js";
@@ -19,14 +20,30 @@ export interface RunBatchOptions<
   N extends keyof M & string,
   DB extends PgDatabase | undefined,
   S extends MessageMap = NoMessages,
-> extends Pick<RunHandlerOptions<M, N, DB, S>, "queue" | "name" | "handlers" | "db" | "abort"> {
+  C = unknown,
+  D = unknown,
+> extends Pick<
+      RunHandlerOptions<M, N, DB, S, C, D>,
+      "queue" | "name" | "context" | "handlers" | "db" | "abort"
+    >,
+    Hooks<TxOf<DB>, C, D, N> {
   /** The payloads of the jobs, as you would pass them to `enqueue`: 1 to the handler's `max`. */
   readonly payloads: readonly PayloadOf<M, N>[];
   /** The ids of the jobs, one for each payload: 1 to 10^15, all different. @default 1, 2, 3 … */
   readonly jobIds?: readonly number[] | undefined;
 }
 
-const OPTIONS = ["queue", "name", "payloads", "jobIds", "handlers", "db", "abort"] as const;
+const OPTIONS = [
+  "queue",
+  "name",
+  "payloads",
+  "jobIds",
+  "context",
+  "handlers",
+  "db",
+  "abort",
+  ...HOOK_OPTIONS,
+] as const;
 
 /**
  * Runs a batch handler once, as `runHandler` runs a handler, and tells how the attempt ends for each
@@ -46,21 +63,23 @@ export async function runBatch<
   const N extends keyof M & string,
   DB extends PgDatabase | undefined = undefined,
   S extends MessageMap = NoMessages,
->(options: RunBatchOptions<M, N, DB, S>): Promise<readonly HandlerEnd<M[N]>[]>;
+  C = unknown,
+  D = unknown,
+>(options: RunBatchOptions<M, N, DB, S, C, D>): Promise<readonly HandlerEnd<M[N]>[]>;
 export async function runBatch(
   options: RunBatchOptions<JobMap, string, PgDatabase | undefined, MessageMap>,
 ): Promise<readonly HandlerEnd[]> {
   trapAbort(options?.abort);
   refuseUnknownOptions("runBatch()", options, OPTIONS);
   checkParts("runBatch()", options);
-  const { queue, name, payloads, jobIds, db, abort } = options;
+  const { queue, name, payloads, jobIds, context, db, abort } = options;
   const definition = definitionOf(queue.jobs, name);
   const handlers = checkHandlers(queue.jobs, [name], options.handlers);
   checkPayloads(name, handlers[name], payloads);
   if (jobIds !== undefined) checkJobIds(jobIds, payloads.length);
   const ends = await runAttempt({
     claimed: payloads.map((payload, index) =>
-      claimedInTest(prepareJob(queue, name, payload), {
+      claimedInTest(prepareJob(queue, name, payload, { context }), {
         id: jobIds?.[index] ?? index + 1,
         attempt: 1,
         leaseVersion: 1,
@@ -69,6 +88,7 @@ export async function runBatch(
     queue,
     definition,
     handlers,
+    hooks: checkHooks("runBatch()", options),
     db,
     abort,
   });

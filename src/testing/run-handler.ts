@@ -5,6 +5,7 @@ import { definitionOf } from "../define/define-jobs.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type AnyHandlers, checkHandlers } from "../engine/attempt/handlers.js";
+import { type Added, checkHooks, HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import type { Outcome } from "../engine/attempt/outcome.js";
 import type { ClaimedJob } from "../engine/claim/answer.js";
 import type { EnqueueOptions } from "../enqueue/options.js";
@@ -37,8 +38,10 @@ export interface RunHandlerOptions<
   N extends keyof M & string,
   DB extends PgDatabase | undefined,
   S extends MessageMap = NoMessages,
-> {
-  readonly queue: WorkerQueue<M, S>;
+  C = unknown,
+  D = unknown,
+> extends Hooks<TxOf<DB>, C, D, N> {
+  readonly queue: WorkerQueue<M, S, C>;
   /** The name of the job. */
   readonly name: N;
   /**
@@ -48,8 +51,10 @@ export interface RunHandlerOptions<
   readonly payload: PayloadOf<M, N>;
   /** Options as for `enqueue`. @default the settings of the job's definition */
   readonly options?: EnqueueOptions | undefined;
+  /** The job's context, or null for none. @default the context that an enqueue would get */
+  readonly context?: unknown;
   /** Your handlers, or an object with only this one: `{ report }`. Others are ignored. */
-  readonly handlers: AnyHandlers<M, TxOf<DB>, NoInfer<N>, NoInfer<S>>;
+  readonly handlers: AnyHandlers<M, TxOf<DB>, NoInfer<N>, NoInfer<S>, NoInfer<Added<C, D>>>;
   /**
    * Where `commit` and `step.commit` write: a database, where they commit, or a transaction of your
    * test, where they are a savepoint. A fake looks like `{ transaction: (run) => run(tx) }`. It must
@@ -78,12 +83,14 @@ const OPTIONS = [
   "name",
   "payload",
   "options",
+  "context",
   "handlers",
   "db",
   "steps",
   "jobId",
   "attempt",
   "abort",
+  ...HOOK_OPTIONS,
 ] as const;
 
 /**
@@ -115,15 +122,21 @@ export function runHandler<
   const N extends keyof M & string,
   DB extends PgDatabase | undefined = undefined,
   S extends MessageMap = NoMessages,
+  C = unknown,
+  D = unknown,
 >(
-  options: RunHandlerOptions<M, N, DB, S> & { readonly steps: TestSteps<NoInfer<M>, NoInfer<S>> },
+  options: RunHandlerOptions<M, N, DB, S, C, D> & {
+    readonly steps: TestSteps<NoInfer<M>, NoInfer<S>>;
+  },
 ): Promise<HandlerEnd<M[N]> | HandlerWait>;
 export function runHandler<
   M extends JobMap,
   const N extends keyof M & string,
   DB extends PgDatabase | undefined = undefined,
   S extends MessageMap = NoMessages,
->(options: RunHandlerOptions<M, N, DB, S>): Promise<HandlerEnd<M[N]>>;
+  C = unknown,
+  D = unknown,
+>(options: RunHandlerOptions<M, N, DB, S, C, D>): Promise<HandlerEnd<M[N]>>;
 export async function runHandler(options: Options): Promise<HandlerEnd | HandlerWait> {
   trapAbort(options?.abort);
   refuseUnknownOptions("runHandler()", options, OPTIONS);
@@ -136,10 +149,11 @@ async function runOnce(
   options: Options,
   warned: readonly StepWarning[],
 ): Promise<HandlerEnd | HandlerWait> {
-  const { queue, name, steps, db, abort } = options;
+  const { queue, name, context, steps, db, abort } = options;
   const definition = definitionOf(queue.jobs, name);
   const store = steps === undefined ? createStepStore(queue) : storeOf(steps);
-  const prepared = prepareJob(queue, name, options.payload, options.options);
+  const given = context === undefined ? options.options : { ...options.options, context };
+  const prepared = prepareJob(queue, name, options.payload, given);
   const job = claim(store, prepared, options);
   const [end] = await runAttempt({
     claimed: [job],
@@ -147,6 +161,7 @@ async function runOnce(
     store,
     definition,
     handlers: checkHandlers(queue.jobs, [name], options.handlers),
+    hooks: checkHooks("runHandler()", options),
     db,
     abort,
   });

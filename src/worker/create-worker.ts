@@ -2,7 +2,6 @@ import { createHash, randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { captureContext } from "../base/async-context.js";
 import { emitter, followed, follower } from "../base/instrumentation.js";
-import { consoleWarnings } from "../base/logging.js";
 import { invalidOption, refuseUnknownOptions } from "../base/options.js";
 import { driverOf } from "../db/drivers/driver-of.js";
 import type { PgDatabase } from "../db/executor.js";
@@ -10,6 +9,7 @@ import { allNamesOf, byAllNames, jobsByAllNames } from "../define/earlier-names.
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
 import { type CheckedHandlers, checkHandlers } from "../engine/attempt/handlers.js";
+import { checkHooks } from "../engine/attempt/hooks.js";
 import type { Workload } from "../engine/workload.js";
 import { QueueError } from "../errors.js";
 import { createHealthJudge, factsWithoutRun, type WorkerHealth } from "./health.js";
@@ -17,6 +17,7 @@ import {
   checkGrace,
   checkRequired,
   checkSettings,
+  listenersOf,
   MISPLACED,
   OPTIONS,
   servedNames,
@@ -88,7 +89,9 @@ export function createWorker<
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
->(options: WorkerOptions<M, DB, N, S>): Worker {
+  C = unknown,
+  D = unknown,
+>(options: WorkerOptions<M, DB, N, S, C, D>): Worker {
   return createWorkerFor({ purpose: "app" }, options).worker;
 }
 
@@ -115,9 +118,11 @@ export function createWorkerFor<
   DB extends PgDatabase,
   const N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
+  C = unknown,
+  D = unknown,
 >(
   { purpose, drainEndsAtMs = () => Infinity, wrap = (handlers) => handlers }: WorkerUse,
-  options: WorkerOptions<M, DB, N, S>,
+  options: WorkerOptions<M, DB, N, S, C, D>,
 ): DrainWorker {
   refuseUnknownOptions("createWorker()", options, OPTIONS, MISPLACED);
   checkRequired(options);
@@ -136,8 +141,9 @@ export function createWorkerFor<
       "false on PGlite, which has no pooler",
       true,
     );
-  const given = options.instrumentation ?? queue.instrumentation;
-  const instrumentation = given ?? consoleWarnings;
+  const hooks = checkHooks("createWorker()", options);
+  const given = options.instrumentation ?? queue.instrumentation ?? options.addInstrumentation;
+  const instrumentation = listenersOf(options);
   const emit = emitter(instrumentation);
   const follow = follower(instrumentation);
   const inCreatorsContext = captureContext();
@@ -174,6 +180,8 @@ export function createWorkerFor<
       settings,
       limits: queue.limits,
       messages: queue.messages,
+      jobContext: queue.jobContext,
+      ...hooks,
       maxResultBytes: queue.maxPayloadBytes,
       maxStepBytes: queue.maxStepBytes,
       errorClasses: queue.errorClasses,

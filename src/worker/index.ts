@@ -12,6 +12,7 @@ export {
   type HandlerFor,
   type Handlers,
 } from "../engine/attempt/handlers.js";
+export type { Added, HookedRun, Hooks, RunEnd, RunHandler } from "../engine/attempt/hooks.js";
 export type { HandlerJob } from "../engine/hold/held-job.js";
 export type { Days, Retention } from "../engine/prune/retention.js";
 export type {

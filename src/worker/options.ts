@@ -1,5 +1,6 @@
 /** The options of a worker, and their checks. */
-import type { Listeners } from "../base/instrumentation.js";
+import type { Instrumentation, Listeners } from "../base/instrumentation.js";
+import { consoleWarnings } from "../base/logging.js";
 import {
   checkBoolean,
   checkInteger,
@@ -15,10 +16,12 @@ import type { PgDatabase, TxOf } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { unknownJob } from "../define/define-jobs.js";
 import { allNamesOf } from "../define/earlier-names.js";
+import type { JobContext } from "../define/job-context.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { ErrorClasses, MessageMap, NoMessages } from "../define/messages.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { AnyHandlers } from "../engine/attempt/handlers.js";
+import { type Added, HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import type { CheckedSettings } from "../engine/context.js";
 import { checkRetention, type Retention } from "../engine/prune/retention.js";
 import { checkDatabaseSleep } from "../features/rest/define.js";
@@ -60,10 +63,23 @@ export interface WorkerSettings {
    * instrumentation, otherwise warnings and errors go to the console
    */
   readonly instrumentation?: Listeners | undefined;
+  /** One listener or several that get this worker's events as well as those of `instrumentation`. @default none */
+  readonly addInstrumentation?: Listeners | undefined;
 }
 
+/** The listeners to the events of a worker or a drain. */
+export const listenersOf = (
+  options: Pick<WorkerSettings, "instrumentation" | "addInstrumentation"> & {
+    readonly queue: { readonly instrumentation: Listeners | undefined };
+  },
+): readonly Instrumentation[] =>
+  [
+    options.instrumentation ?? options.queue.instrumentation ?? consoleWarnings,
+    options.addInstrumentation ?? [],
+  ].flat();
+
 /** The parts of a queue that a worker needs. `createQueue` makes it. */
-export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages> {
+export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages, C = unknown> {
   readonly jobs: M;
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
@@ -71,6 +87,7 @@ export interface WorkerQueue<M extends JobMap, S extends MessageMap = NoMessages
   readonly errorClasses: ErrorClasses;
   readonly limits: QueueLimits;
   readonly messages: S;
+  readonly jobContext?: JobContext<C> | undefined;
   readonly instrumentation: Listeners | undefined;
 }
 
@@ -80,8 +97,11 @@ export interface WorkerOptions<
   DB extends PgDatabase,
   N extends keyof M & string,
   S extends MessageMap = NoMessages,
-> extends WorkerSettings {
-  readonly queue: WorkerQueue<M, S>;
+  C = unknown,
+  D = unknown,
+> extends WorkerSettings,
+    Hooks<TxOf<DB>, C, D, N> {
+  readonly queue: WorkerQueue<M, S, C>;
   /**
    * The app's Drizzle database. `commit` uses its pool. The worker opens connections of its own,
    * with the same options.
@@ -94,7 +114,7 @@ export interface WorkerOptions<
    * Handlers of other jobs are ignored, so workers can share one object.
    */
   // Without `NoInfer`, the compiler would take `N` from the handlers, and never miss one.
-  readonly handlers: AnyHandlers<M, TxOf<DB>, NoInfer<N>, NoInfer<S>>;
+  readonly handlers: AnyHandlers<M, TxOf<DB>, NoInfer<N>, NoInfer<S>, NoInfer<Added<C, D>>>;
 }
 
 /** Every option of a worker. */
@@ -110,6 +130,8 @@ export const OPTIONS = [
   "retention",
   "throughPooler",
   "instrumentation",
+  "addInstrumentation",
+  ...HOOK_OPTIONS,
 ] as const;
 
 /** Options of a job, which do not belong to the worker. */
@@ -162,6 +184,7 @@ export function checkSettings(
   checkInteger("createWorker(): pollIntervalMs", pollIntervalMs, 10, 3_600_000);
   if (throughPooler !== undefined) checkBoolean("createWorker(): throughPooler", throughPooler);
   checkListeners("createWorker()", given.instrumentation);
+  checkListeners("createWorker()", given.addInstrumentation, "addInstrumentation");
   return {
     concurrency,
     queues: checkQueues(queues),

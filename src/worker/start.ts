@@ -10,6 +10,7 @@ import { guardJob } from "../engine/attempt/commit-sql.js";
 import { createGuardedTransaction } from "../engine/attempt/guarded-transaction.js";
 import { followAttempts, watchFunctions } from "../engine/attempt/instrument.js";
 import { createRunJob, type RunJobOptions, resultText } from "../engine/attempt/run-job.js";
+import { withHooks } from "../engine/attempt/run-with-hooks.js";
 import { createClaimPlans } from "../engine/claim/plan.js";
 import { createWorkerConnections } from "../engine/connections.js";
 import {
@@ -31,7 +32,7 @@ import { createWakeUp } from "../engine/listen/wake-up.js";
 import { createMaintenance } from "../engine/prune/maintenance.js";
 import { createWorkload, type Workload } from "../engine/workload.js";
 import { activityWorker } from "../features/activity/worker.js";
-import { batchesWorker } from "../features/batches/worker.js";
+import { batchesByContext, batchesWorker } from "../features/batches/worker.js";
 import { debounceWorker } from "../features/debounce/worker.js";
 import { followUpsWorker } from "../features/follow-ups/worker.js";
 import { journalWorker } from "../features/journal/worker.js";
@@ -99,6 +100,7 @@ export function createRun(given: WorkerSetup): Run {
     ordering,
     followUpsWorker(context, ordering.unblock),
     limitsWorker(context, plan, planOptions),
+    batchesByContext(context),
     journalWorker(context),
     oldRowsWorker(context),
     debounce,
@@ -233,7 +235,7 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
   return { context, plan, planOptions, alarms };
 }
 
-/** Creates the way of a worker's jobs through their handlers, `commit` included. */
+/** Creates the way of a worker's jobs through the app's hooks and their handlers, `commit` included. */
 function createJobRunner(
   context: WorkerContext,
   ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "onUnreadable">,
@@ -245,7 +247,7 @@ function createJobRunner(
     guard: guardJob(tables, context.settings.retention.processedKeysMs),
     resultText: (held, result) => resultText(held, result, maxResultBytes),
   });
-  return createRunJob({ ...options, commit }, batchesWorker(options));
+  return withHooks(options, createRunJob({ ...options, commit }, batchesWorker(options)));
 }
 
 /**

@@ -33,6 +33,7 @@ test.each(DATABASES)(
       limitKey: null,
       sequenceNumber: null,
       startBy: null,
+      context: null,
       isBlocked: false,
       createdAt: expect.any(Date),
       availableAt: at,

@@ -51,6 +51,7 @@ const followUp = (change: Partial<NewJob> = {}): NewJob => ({
   tags: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',
   input: null,
+  context: null,
   traceContext: null,
   ...change,
 });

@@ -34,6 +34,7 @@ const PLAIN: NewJob = {
   tags: null,
   payload: "1",
   input: null,
+  context: null,
   traceContext: null,
 };
 

@@ -22,6 +22,7 @@ export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {
     orderingKey: null,
     payload: {},
     length: 2,
+    context: null,
     traceContext: null,
     place: { atUs: 0, id },
     createdMs: 0,

@@ -28,7 +28,7 @@ const ALL_ENTRIES = { id: null, names: null, key: null, tags: null, beforeMs: nu
 export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOTH,
   END_WAITS: BOTH,
-  ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "traced"]],
+  ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "context", "traced"]],
   FIND_IDS: ["idempotency", "ordering"],
   FIND_JOBS: ["idempotency", "ordering"],
   FIND_UNREFERENCED: ["not exists (select from holder)"],
@@ -72,6 +72,7 @@ export const PLAIN: NewJob = {
   tags: null,
   payload: "{}",
   input: null,
+  context: null,
   traceContext: null,
 };
 const KEYED: NewJob = { ...PLAIN, idempotencyKey: "a" };

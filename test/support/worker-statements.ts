@@ -315,6 +315,7 @@ const followUpOf = (id: number): NewJob => ({
   tags: null,
   payload: "{}",
   input: null,
+  context: null,
   traceContext: null,
 });
 const itemsOf = (ids: readonly number[], settlement: Settlement) =>

@@ -18,6 +18,7 @@ import {
 import {
   isBlocked,
   isFromSql,
+  ownContext,
   SHOWN_IDEMPOTENCY_KEY,
   shownDueAt,
   shownLimitKey,
@@ -44,7 +45,7 @@ export const START_BY = `case when (${isFromSql()}) is not true then date_part('
 /** The further columns of {@link StoredJobDetails}, of the table `job`. */
 const storedJobDetails = `
   ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
-  ${START_BY} as start_by,
+  ${START_BY} as start_by, ${ownContext()} as context,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**
@@ -80,6 +81,7 @@ interface JobJson {
 
 interface DetailsJson extends JobJson {
   readonly payload: unknown;
+  readonly context: unknown;
   readonly result: unknown;
   readonly errors: readonly unknown[] | null;
   readonly has_steps: boolean;
@@ -97,6 +99,7 @@ function readStoredJobDetails(row: Row): StoredJobDetails {
   const { payload, result, errors, has_steps: hasSteps, limit_key: limitKey } = json;
   const details = {
     payload,
+    context: json.context,
     result,
     limitKey,
     errors: (errors ?? []).map(readStoredError),

@@ -24,11 +24,11 @@ import { type Output, printable, table, wrapped } from "../output.js";
 export const job = defineCommand({
   takes: "<id> | --name <name> --key <key>",
   about: `Shows all that is stored of a job, and says why it is running, is not, or will not.
-Payload, result and the values of steps may hold secrets: they are shown with --payload only.`,
+Payload, context, result and the values of steps may hold secrets: they are shown with --payload only.`,
   options: {
     name: { type: "string", value: "name", about: "the name of the job that --key means" },
     key: keyOptions.key,
-    payload: { type: "boolean", about: "also its payload, its result and the values of its steps" },
+    payload: { type: "boolean", about: "also its payload, context and result, and the values of its steps" },
   },
   examples: ["job 4711", "job 4711 --payload --json", "job --name report --key 42"],
   async run({ args, options, open }) {
@@ -53,8 +53,8 @@ Payload, result and the values of steps may hold secrets: they are shown with --
       const moved = await look((tx) => journalText(admin, tx, meant));
       return { data: null, text: () => printable(moved ?? text), isWrong: true };
     }
-    const { payload, result, hasSteps: _, ...shown } = found.details;
-    const contents = hasContents ? { payload, result } : {};
+    const { payload, context, result, hasSteps: _, ...shown } = found.details;
+    const contents = hasContents ? { payload, ...(context !== null && { context }), result } : {};
     const { reasons, steps, parent } = found;
     return {
       data: { ...shown, ...contents, reasons, steps, parent },

@@ -40,6 +40,14 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
   let opened: Promise<Row | undefined> | undefined;
   /** The answer to a COMMIT that has left before Drizzle asked for it. */
   let committed: PipelineAnswer | undefined;
+  let last: Promise<unknown> = Promise.resolve();
+
+  /** Sends when all that came before is answered. node-postgres would queue it too, but warns that this is deprecated. */
+  const inOrder = <T>(sendIt: () => Promise<T>): Promise<T> => {
+    const sent = last.then(sendIt, sendIt);
+    last = sent;
+    return sent;
+  };
 
   const open = async (begin: string): Promise<Row | undefined> => {
     const { rows, error } = await sendPipeline(client, queryPlans, [begin, ...opening()]);
@@ -51,7 +59,7 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
 
   /** Throws the error of one of `statements` as a Drizzle transaction would. */
   const send = async (statements: readonly Statement[], ...more: readonly string[]) => {
-    const answer = await sendPipeline(client, queryPlans, [...statements, ...more]);
+    const answer = await inOrder(() => sendPipeline(client, queryPlans, [...statements, ...more]));
     const failed = statements[answer.rows.length];
     if (failed === undefined) return answer;
     throw explained(new DrizzleQueryError(failed.name, [], answer.error), failed);
@@ -68,8 +76,11 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
         if (!isAnswered(error)) throw error;
       });
     }
-    if (committed === undefined || !/^commit\b/i.test(text)) return client.query(config, ...values);
-    return committed.error === undefined ? Promise.resolve({}) : Promise.reject(committed.error);
+    return inOrder(() => {
+      if (committed === undefined || !/^commit\b/i.test(text))
+        return client.query(config, ...values);
+      return committed.error === undefined ? Promise.resolve({}) : Promise.reject(committed.error);
+    });
   };
 
   return {

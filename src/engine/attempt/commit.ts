@@ -6,7 +6,7 @@
  * lease version.
  */
 import type { Executor } from "../../db/executor.js";
-import { attemptError, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
+import { attemptError, callEffect, type HeldJob, refuseWhenAborted } from "../hold/held-job.js";
 import type { Guard } from "./commit-sql.js";
 import type { GuardedTransaction } from "./guarded-transaction.js";
 
@@ -31,7 +31,7 @@ export function createCommit(options: CommitOptions): CommitJob {
     refuseWhenOver(held);
     held.commit = "committing";
     const end = await options.transact(held, {
-      effect: (tx) => effect(tx as never),
+      effect: (tx) => callEffect(held, tx, () => effect(tx as never)),
       guard: (executor, result) => complete(options, held, executor, result),
       onUnanswered() {
         held.commit = "unknown";

@@ -1,5 +1,12 @@
-import { checkFunction, checkInteger, isObject, refuseUnknownOptions } from "../../base/options.js";
+import {
+  checkFunction,
+  checkInteger,
+  invalidOption,
+  isObject,
+  refuseUnknownOptions,
+} from "../../base/options.js";
 import type { PgDatabase, PgTransaction, TxOf } from "../../db/executor.js";
+import type { ContextOf, JobContext } from "../../define/job-context.js";
 import type {
   JobMap,
   JobsOf,
@@ -14,6 +21,7 @@ import type { BatchHandler, KeepLiterals } from "../../features/batches/define.j
 import type { Step } from "../../features/steps/define.js";
 import type { Progress } from "../../row/types.js";
 import type { HandlerJob } from "../hold/held-job.js";
+import type { Added } from "./hooks.js";
 
 /**
  * Runs `effect` in a transaction that also completes the job.
@@ -79,15 +87,16 @@ export interface HandlerContext<
   readonly defer: (cleanUp: () => unknown) => void;
 }
 
-/** The function that does the work of a job. */
+/** The function that does the work of a job. `X` is what it gets beside {@link HandlerContext}: see {@link Added}. */
 export type Handler<
   D,
   N extends string,
   Tx,
   M extends JobMap = JobMap,
   S extends MessageMap = NoMessages,
+  X = unknown,
 > = (
-  context: HandlerContext<D, N, Tx, M, S>,
+  context: HandlerContext<D, N, Tx, M, S> & X,
 ) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D>;
 
 /** One handler for each of the names `N`, no more and no fewer. */
@@ -96,14 +105,15 @@ export type Handlers<
   Tx,
   N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
+  X = unknown,
 > = {
-  readonly [K in N]: Handler<M[K], K, Tx, M, S>;
+  readonly [K in N]: Handler<M[K], K, Tx, M, S, X>;
 };
 
 /** The same as {@link defineHandlers} gives them. A test may call them without `defer`, which 0.2.0 did not have. */
-export type DefinedHandlers<M extends JobMap, Tx, S extends MessageMap = NoMessages> = {
+export type DefinedHandlers<M extends JobMap, Tx, S extends MessageMap = NoMessages, X = unknown> = {
   readonly [K in keyof M & string]: (
-    context: DeferOptional<HandlerContext<M[K], K, Tx, M, S>>,
+    context: DeferOptional<HandlerContext<M[K], K, Tx, M, S>> & X,
   ) => ReturnType<Handler<M[K], K, Tx, M, S>>;
 };
 
@@ -116,24 +126,27 @@ export type AnyHandlers<
   Tx,
   N extends keyof M & string = keyof M & string,
   S extends MessageMap = NoMessages,
+  X = unknown,
 > = {
-  readonly [K in N]: Handler<M[K], K, Tx, M, S> | BatchHandler<M[K], K, Tx>;
+  readonly [K in N]: Handler<M[K], K, Tx, M, S, X> | BatchHandler<M[K], K, Tx, X>;
 };
 
 /**
- * The type of one job's handler, for a handler in a file of its own.
+ * The type of one job's handler, for a handler in a file of its own. `D` has the dependencies that it
+ * needs of `around`.
  *
  * @example
  * export const report: HandlerFor<typeof queue, "report", typeof db> = async ({ payload, commit }) => {
  *   await commit((tx) => save(tx, payload));
  * };
  */
-export type HandlerFor<Q, N extends keyof JobsOf<Q> & string, DB> = Handler<
+export type HandlerFor<Q, N extends keyof JobsOf<Q> & string, DB, D = unknown> = Handler<
   JobsOf<Q>[N],
   N,
   TxOf<DB>,
   JobsOf<Q>,
-  MessagesOf<Q>
+  MessagesOf<Q>,
+  Added<ContextOf<Q>, D>
 >;
 
 /**
@@ -155,16 +168,17 @@ export function defineHandlers<
   M extends JobMap,
   DB extends PgDatabase,
   S extends MessageMap = NoMessages,
+  C = unknown,
 >(
-  queue: { readonly jobs: M; readonly messages?: S },
+  queue: HandledQueue<M, S, C>,
   db: DB,
   // `NoInfer`: otherwise a result such as "pdf" would become `string`.
-  handlers: NoInfer<AnyHandlers<M, TxOf<DB>, keyof M & string, S>>,
-): DefinedHandlers<M, TxOf<DB>, S>;
-export function defineHandlers<M extends JobMap, S extends MessageMap = NoMessages>(
-  queue: { readonly jobs: M; readonly messages?: S },
-  handlers: NoInfer<AnyHandlers<M, PgTransaction, keyof M & string, S>>,
-): DefinedHandlers<M, PgTransaction, S>;
+  handlers: NoInfer<AnyHandlers<M, TxOf<DB>, keyof M & string, S, Added<C>>>,
+): DefinedHandlers<M, TxOf<DB>, S, Added<C>>;
+export function defineHandlers<M extends JobMap, S extends MessageMap = NoMessages, C = unknown>(
+  queue: HandledQueue<M, S, C>,
+  handlers: NoInfer<AnyHandlers<M, PgTransaction, keyof M & string, S, Added<C>>>,
+): DefinedHandlers<M, PgTransaction, S, Added<C>>;
 export function defineHandlers(
   queue: { readonly jobs: JobMap },
   dbOrHandlers: object,
@@ -173,12 +187,19 @@ export function defineHandlers(
   return checkHandlers(queue.jobs, Object.keys(queue.jobs), handlers);
 }
 
+/** The parts of a queue that give handlers their types. */
+interface HandledQueue<M, S, C> {
+  readonly jobs: M;
+  readonly messages?: S;
+  readonly jobContext?: JobContext<C> | undefined;
+}
+
 /** The function of a handler. */
 export type HandlerFunction = (context: never) => unknown;
 
 /** A handler that takes many jobs at once. */
 export interface CheckedBatch {
-  readonly batch: { readonly max: number };
+  readonly batch: { readonly max: number; readonly per?: readonly string[] | undefined };
   readonly run: HandlerFunction;
 }
 
@@ -234,8 +255,10 @@ function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): C
   const what = `handlers: job "${name}"`;
   refuseUnknownOptions(what, given, ["batch", "run"]);
   const { batch = {} as CheckedBatch["batch"], run } = given;
-  refuseUnknownOptions(`${what}: batch`, batch, ["max"]);
+  refuseUnknownOptions(`${what}: batch`, batch, ["max", "per"]);
   checkInteger(`${what}: batch.max`, batch.max, 1, MOST_TOGETHER);
+  if (batch.per !== undefined && !Array.isArray(batch.per))
+    throw invalidOption(`${what}: batch.per`, 'a list of fields, such as ["tenant"]', batch.per);
   checkFunction(`${what}: run`, run);
   if (jobs[name]?.debounce?.cancelsRunning)
     throw new QueueError(
@@ -247,5 +270,5 @@ function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): C
       "INVALID_OPTION",
       `${what} has maxAttempts: 1, so a crash would fail all jobs of a batch. Give it two or more, or a function that takes one job.`,
     );
-  return { batch: { max: batch.max }, run: (run as HandlerFunction).bind(given) };
+  return { batch: { ...batch }, run: (run as HandlerFunction).bind(given) };
 }

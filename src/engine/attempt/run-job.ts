@@ -4,7 +4,7 @@ import { attemptEventError } from "../../base/read-error.js";
 import { monotonicMs } from "../../base/time.js";
 import { isCausedByReadOnly } from "../../db/read-only.js";
 import { parseResult, parseStored } from "../../define/parse-payload.js";
-import { isAttemptError, isQueueError } from "../../errors.js";
+import { type AttemptError, type Issue, isAttemptError, isQueueError } from "../../errors.js";
 import type { RunSteps } from "../../features/steps/create-steps.js";
 import { takeSignal } from "../../features/steps/watched-signal.js";
 import type { Progress } from "../../row/types.js";
@@ -71,8 +71,7 @@ export function createRunJob(
  */
 function createRunAlone(options: RunJobOptions): RunJob {
   return async (held, _, holdings) => {
-    held.start(monotonicMs());
-    tellStart(options, held);
+    startAttempt(options, held);
     const used: Used = { holdings, commits: [], steps: undefined };
     try {
       const returned = await callHandler(options, held, used);
@@ -154,6 +153,7 @@ class Context {
     // Defined on the object itself, so that a copy of the context has them too. Both in one call take twice as long.
     Object.defineProperty(this, "signal", Context.#signal);
     Object.defineProperty(this, "step", Context.#step);
+    if (held.added !== undefined) Object.assign(this, held.added);
   }
 }
 
@@ -163,8 +163,10 @@ async function endsByCommit(options: RunJobOptions, held: HeldJob, used: Used): 
   return isCommitted(options, [held], used.commits);
 }
 
-/** Tells that a handler starts. */
-export function tellStart({ emit, hearsEachJob }: AttemptOptions, held: HeldJob): void {
+/** Notes and tells that the job runs, unless that was done before its hooks. */
+export function startAttempt({ emit, hearsEachJob }: AttemptOptions, held: HeldJob): void {
+  if (held.phase !== "waiting") return;
+  held.start(monotonicMs());
   if (hearsEachJob) emit?.({ type: "job.started", ...eventAttempt(held) });
 }
 
@@ -190,6 +192,7 @@ export async function endOfThrown(
   held: HeldJob,
   thrown: unknown,
 ): Promise<Outcome> {
+  held.thrown = thrown;
   if (held.commit === "committed") reportLate(options, held, thrown);
   else if (await isFaultOfServer(options, thrown, held)) return { kind: "release" };
   return judge(options, thrown, held);
@@ -279,12 +282,21 @@ export function resultText(held: HeldJob, result: unknown, maxBytes: number): st
 export function readPayload(held: HeldJob): unknown {
   const stored = parseStored(held.definition, held.job.payload);
   if (stored.ok) return stored.output;
-  const issues = stored.issues
-    .map(({ path, message }) => `${path.join(".") || "payload"}: ${message}`)
+  throw unreadable(held, "payload", stored.issues);
+}
+
+/** The error for a stored value that this worker's schema refuses. */
+export function unreadable(
+  held: HeldJob,
+  what: "payload" | "context",
+  refusals: readonly Issue[],
+): AttemptError {
+  const issues = refusals
+    .map(({ path, message }) => `${path.join(".") || what}: ${message}`)
     .join("; ");
-  throw attemptError(
+  return attemptError(
     held,
     "STORED_PAYLOAD_INVALID",
-    `the stored payload does not fit the schema of this worker (${issues.slice(0, 1_000)}). Run workers whose schema takes it, or mend the row.`,
+    `the stored ${what} does not fit the schema of this worker (${issues.slice(0, 1_000)}). Run workers whose schema takes it, or mend the row.`,
   );
 }

@@ -1,6 +1,7 @@
 /** The answer of a claim: the SQL that writes it, its types, and its reader. */
 import type { Said } from "../../db/compose.js";
 import type { Attempt } from "../../row/fence.js";
+import { ownContext } from "../../row/states.js";
 import { type ClaimRequest, type Place, wordsOf } from "./request.js";
 
 /** The values that few jobs have. Each has an entry in {@link EXTRAS}. */
@@ -11,6 +12,8 @@ interface Extras {
   /** Whether earlier and later jobs may have the same idempotency key, by `keepKey`. */
   readonly sharesIdempotencyKey: boolean;
   readonly orderingKey: string | null;
+  /** The stored JSON of its context, not yet parsed by the queue's schema. Null if it has none. */
+  readonly context: unknown;
   /** What a tracer has stored with the job. */
   readonly traceContext: Readonly<Record<string, string>> | null;
   /** The step that waits for the job. */
@@ -116,6 +119,7 @@ const EXTRAS: Readonly<Record<keyof Extras, Extra>> = {
   isProcessed: { column: "idempotency_key", value: IS_PROCESSED },
   sharesIdempotencyKey: { column: "idempotency_key", value: "keep_key_ms >= 0" },
   orderingKey: { column: "ordering_key" },
+  context: { column: "context", value: ownContext() },
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
   hasErrored: { column: "last_error", value: "true" },
@@ -197,6 +201,7 @@ function readJob(said: Said, words: readonly string[], claimedUs: number): Claim
     isProcessed: false,
     sharesIdempotencyKey: false,
     orderingKey: null,
+    context: null,
     traceContext: null,
     parentId: null,
     hasErrored: false,

@@ -160,8 +160,13 @@ export async function runDeferred(held: HeldJob, outcome: Outcome): Promise<Outc
   return waitingOutcome(held) ?? outcome;
 }
 
+/** Has another outcome written in place of the one that waits for deferred functions. */
+export function replaceOutcome(held: HeldJob, outcome: Outcome): void {
+  waiting.set(held, { outcome, sinceMs: monotonicMs() });
+}
+
 /** The outcome that waits for deferred functions, as it is to be written now: their time is part of a sleep. */
-function waitingOutcome(held: HeldJob): Outcome | undefined {
+export function waitingOutcome(held: HeldJob): Outcome | undefined {
   const { outcome, sinceMs = 0 } = waiting.get(held) ?? {};
   if (outcome?.kind !== "wait") return outcome;
   return { ...outcome, dueInMs: Math.max(0, outcome.dueInMs - (monotonicMs() - sinceMs)) };

@@ -80,6 +80,14 @@ export class HeldJob {
   watchedSignal: WatchedSignal | undefined;
   /** Undefined until its handler calls `defer`, or is given up. */
   deferred: Deferred | undefined;
+  /** What its handler gets beside the usual: its parsed context, and the dependencies from `around`. */
+  added: { readonly context?: unknown } | undefined;
+  /** Calls `beforeCommit`, and then the effect of a commit. Undefined without that hook. */
+  aroundEffect: ((tx: unknown, effect: () => unknown) => Promise<unknown>) | undefined;
+  /** What its handler has thrown, if that has decided the outcome. */
+  thrown: unknown;
+  /** It shares a handler batch only with jobs that have the same text here. */
+  sharedContext: string | undefined;
   /** Whether its handler has ended or waits. Its phase is `running` until the deferred functions have ended too. */
   hasRunEnded = false;
   #job: ClaimedJob;
@@ -187,6 +195,10 @@ export class HeldJob {
     return true;
   }
 }
+
+/** Calls the app's effect in the transaction of a `commit` or a `step.commit`. */
+export const callEffect = (held: HeldJob, tx: unknown, effect: () => unknown): unknown =>
+  held.aroundEffect === undefined ? effect() : held.aroundEffect(tx, effect);
 
 /** Whether an error now would fail the job. */
 export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>

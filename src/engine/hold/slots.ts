@@ -117,7 +117,10 @@ export function createSlots(options: SlotsOptions): Slots {
     if (most === undefined) return undefined;
     const { name } = held.job;
     const mayJoin = (other: HeldJob): boolean =>
-      other.job.name === name && !runsAlone(other.job) && !isTooLate(other);
+      other.job.name === name &&
+      other.sharedContext === held.sharedContext &&
+      !runsAlone(other.job) &&
+      !isTooLate(other);
     const jobs = [held];
     if (mayJoin(held))
       for (const list of [promised, prefetched])

@@ -1,6 +1,7 @@
 /** The types of a handler that takes many jobs at once: a *handler batch*. */
 
 import type { TxOf } from "../../db/executor.js";
+import type { ContextOf } from "../../define/job-context.js";
 import type {
   JobDefinition,
   JobsOf,
@@ -8,6 +9,7 @@ import type {
   ResultInput,
   ResultSchema,
 } from "../../define/job-definition.js";
+import type { Added } from "../../engine/attempt/hooks.js";
 import type { HandlerJob } from "../../engine/hold/held-job.js";
 import type { Progress } from "../../row/types.js";
 
@@ -66,20 +68,23 @@ export type BatchResults<D> = [ResultSchema<D>] extends [undefined]
  * @throws {QueueError} `REJECTED_IN_COMMIT` when a job of `held` was rejected meanwhile. Then nothing
  * was written.
  */
-export type BatchCommit<D, N extends string, Tx> = (
-  effect: (tx: Tx, held: readonly BatchJob<D, N>[]) => BatchResults<D> | Promise<BatchResults<D>>,
+export type BatchCommit<D, N extends string, Tx, Own = unknown> = (
+  effect: (
+    tx: Tx,
+    held: readonly (BatchJob<D, N> & Own)[],
+  ) => BatchResults<D> | Promise<BatchResults<D>>,
 ) => Promise<BatchResults<D>>;
 
-/** What a batch handler gets. */
-export interface BatchContext<D, N extends string, Tx> {
+/** What a batch handler gets. `Own` has the context of each job. */
+export interface BatchContext<D, N extends string, Tx, Own = unknown> {
   /** The jobs of this batch: one or more, and `max` at most. */
-  readonly jobs: readonly BatchJob<D, N>[];
+  readonly jobs: readonly (BatchJob<D, N> & Own)[];
   /**
    * Aborted when all jobs of the batch must end. Pass it on to `fetch` and the like. Its `reason`
    * is that of the last job.
    */
   readonly signal: AbortSignal;
-  readonly commit: BatchCommit<D, N, Tx>;
+  readonly commit: BatchCommit<D, N, Tx, Own>;
   /** Has a function called when this run ends, as `defer` does in a handler of a single job. */
   readonly defer: (cleanUp: () => unknown) => void;
 }
@@ -90,15 +95,27 @@ export interface BatchContext<D, N extends string, Tx> {
  * It gets the jobs that are due, and never waits for more. What it throws ends none of several jobs
  * for good: each of them runs again, by itself, and that attempt did not count.
  */
-export interface BatchHandler<D, N extends string, Tx> {
+export interface BatchHandler<D, N extends string, Tx, X = unknown> {
   readonly batch: {
     /** How many jobs it may get: 1 to 1,000. */
     readonly max: number;
+    /**
+     * The fields of the context in which its jobs must be equal, such as `["tenant"]`. The handler and
+     * the hooks get the context of the first job. @default all fields, so that jobs with different
+     * request ids never share a batch
+     */
+    readonly per?: readonly FieldOfContext<X>[] | undefined;
   };
   readonly run: (
-    context: BatchContext<D, N, Tx>,
+    context: BatchContext<D, N, Tx, OnlyContext<X>> & X,
   ) => BatchResults<D> | Promise<BatchResults<D>> | KeepLiterals<D>;
 }
+
+type OnlyContext<X> = X extends { readonly context: infer C } ? { readonly context: C } : unknown;
+
+type FieldOfContext<X> = X extends { readonly context: infer C }
+  ? keyof NonNullable<C> & string
+  : never;
 
 /**
  * The type of one job's batch handler, for a handler in a file of its own.
@@ -115,10 +132,11 @@ export interface BatchHandler<D, N extends string, Tx> {
  *   },
  * };
  */
-export type BatchHandlerFor<Q, N extends keyof JobsOf<Q> & string, DB> = BatchHandler<
+export type BatchHandlerFor<Q, N extends keyof JobsOf<Q> & string, DB, D = unknown> = BatchHandler<
   JobsOf<Q>[N],
   N,
-  TxOf<DB>
+  TxOf<DB>,
+  Added<ContextOf<Q>, D>
 >;
 
 /**

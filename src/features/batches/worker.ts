@@ -1,6 +1,5 @@
 /** Runs a handler batch: one call of the handler for many jobs, its `commit`, and the end of each job. */
 
-import { monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
 import type { CheckedBatch, CheckedHandlers } from "../../engine/attempt/handlers.js";
@@ -13,14 +12,15 @@ import {
   readPayload,
   reportLate,
   resultText,
-  tellStart,
+  startAttempt,
   trackCommit,
 } from "../../engine/attempt/run-job.js";
-import type { WorkerContext } from "../../engine/context.js";
+import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { defer, refuseInDeferred } from "../../engine/hold/forced-ends.js";
 import type { HandlerJob } from "../../engine/hold/held-job.js";
 import {
   attemptError,
+  callEffect,
   describeJob,
   type HeldJob,
   type Leased,
@@ -55,14 +55,30 @@ export function batchesWorker(
   return createRunBatch({ ...context, commitBatch });
 }
 
+/** Keeps jobs of different contexts out of one handler batch, since its hooks run for all of them at once. */
+export function batchesByContext({ handlers, jobContext }: WorkerContext): WorkerFeature {
+  if (jobContext === undefined) return {};
+  return {
+    beforeRun(jobs) {
+      for (const held of jobs) {
+        const handler = handlers[held.job.name];
+        if (typeof handler !== "object") continue;
+        const { context } = held.job;
+        const values = handler.batch.per?.map((field): unknown => Object(context)[field]);
+        // A context of an earlier shape may have its tenant in another field.
+        const isWhole = values === undefined || values.includes(undefined);
+        held.sharedContext = JSON.stringify(isWhole ? { context } : values);
+      }
+    },
+  };
+}
+
 /** Creates the function that runs the batch handlers of a worker. */
 export function createRunBatch(options: RunBatchOptions): RunBatch {
   return async (jobs) => {
-    const nowMs = monotonicMs();
     for (const held of jobs) {
-      held.start(nowMs);
       held.isTogether = jobs.length > 1;
-      tellStart(options, held);
+      startAttempt(options, held);
     }
     const ends = new Map<HeldJob, Outcome>();
     const members: Member[] = [];
@@ -134,6 +150,7 @@ class BatchContext {
       return trackCommit(commits, options.commitBatch(members, effect));
     };
     Object.defineProperty(this, "signal", BatchContext.#lazy);
+    Object.assign(this, first.added);
   }
 
   get step(): never {
@@ -194,6 +211,7 @@ class Member {
   readonly job: HandlerJob;
   readonly index: number;
   declare readonly signal: AbortSignal;
+  declare readonly context: unknown;
   /** A function of its own, so that it works when it is taken out of the object. */
   readonly reject: (error: unknown) => undefined;
   readonly progress: (progress: Progress) => void;
@@ -206,6 +224,7 @@ class Member {
     this.payload = readPayload(held);
     this.job = describeJob(held);
     this.index = index;
+    if (held.added !== undefined && "context" in held.added) this.context = held.added.context;
     this.reject = (error) => {
       this.#rejection ??= { error };
       return undefined;
@@ -283,7 +302,7 @@ export function createCommitBatch(options: CommitBatchOptions): CommitBatch {
         const ids = await options.hold(executor, left.map(attemptOf));
         held = left.filter((member) => ids.has(member.job.id));
         refuseNone(open, held);
-        return effect(tx as never, held);
+        return callEffect(Member.heldOf(held[0] as Member), tx, () => effect(tx as never, held));
       },
       async guard(executor, returned) {
         refuseRejected(held);

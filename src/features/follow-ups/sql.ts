@@ -105,11 +105,12 @@ export const followUpsOfItems = (items: readonly SettleItem[]): FollowUpsSql | u
   items.some(({ followUp }) => followUp !== undefined) ? followUpsSql(items, "failed") : undefined;
 
 /** As JSON, in which some parts are JSON already. */
-function textOf({ payload, input, traceContext, ...rest }: NewJob): string {
+function textOf({ payload, input, context, traceContext, ...rest }: NewJob): string {
   const told = JSON.stringify(rest).slice(0, -1);
   const inputText = input === null ? "" : `,"input":${input}`;
+  const contextText = context === null ? "" : `,"context":${context}`;
   const traceText = traceContext === null ? "" : `,"traceContext":${traceContext}`;
-  return `${told},"payload":${payload}${inputText}${traceText}}`;
+  return `${told},"payload":${payload}${inputText}${contextText}${traceText}}`;
 }
 
 /** Reads the follow-ups from what a statement says. */

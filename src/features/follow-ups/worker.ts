@@ -52,7 +52,7 @@ export function followUpOf(
     error: { name: errorName, message, code, ...(step !== undefined && { step }) },
   };
   const traceContext = job.traceContext && JSON.stringify(job.traceContext);
-  return { ...prepared(admission, name, failed), traceContext };
+  return { ...prepared(admission, name, failed), ...contextOf(admission, job), traceContext };
 }
 
 /** Those of the names, earlier ones included, whose definitions have `whenCancelled`. */
@@ -77,8 +77,17 @@ export function cancelFollowUpOf(
     otherChildren: steps.flatMap(({ children }) => children ?? []),
   };
   const { traceContext } = job;
-  return { ...prepared(admission, definition.whenCancelled, cancelled), traceContext };
+  const followUp = prepared(admission, definition.whenCancelled, cancelled);
+  return { ...followUp, ...contextOf(admission, job), traceContext };
 }
+
+/** A follow-up gets the context of its job as it is stored, also from a worker that cannot read it. */
+const contextOf = (
+  { jobContext }: FollowUpAdmission,
+  { context }: { readonly context: unknown },
+): Pick<NewJob, "context"> => ({
+  context: jobContext === undefined && context === null ? null : JSON.stringify(context),
+});
 
 function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
   if (text === null) return hasValue ? { name, isTooLarge: true } : { name };
@@ -98,8 +107,9 @@ function prepared(
   name: string,
   ended: FailedJob | CancelledJob,
 ): NewJob {
+  const unchecked = { ...admission, maxPayloadBytes: ANY_SIZE, jobContext: undefined };
   try {
-    return prepareJob({ ...admission, maxPayloadBytes: ANY_SIZE }, name, ended);
+    return prepareJob(unchecked, name, ended);
   } catch {
     if ("error" in ended) {
       const { step, ...error } = ended.error;
@@ -108,12 +118,7 @@ function prepared(
     const definition = { ...definitionOf(admission.jobs, name), ...NO_KEYS };
     const text = JSON.stringify(ended);
     const options = { [PARSED]: { output: ended, stored: text, input: text } };
-    return prepareJob(
-      { ...admission, jobs: { [name]: definition }, maxPayloadBytes: ANY_SIZE },
-      name,
-      ended,
-      options,
-    );
+    return prepareJob({ ...unchecked, jobs: { [name]: definition } }, name, ended, options);
   }
 }
 

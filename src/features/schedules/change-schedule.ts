@@ -8,6 +8,7 @@ import { allNamesOf, firstNameOf } from "../../define/earlier-names.js";
 import { messageKeyOf } from "../../enqueue/options.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
+import type { NewJob } from "../../row/insert.js";
 import type {
   PauseScheduleAnswer,
   ResumeScheduleAnswer,
@@ -28,7 +29,7 @@ interface ScheduleCall extends UserScheduleParts {
   readonly mark: TransactionMark;
 }
 
-const OPTIONS = ["key", "cron", "timeZone", "dueAtField", "options", ...RULES] as const;
+const OPTIONS = ["key", "cron", "timeZone", "dueAtField", "context", "options", ...RULES] as const;
 
 /** Checks a user schedule and stores it: `queue.schedule`. */
 export async function schedule(
@@ -44,7 +45,7 @@ export async function schedule(
   const occurrences = occurrencesOf("schedule()", cron, timeZone);
   const nextDueMs = occurrences.nextAfter(mark.nowMs) ?? null;
   const triedMs = nextDueMs ?? mark.nowMs;
-  const payload = storedPayload(call, { name, payload: given, settings }, triedMs);
+  const { payload, context } = storedJob(call, { name, payload: given, settings }, triedMs);
   tryOccurrence(call, { name, payload: JSON.parse(payload), settings }, occurrences, triedMs);
   const values = {
     ...mark,
@@ -53,7 +54,7 @@ export async function schedule(
     key: messageKeyOf("schedule().key", key),
     cron,
     timeZone,
-    settings: JSON.stringify(settings),
+    settings: JSON.stringify({ ...settings, context: JSON.parse(context ?? "null") ?? undefined }),
     payload,
     nextDueMs,
   };
@@ -128,15 +129,15 @@ async function checked<Answer extends string>(
   );
 }
 
-/** Checks a job as an enqueue does, and gives the JSON text of its payload. */
-function storedPayload(call: ScheduleCall, pattern: JobPattern, dueMs: number): string {
-  const { options = {}, dueAtField } = pattern.settings;
+/** Checks a job as an enqueue does, and gives it with its payload and its context as JSON text. */
+function storedJob(call: ScheduleCall, pattern: JobPattern, dueMs: number): NewJob {
+  const { options = {}, context, dueAtField } = pattern.settings;
   refuseUnknownOptions("schedule().options", options, ENQUEUE_OPTIONS, NOT_HERE);
   if (dueAtField !== undefined) checkText("schedule().dueAtField", dueAtField);
-  const { payload } = prepareJob(call, pattern.name, payloadAt(pattern, dueMs), options);
-  const stored: unknown = JSON.parse(payload);
+  const job = prepareJob(call, pattern.name, payloadAt(pattern, dueMs), { ...options, context });
+  const stored: unknown = JSON.parse(job.payload);
   if (dueAtField === undefined || (isObject(stored) && Object.hasOwn(stored, dueAtField)))
-    return payload;
+    return job;
   throw new QueueError(
     "INVALID_OPTION",
     `schedule().dueAtField: the payload of job "${pattern.name}" has no field ${JSON.stringify(dueAtField)}. Add it to the schema, as z.iso.datetime().`,

@@ -16,6 +16,7 @@ import { watchAppPool } from "../../db/drivers/node-postgres.js";
 import type { PgDatabase } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { definitionOf } from "../../define/define-jobs.js";
+import type { JobContext } from "../../define/job-context.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { Enqueued } from "../../enqueue/types.js";
 import { QueueError } from "../../errors.js";
@@ -30,6 +31,7 @@ export interface SchedulerQueue<M extends JobMap> {
   readonly jobs: M;
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
+  readonly jobContext?: JobContext | undefined;
   readonly instrumentation: Listeners | undefined;
   readonly enqueue: (
     tx: never,

@@ -94,7 +94,7 @@ export interface Occurrence {
 
 /** The options of a scheduled job, as in `enqueue`. */
 export interface OccurrenceOptions
-  extends Omit<EnqueueOptions, "runAt" | "delayMs" | "idempotencyKey"> {
+  extends Omit<EnqueueOptions, "runAt" | "delayMs" | "idempotencyKey" | "context"> {
   /**
    * Null for no key. Any other key would be the same at each occurrence. @default the key that the
    * job's definition derives from the payload
@@ -158,6 +158,11 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
    * every hour keeps its spacing. @default "UTC"
    */
   readonly timeZone?: string | undefined;
+  /**
+   * The context of its jobs, if the queue has one, or null for none. @default none for a schedule in
+   * code; for a user schedule, the context that an enqueue would get in its place
+   */
+  readonly context?: unknown;
   /** @default the settings of the job's definition */
   readonly options?: OccurrenceOptions | undefined;
 }
@@ -176,13 +181,13 @@ export interface CheckedSchedule {
   readonly job: string;
   readonly occurrences: Occurrences;
   readonly payloadAt: (dueMs: number) => unknown;
-  readonly options: OccurrenceOptions;
+  readonly options: OccurrenceOptions & { readonly context?: unknown };
   readonly rules: CheckedRules;
 }
 
 type Given = ScheduleSettings<string> & { readonly payload?: unknown };
 
-const OPTIONS = ["job", "cron", "timeZone", "payload", "options", ...RULES] as const;
+const OPTIONS = ["job", "cron", "timeZone", "payload", "context", "options", ...RULES] as const;
 
 /** The options of `enqueue` that a scheduled job may have. */
 export const ENQUEUE_OPTIONS = ["priority", "idempotencyKey", "maxAttempts", "queue"] as const;
@@ -194,6 +199,7 @@ export const NOT_HERE = new Map([
   ...ENQUEUE_OPTIONS.map(
     (option) => [option, "It belongs into the schedule's `options`."] as const,
   ),
+  ["context", "It belongs beside `cron`."],
   ["timezone", "It is `timeZone`."],
 ]);
 
@@ -218,7 +224,7 @@ export function checkSchedules(
     );
   return Object.entries(schedules).map(([name, given]) => {
     checkText("createScheduler(): a schedule's name", name);
-    const schedule = checkSchedule(name, given as Given);
+    const schedule = checkSchedule(admission, name, given as Given);
     named(name, () => tryOut(admission, schedule));
     return schedule;
   });
@@ -247,10 +253,10 @@ function named(name: string, check: () => void): void {
   }
 }
 
-function checkSchedule(name: string, given: Given): CheckedSchedule {
+function checkSchedule({ jobContext }: Admission, name: string, given: Given): CheckedSchedule {
   const where = `schedules.${name}`;
   refuseUnknownOptions(where, given, OPTIONS, NOT_HERE);
-  const { job, cron, timeZone = "UTC", payload, options = {} } = given;
+  const { job, cron, timeZone = "UTC", payload, context = null, options = {} } = given;
   refuseUnknownOptions(`${where}.options`, options, ENQUEUE_OPTIONS, NOT_HERE);
   return {
     name,
@@ -265,7 +271,8 @@ function checkSchedule(name: string, given: Given): CheckedSchedule {
       refusePromise(`${where}.payload`, made);
       return made;
     },
-    options,
+    // Without the option, an enqueue would take the context of whoever has created the scheduler.
+    options: jobContext === undefined && context === null ? options : { ...options, context },
     rules: checkRules(where, given),
   };
 }

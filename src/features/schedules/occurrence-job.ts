@@ -1,7 +1,7 @@
 /** Makes the job of one occurrence. A user schedule makes it from its stored payload. */
 import { isObject } from "../../base/options.js";
 import { definitionOf } from "../../define/define-jobs.js";
-import type { JobDefinition, JobMap } from "../../define/job-definition.js";
+import type { JobDefinition } from "../../define/job-definition.js";
 import { parseStored } from "../../define/parse-payload.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import {
@@ -58,7 +58,11 @@ export const timeOfOccurrence = (
  * @throws {QueueError} `INVALID_PAYLOAD` when no worker of this version could read it. The message
  * has paths, and no values.
  */
-export function occurrenceJob(jobs: JobMap, pattern: JobPattern, dueMs: number): OccurrenceJob {
+export function occurrenceJob(
+  { jobs, jobContext }: Admission,
+  pattern: JobPattern,
+  dueMs: number,
+): OccurrenceJob {
   const { name, settings } = pattern;
   const payload = payloadAt(pattern, dueMs);
   const stored = JSON.stringify(payload);
@@ -74,7 +78,9 @@ export function occurrenceJob(jobs: JobMap, pattern: JobPattern, dueMs: number):
       { issues: read.issues },
     );
   }
-  const parsed = { output: read.output, stored, input: stored };
+  const hasContext = (jobContext ?? settings.context) !== undefined;
+  const context = hasContext ? JSON.stringify(settings.context ?? null) : undefined;
+  const parsed = { output: read.output, stored, input: stored, context };
   const options = { ...settings.options, ...timeOfOccurrence(definition, dueMs), [PARSED]: parsed };
   return { name, payload, options };
 }
@@ -91,7 +97,7 @@ export const repeatsKey = (
   dueMs: number,
 ): boolean =>
   hasConstantKey(occurrences, dueMs, (ms) => {
-    const { name, payload, options } = occurrenceJob(admission.jobs, pattern, ms);
+    const { name, payload, options } = occurrenceJob(admission, pattern, ms);
     return prepareJob(admission, name, payload, options);
   });
 

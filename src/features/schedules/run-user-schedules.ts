@@ -214,6 +214,6 @@ function prepareSchedule(
   tryOccurrence(admission, pattern, occurrences, found.lastDueMs);
   const jobs = found.due
     .filter(({ skipped }) => skipped === undefined)
-    .map(({ dueMs }) => occurrenceJob(admission.jobs, pattern, dueMs));
+    .map(({ dueMs }) => occurrenceJob(admission, pattern, dueMs));
   return { ...found, row, jobs };
 }

@@ -5,7 +5,7 @@
 import { jittered, monotonicMs } from "../../base/time.js";
 import { presentNameOf } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
-import { parseStored } from "../../define/parse-payload.js";
+import { parseStored, readStored } from "../../define/parse-payload.js";
 import { type Outcome, putOffUntilMended } from "../../engine/attempt/outcome.js";
 import type { ClaimedJob } from "../../engine/claim/answer.js";
 import type { WorkerContext } from "../../engine/context.js";
@@ -75,7 +75,11 @@ const hasDeadline = ({ job }: HeldJob): boolean => job.hasDeadline;
 async function checkDeadlines(context: WorkerContext, jobs: readonly HeldJob[]): Promise<Checked> {
   const refused = new Map<HeldJob, Outcome | Promise<Outcome>>();
   // A job that this worker cannot read is left to others without a call, so it keeps its deadline.
-  const starting = jobs.filter(({ definition, job }) => parseStored(definition, job.payload).ok);
+  const starting = jobs.filter(
+    ({ definition, job }) =>
+      parseStored(definition, job.payload).ok &&
+      (context.jobContext === undefined || readStored(context.jobContext.schema, job.context).ok),
+  );
   try {
     const attempts = starting.map(({ job }) => job);
     const deadlines = await liftDeadlines(context.over("short"), context.tables, attempts);

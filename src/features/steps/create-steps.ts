@@ -7,7 +7,7 @@ import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.
 import { hasNoValue, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parsePayload, readResult, readStored } from "../../define/parse-payload.js";
 import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
-import type { HeldJob } from "../../engine/hold/held-job.js";
+import { callEffect, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
 import { databaseTime, messageKeyOf } from "../../enqueue/options.js";
 import { isQueueError, JobFailedError, MAX_DELAY_MS, QueueError } from "../../errors.js";
@@ -84,7 +84,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
       const end = await parts.transact(held, {
         limitMs: inTry?.timeoutMs,
         effect(tx) {
-          const called = (): unknown => callIn(name, effect, tx, inTry);
+          const called = (): unknown => callEffect(held, tx, () => callIn(name, effect, tx, inTry));
           return inTry?.inTime(called, true) ?? called();
         },
         async guard(executor, value) {

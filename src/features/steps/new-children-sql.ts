@@ -29,7 +29,11 @@ const LENGTH_OF_CHILD = MOST_LENGTH / 1_000;
 
 /** How much room these children take in the statement. */
 export const lengthOfChildren = (children: readonly NewJob[] = []): number =>
-  children.reduce((length, { payload, tags }) => length + LENGTH_OF_CHILD + payload.length + (tags?.length ?? 0), 0);
+  children.reduce(
+    (length, { payload, tags, context }) =>
+      length + LENGTH_OF_CHILD + payload.length + (tags?.length ?? 0) + (context?.length ?? 0),
+    0,
+  );
 
 /** Whether the statement takes these children. */
 export const mayShareStatement = (children: readonly NewJob[]): boolean =>

@@ -25,6 +25,7 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   tags: null,
   payload: "1",
   input: null,
+  context: null,
   traceContext: null,
 });
 

@@ -1,0 +1,201 @@
+/** Gives a run its job's context, and calls the app's hooks (ADR 0051). */
+import { isDeepStrictEqual } from "node:util";
+import { invalidOption, isObject } from "../../base/options.js";
+import { sendingAsFirstRole } from "../../db/transaction-settings.js";
+import { type JobContext, type RunningJob, runningJob } from "../../define/job-context.js";
+import { readStored } from "../../define/parse-payload.js";
+import { QueueError } from "../../errors.js";
+import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
+import { describeJob, type HeldJob } from "../hold/held-job.js";
+import type { RunJob } from "../hold/holdings.js";
+import { type CheckedHooks, type HookedRun, type RunEnd, TAKEN_NAMES } from "./hooks.js";
+import type { Outcome } from "./outcome.js";
+import { type AttemptOptions, endOfThrown, startAttempt, unreadable } from "./run-job.js";
+
+export interface HookOptions extends AttemptOptions, CheckedHooks {
+  readonly jobContext: JobContext | undefined;
+}
+
+/** The jobs of one call of a handler. */
+type Jobs = readonly [HeldJob, ...HeldJob[]];
+type Ends = ReadonlyMap<HeldJob, Outcome>;
+
+/** Wraps the function that runs a job. Without a context and without hooks it stays as it is. */
+export function withHooks(options: HookOptions, runJob: RunJob): RunJob {
+  if ((options.jobContext ?? options.around ?? options.beforeCommit) === undefined) return runJob;
+  return async (held, batch, holdings) => {
+    const callHandler = (jobs: Jobs): Promise<Ends> => {
+      const called = batch && { jobs };
+      return endsOf(jobs, (each) => runJob(each, called, holdings));
+    };
+    if (batch !== undefined) batch.ends ??= runHooked(options, batch.jobs, callHandler);
+    return (await (batch?.ends ?? runHooked(options, [held], callHandler))).get(held) as Outcome;
+  };
+}
+
+const endsOf = async (jobs: Jobs, endOf: (held: HeldJob) => Promise<Outcome>): Promise<Ends> =>
+  new Map(await Promise.all(jobs.map(async (held) => [held, await endOf(held)] as const)));
+
+/** Never rejects. */
+async function runHooked(
+  options: HookOptions,
+  claimed: readonly HeldJob[],
+  callHandler: (jobs: Jobs) => Promise<Ends>,
+): Promise<Ends> {
+  const { jobContext, around, beforeCommit } = options;
+  // The time of `around` is part of the attempt, so a time-out or a cancel reaches it.
+  for (const held of claimed) startAttempt(options, held);
+  const refused = new Map<HeldJob, Outcome>();
+  for (const held of claimed) {
+    const read = jobContext && readStored(jobContext.schema, held.job.context);
+    if (read?.ok) held.added = { context: read.output };
+    else if (read !== undefined)
+      refused.set(held, await endOfThrown(options, held, unreadable(held, "context", read.issues)));
+  }
+  const [first, ...others] = claimed.filter((held) => !refused.has(held));
+  if (first === undefined) return refused;
+  const jobs: Jobs = [first, ...others];
+  const context = first.added?.context;
+  const hooked: HookedRun = { context, job: describeJob(first), jobs: jobs.map(describeJob) };
+  if (beforeCommit !== undefined)
+    for (const held of jobs)
+      held.aroundEffect = (tx, effect) =>
+        sendingAsFirstRole(async () => {
+          await beforeCommit(tx as never, hooked);
+          return await effect();
+        });
+  const run = (): Promise<Ends> =>
+    around === undefined
+      ? callHandler(jobs)
+      : runAround(options, jobs, (given) => around(hooked, given), callHandler);
+  const ends = jobContext ? runningJob.run(asRunning(jobContext, first), run) : run();
+  return new Map([...refused, ...(await ends)]);
+}
+
+/**
+ * What the enqueues of a run go by. They pass on the job's stored context, unless the run has made another one current.
+ * What was current before the run belongs to whoever has created the worker, which may be another tenant's request.
+ */
+function asRunning({ schema, current }: JobContext, { job, added }: HeldJob): RunningJob {
+  const ask = (): unknown => {
+    try {
+      return current?.();
+    } catch {
+      // Frameworks throw when they are asked outside of a request.
+      return undefined;
+    }
+  };
+  const before = ask();
+  return {
+    schema,
+    stored: JSON.stringify(job.context),
+    current() {
+      const now = ask();
+      return [before, added?.context].some((old) => isDeepStrictEqual(now, old)) ? undefined : now;
+    },
+  };
+}
+
+type Thrown = { readonly error: unknown };
+
+/**
+ * Calls `around`, and the handler when that asks for it.
+ *
+ * The end of `run` is the first function that the run defers. So it is called last, however the run ends, and the
+ * outcome waits for the rest of `around`.
+ */
+function runAround(
+  options: AttemptOptions,
+  jobs: Jobs,
+  around: (run: (dependencies?: object) => Promise<RunEnd<never>>) => PromiseLike<unknown>,
+  callHandler: (jobs: Jobs) => Promise<Ends>,
+): Promise<Ends> {
+  return new Promise((resolveEnds) => {
+    let mayRun = true;
+    let ends: Ends | undefined;
+
+    const begin = (dependencies: object): Promise<RunEnd<never>> =>
+      new Promise((resolve, reject) => {
+        if (!mayRun) throw misused("has called run twice, or after its own end");
+        checkDependencies(dependencies);
+        if (jobs.every(({ abortReason }) => abortReason)) throw jobs[0].abortReason;
+        mayRun = false;
+        for (const held of jobs) held.added = { ...held.added, ...dependencies };
+        const finish = async (): Promise<void> => {
+          const outcomes = jobs.map((held) => ends?.get(held) ?? waitingOutcome(held));
+          const errors = jobs.map((held, nth) => errorOf(held, outcomes[nth]));
+          // If a job of a handler batch is done, `around` must not undo what the handler did for it.
+          const seen = errors.includes(undefined) ? undefined : errors[0];
+          if (seen === undefined) resolve({ isDone: outcomes.some(isDone) });
+          else reject(seen.error);
+          const thrown = await ended;
+          if (thrown === undefined || thrown.error === seen?.error) return;
+          const open = jobs.filter((_, nth) => isOpenToErrors(outcomes[nth]));
+          // The event `defer.errored` tells of it.
+          if (open.length === 0) throw thrown.error;
+          for (const held of open) replaceOutcome(held, await judge(held, thrown));
+        };
+        defer(jobs, finish, options.emit);
+        resolveEnds(callHandler(jobs).then((all) => (ends = all)));
+      });
+
+    const run = (dependencies: object = {}): Promise<RunEnd<never>> => {
+      const running = begin(dependencies);
+      // The outcome has the handler's error. If `around` does not await it, it must not end the process.
+      running.catch(() => undefined);
+      return running;
+    };
+
+    const judge = (held: HeldJob, { error }: Thrown): Promise<Outcome> => {
+      held.isTogether = jobs.length > 1;
+      return endOfThrown(options, held, error);
+    };
+
+    const callAround = async (): Promise<Thrown | undefined> => {
+      try {
+        await around(run);
+        if (mayRun) throw misused("has returned, and the handler was not called");
+        return undefined;
+      } catch (error) {
+        if (mayRun) resolveEnds(endsOf(jobs, (held) => judge(held, { error })));
+        mayRun = false;
+        return { error };
+      }
+    };
+    const ended = callAround();
+  });
+}
+
+const isDone = (outcome: Outcome | undefined): boolean =>
+  outcome?.kind === "done" || outcome?.kind === "committed";
+
+/** Whether the handler's own end has decided the outcome. After a commit, an error is only reported. */
+const isOpenToErrors = (outcome: Outcome | undefined): boolean =>
+  ["done", "committed", "retry", "fail", "snooze"].includes(outcome?.kind ?? "");
+
+/** @param outcome Undefined if the handler was given up. */
+function errorOf({ thrown, abortReason }: HeldJob, outcome?: Outcome): Thrown | undefined {
+  if (outcome?.kind === "retry" || outcome?.kind === "fail") return outcome;
+  const isInOrder = isDone(outcome) || outcome?.kind === "wait" || outcome?.kind === "restart";
+  const error = thrown ?? (isInOrder ? undefined : abortReason);
+  return error === undefined ? undefined : { error };
+}
+
+const misused = (what: string): QueueError =>
+  new QueueError(
+    "INVALID_OPTION",
+    `around ${what}. Call run once, and return what it gives. To end a job without its handler, throw FailJob or SnoozeJob.`,
+  );
+
+/** @throws {QueueError} `INVALID_OPTION` when the handler would not get all of them. */
+function checkDependencies(given: object): void {
+  // The methods of a class would not be copied.
+  if (!isObject(given) || Object.getPrototypeOf(Object.getPrototypeOf(given) ?? given) !== null)
+    throw invalidOption("around: the argument of run", "a plain object, such as { mailer }", given);
+  const taken = TAKEN_NAMES.find((name) => name in given);
+  if (taken !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `around: a handler has "${taken}" already. Give that dependency another name.`,
+    );
+}
