@@ -85,6 +85,7 @@ export {
   type FailedJob,
   failedJob,
 } from "./features/follow-ups/define.js";
+export type { KeepKey } from "./features/keep-key/define.js";
 export type { SendMessage, SendOptions, Sent } from "./features/messages/enqueue.js";
 export type {
   Answers,

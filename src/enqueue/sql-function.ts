@@ -9,9 +9,9 @@ import {
 } from "../features/debounce/sql.js";
 import { FREE_KEYS, withFreesKey } from "../features/keep-key/sql.js";
 import { MAX_TAG_BYTES, MAX_TAGS } from "../features/tags/define.js";
-import { blockersOf } from "../row/heads.js";
+import { blockersOf, headOf } from "../row/heads.js";
 import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, tagColumns } from "../row/insert.js";
-import { DEBOUNCED, NEVER_CHECKED } from "../row/states.js";
+import { DEBOUNCED, hasStatus, NEVER_CHECKED } from "../row/states.js";
 import { tooLate, wakeForOne } from "./wake.js";
 
 // PostgreSQL keeps the digits of a number in JSON, and JavaScript reads the nearest double.
@@ -282,7 +282,8 @@ const DEBOUNCE: SqlFunction = {
       perform ${tellOfOutdated("found")};
     end if;
     ${indented(FIND_BLOCKERS + insert(["ordered", "perKey", "limited"], { input_hash: DEBOUNCED }), 2)}
-    perform ${noteOwn("found_id")};
+    perform ${noteOwn("found_id")} from {jobs}
+    where id = (${indented(headOf("$queue", "$ordering_key"), 4)}) and ${hasStatus("running")};
   end if;`,
 };
 

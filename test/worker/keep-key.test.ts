@@ -270,9 +270,14 @@ test("a schedule may have the same key at each occurrence", () => {
   expect(() => createScheduler({ queue, db: room.db, schedules })).not.toThrow();
 });
 
+test("refuses another word, and a number", () => {
+  // @ts-expect-error
+  expect(() => defineJob({ ...sync, keepKey: "while queued" })).toThrow('"while open", or a');
+  // @ts-expect-error
+  expect(() => defineJob({ ...sync, keepKey: 300_000 })).toThrow('"while open", or a');
+});
+
 test.for([
-  [{ idempotencyKey, keepKey: "while queued" }, '"while open", or a duration'],
-  [{ idempotencyKey, keepKey: 300_000 }, '"while open", or a duration'],
   [{ idempotencyKey, keepKey: { minutes: -1 } }, "minutes"],
   [{ keepKey: "while open" }, "with an idempotencyKey"],
   [

@@ -77,11 +77,11 @@ export function replacedPart(
 }
 
 /**
- * SQL that locks the jobs which a new one with `cancelsRunning` outdates: the head, and the job that may become the head
+ * What follows `select`, to lock the jobs which a new one with `cancelsRunning` outdates: the head, and the job that may become the head
  * meanwhile. The lock is that of a foreign key. It holds up no claim and no renewal, only a commit (`worker.ts`).
  */
 export const lockOlder = (ofQueue: string, ofKey: string, name: string): string => `
-  id from {jobs}
+  status from {jobs}
   where id = any(array[(${headOf(ofQueue, ofKey)}), (${lastWaitingOf(ofQueue, ofKey, ` and name = ${name}`)})])
   for key share`;
 
@@ -89,7 +89,7 @@ export const lockOlder = (ofQueue: string, ofKey: string, name: string): string 
 export const tellOfOutdated = (condition: string): string =>
   `(select pg_notify('{channel}', '${HEAD_OUTDATED}')::text from (select from {workers} where ${IS_ALIVE} and ${condition} limit 1) as worker)`;
 
-/** A setting that lasts until its transaction ends: the ids of the debounced jobs that it has added. */
+/** A setting that lasts until its transaction ends: the ids of the debounced jobs that it has added behind a running job. */
 const OWN = "'drizzle_queue.debounced_ids'";
 const ownText = `coalesce(current_setting(${OWN}, true), '')`;
 
@@ -104,10 +104,11 @@ export const noteOwn = (ids: string): string =>
 export const OUTDATE_OLDER = {
   parts: `
   older as materialized (
-    select from added as given cross join lateral (select ${lockOlder(queue, key, "given.name")}) as job where cancels_running
+    select given.id, job.status from added as given cross join lateral (select ${lockOlder(queue, key, "given.name")}) as job
+    where cancels_running
   )`,
   done: `(select count(*) from older), ${tellOfOutdated("exists (select from older)")},
-    (select ${noteOwn("string_agg(id::text, ',')")} = '' from added where cancels_running)`,
+    (select ${noteOwn("string_agg(id::text, ',')")} = '' from older where ${hasStatus("running")})`,
 };
 
 /** How many of the latest jobs are checked for gaps in their ids. */
