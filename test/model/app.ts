@@ -1,5 +1,7 @@
+import { AsyncLocalStorage } from "node:async_hooks";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import type { Hooks } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Ledger } from "./ledger.js";
 import { type Release, second } from "./releases.js";
@@ -34,11 +36,24 @@ export function tagsOf(payload: object): { readonly app: string; readonly ref: s
   return before === undefined ? { app: "model", ref } : tagsOf(before);
 }
 
+const context = named.extend({ tenant: z.string() });
+type Context = z.infer<typeof context>;
+const requests = new AsyncLocalStorage<Context>();
+
+/** The context of the request for a ref, such as `r7`. Its jobs have refs that begin with that. */
+export const contextOf = (ref: string): Context => ({
+  ref,
+  tenant: `${Number(/\d+/.exec(ref)) % 2}`,
+});
+
+/** Calls a function in the request for a ref. */
+export const askedFor = <T>(ref: string, call: () => T): T => requests.run(contextOf(ref), call);
+
 /** What an order does. */
 export type Order = z.infer<typeof order>;
 
 /** An app that uses the features together, on this release. */
-export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) {
+export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, wantsContext: boolean) {
   const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = release.queue;
   const { FailJob, JobFailedError } = release.queue;
   /** 0.2.0 knows no tags. A follow-up has the ref of its job. */
@@ -54,6 +69,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
     payload: announcement,
     ...(hasSubscribers && { on: "announced" as const }),
   };
+  const hasContext = wantsContext && release !== second;
 
   const queue = createQueue({
     jobs: defineJobs({
@@ -108,6 +124,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
       sync: { running: 2, perKey: { running: 1 } },
       calls: { running: 1, starts: RATE },
     },
+    ...(hasContext && { context: { schema: context, current: () => requests.getStore() } }),
     instrumentation: { event: ledger.onEvent },
   });
 
@@ -116,9 +133,25 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
   const effect =
     (ref: string, what = "done") =>
     async (tx: Tx) => {
-      await tx.execute(sql`insert into effects values (${ref}, ${what})`);
+      const { rows } = await tx.execute(
+        sql`insert into effects values (${ref}, ${what}) returning current_setting('model.tenant', true) as tenant`,
+      );
+      checkTenant(ref, rows[0]?.["tenant"]);
       return ref;
     };
+  /** A child with an idempotency key has a ref of its own. */
+  const checkTenant = (ref: string, tenant: unknown): void => {
+    if (hasContext && /^r\d/.test(ref))
+      ledger.check("a job runs as its tenant", tenant === contextOf(ref).tenant, ref);
+  };
+  const hooks: Hooks<Tx, Context> = {
+    async around(_, run) {
+      ledger.openRuns += 1;
+      return run().finally(() => (ledger.openRuns -= 1));
+    },
+    beforeCommit: (tx, { context: { tenant } }) =>
+      tx.execute(sql`select set_config('model.tenant', ${tenant}, true)`),
+  };
   /** A broken ref fails for good. Every third ref errors at its first attempt. */
   const mayFail = (ref: string, { attempt }: { attempt: number }): void => {
     if (ledger.broken.has(ref)) throw new FailJob(`${ref} is broken`);
@@ -166,7 +199,8 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
       mayFail(ref, job);
       return commit(effect(ref));
     },
-    alert: ({ job, payload: { id }, commit }) => {
+    alert: ({ job, payload: { id, payload }, context: given, commit }) => {
+      if (hasContext) checkTenant(payload?.ref ?? "", given.tenant);
       witness.starts(job, `of ${id}`);
       return commit(effect(`alert ${job.id}`, `alert of ${id}`));
     },
@@ -249,7 +283,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
       await commit(effect(ref));
     },
     mail: {
-      batch: { max: 4 },
+      batch: { max: 4, ...(hasContext && { per: ["tenant"] as const }) },
       run: async ({ jobs, commit }) => {
         for (const { job, payload, reject } of jobs) {
           witness.starts(job, payload.ref);
@@ -289,6 +323,8 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger) 
     ledger,
     queue,
     handlers,
+    hooks: hasContext ? hooks : {},
+    hasContext,
     limits,
     hasSubscribers,
     hasTags,

@@ -1,6 +1,6 @@
 /** Buttons that users press again and again: "Sync now" and "Regenerate". */
 import { sql } from "drizzle-orm";
-import type { App } from "./app.js";
+import { type App, askedFor } from "./app.js";
 
 interface Dice {
   readonly next: () => { readonly ref: string; readonly turn: number };
@@ -18,7 +18,9 @@ export async function refresh(app: App, dice: Dice): Promise<void> {
   const { db, queue, ledger } = app;
   const click = async () => {
     const payload = payloadOf(app, dice, "stock");
-    const job = await db.transaction((tx) => queue.enqueue(tx, "refresh", payload));
+    const job = await askedFor(payload.ref, () =>
+      db.transaction((tx) => queue.enqueue(tx, "refresh", payload)),
+    );
     ledger.note(`refresh ${payload.ref}: ${JSON.stringify(job)}`);
     const isOpen = job.status === "queued" || job.status === "running";
     ledger.check("a key is taken while its job is open", isOpen, `job ${job.id} has ended`);
@@ -35,7 +37,9 @@ export async function regenerate(app: App, dice: Dice): Promise<void> {
   const { db, queue, ledger } = app;
   const payload = payloadOf(app, dice, "chat");
   const older = ledger.enqueued.findLast(({ name }) => name === "answer");
-  const { id } = await db.transaction((tx) => queue.enqueue(tx, "answer", payload));
+  const { id } = await askedFor(payload.ref, () =>
+    db.transaction((tx) => queue.enqueue(tx, "answer", payload)),
+  );
   ledger.note(`regenerate ${payload.ref}: job ${id}`);
   ledger.versions.set(payload.product, payload.version);
   ledger.enqueued.push({ id, name: "answer", ref: payload.ref });

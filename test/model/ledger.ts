@@ -23,6 +23,8 @@ export type Rule =
   | "tags find their jobs"
   | "a message reaches each subscriber once"
   | "a handler starts in no foreign context"
+  | "a job runs as its tenant"
+  | "each around ends"
   | "a worker that works is alive"
   | "no statement errors";
 
@@ -71,6 +73,9 @@ export class Ledger {
   readonly givenUp = new Set<number>();
   /** How often each job has failed, by the workers' events. */
   readonly failures = new Map<number, { readonly name: string; count: number }>();
+
+  /** How many calls of `around` have not ended. */
+  openRuns = 0;
 
   note(line: string): void {
     this.log.push(line);

@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import type { Random } from "../../tools/crash/plan/random.js";
-import { type App, FAR_MS, type Order } from "./app.js";
+import { type App, askedFor, contextOf, FAR_MS, type Order } from "./app.js";
 import { refresh, regenerate } from "./clicks.js";
 import { second } from "./releases.js";
 
@@ -108,7 +108,9 @@ function createAnnouncer({ db, queue, ledger }: App, { next }: Dice): () => Prom
     if (turn % 5 < 2) ledger.broken.add(`${ref}/${turn % 5 === 0 ? "notice" : "audit"}`);
     const send = () =>
       db.transaction(async (tx) => {
-        const { created } = await queue.send(tx, "announced", ref, value, { idempotencyKey: ref });
+        const { created } = await askedFor(ref, () =>
+          queue.send(tx, "announced", ref, value, { idempotencyKey: ref }),
+        );
         if (!created) return;
         const { rows } = await tx.execute<{ id: number; name: string }>(
           sql`select id::int, name from queue_jobs where payload ->> 'ref' = ${ref} order by id`,
@@ -139,7 +141,11 @@ export function createRequests(app: App, random: Random) {
   const announce = createAnnouncer(app, dice);
   return async (request: RequestName): Promise<void> => {
     const items: Item[] = REQUESTS[request](dice);
-    const jobs = await db.transaction((tx) => queue.enqueueMany(tx, items));
+    const given = items.map((item) => {
+      const context = contextOf((item.payload as { ref: string }).ref);
+      return app.hasContext ? { ...item, options: { ...item.options, context } } : item;
+    });
+    const jobs = await db.transaction((tx) => queue.enqueueMany(tx, given));
     for (const [index, { name, payload, options }] of items.entries()) {
       const id = jobs[index]?.id ?? 0;
       ledger.enqueued.push({ id, name, ref: (payload as { ref: string }).ref });

@@ -18,16 +18,16 @@ const CONCURRENCY = 4;
 /** Only a fault takes so long, in milliseconds. */
 const PATIENCE_MS = 20_000;
 
-function drainOf({ release, queue, db, handlers }: App, retention: Retention) {
-  const options = { queue, db, handlers, retention, concurrency: CONCURRENCY };
+function drainOf({ release, queue, db, handlers, hooks }: App, retention: Retention) {
+  const options = { queue, db, handlers, ...hooks, retention, concurrency: CONCURRENCY };
   return release.drain.createDrain({ ...options, maxDurationMs: 60_000 });
 }
 
 /** Two workers that run all the time, also while the operator acts. */
 async function workers(app: App, retention: Retention): Promise<Runner> {
-  const { release, queue, db, handlers } = app;
+  const { release, queue, db, handlers, hooks } = app;
   const start = async () => {
-    const options = { queue, db, handlers, retention, concurrency: CONCURRENCY };
+    const options = { queue, db, handlers, ...hooks, retention, concurrency: CONCURRENCY };
     const worker = release.worker.createWorker({ ...options, pollIntervalMs: 50 });
     await worker.start();
     return worker;
@@ -93,12 +93,12 @@ async function drains(app: App, retention: Retention): Promise<Runner> {
 
 /** `drainJobs`, which is called again only for jobs that had a short delay. It keeps all rows. */
 async function kit(app: App): Promise<Runner> {
-  const { release, queue, db, handlers } = app;
+  const { release, queue, db, handlers, hooks } = app;
   app.limits.areKept = false;
   return {
     async settle() {
       for (let calls = 1; ; calls++) {
-        const options = { queue, db, handlers, concurrency: CONCURRENCY };
+        const options = { queue, db, handlers, ...hooks, concurrency: CONCURRENCY };
         await release.testing.drainJobs({ ...options, timeoutMs: PATIENCE_MS });
         const open = await readOpenJobs(app);
         if (calls === 100 || !open.some(({ waitsFor }) => waitsFor === "a moment")) return open;

@@ -42,13 +42,14 @@ export async function play({ release, runner: way, seed }: Story): Promise<Ledge
   ledger.note(`seed ${seed} on ${way}, retention ${JSON.stringify(retention)}`);
   try {
     await database.pool.query(EFFECTS);
-    const app = createApp(release, drizzle(database.pool), ledger);
+    const app = createApp(release, drizzle(database.pool), ledger, seed % 3 !== 0);
     const runner = await RUNNERS[way](app, retention);
     try {
       await playOn(app, runner, retention, createRandom(seed));
     } finally {
       await runner.close();
     }
+    ledger.check("each around ends", ledger.openRuns === 0, `${ledger.openRuns} are open`);
   } finally {
     await database.drop();
   }

@@ -1,0 +1,94 @@
+import { drizzle } from "drizzle-orm/node-postgres";
+import { type ContextOf, createQueue, defineJob, type Queue, type TxOf } from "drizzle-queue";
+import { createDrain } from "drizzle-queue/drain";
+import { drainJobs, runBatch, runHandler } from "drizzle-queue/testing";
+import {
+  type BatchHandlerFor,
+  createWorker,
+  defineHandlers,
+  type HandlerFor,
+  type Hooks,
+} from "drizzle-queue/worker";
+import pg from "pg";
+import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
+
+const jobs = { mail: defineJob({ payload: z.object({ to: z.string() }) }) };
+const schema = z.object({ tenant: z.string(), plan: z.string().default("free") });
+type Tenant = z.output<typeof schema>;
+const queue = createQueue({ jobs, context: { schema, current: () => ({ tenant: "ada" }) } });
+const db = drizzle(new pg.Pool());
+const payload = { to: "ada" };
+const mailer = { send: (to: string) => to.length };
+type Dependencies = { readonly mailer: typeof mailer };
+
+test("the schema says what enqueues take and what handlers get", () => {
+  void queue.enqueueNow(db, "mail", payload, { context: { tenant: "ada" } });
+  // @ts-expect-error The tenant is missing.
+  void queue.enqueueNow(db, "mail", payload, { context: { plan: "pro" } });
+  // @ts-expect-error This queue has no context.
+  void createQueue({ jobs }).enqueueNow(db, "mail", payload, { context: { tenant: "ada" } });
+  // @ts-expect-error `current` gives something else.
+  createQueue({ jobs, context: { schema, current: () => ({ tenant: 1 }) } });
+  // @ts-expect-error A Date does not survive JSON.
+  createQueue({ jobs, context: { schema: z.object({ at: z.date() }) } });
+  defineHandlers(queue, db, { mail: ({ context }) => expectTypeOf(context).toEqualTypeOf<Tenant>() });
+  const _optional = createQueue({ jobs, context: { schema: schema.optional() } });
+  expectTypeOf<ContextOf<typeof _optional>>().toEqualTypeOf<Tenant | undefined>();
+  expectTypeOf(queue).toExtend<Queue<typeof jobs>>();
+});
+
+test("around types the handlers after it", () => {
+  createWorker({
+    queue,
+    db,
+    around: async ({ context, job }, run) => {
+      expectTypeOf(context).toEqualTypeOf<Tenant>();
+      expectTypeOf(job.name).toEqualTypeOf<"mail">();
+      return await run({ mailer });
+    },
+    beforeCommit: (tx, { context }) => {
+      expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>();
+      return context.tenant;
+    },
+    handlers: { mail: (given) => expectTypeOf(given.mailer).toEqualTypeOf<typeof mailer>() },
+  });
+  createWorker({
+    queue,
+    db,
+    handlers: { mail: ({ context }) => context.tenant },
+    around: async (_, run) => {
+      await run();
+    },
+  });
+  // @ts-expect-error A handler has `commit` already.
+  createWorker({ queue, db, around: (_, run) => run({ commit: 1 }), handlers: { mail() {} } });
+});
+
+test("a handler in another file needs an around that gives its dependencies", () => {
+  const mail: HandlerFor<typeof queue, "mail", typeof db, Dependencies> = (given) =>
+    given.mailer.send(given.context.tenant);
+  const hooks: Hooks<TxOf<typeof db>, Tenant, Dependencies> = {
+    around: (_, run) => run({ mailer }),
+  };
+  const setup = { queue, db, ...hooks, handlers: { mail } };
+  createWorker(setup);
+  createDrain({ ...setup, maxDurationMs: 55_000 });
+  void drainJobs({ ...setup, around: (_, run) => run({ mailer: { send: (_to: string) => 0 } }) });
+  void runHandler({ ...setup, name: "mail", payload });
+  void runBatch({ ...setup, name: "mail", payloads: [payload] });
+  // @ts-expect-error Nothing gives the mailer.
+  createWorker({ queue, db, handlers: { mail } });
+  // @ts-expect-error Nor does this.
+  void drainJobs({ ...setup, around: (_, run) => run({ other: 1 }) });
+});
+
+test("a batch handler names fields of the context, and each job has its own", () => {
+  const mail: BatchHandlerFor<typeof queue, "mail", typeof db> = {
+    batch: { max: 10, per: ["tenant"] },
+    run: ({ jobs: [first] }) => expectTypeOf(first?.context).toEqualTypeOf<Tenant | undefined>(),
+  };
+  createWorker({ queue, db, around: (_, run) => run({ mailer }), handlers: { mail } });
+  // @ts-expect-error The context has no such field.
+  defineHandlers(queue, db, { mail: { ...mail, batch: { max: 10, per: ["customer"] } } });
+});
