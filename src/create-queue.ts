@@ -12,7 +12,7 @@ import {
   type NoMessages,
   type Schemas,
 } from "./define/messages.js";
-import type { QueueLimits } from "./define/queue-limits.js";
+import type { CheckedLimits, QueueLimits } from "./define/queue-limits.js";
 import type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 import { createEnqueue, type EnqueueParts } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
@@ -104,7 +104,7 @@ export interface Queue<
   readonly tables: TableNames;
   readonly maxPayloadBytes: number;
   readonly maxStepBytes: number;
-  readonly limits: QueueLimits;
+  readonly limits: CheckedLimits;
   readonly messages: S;
   readonly jobContext?: JobContext<C> | undefined;
   readonly errorClasses: ErrorClasses;

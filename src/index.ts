@@ -51,7 +51,14 @@ export type {
   Tags,
 } from "./define/job-definition.js";
 export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./define/messages.js";
-export type { BacklogLimit, QueueLimit, QueueLimits, StartLimit } from "./define/queue-limits.js";
+export type {
+  BacklogLimit,
+  KeyLimit,
+  LimitOverride,
+  QueueLimit,
+  QueueLimits,
+  StartLimit,
+} from "./define/queue-limits.js";
 export type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
@@ -73,6 +80,7 @@ export {
   JobFailedError,
   QueueError,
   type QueueErrorCode,
+  type SnoozeHold,
   SnoozeJob,
   StepFailedError,
 } from "./errors.js";

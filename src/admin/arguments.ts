@@ -11,6 +11,7 @@ import { writingExecutor } from "../db/read-only.js";
 import type { TableNames } from "../db/table-names.js";
 import { allNamesOf, type JobNames } from "../define/earlier-names.js";
 import type { JobKey } from "../define/job-definition.js";
+import type { QueueLimits } from "../define/queue-limits.js";
 import { messageKeyOf as requiredKeyOf } from "../enqueue/options.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 
@@ -31,6 +32,8 @@ export type AnyJobs = Readonly<
 export interface AdminQueue {
   readonly tables: TableNames;
   readonly jobs: AnyJobs;
+  /** Left out if the app's code is not at hand. */
+  readonly limits?: QueueLimits | undefined;
 }
 
 /**

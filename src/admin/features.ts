@@ -4,7 +4,7 @@ import type { TagFilter } from "../define/job-definition.js";
 import { type ActivityAdmin, activityAdmin } from "../features/activity/operate.js";
 import { type BacklogAdmin, backlogAdmin, checkBacklogs } from "../features/backlog/operate.js";
 import { type JournalAdmin, journalAdmin } from "../features/journal/operate.js";
-import { type LimitsAdmin, limitsAdmin } from "../features/limits/operate.js";
+import { checkHolds, type LimitsAdmin, limitsAdmin } from "../features/limits/operate.js";
 import { checkOldRows } from "../features/old-rows/operate.js";
 import { type OrderingAdmin, orderingAdmin } from "../features/ordering/operate.js";
 import {
@@ -36,4 +36,4 @@ export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
   ...schedulesAdmin(queue),
 });
 
-export const FEATURE_CHECKS: readonly Check[] = [checkBacklogs, checkUserSchedules, checkOldRows];
+export const FEATURE_CHECKS: readonly Check[] = [checkBacklogs, checkHolds, checkUserSchedules, checkOldRows];

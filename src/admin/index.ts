@@ -7,7 +7,9 @@ export type {
 } from "../features/activity/operate.js";
 export type { Backlog } from "../features/backlog/operate.js";
 export type { JournalEntry, JournalFilter, JournalPage } from "../features/journal/operate.js";
-export type { FullKey } from "../features/limits/operate.js";
+export type { LimitFilter, LimitTarget } from "../features/limits/operate.js";
+export type { StoredHold, StoredOverride } from "../features/limits/overrides-sql.js";
+export type { FullKey } from "../features/limits/state-sql.js";
 export type { HeldUpKey } from "../features/ordering/operate.js";
 export type { PauseScheduleAnswer, ResumeScheduleAnswer } from "../features/schedules/define.js";
 export type {

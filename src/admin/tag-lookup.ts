@@ -7,7 +7,7 @@ import { withoutJit } from "../db/transaction-settings.js";
 import { allNamesOf, type JobNames } from "../define/earlier-names.js";
 import type { TagFilter } from "../define/job-definition.js";
 import { PAUSED } from "../engine/claim/request.js";
-import { isHeldBack } from "../features/limits/operate.js";
+import { isHeldBack } from "../features/limits/state-sql.js";
 import { wantedTags } from "../features/tags/define.js";
 import { allTagged, newestTagged, tagValues } from "../features/tags/sql.js";
 import { ERROR_KIND } from "../row/how-it-ended.js";

@@ -172,7 +172,12 @@ export type QueueEvent =
       /** The function has called `step.restart`. The job is queued again, with the new payload and without steps. */
       readonly type: "job.restarted";
     })
-  | (EventAttempt & { readonly type: "job.snoozed"; readonly delayMs: number })
+  | (EventAttempt & {
+      readonly type: "job.snoozed";
+      readonly delayMs: number;
+      /** What else waits for so long, if anything. */
+      readonly holds?: "limitKey" | "queue";
+    })
   | (EventAttempt & {
       readonly type: "job.released";
       /**

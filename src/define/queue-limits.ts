@@ -15,7 +15,7 @@ export interface QueueLimit {
   /**
    * What each key may use of the queue, whatever the others enqueue. Keys are what the `limitKey` of
    * job definitions gives, mostly customers. Keys that have jobs take turns. Jobs without a key
-   * take theirs together, and only `running` of the queue limits them.
+   * take theirs together, and only the queue's own limit holds for them.
    * @default any share
    */
   readonly perKey?: KeyLimit | undefined;
@@ -32,11 +32,16 @@ export interface BacklogLimit {
   readonly createGuard: unknown;
 }
 
-/** The limit of each key of a queue. */
+/** The limit of each limit key of a queue. Give one of the two, or both. */
 export interface KeyLimit {
-  /** How many jobs of a key may run at once: 1 to 1,000, and no more than `running` of the queue. */
-  readonly running: number;
+  /** How many jobs of a key may run at once: 1 to 1,000, and no more than `running` of the queue. @default as many as of the queue */
+  readonly running?: number | undefined;
+  /** How many jobs of a key may start in a time. Retries count. The queue's `starts` holds too. @default any number */
+  readonly starts?: StartLimit | undefined;
 }
+
+/** What `setLimit` puts in place of the limit in the code. What it leaves out is as in the code. */
+export type LimitOverride = Pick<QueueLimit, "running" | "starts" | "perKey">;
 
 /** At most `count` starts in any period of `perMs`, wherever it begins. */
 export interface StartLimit {
@@ -48,6 +53,11 @@ export interface StartLimit {
 
 /** The limits of an app's queues, by queue name. */
 export type QueueLimits = Readonly<Record<string, QueueLimit>>;
+
+/** The same as a queue object has them: each `perKey` has its `running`. */
+export type CheckedLimits = Readonly<
+  Record<string, QueueLimit & { readonly perKey?: { readonly running: number } | undefined }>
+>;
 
 /**
  * The highest number in a limit. Each claim of a limited queue reads and writes the ids and times

@@ -126,6 +126,8 @@ export interface WorkerFeature {
   afterClaim?(claim: AnsweredClaim): void;
   /** Gets the jobs of a claim that are about to be offered a slot. */
   beforeRun?(jobs: readonly HeldJob[], claim: AnsweredClaim): void;
+  /** A handler has snoozed with `holds`. Its slot is not free yet, and its outcome is not written. */
+  onHold?(held: HeldJob, snooze: Extract<Outcome, { kind: "snooze" }>): void;
   /** Adds to each outcome that is to be written. The SQL for that is in `FeatureSql`. */
   readonly settleRules?: Partial<SettleRules>;
   /**

@@ -75,13 +75,18 @@ export const isDue = (job = ""): string => `${job}available_at <= ${NOW}`;
 /** The job's time has not come. */
 export const isDueLater = (job = ""): string => `${job}available_at > ${NOW}`;
 
-// Where a ready job of a queue with `perKey` stands. A job without `line_checked_at` meets neither condition.
+// Where a ready job of a queue with `perKey` stands. A job without `line_checked_at` meets none of these conditions.
 
 /** With `blockers = 0` the index of ready jobs would fit too. Without statistics the query plan might read that index whole for each limit key. */
 const isReadyForLine = (): string => `${isOpen()} and blockers < 1`;
 
 /** The job is in the line of its limit key, where a claim in turns finds it. The index of the lines holds these. */
-export const isInLine = (): string => `available_at <= line_checked_at and ${isReadyForLine()}`;
+export const isInLine = (): string =>
+  `available_at <= line_checked_at and isfinite(line_checked_at) and ${isReadyForLine()}`;
+
+/** The job is out of the claims' way, since its limit key may start nothing for a while. The same index holds these, apart from the others. */
+export const isSetAside = (): string =>
+  `available_at <= line_checked_at and not isfinite(line_checked_at) and ${isReadyForLine()}`;
 
 /** The job was not due when its line was last checked. It has an index of its own. */
 export const isBeforeLine = (): string => `available_at > line_checked_at and ${isReadyForLine()}`;

@@ -142,6 +142,8 @@ export function defineJobsTable<Name extends string>(
     index(`${tableName}_in_line_idx`)
       .on(
         sql`queue`,
+        // False for the jobs that are set aside.
+        sql`isfinite(line_checked_at)`,
         sql`priority`,
         sql`coalesce(fair_key, '')`,
         sql`name`,
@@ -258,7 +260,8 @@ function jobsColumns() {
     // Only so many jobs of a queue and limit key run at once.
     limitKey: text("fair_key"),
     // In a queue with `perKey`: the job stands in the line of its limit key if it was due at this time.
-    lineCheckedAt: instant("line_checked_at"),
+    // 'infinity' while it is set aside.
+    lineCheckedAt: dueTime("line_checked_at"),
     // Why a queued job is not due. Null: it waits for its own `runAt`.
     waitsFor: text("waits_for").$type<WaitsFor>(),
     // A copy of `available_at` in the years in which 0.2.0 hides jobs. It marks the time as true.

@@ -16,6 +16,7 @@ import { MAX_DATE_MS } from "../row/states.js";
 declare const textColumn: ReturnType<typeof text>;
 declare const jsonbColumn: ReturnType<typeof jsonb>;
 declare const integerColumn: ReturnType<typeof integer>;
+declare const bigintColumn: BigInt53;
 
 /** A `text` column whose values are `T`. */
 export type Text<T extends string = string> = ReturnType<typeof textColumn.$type<T>>;
@@ -44,6 +45,11 @@ export type Int = ReturnType<typeof integer>;
 export type IntList = (typeof integerColumn)["array"] extends (dimensions: "[]") => unknown
   ? Int & { readonly _: { readonly dimensions: 1 } }
   : ReturnType<(typeof integerColumn)["array"]>;
+
+/** A `bigint[]` column, declared as {@link TextList} is. */
+export type BigIntList = (typeof bigintColumn)["array"] extends (dimensions: "[]") => unknown
+  ? BigInt53 & { readonly _: { readonly dimensions: 1 } }
+  : ReturnType<(typeof bigintColumn)["array"]>;
 
 /** A `smallint` column. */
 export type SmallInt = ReturnType<typeof smallint>;

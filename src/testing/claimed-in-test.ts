@@ -42,6 +42,7 @@ export function claimedInTest(
     isRecovered: false,
     hasErrored: false,
     hasDeadline: false,
+    limitKey: null,
   };
 }
 

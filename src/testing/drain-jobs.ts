@@ -170,14 +170,14 @@ export async function drainJobs<
 
 /**
  * A test should not wait for the next period of a limit. But only a worker that knows `perKey` finds
- * the jobs that have one, so this limit becomes as high as it may be.
+ * the jobs that have one, so this limit becomes as high as it may be, and no override lowers it.
  */
 const withoutLimits = (limits: QueueLimits = {}): QueueLimits =>
   Object.fromEntries(
     Object.entries(limits).flatMap(([queue, { perKey }]) =>
       perKey === undefined
         ? []
-        : [[queue, { running: HIGHEST_LIMIT, perKey: { running: HIGHEST_LIMIT } }]],
+        : [[queue, { running: HIGHEST_LIMIT, perKey: { running: HIGHEST_LIMIT }, isFixed: true }]],
     ),
   );
 

@@ -323,11 +323,15 @@ export async function makeDue(
   return (await executor.run(MAKE_DUE(tables, { ids, versions, count: jobs.length }))).length;
 }
 
-/** Lets time pass for the waits, deadlines and kept idempotency keys of jobs that do not run. The jobs still have to be made due. */
+/** Lets time pass for holds, and for the waits, deadlines and kept idempotency keys of jobs that do not run. The jobs still have to be made due. */
 const PASS_TIME = statement(
   "pass_time",
   `
-  with deadlines as (
+  with holds as (
+    update {limits} set held_until = held_until - $ms::float8 * interval '1 millisecond'
+    where limit_key is not null and held_until > statement_timestamp()
+  ),
+  deadlines as (
     update {jobs} set start_by = start_by - $ms::float8 * interval '1 millisecond'
     where id = any(array(select id from {jobs} where ${IS_HELD_UP} for no key update skip locked))
   ),

@@ -8,8 +8,8 @@ import { type CancellingNames, outdatedDue } from "../features/debounce/outdated
 import { cancellingNames } from "../features/debounce/worker.js";
 import { followUpsDue } from "../features/follow-ups/cancelled-sql.js";
 import { namesWithWhenCancelled } from "../features/follow-ups/worker.js";
-import { type ClaimLimit, limitsDue } from "../features/limits/sql.js";
-import { claimLimits } from "../features/limits/worker.js";
+import { limitsDue } from "../features/limits/due-sql.js";
+import { type ClaimLimit, claimLimits } from "../features/limits/sql.js";
 import { OLD_ROWS_DUE } from "../features/old-rows/sql.js";
 import { hasOrderRules } from "../features/ordering/define.js";
 import { orderingDue } from "../features/ordering/sql.js";
@@ -86,7 +86,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
  * Finds out whether a worker has anything to do, and when it will. Locks nothing. Drains, resting workers and
  * `drainJobs` all go by this answer, so it must count whatever a worker finds by a timer:
  *
- * - Jobs, when their time has come, their lease has run out, and the limits of their queue and key allow it.
+ * - Jobs, when their time has come, their lease has run out, and the limits and holds of their queue and key allow it.
  * - Ordering keys that have no head, or one that a newer job has outdated.
  * - Jobs whose wait for other jobs is over, and messages that were not delivered.
  * - Cancelled jobs that await their follow-ups.

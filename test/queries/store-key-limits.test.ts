@@ -32,7 +32,7 @@ afterEach(async () => {
 afterAll(() => database.drop());
 
 test("a worker whose limits are stored already waits for no row when it starts", async () => {
-  expect(await start(2)).toEqual({ a: 2, b: 2 });
+  expect((await start(2)).perKey).toEqual({ a: { running: 2 }, b: { running: 2 } });
 });
 
 test("workers that start at once take the rows of their queues in one order", async () => {
@@ -45,5 +45,5 @@ test("workers that start at once take the rows of their queues in one order", as
   });
   await other.query("select from queue_limits where queue = 'b' for no key update nowait; commit");
   await starting;
-  expect(await start(3)).toEqual({ a: 3, b: 3 });
+  expect((await start(3)).perKey).toEqual({ a: { running: 3 }, b: { running: 3 } });
 });

@@ -31,6 +31,7 @@ export function claimedJob(change: Partial<ClaimedJob> = {}): ClaimedJob {
     isRecovered: false,
     hasErrored: false,
     hasDeadline: false,
+    limitKey: null,
     sharesIdempotencyKey: false,
     ...change,
   };

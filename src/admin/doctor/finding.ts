@@ -26,6 +26,7 @@ export type CheckName =
   | "backlog"
   | "old_rows"
   | "paused_queues"
+  | "holds"
   | "schedules"
   | "autovacuum"
   | "open_transaction"

@@ -1,10 +1,9 @@
 /** Words the reasons why a job runs, waits or has ended. */
 
-import { limitKeyReason, limitReason } from "../../features/limits/operate.js";
 import { unreadableText } from "../../features/unreadable/operate.js";
 import type { WaitsFor } from "../../row/types.js";
 import { type JobCircumstances, MOST_AHEAD } from "../sql/job-circumstances.js";
-import { type StoredStep, waitText } from "./features.js";
+import { limitReasons, type StoredStep, waitText } from "./features.js";
 import { isNever, timeText } from "./texts.js";
 
 /**
@@ -23,6 +22,7 @@ import { isNever, timeText } from "./texts.js";
  * - `unserved`: no known worker serves it.
  * - `unreadable`: workers could not read its payload, and it waits for a worker that can.
  * - `limited`: the limit of its queue is reached, or that of its limit key.
+ * - `held`: a job that has snoozed holds its queue or its limit key.
  * - `due`: it starts when a worker has a free slot.
  * - `deadline`: it fails unless it starts within its `startWithin`, or that time is over.
  * - `awaited`: a step of another job waits for it, or did.
@@ -43,6 +43,7 @@ export type JobReasonCode =
   | "unserved"
   | "unreadable"
   | "limited"
+  | "held"
   | "due"
   | "deadline"
   | "awaited"
@@ -96,8 +97,7 @@ function notRunning(circumstances: JobCircumstances): readonly JobReason[] {
     ...(waits.length > 0 ? waits : [scheduled(circumstances)]),
     unserved(circumstances),
     unreadable(circumstances),
-    limitReason(circumstances),
-    limitKeyReason(circumstances),
+    ...limitReasons(circumstances),
   ];
   const found = reasons.filter((reason) => reason !== undefined);
   const isHindered = found.some(({ reason }) => reason !== "lost" && reason !== "suspect");

@@ -2,7 +2,13 @@
 export { ACTIVITY_PERIODS, periodNamed, REPORT_DELAY } from "../../features/activity/operate.js";
 export { backlogText } from "../../features/backlog/operate.js";
 export { journalText } from "../../features/journal/operate.js";
-export { fullKeyText } from "../../features/limits/operate.js";
+export {
+  fullKeyText,
+  holdText,
+  limitReasons,
+  overrideText,
+  subjectText,
+} from "../../features/limits/operate.js";
 export type { HeldUpKey } from "../../features/ordering/operate.js";
 export { progressText } from "../../features/progress/operate.js";
 export {

@@ -3,14 +3,14 @@ import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { PAUSED } from "../../engine/claim/request.js";
+import { HELD, PAUSED } from "../../engine/claim/request.js";
 import { IS_ALIVE } from "../../enqueue/wake.js";
 import {
   LIMIT_STATE,
   type LimitKeyState,
   type LimitState,
   limitKeyState,
-} from "../../features/limits/operate.js";
+} from "../../features/limits/state-sql.js";
 import {
   listSteps,
   NO_STEPS,
@@ -35,6 +35,8 @@ export interface JobCircumstances {
   readonly now: Date;
   /** When its queue was paused. Null if it is not paused. */
   readonly pausedAt: Date | null;
+  /** When the holds of its queue end. Null if it is not held. */
+  readonly heldUntil: Date | null;
   /**
    * Whether a worker is alive that serves the job's name and queue. In a paused queue, the name is
    * enough.
@@ -64,6 +66,7 @@ const circumstancesText = `
     select ${storedJobColumns}, error_history -> -1 ->> 'step' as error_step, ${START_BY} as start_by,
       date_part('epoch', statement_timestamp()) * 1000 as now,
       (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
+      (select date_part('epoch', max(held_until)) * 1000 from (${HELD}) as hold where hold.queue = job.queue) as held_until,
       exists (
         select from {workers} where ${IS_ALIVE} and job.name = any(names)
           -- A worker removes paused queues from its row.
@@ -102,6 +105,7 @@ interface CircumstancesJson {
   readonly start_by: number | string | null;
   readonly now: number;
   readonly paused_at: number | string | null;
+  readonly held_until: number | string | null;
   readonly is_served: boolean;
   readonly head: { readonly id: number; readonly status: JobState } | null;
   readonly holder_id: number | null;
@@ -131,6 +135,7 @@ export async function jobCircumstances(
     startBy: instantOrNull(json.start_by),
     now: instant(json.now),
     pausedAt: instantOrNull(json.paused_at),
+    heldUntil: instantOrNull(json.held_until),
     isServed: json.is_served,
     head: json.head,
     holderId: json.holder_id,

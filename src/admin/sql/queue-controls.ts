@@ -2,7 +2,7 @@
 import type { Executor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { CONTROLS_CHANGED } from "../../engine/listen/sql.js";
+import { NOTIFY_ALL } from "../../engine/listen/sql.js";
 import { IS_ALIVE } from "../../enqueue/wake.js";
 import { instant } from "../../row/read.js";
 import { isReady } from "../../row/states.js";
@@ -24,9 +24,6 @@ export interface PausedQueue {
  */
 export type PauseAnswer = "paused" | "paused_unknown" | "unchanged";
 
-/** Notifies all workers, so that they give back the prefetched jobs of the queue. */
-const notifyAll = `(select count(pg_notify('{channel}', '${CONTROLS_CHANGED}')) from (select from {workers} where ${IS_ALIVE} limit 1) as worker)`;
-
 /**
  * In the order of the index. An "exists" may be planned as a scan of the whole table, with all jobs
  * that have ended.
@@ -42,7 +39,7 @@ const PAUSE_QUEUE = statement(
   on conflict (queue) do update set paused_at = excluded.paused_at where control.paused_at is null
   returning $is_defined::boolean
     or (${firstOpen}) is not null
-    or exists (select from {workers} where $queue::text = any(queues)) as known, ${notifyAll} as notified`,
+    or exists (select from {workers} where $queue::text = any(queues)) as known, ${NOTIFY_ALL} as notified`,
 );
 
 /** The row is deleted, since every claim reads this table. */
@@ -50,7 +47,7 @@ const RESUME_QUEUE = statement(
   "resume_queue",
   `
   delete from {controls} where queue = $queue::text and paused_at is not null
-  returning true as changed, ${notifyAll} as notified`,
+  returning true as changed, ${NOTIFY_ALL} as notified`,
 );
 
 const LIST_PAUSED_QUEUES = statement(

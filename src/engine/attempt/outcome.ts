@@ -9,6 +9,8 @@ import {
   errorKind,
   errorTitle,
   isQueueError,
+  QueueError,
+  type SnoozeHold,
   type SnoozeJob,
 } from "../../errors.js";
 import { IN_STEP } from "../../row/how-it-ended.js";
@@ -37,7 +39,7 @@ export type Outcome =
     }
   /** `isWritten`: the error is already stored. */
   | { readonly kind: "fail"; readonly error: unknown; readonly isWritten?: true }
-  | { readonly kind: "snooze"; readonly delayMs: number }
+  | { readonly kind: "snooze"; readonly delayMs: number; readonly holds?: SnoozeHold }
   /**
    * The handler does nothing but wait: for a time, a message or other jobs. `dueInMs` tells when the
    * first time is over.
@@ -74,11 +76,19 @@ export function outcomeOf(thrown: unknown, held: HeldJob): Outcome {
   if (reason !== undefined) return outcomeOfReason(reason, held);
   if (isSequenceBehind(thrown)) return putOffUntilMended(thrown, held);
   const kind = errorKind(thrown);
-  if (kind === "SnoozeJob") return { kind: "snooze", delayMs: (thrown as SnoozeJob).delayMs };
+  if (kind === "SnoozeJob") return snooze(thrown as SnoozeJob, held);
   // A further attempt would meet the same failed child, or misuse its steps in the same way.
   const isFinal =
     kind === "FailJob" || kind === "JobFailedError" || isQueueError(thrown, "STEP_MISUSED");
   return isFinal && !held.isTogether ? { kind: "fail", error: thrown } : retryOrFail(thrown, held);
+}
+
+/** A hold that could never hold anything is an error of the attempt, so that somebody hears of it. */
+function snooze({ delayMs, holds }: SnoozeJob, held: HeldJob): Outcome {
+  if (holds === undefined) return { kind: "snooze", delayMs };
+  if (holds === "queue" || held.definition.limitKey) return { kind: "snooze", delayMs, holds };
+  const message = `Job "${held.job.name}" has thrown SnoozeJob with holds: "limitKey", but has no limitKey. Add one to its defineJob(), or hold the "queue".`;
+  return retryOrFail(new QueueError("INVALID_OPTION", message), held);
 }
 
 /** The longest pause of a job that the database refuses, in milliseconds. */

@@ -12,6 +12,7 @@ interface Extras {
   /** Whether earlier and later jobs may have the same idempotency key, by `keepKey`. */
   readonly sharesIdempotencyKey: boolean;
   readonly orderingKey: string | null;
+  readonly limitKey: string | null;
   /** The stored JSON of its context, not yet parsed by the queue's schema. Null if it has none. */
   readonly context: unknown;
   /** What a tracer has stored with the job. */
@@ -65,6 +66,8 @@ export interface ClaimAnswer {
   readonly leavesDue: boolean;
   /** The queues that the claim has left out since they are paused. Undefined if the claim does not tell. */
   readonly paused: readonly string[] | undefined;
+  /** The queues that it has left out since they are held. @default none */
+  readonly heldQueues?: readonly string[];
 }
 
 /** A job whose lease ran out twice or more may be what kills its workers. `engine/hold/held-job.ts` says when the next one may start. */
@@ -119,6 +122,7 @@ const EXTRAS: Readonly<Record<keyof Extras, Extra>> = {
   isProcessed: { column: "idempotency_key", value: IS_PROCESSED },
   sharesIdempotencyKey: { column: "idempotency_key", value: "keep_key_ms >= 0" },
   orderingKey: { column: "ordering_key" },
+  limitKey: { column: "fair_key" },
   context: { column: "context", value: ownContext() },
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
@@ -201,6 +205,7 @@ function readJob(said: Said, words: readonly string[], claimedUs: number): Claim
     isProcessed: false,
     sharesIdempotencyKey: false,
     orderingKey: null,
+    limitKey: null,
     context: null,
     traceContext: null,
     parentId: null,
@@ -216,7 +221,8 @@ const wordAt = (said: string | number, words: readonly string[]): string =>
 /** What a claim says of itself (`clock` in `sql.ts`). */
 interface Clock extends Omit<ClaimAnswer, "jobs" | "ended" | "passedOver" | "paused"> {
   readonly passedOver: PassedOver | null;
-  readonly pausedPairs: readonly number[] | null;
+  /** Ranks are counted from 1. */
+  readonly pausedPairs: readonly (readonly [rank: number, heldUntilUs: number | null])[] | null;
 }
 
 function clockOf(rows: readonly Said[]): Clock {
@@ -251,7 +257,7 @@ export function readClaim(rows: readonly Said[], request: ClaimRequest): ClaimAn
     jobs: jobs.sort(inOrder),
     ended,
     passedOver: passedOver ?? undefined,
-    paused: queuesOf(pausedPairs, request.pairs),
+    ...leftOut({ pausedPairs, nextDueUs: answer.nextDueUs }, request.pairs),
   };
 }
 
@@ -263,8 +269,19 @@ export const readClaimedJobs = (rows: readonly Said[], claimedUs: number): reado
 const inOrder = (a: ClaimedJob, b: ClaimedJob): number =>
   a.priority - b.priority || a.place.atUs - b.place.atUs || a.place.id - b.place.id;
 
-/** Ranks are counted from 1. */
-const queuesOf = (
-  ranks: readonly number[] | null,
+/** What a claim tells of the queues that it has left out. The end of a hold counts as a due time. */
+function leftOut(
+  { pausedPairs, nextDueUs }: Pick<Clock, "pausedPairs" | "nextDueUs">,
   pairs: ClaimRequest["pairs"],
-): readonly string[] => [...new Set((ranks ?? []).map((rank) => pairs[rank - 1]?.queue ?? ""))];
+): Pick<ClaimAnswer, "paused" | "heldQueues" | "nextDueUs"> {
+  if (pausedPairs === null) return { paused: [], nextDueUs };
+  const queuesOf = (isHeld: boolean): readonly string[] => {
+    const ranks = pausedPairs.filter(([, untilUs]) => (untilUs !== null) === isHeld);
+    return [...new Set(ranks.map(([rank]) => pairs[rank - 1]?.queue ?? ""))];
+  };
+  const firstUs = pausedPairs.reduce<number | null>(
+    (first, [, untilUs]) => (untilUs === null ? first : Math.min(first ?? untilUs, untilUs)),
+    nextDueUs,
+  );
+  return { paused: queuesOf(false), heldQueues: queuesOf(true), nextDueUs: firstUs };
+}

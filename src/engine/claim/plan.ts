@@ -85,6 +85,8 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
   let passedPriority: number | undefined;
   /** Whether a due job waits for nothing but a free slot. */
   let leavesDue = false;
+  /** The queues that the last claim has found held. */
+  let heldQueues: ClaimAnswer["heldQueues"];
 
   const yieldsTo = (): number | undefined => {
     const ofScans = scans.passedPriority();
@@ -107,6 +109,11 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
   const wake = (jobs: number): void => {
     isWoken = true;
     scans.askForNear(jobs);
+  };
+
+  const scanFully = (): void => {
+    isWoken = true;
+    scans.askForFull();
   };
 
   /** Whether the worker has no other reason to claim than the jobs that a notification has named. */
@@ -179,6 +186,9 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
         nextPollMs = nowMs + Math.min(pollMs(answer), dueInMs(answer));
       }
       scans.learn(request, answer, nowMs, hasBacklog);
+      // The jobs that were given back during a hold lie before the scan positions.
+      if (heldQueues?.some((queue) => !answer.heldQueues?.includes(queue))) scanFully();
+      heldQueues = answer.heldQueues;
     },
     forget({ scan }, error) {
       if (scan !== undefined) scans.forget(scan, error);
@@ -189,10 +199,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
     },
     wake: () => wake(1),
     poll: () => wake(NEVER),
-    scanFully() {
-      isWoken = true;
-      scans.askForFull();
-    },
+    scanFully,
     expect(dueMs) {
       expectedMs = Math.min(expectedMs, dueMs);
     },
@@ -214,10 +221,11 @@ export const claimOf = ({
   leaseMsByName,
 });
 
-/** A claim does not look at a paused queue, so the scan positions of that queue stay where they are. */
-function withoutPaused(request: ClaimRequest, { paused }: ClaimAnswer): ClaimRequest {
-  if (paused === undefined || paused.length === 0) return request;
-  return { ...request, pairs: request.pairs.filter(({ queue }) => !paused.includes(queue)) };
+/** A claim does not look at a paused or held queue, so the scan positions of that queue stay where they are. */
+function withoutPaused(request: ClaimRequest, answer: ClaimAnswer): ClaimRequest {
+  const leftOut = [...(answer.paused ?? []), ...(answer.heldQueues ?? [])];
+  if (leftOut.length === 0) return request;
+  return { ...request, pairs: request.pairs.filter(({ queue }) => !leftOut.includes(queue)) };
 }
 
 /** How long until the next job is due, as a claim has told it, in milliseconds. */

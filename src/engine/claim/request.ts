@@ -80,6 +80,10 @@ export const wordsOf = ({ pairs, names }: ClaimRequest): readonly string[] => [
 /** The queues that somebody has paused. */
 export const PAUSED = "select queue from {controls} where paused_at is not null";
 
+/** The holds of whole queues that have not ended (`settle/hold-sql.ts`). Claims leave such a queue out like a paused one. */
+export const HELD =
+  "select of_queue as queue, held_until from {limits} where limit_key = '' and held_until > statement_timestamp()";
+
 /** The text of a claim is a function of its shape. All values are SQL. */
 export interface ClaimShape {
   readonly room: RoomInSql;

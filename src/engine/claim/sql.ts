@@ -28,6 +28,7 @@ import {
   type ClaimPair,
   type ClaimRequest,
   type ClaimShape,
+  HELD,
   PAUSED,
   wordsOf,
 } from "./request.js";
@@ -41,14 +42,17 @@ const asked = `
 /** The pairs of a request, each with its scan position. */
 export const requestedPairs = `request as materialized (${asked})`;
 
-/** The pairs of a request without those of paused queues, and the tables that {@link pausedPairs} reads. */
+/** The queues that are paused or held. `held_until` is null for a pause. */
+const STOPPED = `select queue, null::timestamptz as held_until from (${PAUSED}) as pause union all ${HELD}`;
+
+/** The pairs of a request without those of paused and held queues, and the tables that {@link pausedPairs} reads. */
 export const unpausedPairs = `
   asked as materialized (${asked}),
-  paused as materialized (${PAUSED}),
+  paused as materialized (${STOPPED}),
   request as materialized (select * from asked where queue not in (select queue from paused))`;
 
-/** The ranks of the pairs that are left out. Null if there are none. */
-const pausedPairs = `(select json_agg(rank) from asked where queue in (select queue from paused))`;
+/** The ranks of the pairs that are left out, each with the end of its hold. Null if there are none. */
+const pausedPairs = `(select json_agg(json_build_array(rank, ${microsecondsOf("held_until")})) from paused join asked using (queue))`;
 
 /** The words for the server, as a JSON object: each word with its index as text. */
 const indexesOf = (words: readonly string[]): string =>
@@ -265,7 +269,7 @@ where ctid = any(array(
     and queue = any($queues::text::text[]) and name = any($names::text::text[])
     and ${isDue()} and ${hasNoLease()}
     and attempts < max_attempts and expired_leases < 2
-    and queue not in (${PAUSED})
+    and queue not in (select queue from (${STOPPED}) as stopped)
   for no key update skip locked
 ))
 returning ${claimedRow("null::jsonb")}, ${microsecondsOf("started_at")}::text as claimed_us`,

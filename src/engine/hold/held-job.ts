@@ -53,7 +53,7 @@ export class HeldJob {
   renewalFirstUntilMs = 0;
   /** Since when the job waits as a prefetched one. 0 if it never did. */
   waitsSinceMs = 0;
-  /** Until when its handler may be called, if its queue has a rate limit. */
+  /** Until when its handler may be called, if a rate limits it. 0 if a hold has begun since its claim. */
   callByMs: number | undefined;
   startedAtMs = 0;
   /** How long its handler ran, in whole milliseconds; undefined until that has returned. */

@@ -156,6 +156,8 @@ export function createHoldings(
   const end = (held: HeldJob, outcome: Outcome): void => {
     if (!held.end(outcome.kind === "committed")) return;
     if (outcome.kind === "lost") tellLost(held, "commit");
+    if (outcome.kind === "snooze" && outcome.holds !== undefined)
+      for (const feature of features) feature.onHold?.(held, outcome);
     if (outcome.kind === "release" && outcome.handOver === "deadline" && !isClosed)
       handedOver.set(held, outcome);
     else outcomes.add(held, outcome);

@@ -1,9 +1,13 @@
 import type { Executor } from "../../db/executor.js";
 import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { IS_ALIVE } from "../../enqueue/wake.js";
 
-/** The payload of a notification for all workers: a queue was paused or resumed. */
+/** The payload of a notification for all workers: a queue was paused or resumed, a limit was changed, or a hold was ended. */
 export const CONTROLS_CHANGED = "controls";
+
+/** SQL that sends this notification, unless no worker is there. Workers then claim, and give back the prefetched jobs of paused queues. */
+export const NOTIFY_ALL = `(select count(pg_notify('{channel}', '${CONTROLS_CHANGED}')) from (select from {workers} where ${IS_ALIVE} limit 1) as worker)`;
 
 /** What an enqueue has to know about a worker to wake it. */
 export interface WorkerRegistration {

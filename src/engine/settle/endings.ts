@@ -86,9 +86,10 @@ export const ENDINGS: { readonly [O in Outcome as O["kind"]]: Ending<O> } = {
     says: (held, { error }) => (error === undefined ? {} : { error: eventErrorOf(held, error) }),
   },
   snooze: {
-    settlement: (_, { delayMs }) => ended("queued", { delayMs, isUncounted: true }),
+    settlement: (_, { delayMs, holds }) =>
+      ended("queued", { delayMs, isUncounted: true, ...(holds && { holds }) }),
     event: "job.snoozed",
-    says: (_, { delayMs }) => ({ delayMs }),
+    says: (_, { delayMs, holds }) => ({ delayMs, ...(holds && { holds }) }),
   },
   wait: {
     settlement: (_, { dueInMs }) => ({ way: "wait", dueInMs }),

@@ -7,6 +7,7 @@ import { type Piece, runPieces, type Said } from "../../db/compose.js";
 import type { Executor, Value } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/wake.js";
+import type { SnoozeHold } from "../../errors.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import type { NewJob } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";
@@ -20,6 +21,7 @@ import {
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
 import { KEY_COLUMNS, recordProcessedKeys } from "../attempt/commit-sql.js";
+import { HOLD_COLUMNS, holdParts } from "./hold-sql.js";
 
 /** How a job leaves the hands of its worker. */
 export type Settlement =
@@ -45,6 +47,8 @@ export type Settlement =
       readonly isUncounted: boolean;
       /** Whether its lease had run out, which counts for itself: a job that does so to its workers is taken for a suspected crasher. */
       readonly hasLostLease?: true;
+      /** What else does not start before the job is due again. */
+      readonly holds?: SnoozeHold;
       /** The attempt's error as JSON, with a line of it as `errorLine`. */
       readonly error: string | null;
       readonly errorLine: string | null;
@@ -163,6 +167,7 @@ interface SettleShape {
    */
   readonly keepsDetails: boolean;
   readonly followUps: FollowUpsSql | undefined;
+  readonly hasHolds: boolean;
   /** Whether deleted rows move to the journal. Rows that end and stay then keep `locked_by`, for when they move. */
   readonly keepsJournal: boolean;
 }
@@ -195,6 +200,7 @@ export function settlePiece(
       ways.length > 1 ||
       items.some(({ settlement, progress }) => "result" in settlement || progress !== undefined),
     followUps,
+    hasHolds: ways.includes("end") && items.some(({ settlement }) => "holds" in settlement),
     keepsJournal: items[0]?.journalWorker !== undefined,
   };
   return {
@@ -202,6 +208,7 @@ export function settlePiece(
       ...(shape.keepsJournal ? ["journal"] : []),
       ...ways,
       ...(followUps ? [followUps.name] : []),
+      ...(shape.hasHolds ? ["holds"] : []),
       ...(shape.recordsIdempotencyKeys ? ["keys"] : []),
       ...(shape.keepsDetails ? ["details"] : []),
     ].join("_"),
@@ -209,6 +216,7 @@ export function settlePiece(
     results: () => [
       "unsettled",
       ...(followUps ? [followUps.result] : []),
+      ...(shape.hasHolds ? ["holds"] : []),
       ...(wakesOf(shape, features).length > 0 ? ["woken"] : []),
     ],
     values: {
@@ -290,6 +298,7 @@ function settleParts(shape: SettleShape, features: FeatureSql): string {
     parts.push(`recorded as (${recordProcessedKeys(`(${done.join(" union all ")}) as job`)})`);
   }
   if (followUps) parts.push(followUps.parts(ways.filter(mayFail).map((way) => `${way}_job`)));
+  if (shape.hasHolds) parts.push(holdParts(ITEM.text("holds")));
   const wakes = wakesOf(shape, features);
   if (wakes.length > 0) parts.push(wokenPart(wakes));
   return [...parts, answerPart(ways)].join(",");
@@ -353,6 +362,7 @@ function returned(way: Way, shape: SettleShape, features: FeatureSql): string {
       ? `${KEY_COLUMNS}, ${NEW_RESULT} as result, status`
       : PROCESSED_KEY_COLUMNS;
   if (shape.keepsJournal && deletes(way)) return `id, ${columns}, ${features.journal.columns}`;
+  if (shape.hasHolds && way === "end") return `id, ${columns}, ${HOLD_COLUMNS}`;
   return shape.recordsIdempotencyKeys || way === "end" ? `id, ${columns}` : "id";
 }
 
@@ -433,11 +443,12 @@ function fieldsOf(settlement: Settlement): string | undefined {
 
 /** A field that is null or false is left out. */
 function endText(end: End): string {
-  const { status, delayMs, isUncounted, hasLostLease, error, errorLine } = end;
+  const { status, delayMs, isUncounted, hasLostLease, holds, error, errorLine } = end;
   let text = `{"status":"${status}"`;
   if (delayMs !== null) text += `,"delayMs":${Math.round(delayMs)}`;
   if (isUncounted) text += `,"isUncounted":true`;
   if (hasLostLease === true) text += `,"hasLostLease":true`;
+  if (holds !== undefined) text += `,"holds":"${holds}"`;
   if (error !== null) text += `,"error":${error}`;
   if (errorLine !== null) text += `,"errorLine":${JSON.stringify(errorLine)}`;
   return `${text}}`;

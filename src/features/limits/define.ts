@@ -2,29 +2,31 @@
  * Limits on the jobs that run or start, for a whole queue or for each limit key. This file checks what an app declares
  * (`define/queue-limits.ts`). From here a limit goes through these files:
  *
- * - `worker.ts` makes a `ClaimLimit` of it, and holds claims back while the last answer says that no job may start.
- * - `sql.ts` holds the limits of a queue in each claim, and tells drains and resting workers when a job may start.
+ * - `limited-plan.ts` holds claims back while the last answer says that no job may start. `worker.ts` has the hooks and duties.
+ * - `sql.ts` holds the limits of a queue in each claim, and `due-sql.ts` tells drains and resting workers when a job may start.
  * - `turns-sql.ts` holds the limit of each limit key, and `turns-plan.ts` decides when such a claim leaves.
- * - `survey-sql.ts` finds where such claims begin behind an old snapshot, and `survey-plan.ts` decides when.
- * - `operate.ts` shows how far a limit is used.
- *
- * A further limit for each limit key, such as a rate, is a field of `KeyLimit` and is checked in `checkKeyLimit`. What it has to
- * remember belongs in the queue's row (`schema/limits.ts`). The head of `turns-sql.ts` names the parts of the claim that it needs.
+ * - `key-sql.ts` reads the rate, holds and override of a limit key, and `key-starts-sql.ts` writes its starts.
+ * - `aside-sql.ts` takes the lines of closed limit keys out of the claims' way, and `aside-plan.ts` decides when.
+ * - `survey-sql.ts` finds where claims in turns begin behind an old snapshot, and `survey-plan.ts` decides when.
+ * - `holds.ts` gives back the jobs that were claimed before their hold.
+ * - `operate.ts` shows how far a limit is used (`state-sql.ts`), and changes limits and ends holds (`overrides-sql.ts`).
  */
 import { checkInteger, invalidOption, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { JobMap } from "../../define/job-definition.js";
 import {
+  type CheckedLimits,
   HIGHEST_LIMIT,
   type KeyLimit,
   type QueueLimit,
   type QueueLimits,
+  type StartLimit,
 } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";
 
 const DAY_MS = 86_400_000;
 
 /** @throws {QueueError} `INVALID_OPTION` when a limit is not valid, or no definition names its queue. */
-export function checkLimits(limits: QueueLimits = {}, jobs: JobMap): QueueLimits {
+export function checkLimits(limits: QueueLimits = {}, jobs: JobMap): CheckedLimits {
   if (!isObject(limits)) throw invalidOption("createQueue(): limits", "an object", limits);
   const queues = new Set(Object.values(jobs).map(({ queue }) => queue));
   const checked = Object.entries(limits).map(([queue, limit]) => {
@@ -60,7 +62,7 @@ function checkLimitKeys(limits: QueueLimits, jobs: JobMap): void {
       );
 }
 
-function checkLimit(option: string, limit: QueueLimit): QueueLimit {
+function checkLimit(option: string, limit: QueueLimit): CheckedLimits[string] {
   refuseUnknownOptions(option, limit, ["running", "starts", "perKey", "waiting"]);
   const { starts, perKey, waiting } = limit;
   // Each claim reads the jobs that run, to count those of each limit key.
@@ -70,25 +72,39 @@ function checkLimit(option: string, limit: QueueLimit): QueueLimit {
       "INVALID_OPTION",
       `${option} limits nothing. Give it running, starts, perKey or waiting.`,
     );
-  if (running !== undefined) checkInteger(`${option}.running`, running, 1, HIGHEST_LIMIT);
+  checkParts(option, running, starts);
   if (perKey !== undefined) checkKeyLimit(`${option}.perKey`, perKey, running);
-  if (starts !== undefined) {
-    refuseUnknownOptions(`${option}.starts`, starts, ["count", "perMs"]);
-    checkInteger(`${option}.starts.count`, starts.count, 1, HIGHEST_LIMIT);
-    checkInteger(`${option}.starts.perMs`, starts.perMs, 1, DAY_MS);
-  }
   checkBacklogLimit(`${option}.waiting`, waiting);
   return Object.freeze({
     running,
     waiting,
     starts: starts && Object.freeze({ ...starts }),
-    perKey: perKey && Object.freeze({ ...perKey }),
+    perKey: perKey && frozenKeyLimit(perKey),
   });
 }
 
-function checkKeyLimit(option: string, limit: KeyLimit, highest = HIGHEST_LIMIT): void {
-  refuseUnknownOptions(option, limit, ["running"]);
-  checkInteger(`${option}.running`, limit.running, 1, highest);
+const frozenKeyLimit = ({ running = HIGHEST_LIMIT, starts }: KeyLimit) =>
+  Object.freeze({ running, ...(starts && { starts: Object.freeze({ ...starts }) }) });
+
+/** @throws {QueueError} `INVALID_OPTION` when `running` or `starts` is given and not valid. */
+export function checkParts(
+  option: string,
+  running: number | undefined,
+  starts: StartLimit | undefined,
+  highest = HIGHEST_LIMIT,
+): void {
+  if (running !== undefined) checkInteger(`${option}.running`, running, 1, highest);
+  if (starts === undefined) return;
+  refuseUnknownOptions(`${option}.starts`, starts, ["count", "perMs"]);
+  checkInteger(`${option}.starts.count`, starts.count, 1, HIGHEST_LIMIT);
+  checkInteger(`${option}.starts.perMs`, starts.perMs, 1, DAY_MS);
+}
+
+/** @throws {QueueError} `INVALID_OPTION` when the limit is not valid, or limits nothing. */
+export function checkKeyLimit(option: string, limit: KeyLimit, highest = HIGHEST_LIMIT): void {
+  refuseUnknownOptions(option, limit, ["running", "starts"]);
+  if (limit.starts === undefined) checkInteger(`${option}.running`, limit.running, 1, highest);
+  else checkParts(option, limit.running, limit.starts, highest);
 }
 
 function checkBacklogLimit(option: string, limit: QueueLimit["waiting"]): void {

@@ -1,167 +1,104 @@
-/** Shows operators how far the limits of queues and of limit keys are used, and tells why a limit holds a job back. */
+/** Lets operators see and change the limits of queues and of limit keys, end holds, and learn why a limit keeps a job back. */
 import { type AdminQueue, executorOf } from "../../admin/arguments.js";
-import { timeText } from "../../admin/report/texts.js";
-import { checkInteger, refuseUnknownOptions } from "../../base/options.js";
+import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
+import { timeText, utcText } from "../../admin/report/texts.js";
+import { checkInteger, checkText, refuseUnknownOptions } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
-import { readJson, statement } from "../../db/statement.js";
-import type { TableNames } from "../../db/table-names.js";
-import { hasNoLease, shownDueAt, shownLimitKey } from "../../row/states.js";
-import { runningOf, startsOf } from "./sql.js";
-import { keyInLine } from "./turns-sql.js";
+import type { JobKey } from "../../define/job-definition.js";
+import { type LimitOverride, limitsClaims } from "../../define/queue-limits.js";
+import { messageKeyOf as requiredKeyOf } from "../../enqueue/options.js";
+import { QueueError } from "../../errors.js";
+import { checkKeyLimit, checkParts } from "./define.js";
+import {
+  endHold,
+  knownLimit,
+  listHolds,
+  listOverrides,
+  type StoredHold,
+  type StoredOverride,
+  type Subject,
+  type SubjectsRequest,
+  setOverride,
+} from "./overrides-sql.js";
+import {
+  type FullKey,
+  type LimitKeyState,
+  type LimitState,
+  listFullKeys,
+  MOST_COUNTED,
+} from "./state-sql.js";
 
-/** How far the limit of a queue is used. */
-export interface LimitState {
-  readonly running: number;
-  /** How many jobs may run at once. Null for any number. */
-  readonly maxRunning: number | null;
-  /** How many jobs may start in any `perMs`. Null for any number. */
-  readonly maxStarts: number | null;
-  readonly perMs: number | null;
-  /** When the next job may start. Null if it may start now. */
-  readonly nextStartAt: Date | null;
-}
-
-/** SQL for the {@link LimitState} of the queue of `job`, with the time in milliseconds. Null if the queue has no limit. */
-export const LIMIT_STATE = `(
-  select json_build_object(
-    'maxRunning', max_running, 'maxStarts', max_starts, 'perMs', per_ms,
-    'running', (select count(*) ${runningOf("limited")}),
-    'nextStartAt', (
-      select counts_from / 1000 + per_ms from (${startsOf("limited")}) as start
-      order by counts_from desc offset max_starts - 1 limit 1
-    )
-  ) from {limits} as limited where limited.queue = job.queue)`;
-
-/** SQL for whether a limit holds back the due jobs of a queue and limit key. Both are SQL, and the limit key may be null. */
-export const isHeldBack = (queue: string, limitKey: string): string => `exists (
-  select from {limits} as limited where limited.queue = ${queue} and (
-    max_running <= (select count(*) ${runningOf("limited")})
-    or max_per_key <= (select count(*) ${runningOf("limited")} and fair_key = ${limitKey})
-    or max_starts <= (
-      select count(*) from (${startsOf("limited")}) as start
-      where counts_from / 1000 + per_ms > date_part('epoch', statement_timestamp()) * 1000
-    )
-  ))`;
-
-/** How a job stands among the jobs of its limit key, as of one moment. */
-export interface LimitKeyState {
-  readonly key: string;
-  /** The ids of the key's jobs that run. */
-  readonly running: readonly number[];
-  /** How many jobs of the key may run at once. Null if no worker has ever known `perKey` for the job's queue. */
-  readonly maxRunning: number | null;
-  /** How many due jobs of the key come before the job. {@link MOST_COUNTED} means that many or more. */
-  readonly ahead: number;
-}
-
-/** At most this many jobs of a limit key are counted. */
-const MOST_COUNTED = 10_000;
-
-/** The jobs of a queue's row that still run, with their limit keys. */
-const RUNNING = `select id, fair_key ${runningOf("limited")} and fair_key is not null`;
-
-const KEY_STATE = statement(
-  "key_state",
-  `
-  select to_json(found)::text as state from (
-    select ${shownLimitKey("job.")} as key, limited.max_per_key as "maxRunning",
-      (select coalesce(json_agg(id order by id), '[]') from (${RUNNING}) as started where fair_key = ${shownLimitKey("job.")}) as running,
-      (select count(*) from (
-        select from generate_series(0, job.priority) as level(priority) cross join lateral (
-          select from {jobs} as earlier
-          where ${keyInLine("job.queue", "level.priority::smallint", shownLimitKey("job."))} and ${hasNoLease()}
-            and (level.priority < job.priority or (available_at, id) < (${shownDueAt("job.")}, job.id))
-          order by name limit ${MOST_COUNTED}
-        ) as earlier limit ${MOST_COUNTED}
-      ) as earlier) as ahead
-    from {jobs} as job left join {limits} as limited on limited.queue = job.queue
-    where job.id = $id::bigint
-  ) as found`,
-);
-
-/** Reads the state of the limit key of a job. Locks nothing. */
-export async function limitKeyState(
-  executor: Executor,
-  tables: TableNames,
-  id: number,
-): Promise<LimitKeyState | null> {
-  const [row] = await executor.run(KEY_STATE(tables, { id }));
-  return readJson(row?.["state"]);
-}
-
-/** The part of a job's circumstances that limits decide by. */
-interface JobWithinLimits {
-  readonly job: { readonly queue: string; readonly availableAt: Date };
-  readonly now: Date;
-  readonly limit: LimitState | null;
-  readonly key: LimitKeyState | null;
-}
-
-type Reason = { readonly reason: "limited" | "unserved"; readonly text: string } | undefined;
-
-/** Tells whether the limit of its queue holds a due job back. */
-export function limitReason({ job, limit, now }: JobWithinLimits): Reason {
-  if (limit === null || job.availableAt > now) return undefined;
-  const { running, maxRunning, maxStarts, perMs, nextStartAt } = limit;
-  const reached = `The limit of its queue "${job.queue}" is reached:`;
-  if (maxRunning !== null && running >= maxRunning)
-    return { reason: "limited", text: `${reached} ${running} of ${maxRunning} jobs run.` };
-  if (nextStartAt === null || nextStartAt <= now) return undefined;
-  const text = `${reached} ${maxStarts} starts in ${perMs} ms. The next one may be at ${timeText(nextStartAt, now)}.`;
-  return { reason: "limited", text };
-}
-
-/** So many of the running jobs of a limit key are named. */
-const NAMED = 5;
-
-/** Tells whether the limit of its limit key holds a due job back. */
-export function limitKeyReason({ job, key, now }: JobWithinLimits): Reason {
-  if (key === null || job.availableAt > now) return undefined;
-  const { running, maxRunning } = key;
-  if (maxRunning === null) {
-    const text = `It has a limit key, and no worker has known a limit for the keys of queue "${job.queue}" yet: start one whose createQueue() has it.`;
-    return { reason: "unserved", text };
-  }
-  if (running.length < maxRunning) return undefined;
-  const more = running.length > NAMED ? ", …" : "";
-  const text = `It waits for a place of its limit key "${key.key}": ${running.length} of ${maxRunning} jobs run (${running.slice(0, NAMED).join(", ")}${more}).`;
-  return { reason: "limited", text };
-}
-
-/** A limit key of which as many jobs run as may, while others wait for their ends. */
-export interface FullKey {
+/** Names a queue, or one of its limit keys. */
+export interface LimitTarget {
   readonly queue: string;
-  readonly key: string;
-  readonly running: number;
-  readonly maxRunning: number;
-  /** How many due jobs of the key wait. 10,000 means that many or more. */
-  readonly waiting: number;
+  /**
+   * As the `limitKey` of a job gives it. Undefined is refused, so that a missing customer does not change the limit of all.
+   * @default the whole queue
+   */
+  readonly limitKey?: JobKey;
 }
 
-const FULL_KEYS = statement(
-  "full_keys",
-  `
-  select to_json(full_key)::text as key from (
-    select queue, fair_key as key, started as running, max_per_key as "maxRunning", (
-      select count(*) from (
-        select from generate_series(0, 9) as level(priority) cross join lateral (
-          select from {jobs}
-          where ${keyInLine("full_key.queue", "level.priority::smallint", "full_key.fair_key")} and ${hasNoLease()}
-          order by name limit ${MOST_COUNTED}
-        ) as waiting limit ${MOST_COUNTED}
-      ) as waiting
-    ) as waiting
-    from (
-      select limited.queue, limited.max_per_key, started.fair_key, count(*) as started
-      from {limits} as limited cross join lateral (${RUNNING}) as started
-      group by limited.queue, limited.max_per_key, started.fair_key having count(*) >= limited.max_per_key
-    ) as full_key
-  ) as full_key
-  where waiting > 0 order by waiting desc, queue, key limit $limit::int`,
-);
+/** Which overrides or holds are listed. */
+export interface LimitFilter {
+  /** @default any queue */
+  readonly queue?: string | undefined;
+  /** @default whole queues and all limit keys */
+  readonly limitKey?: JobKey | undefined;
+  /** How many are listed: 1 to 100,000. @default 1_000 */
+  readonly limit?: number | undefined;
+}
 
-/** The part of `Admin` that shows limit keys. */
+/** The part of `Admin` that is about limits and holds. */
 export interface LimitsAdmin {
+  /**
+   * Changes the limit of a queue or of one limit key, over any restart and deploy. Claims go by it once your transaction has
+   * committed, and none waits for that. Jobs that run go on.
+   *
+   * Each call replaces the last one. What it leaves out is as in the code, and with `null` everything is. `perKey` is only
+   * for a whole queue.
+   *
+   * @returns Whether anything has changed.
+   * @throws {QueueError} `INVALID_OPTION` when the limit is not valid, or when `createQueue` gives the queue no limit to change:
+   * `running`, `starts` or `perKey` for a queue, and `perKey` for a limit key.
+   * @example
+   * await db.transaction(async (tx) => {
+   *   await admin.setLimit(tx, { queue: "sync", limitKey: "acme" }, { running: 20 });
+   * });
+   */
+  readonly setLimit: (
+    db: PgExecutor,
+    target: LimitTarget,
+    limit: LimitOverride | null,
+  ) => Promise<boolean>;
+  /**
+   * Lists the limits that `setLimit` has changed, whole queues first.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+   * @example
+   * const [changed] = await admin.listOverrides(db, { queue: "sync", limitKey: "acme" });
+   */
+  readonly listOverrides: (
+    db: PgExecutor,
+    filter?: LimitFilter,
+  ) => Promise<readonly StoredOverride[]>;
+  /**
+   * Lists the queues and limit keys that a `SnoozeJob` holds now, whole queues first.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of its range.
+   * @example
+   * for (const { queue, limitKey, until } of await admin.listHolds(db)) console.log(queue, limitKey, until);
+   */
+  readonly listHolds: (db: PgExecutor, filter?: LimitFilter) => Promise<readonly StoredHold[]>;
+  /**
+   * Ends the hold of a queue or of one limit key before its time. A pause stays, and so do the holds of the queue's other limit
+   * keys. The job that was snoozed keeps its time: see `runNow`.
+   *
+   * @returns Whether it was held.
+   * @throws {QueueError} `INVALID_OPTION` when queue or limit key is not valid.
+   * @example
+   * await admin.endHold(db, { queue: "sync", limitKey: "acme" });
+   */
+  readonly endHold: (db: PgExecutor, target: LimitTarget) => Promise<boolean>;
   /**
    * Lists the limit keys of which as many jobs run as may while others wait, those with the most waiting
    * jobs first.
@@ -179,16 +116,187 @@ export interface LimitsAdmin {
   ) => Promise<readonly FullKey[]>;
 }
 
-export const limitsAdmin = ({ tables }: AdminQueue): LimitsAdmin => ({
+export const limitsAdmin = (queue: AdminQueue): LimitsAdmin => ({
+  async setLimit(db, target, limit) {
+    const executor = executorOf("setLimit", db);
+    const subject = subjectOf("setLimit()", target);
+    if (limit !== null) {
+      checkOverride(subject, limit);
+      await refuseWithoutLimit(executor, queue, subject, limit);
+    }
+    return setOverride(executor, queue.tables, subject, limit);
+  },
+  listOverrides: async (db, filter) =>
+    listOverrides(
+      executorOf("listOverrides", db),
+      queue.tables,
+      requestOf("listOverrides()", filter),
+    ),
+  listHolds: async (db, filter) =>
+    listHolds(executorOf("listHolds", db), queue.tables, requestOf("listHolds()", filter)),
+  endHold: async (db, target) =>
+    endHold(executorOf("endHold", db), queue.tables, subjectOf("endHold()", target)),
   async listFullKeys(db, options = {}) {
     refuseUnknownOptions("listFullKeys()", options, ["limit"]);
     const { limit = 10 } = options;
     checkInteger("listFullKeys(): limit", limit, 1, 1_000);
-    const rows = await executorOf("listFullKeys", db).run(FULL_KEYS(tables, { limit }));
-    return rows.map(({ key }): FullKey => JSON.parse(String(key)));
+    return listFullKeys(executorOf("listFullKeys", db), queue.tables, limit);
   },
 });
+
+const limitKeyOf = (who: string, given: unknown): string =>
+  requiredKeyOf(`${who}: limitKey`, given ?? null);
+
+function subjectOf(who: string, target: LimitTarget): Subject {
+  refuseUnknownOptions(who, target, ["queue", "limitKey"]);
+  checkText(`${who}: queue`, target.queue);
+  const limitKey = "limitKey" in target ? limitKeyOf(who, target.limitKey) : null;
+  return { queue: target.queue, limitKey };
+}
+
+function requestOf(who: string, filter: LimitFilter = {}): SubjectsRequest {
+  refuseUnknownOptions(who, filter, ["queue", "limitKey", "limit"]);
+  const { queue, limitKey, limit = 1_000 } = filter;
+  if (queue !== undefined) checkText(`${who}: queue`, queue);
+  checkInteger(`${who}: limit`, limit, 1, 100_000);
+  const key = limitKey === undefined ? null : limitKeyOf(who, limitKey);
+  return { queue: queue ?? null, limitKey: key, limit };
+}
+
+function checkOverride({ limitKey }: Subject, limit: LimitOverride): void {
+  const option = "setLimit(): limit";
+  refuseUnknownOptions(option, limit, ["running", "starts", ...(limitKey ? [] : ["perKey"])]);
+  const { running, starts, perKey } = limit;
+  if ([running, starts, perKey].every((part) => part === undefined))
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${option} changes nothing. Give it running or starts, or pass null for the limit of the code.`,
+    );
+  checkParts(option, running, starts);
+  if (perKey !== undefined) checkKeyLimit(`${option}.perKey`, perKey);
+}
+
+/** Only the claims of a limited queue read overrides. An admin without the app's limits, as the command line's, goes by what workers have stored. */
+async function refuseWithoutLimit(
+  executor: Executor,
+  { tables, limits }: AdminQueue,
+  { queue, limitKey }: Subject,
+  { perKey }: LimitOverride,
+): Promise<void> {
+  const needsKeys = limitKey !== null || perKey !== undefined;
+  const inCode = limitsClaims(limits?.[queue]) && { hasKeys: !!limits?.[queue]?.perKey };
+  const known = limits === undefined ? await knownLimit(executor, tables, queue) : inCode;
+  if (known && (known.hasKeys || !needsKeys)) return;
+  const [what, example] = needsKeys
+    ? ["perKey", "{ perKey: { running: 1000 } } }, and a limitKey to its jobs"]
+    : ["limit", "{ running: 1000 } }"];
+  throw new QueueError(
+    "INVALID_OPTION",
+    `setLimit(): queue "${queue}" has no ${what} to change${limits === undefined ? ", as far as workers have told" : ""}. Add one to createQueue(), and deploy it: limits: { "${queue}": ${example}.`,
+  );
+}
+
+/** Names a queue or a limit key: `"acme" in queue sync`. */
+export const subjectText = ({ queue, limitKey }: Subject): string =>
+  `${limitKey === null ? "" : `"${limitKey}" in `}queue ${queue}`;
+
+/** Says how long a hold lasts. */
+export const holdText = (hold: StoredHold, now: Date): string =>
+  `${subjectText(hold)} is held until ${timeText(hold.until, now)}`;
+
+const limitText = ({ running, starts, perKey }: LimitOverride): string =>
+  [
+    running && `${running} at once`,
+    starts && `${starts.count} starts in ${starts.perMs} ms`,
+    perKey && `of each key ${limitText(perKey)}`,
+  ]
+    .filter(Boolean)
+    .join(", ");
+
+/** Says what an override allows: `"acme" in queue sync: 20 at once`. */
+export const overrideText = (override: StoredOverride): string =>
+  `${subjectText(override)}: ${limitText(override.limit)}`;
+
+/** Tells `doctor` what is held. */
+export async function checkHolds({ executor, tables }: Examined): Promise<readonly Finding[]> {
+  const holds = await listHolds(executor, tables, { queue: null, limitKey: null, limit: 1_000 });
+  if (holds.length === 0) return [];
+  const texts = holds.map((hold) => `${subjectText(hold)} until ${utcText(hold.until)}`);
+  return [
+    {
+      level: "hint",
+      check: "holds",
+      fact: `Jobs that have snoozed hold ${listText(texts)}.`,
+      remedy: "A hold ends by itself, and not by a resume. To end it now: drizzle-queue end-hold",
+    },
+  ];
+}
 
 /** Says how full a limit key is: `"acme" in queue sync: 3 of 3 run, 120 wait`. */
 export const fullKeyText = ({ queue, key, running, maxRunning, waiting }: FullKey): string =>
   `"${key}" in queue ${queue}: ${running} of ${maxRunning} run, ${waiting.toLocaleString("en")}${waiting >= MOST_COUNTED ? " or more" : ""} wait`;
+
+/** The part of a job's circumstances that limits decide by. */
+interface JobWithinLimits {
+  readonly job: { readonly queue: string; readonly availableAt: Date };
+  readonly now: Date;
+  readonly heldUntil: Date | null;
+  readonly limit: LimitState | null;
+  readonly key: LimitKeyState | null;
+}
+
+type Reason =
+  | { readonly reason: "limited" | "held" | "unserved"; readonly text: string }
+  | undefined;
+
+/** Tells whether the limit of its queue holds a due job back. */
+function limitReason({ job, limit, now }: JobWithinLimits): Reason {
+  if (limit === null || job.availableAt > now) return undefined;
+  const { running, maxRunning, maxStarts, perMs, nextStartAt } = limit;
+  const reached = `The limit of its queue "${job.queue}" is reached:`;
+  if (maxRunning !== null && running >= maxRunning)
+    return { reason: "limited", text: `${reached} ${running} of ${maxRunning} jobs run.` };
+  if (nextStartAt === null || nextStartAt <= now) return undefined;
+  const text = `${reached} ${maxStarts} starts in ${perMs} ms. The next one may be at ${timeText(nextStartAt, now)}.`;
+  return { reason: "limited", text };
+}
+
+/** So many of the running jobs of a limit key are named. */
+const NAMED = 5;
+
+/** Tells whether the limit of its limit key holds a due job back. */
+function limitKeyReason({ job, key, now }: JobWithinLimits): Reason {
+  if (key === null || job.availableAt > now) return undefined;
+  const { running, maxRunning } = key;
+  if (maxRunning === null) {
+    const text = `It has a limit key, and no worker has known a limit for the keys of queue "${job.queue}" yet: start one whose createQueue() has it.`;
+    return { reason: "unserved", text };
+  }
+  if (running.length < maxRunning) return undefined;
+  const more = running.length > NAMED ? ", …" : "";
+  const text = `It waits for a place of its limit key "${key.key}": ${running.length} of ${maxRunning} jobs run (${running.slice(0, NAMED).join(", ")}${more}).`;
+  return { reason: "limited", text };
+}
+
+/** Tells whether a hold of its queue keeps a job back. It also tells of a job that is due before the hold ends. */
+function queueHoldReason({ job, heldUntil, now }: JobWithinLimits): Reason {
+  if (heldUntil === null || job.availableAt >= heldUntil) return undefined;
+  const text = `Its queue "${job.queue}" is held until ${timeText(heldUntil, now)}, as a job that has snoozed asks.`;
+  return { reason: "held", text };
+}
+
+/** Tells whether a hold or the rate of its limit key keeps a job back beyond its due time. */
+function keyStartsReason({ job, key, now }: JobWithinLimits): Reason {
+  if (!key?.nextStartMs || Number(job.availableAt) >= key.nextStartMs) return undefined;
+  const at = timeText(new Date(key.nextStartMs), now);
+  if (key.heldUntilMs === key.nextStartMs) {
+    const text = `Its limit key "${key.key}" is held until ${at}, as a job that has snoozed asks.`;
+    return { reason: "held", text };
+  }
+  const text = `The rate of its limit key "${key.key}" is reached: ${key.maxStarts} starts in ${key.perMs} ms. The next one may be at ${at}.`;
+  return { reason: "limited", text };
+}
+
+/** The reasons for which limits and holds keep a job back. */
+export const limitReasons = (circumstances: JobWithinLimits): readonly Reason[] =>
+  [queueHoldReason, limitReason, keyStartsReason, limitKeyReason].map((of) => of(circumstances));

@@ -1,28 +1,34 @@
 /**
- * The statements of a limited queue: its claim, the confirmation of its starts, and when it may start another job.
+ * The statements of a limited queue: its claim, the confirmation of its starts, and the limits that are stored.
  *
  * Invariant: no more jobs of a limited queue run, and no more start in any window, than its limit says, whatever workers die
  * of. Each claim holds the queue's row, which names the jobs that earlier claims have started, and when. The rows of these
  * jobs tell whether they still run, so there is no count that could go wrong (ADR 0024).
  */
 import type { Executor } from "../../db/executor.js";
-import { integerList, readJson, statement, textList } from "../../db/statement.js";
+import { readJson, statement, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { QueueLimits } from "../../define/queue-limits.js";
+import {
+  HIGHEST_LIMIT,
+  type KeyLimit,
+  limitsClaims,
+  type QueueLimits,
+  type StartLimit,
+} from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import type { ClaimRequest, ClaimShape, RoomInSql } from "../../engine/claim/request.js";
 import { SCAN } from "../../engine/claim/scan-sql.js";
 import { PLAIN_CLAIM } from "../../engine/claim/sql.js";
-import type { DuePiece } from "../../engine/next-due.js";
-import { microsecondsOf } from "../../row/fence.js";
-import { hasLiveLease, hasStatus, NEVER } from "../../row/states.js";
+import { hasLiveLease, hasStatus } from "../../row/states.js";
+import { NOW_US, overrideOf, WHOLE_QUEUE } from "./key-sql.js";
+import { CALL_BY_US, pendingKeyStarts, storeKeyStartsParts } from "./key-starts-sql.js";
 import {
   CLAIM_IN_TURNS,
   type KindWithinLimit,
   LINES_FROM_START,
   type LinePosition,
   searchValues,
-  type UncheckedAnswer,
+  type TurnsAnswer,
   type UncheckedSearch,
 } from "./turns-sql.js";
 
@@ -36,23 +42,59 @@ export interface ClaimLimit {
   readonly perMs: number | null;
   /** How many jobs of each limit key may run at once. If this is set, the claim is a claim in turns. */
   readonly perKey?: number | undefined;
+  readonly keyStarts?: StartLimit | undefined;
+  /** The queue's override as it is stored, if `running` and `starts` are by it. @default none */
+  readonly override?: string | null | undefined;
+  /** Whether overrides are ignored. @default false */
+  readonly isFixed?: boolean | undefined;
 }
 
+/** The limits of those queues that have one, as statements take them. */
+export const claimLimits = (
+  limits: QueueLimits,
+  queues: readonly string[],
+): readonly ClaimLimit[] =>
+  Object.entries(limits)
+    .filter(([queue, limit]) => queues.includes(queue) && limitsClaims(limit))
+    .map(([queue, { running = null, starts, perKey, ...rest }]) => ({
+      queue,
+      running,
+      starts: starts?.count ?? null,
+      perMs: starts?.perMs ?? null,
+      ...(perKey && claimKeyLimit(perKey)),
+      isFixed: "isFixed" in rest,
+    }));
+
+/** The part of a {@link ClaimLimit} that `perKey` gives. */
+export const claimKeyLimit = ({
+  running = HIGHEST_LIMIT,
+  starts,
+}: KeyLimit): Pick<ClaimLimit, "perKey" | "keyStarts"> => ({ perKey: running, keyStarts: starts });
+
+/** The values by which statements name a limit. */
+export const limitValues = (limit: ClaimLimit): Values => ({
+  limited: limit.queue,
+  overridden: limit.isFixed ? null : limit.queue,
+  max_running: limit.running,
+  max_starts: limit.starts,
+  per_ms: limit.perMs,
+  per_key: limit.perKey ?? null,
+  key_starts: limit.keyStarts?.count ?? null,
+  key_per_ms: limit.keyStarts?.perMs ?? null,
+});
+
 /** What a claim tells of its queue's limit. */
-export interface LimitAnswer {
+export interface LimitAnswer extends Partial<TurnsAnswer> {
   /** How many jobs the claim was allowed to start. With 0 it has not looked for any. */
   readonly room: number;
-  /** Whether another claim held the queue's row, or has changed the row meanwhile. */
+  /** Whether another claim held the queue's row, or has changed the row meanwhile, or the override is new. */
   readonly isBusy: boolean;
   /** Whether as many jobs run now as may. */
   readonly isFull: boolean;
   /** How long until another job may start, in microseconds. Null if one may start now. */
   readonly waitUs: number | null;
-  /** Whether as many jobs of some limit key run as may. Other jobs of that key may be waiting for their ends. */
-  readonly hasFullKeys?: boolean;
-  /** Whether there are due jobs that only the next claim sees. */
-  readonly hasMore?: boolean;
-  readonly unchecked?: UncheckedAnswer;
+  /** The queue's override, as it is stored. */
+  readonly override?: string | null;
 }
 
 /** A request that may be for one limited queue. */
@@ -62,6 +104,8 @@ export interface LimitedRequest extends ClaimRequest {
   /** For a claim in turns. */
   readonly unchecked?: UncheckedSearch | undefined;
   readonly linePositions?: readonly LinePosition[] | undefined;
+  /** Whether that claim tells if any job is set aside. */
+  readonly asksAside?: boolean | undefined;
 }
 
 /** The answer to such a request. */
@@ -83,25 +127,34 @@ const allowedOf = ({ free, wanted, seen, suspectedCrashers }: RoomInSql): RoomIn
  * A query for the `ctid` of a queue's row. While an old transaction is open, the index has all versions of the row since then,
  * and the newest is mostly the last. So the query reads from behind. With "=" PostgreSQL would drop that order.
  */
-const versionOf = (queue: string): string =>
+export const versionOf = (queue: string): string =>
   `select ctid from {limits} where queue >= ${queue} and queue <= ${queue} order by queue desc limit 1`;
 
-const allowedParts = ({ ofRow = "", ofRunning = "" }: KindWithinLimit, wanted: string): string => `
+/** Locks the row of the queue `$limited`, and reads these columns. The worker must not wait behind a row that somebody has locked. */
+const lockedParts = (columns: string): string => `
   version as materialized (${versionOf("$limited::text")}),
+  locked as materialized (
+    select ctid as row_version, ${columns} from {limits} where ctid = (select * from version)
+    for no key update skip locked
+  )`;
+
+/** A row that has changed since this statement began may be locked as it is now, but all other rows are seen as they were then. */
+const IS_UNCHANGED = "row_version = (select * from version)";
+
+const allowedParts = ({ ofRow = "", ofRunning = "" }: KindWithinLimit, wanted: string): string => `
+  ${lockedParts(`running, starts, pending_starts${ofRow}`)},
   -- Only the next claim sees a new row.
   made as (
     insert into {limits} (queue) select $limited::text
     where not exists (select from version)
     on conflict do nothing
   ),
-  locked as materialized (
-    select ctid as row_version, running, starts, pending_starts${ofRow} from {limits} where ctid = (select * from version)
-    for no key update skip locked
-  ),
-  -- A row that has changed since this statement began may be locked as it is now, but its jobs are seen as they were then.
+  override as materialized (select ${overrideOf("$overridden::text")}::text as limits),
   present as materialized (
     select running, case when $unused::text = '{}' then starts else ${CONFIRMED_STARTS} end as starts, pending_starts${ofRow}
-    from locked where row_version = (select * from version)
+    from locked where ${IS_UNCHANGED}
+      -- The worker's limit is outdated otherwise. It learns the override from the answer, and claims again.
+      and (select limits from override) is not distinct from $override::text
   ),
   running as materialized (
     select id${ofRunning} from {jobs}
@@ -121,10 +174,10 @@ const allowedParts = ({ ofRow = "", ofRunning = "" }: KindWithinLimit, wanted: s
     ))::int * (select count(*) from present)::int as room
   )`;
 
-const notedParts = ({ results, noted = "", told = "" }: KindWithinLimit): string => `
+const notedParts = ({ results, noting = "", noted = "", told = "" }: KindWithinLimit): string => `
   started as materialized (
     select id from claimed${results.includes("recovered") ? ` union all select id from recovered where ${hasStatus("running")}` : ""}
-  ),
+  )${noting},
   running_now as materialized (select id from running union select id from started),
   starts_now as materialized (select at, counts_from from recent union all select ${NOW_US}, ${NOW_US} from started),
   noted as (
@@ -138,6 +191,7 @@ const notedParts = ({ results, noted = "", told = "" }: KindWithinLimit): string
   within as (
     select concat_ws(',', '"clock"', json_build_object('limit', json_build_object(
       'room', ${ROOM},
+      'override', (select limits from override),
       'isBusy', not exists (select from present),
       'isFull', coalesce((select count(*) from running_now) >= $max_running::int, false),
       'waitUs', (
@@ -173,13 +227,11 @@ export function withinLimit(request: LimitedRequest, limit: ClaimLimit): Limited
       parts: (shape) => partsWithinLimit(kind, shape),
       results: [...kind.results, "within"],
       values: {
-        limited: limit.queue,
-        max_running: limit.running,
-        max_starts: limit.starts,
-        per_ms: limit.perMs,
-        per_key: limit.perKey ?? null,
+        ...limitValues(limit),
+        override: limit.override ?? null,
         line_positions: JSON.stringify(request.linePositions ?? LINES_FROM_START),
-        unused: unusedByClaim([]),
+        asks_aside: request.asksAside === true,
+        ...confirmationValues([]),
         ...searchValues(request.unchecked),
       },
     },
@@ -196,27 +248,20 @@ export function withinLimit(request: LimitedRequest, limit: ClaimLimit): Limited
  * `pending_starts` names that time, and says until when the handlers may be called.
  */
 
-/** A worker gives a job back if it could not call its handler for so long after the claim. A dead worker's starts are pending for as long. */
-export const CALL_WITHIN_MS = 5_000;
-
-/** SQL for the time of the statement, in microseconds since 1970. A claim tells its worker the same number. */
-const NOW_US = microsecondsOf("statement_timestamp()");
-
 /** SQL for the starts of a row of the limits table: `at` as it is stored, and `counts_from`. */
 export const startsOf = (row: string): string => `
   select at, greatest(at, least(${NOW_US}, coalesce((${row}.pending_starts ->> at::text)::bigint, at))) as counts_from
   from (select jsonb_array_elements_text(${row}.starts)::bigint as at) as start`;
 
 /**
- * SQL for `pending_starts` after a claim that has started jobs. The time to call their handlers begins when the
- * claim ends, since a scan may take long.
+ * SQL for `pending_starts` after a claim that has started jobs.
  *
  * @param recent A table of the earlier starts that still count.
  */
 const pendingAfterClaim = (recent: string): string => `(
   select coalesce(jsonb_object_agg(key, value), '{}') from jsonb_each(pending_starts)
   where key::bigint in (select at from ${recent})
-) || jsonb_build_object(${NOW_US}::text, ${microsecondsOf("clock_timestamp()")} + ${CALL_WITHIN_MS * 1_000})`;
+) || jsonb_build_object(${NOW_US}::text, ${CALL_BY_US})`;
 
 /**
  * SQL for `starts` after the confirmations in `$unused`. A confirmed start lies just before the statement, since a claim
@@ -235,9 +280,12 @@ const CONFIRMED_STARTS = `(
 const CONFIRM_STARTS = statement(
   "confirm_starts",
   `
-  update {limits} set pending_starts = pending_starts - array(select jsonb_object_keys($unused::text::jsonb)), starts = ${CONFIRMED_STARTS}
-  -- The worker's claims and outcomes must not wait behind a row that somebody has locked.
-  where ctid = (select ctid from {limits} where ctid = (${versionOf("$queue::text")}) for no key update skip locked)
+  with ${lockedParts("pending_key_starts")},
+  present as materialized (select * from locked where ${IS_UNCHANGED}),
+  ${storeKeyStartsParts("true")}
+  update {limits} set pending_starts = pending_starts - array(select jsonb_object_keys($unused::text::jsonb)),
+    starts = ${CONFIRMED_STARTS}, ${pendingKeyStarts()}
+  where ctid = (select row_version from present)
   returning queue`,
 );
 
@@ -247,10 +295,18 @@ export interface Confirmation {
   readonly claimUs: number;
   /** For how many of its jobs no handler is called. These starts are removed. */
   readonly unused: number;
+  /** The same for each limit key. @default none */
+  readonly unusedOfKeys?: Readonly<Record<string, number>>;
 }
 
-const unusedByClaim = (claims: readonly Confirmation[]): string =>
-  JSON.stringify(Object.fromEntries(claims.map(({ claimUs, unused }) => [claimUs, unused])));
+function confirmationValues(claims: readonly Confirmation[]): Values {
+  const byClaim = (of: (claim: Confirmation) => unknown): string =>
+    JSON.stringify(Object.fromEntries(claims.map((claim) => [claim.claimUs, of(claim)])));
+  return {
+    unused: byClaim(({ unused }) => unused),
+    unused_of_keys: byClaim(({ unusedOfKeys = {} }) => unusedOfKeys),
+  };
+}
 
 /** Lets a claim within a limit confirm the starts of earlier claims. It does so only if it starts a job. */
 export const confirming = (
@@ -260,7 +316,7 @@ export const confirming = (
   const { kind = PLAIN_CLAIM } = request;
   return {
     ...request,
-    kind: { ...kind, values: { ...kind.values, unused: unusedByClaim(claims) } },
+    kind: { ...kind, values: { ...kind.values, ...confirmationValues(claims) } },
   };
 };
 
@@ -271,8 +327,8 @@ export async function confirmStarts(
   queue: string,
   claims: readonly Confirmation[],
 ): Promise<boolean> {
-  const rows = await executor.run(CONFIRM_STARTS(tables, { queue, unused: unusedByClaim(claims) }));
-  return rows.length > 0;
+  const values = { limited: queue, ...confirmationValues(claims) };
+  return (await executor.run(CONFIRM_STARTS(tables, values))).length > 0;
 }
 
 /** SQL from `from` on, for those jobs in a row of the limits table that still run. */
@@ -280,82 +336,60 @@ export const runningOf = (row: string): string => `
   from {jobs}
   where id = any(array(select jsonb_array_elements_text(${row}.running)::bigint)) and ${hasLiveLease()}`;
 
-/** When each queue may start another job. A worker that knows no limit for the limit keys of a queue goes by the stored one. */
-const queueLimit = `
-  queue_limit as materialized (
-    select queue, coalesce(given.per_key, limited.max_per_key) as per_key, limited.running, greatest(
-      (select min(lease_until) ${runningOf("limited")} having count(*) >= given.running),
-      (select 'epoch'::timestamptz + (counts_from + given.per_ms * 1000) * interval '1 microsecond'
-        from (${startsOf("limited")}) as start
-        -- A start in the future is from before somebody put the server's clock back.
-        where given.starts is not null and 'epoch'::timestamptz + at * interval '1 microsecond' <= statement_timestamp()
-        order by counts_from desc offset given.starts - 1 limit 1)
-    ) as opens_at
-    from served
-    left join unnest(
-      $limited::text::text[], $most_running::text::int[], $most_starts::text::int[], $per_ms::text::bigint[], $per_key::text::int[]
-    ) as given (queue, running, starts, per_ms, per_key) using (queue)
-    left join {limits} as limited using (queue)
-  )`;
-
-/** When each limit key that has no room may start another job, as one object: jobs look their limit key up in it. */
-const fullKeys = `
-  full_keys as materialized (
-    select jsonb_object_agg(queue_limit.queue || ' ' || key.fair_key, key.opens_at) as opens_at
-    from queue_limit cross join lateral (
-      select fair_key, min(lease_until) as opens_at ${runningOf("queue_limit")} and fair_key is not null
-      group by fair_key having count(*) >= queue_limit.per_key
-    ) as key
-  )`;
-
-/** When the limits of queues and of limit keys let jobs start. If no limit for its limit key is known, a job never starts. */
-export const limitsDue = (limits: readonly ClaimLimit[]): DuePiece => ({
-  ctes: `${queueLimit}, ${fullKeys}`,
-  queueOpensAt: "(select opens_at from queue_limit where queue = served.queue)",
-  jobOpensAt: `case
-    when fair_key is null then null
-    when queue in (select queue from queue_limit where per_key is null) then ${NEVER}
-    else ((select opens_at from full_keys) ->> (queue || ' ' || fair_key))::timestamptz
-  end`,
-  values: {
-    limited: textList(limits.map(({ queue }) => queue)),
-    most_running: integerList(limits.map(({ running }) => running)),
-    most_starts: integerList(limits.map(({ starts }) => starts)),
-    per_ms: integerList(limits.map(({ perMs }) => perMs)),
-    per_key: integerList(limits.map(({ perKey = null }) => perKey)),
-  },
-});
-
 const READ_KEY_LIMITS = statement(
   "read_key_limits",
-  `select json_object_agg(queue, max_per_key)::text as known from {limits} where max_per_key is not null`,
+  `
+  select json_build_object(
+    'perKey', (
+      select coalesce(json_object_agg(queue, json_strip_nulls(json_build_object(
+        'running', max_per_key,
+        'starts', case when max_key_starts is not null then json_build_object('count', max_key_starts, 'perMs', key_per_ms) end
+      ))), '{}')
+      from {limits} where max_per_key is not null
+    ),
+    'overridden', (
+      select coalesce(json_agg(override), '[]') from (
+        select of_queue as queue, bool_or(limit_key <> ${WHOLE_QUEUE} or limits -> 'perKey' is not null) as "hasKeys"
+        from {controls} where limits is not null group by of_queue
+      ) as override
+    )
+  )::text as known`,
 );
 
 /** The limits are stored for a version of the app that has given them up, and for whoever asks why a job waits. */
 const STORE_KEY_LIMITS = statement(
   "store_key_limits",
   `
-  insert into {limits} (queue, max_per_key)
-  select * from unnest($queues::text::text[], $per_key::text::int[]) as given (queue, per_key)
+  insert into {limits} (queue, max_per_key, max_key_starts, key_per_ms)
+  select * from json_to_recordset($limits::text::json) as given (limited text, per_key int, key_starts int, key_per_ms int)
   -- Mostly nothing has changed, and the start waits for no claim.
-  where not exists (select from {limits} where queue = given.queue and max_per_key = given.per_key)
+  where not exists (
+    select from {limits} where queue = given.limited
+      and (max_per_key, max_key_starts, key_per_ms) is not distinct from (given.per_key, given.key_starts, given.key_per_ms)
+  )
   -- In one order, or two workers that start at once might wait for each other.
-  order by queue
-  on conflict (queue) do update set max_per_key = excluded.max_per_key`,
+  order by limited
+  on conflict (queue) do update
+  set max_per_key = excluded.max_per_key, max_key_starts = excluded.max_key_starts, key_per_ms = excluded.key_per_ms`,
 );
 
-/** Stores the `perKey` limits of the app's queues. Answers with those that other workers have stored before, by queue. */
+/** What a worker finds in the tables when it starts. */
+export interface StoredLimits {
+  /** The `perKey` that other workers have stored before, by queue. */
+  readonly perKey: Readonly<Record<string, KeyLimit>>;
+  /** The queues that have overrides, and whether one of these is about limit keys. */
+  readonly overridden: readonly { readonly queue: string; readonly hasKeys: boolean }[];
+}
+
+/** Stores the `perKey` limits of the app's queues. Answers with what was stored before. */
 export async function storeKeyLimits(
   executor: Executor,
   tables: TableNames,
   limits: QueueLimits,
-): Promise<Readonly<Record<string, number>>> {
+): Promise<StoredLimits> {
   const [row] = await executor.run(READ_KEY_LIMITS(tables));
-  const keyed = Object.entries(limits).flatMap(([queue, { perKey }]) =>
-    perKey === undefined ? [] : [{ queue, running: perKey.running }],
-  );
-  const queues = textList(keyed.map(({ queue }) => queue));
-  const perKey = integerList(keyed.map(({ running }) => running));
-  if (keyed.length > 0) await executor.run(STORE_KEY_LIMITS(tables, { queues, per_key: perKey }));
-  return readJson(row?.["known"]) ?? {};
+  const keyed = claimLimits(limits, Object.keys(limits)).filter(({ perKey }) => perKey);
+  const values = { limits: JSON.stringify(keyed.map(limitValues)) };
+  if (keyed.length > 0) await executor.run(STORE_KEY_LIMITS(tables, values));
+  return readJson(row?.["known"]) ?? { perKey: {}, overridden: [] };
 }

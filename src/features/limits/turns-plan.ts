@@ -9,6 +9,7 @@ import {
 import type { ClaimPair, ClaimRoom, Scan } from "../../engine/claim/request.js";
 import { PAUSE_FACTOR } from "../../engine/claim/scan-plan.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
+import { type AsideLines, createAsideLines, UNHURRIED_FACTOR } from "./aside-plan.js";
 import type { LimitedAnswer, LimitedRequest } from "./sql.js";
 import { createSurveys, type Surveys } from "./survey-plan.js";
 import { FIRST_PAGE, JOBS_AT_END, type PageStart, type UncheckedSearch } from "./turns-sql.js";
@@ -22,9 +23,13 @@ const MOST_RESTED_MS = 25;
 
 const NEVER = Number.POSITIVE_INFINITY;
 
-/** A claim in turns brings the surveys of its queue to the duty that sends them. */
+/** A claim for a limit key that opens waits so long at least, in milliseconds. Otherwise each single start would have its claim. */
+const GATHERED_MS = 10;
+
+/** A claim in turns brings the surveys of its queue, and its lines that are set aside, to their duties. */
 export interface TurnsRequest extends LimitedRequest {
   readonly surveys?: Surveys;
+  readonly aside?: AsideLines;
 }
 
 /**
@@ -44,6 +49,7 @@ export function createTurnsPlan(
     position: null,
   }));
   const surveys = createSurveys(queue);
+  const aside = createAsideLines(options.pollIntervalMs);
   let isWoken = true;
   let nextPollMs = 0;
   let expectedMs = NEVER;
@@ -87,6 +93,8 @@ export function createTurnsPlan(
         unchecked: unchecked?.next(nowMs),
         linePositions: surveys.positions(),
         surveys,
+        asksAside: aside.asks(nowMs),
+        aside,
       };
     },
     nextById: () => undefined,
@@ -103,7 +111,8 @@ export function createTurnsPlan(
         (hasFreed && hasFullKeys) ||
         (isFull && jobs.length + ended.length > 0);
       restedMs = nowMs + Math.min(answer.tookMs * REST_FACTOR, MOST_RESTED_MS);
-      nextPollMs = nowMs + Math.min(jittered(options.pollIntervalMs), dueInMs(answer));
+      const opensInMs = Math.max((limit?.keyWaitUs ?? NEVER) / 1_000 + 1, GATHERED_MS);
+      nextPollMs = nowMs + Math.min(jittered(options.pollIntervalMs), dueInMs(answer), opensInMs);
     },
     forget() {
       isWoken = true;
@@ -113,6 +122,7 @@ export function createTurnsPlan(
     },
     poll() {
       surveys.forget();
+      aside.hurry();
       unchecked?.hurry();
       isWoken = true;
     },
@@ -160,8 +170,6 @@ interface UncheckedJobs {
 
 /** The look at the newest jobs reaches so far behind the last one, for transactions that commit late. In milliseconds. */
 const COMMIT_LAG_MS = 2_000;
-/** The pause after a pass is so many times as long as the pass, unless it is hurried. */
-const UNHURRIED_FACTOR = 40;
 
 /** Begins with a pass. */
 export function createUncheckedJobs(): UncheckedJobs {

@@ -6,18 +6,18 @@
  * - *In line* if the job was due at that time. It stays in line while it runs.
  * - *Before the line* if the job is due later. So a statement that puts a job off takes it out of the line.
  * - *Unchecked* if the column is null, since the job's producer did not know the limit.
+ * - *Set aside* if the column is infinite, since its limit key may start nothing for a while (`aside-sql.ts`).
  *
  * The claim brings due jobs into line, and takes jobs only from the lines. It goes through the priorities, and within a priority
  * from line to line. It begins behind the limit key that had the last turn, and takes as many jobs from each line as
- * {@link roomOf} allows. So a claim reads a few rows of each line, even if a line has a million jobs. It finds lost jobs too:
+ * that key has room for. So a claim reads a few rows of each line, even if a line has a million jobs. It finds lost jobs too:
  * they are still in their line, mostly at its beginning. While an old transaction is open, it reads each line from a
  * {@link LinePosition} on.
  *
  * Invariant: no more jobs of a limit key run than its queue allows, whatever workers die of. The claim holds the queue's row,
  * which names the jobs that were started (`sql.ts`). Their own rows tell which of them run, and with which limit key.
  *
- * Any limit of a single limit key has three parts here: the part `per_key` counts its use, {@link roomOf} applies it, and
- * {@link CLAIM_IN_TURNS} notes it in the queue's row and tells the worker. `fullKeys` in `sql.ts` says when the limit lets a job start.
+ * The rate, the holds and the override of a limit key are looked up for each line that the walk comes to (`key-sql.ts`).
  */
 
 import type { Value } from "../../db/executor.js";
@@ -25,8 +25,10 @@ import type { ClaimKind, ClaimShape } from "../../engine/claim/request.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
 import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
 import { clock, given, readyIn, unpausedPairs } from "../../engine/claim/sql.js";
-import { hasNoLease, isBeforeLine, isDue, isInLine } from "../../row/states.js";
+import { hasNoLease, isBeforeLine, isDue, isInLine, isSetAside } from "../../row/states.js";
 import { CHECK_LINE, MAY_RUN_AGAIN } from "../../row/transitions.js";
+import { GIVEN_KEY_LIMIT, keyLimit, NOW_US, useOfKey } from "./key-sql.js";
+import { pendingKeyStarts, storeKeyStartsParts } from "./key-starts-sql.js";
 
 /** The line of the job at hand, as the index has it: its limit key, or {@link KEYLESS}. */
 export const LINE_KEY = "coalesce(fair_key, '')";
@@ -206,12 +208,7 @@ const nextLine = `
         limit 1
       ) as line`;
 
-/** How many jobs of a line may start. Only the queue limits the jobs without a limit key. */
-const roomOf = (key: string, { room }: ClaimShape): string => `
-  case when ${key} = ${KEYLESS} then ${room.seen}
-    else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> ${key})::int, 0)) end`;
-
-const OF_KEY = keyInLine("level.queue", "level.priority", "turn.key");
+const OF_KEY = keyInLine("turn.queue", "turn.priority", "turn.key");
 
 /**
  * The oldest jobs of the limit key whose turn it is, as many as that key has room for. The query goes from name to name. So the jobs of
@@ -235,12 +232,12 @@ const jobsOfKey = (shape: ClaimShape): string => `
           and (${hasNoLease()} or (${IS_LOST}))
           and (${expiredLeases} < 2 or ${shape.room.suspectedCrashers} > 0)${shape.filter}
         order by name, available_at, id
-        limit ${roomOf("turn.key", shape)}
+        limit turn.key_room
         for no key update skip locked
       ) as job
       where (named.job_name in (select unnest($names::text::text[]))) is true
       order by available_at, id
-      limit ${roomOf("turn.key", shape)}`;
+      limit turn.key_room`;
 
 /** `running` and `present` are parts of the claim within the queue's limit. */
 const partsInTurns = (shape: ClaimShape): string => `
@@ -249,25 +246,44 @@ const partsInTurns = (shape: ClaimShape): string => `
     select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
     from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
   ),
+  key_limit as materialized (${keyLimit({ ...GIVEN_KEY_LIMIT, pending: "(select pending_key_starts from present)" })}),
+  -- The walk goes only as far as the next part reads.
+  walked as materialized (
+    select *, row_number() over (rows unbounded preceding) as nth_line,
+      -- Only the queue limits the jobs without a limit key. "least" ignores a limit that is null.
+      case when key = ${KEYLESS} then ${shape.room.seen} else greatest(0, least(max_running - running, starts_left)) end as key_room
+    from (
+      select level.queue, level.priority, turn.*, use.*, coalesce(((select numbers from per_key) ->> turn.key)::int, 0) as running
+      from key_limit
+      cross join (select *, coalesce((select turns from present) ->> priority::text, ${KEYLESS}) as last_key from level) as level
+      -- First the lines behind the key that had the last turn, then the lines from the beginning up to that key.
+      cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
+      cross join lateral (
+        with recursive walk (key, first_name, first_at, first_id) as (
+          select coalesce(way.after, ${KEYLESS}), ${BEFORE_ALL_NAMES}
+          union all
+          select next.* from walk cross join lateral (${nextLine}) as next
+          where way.upto is null or walk.key < way.upto
+        )
+        select * from walk where key > way.after or key <= way.upto
+      ) as turn
+      left join lateral (${useOfKey("key_limit", "turn.key")}) as use on turn.key <> ${KEYLESS}
+    ) as line
+  ),
   found_in_line as materialized (
-    select job.*, turn.key
-    from (select *, coalesce((select turns from present) ->> priority::text, ${KEYLESS}) as last_key from level) as level
-    -- First the lines behind the key that had the last turn, then the lines from the beginning up to that key.
-    cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
+    select job.*, turn.key, turn.nth_line, turn.key_room, turn.max_running - turn.running as running_left,
+      turn.starts_left, turn.more_us, turn.per_ms
+    from walked as turn
     cross join lateral (
-      with recursive walk (key, first_name, first_at, first_id) as (
-        select coalesce(way.after, ${KEYLESS}), ${BEFORE_ALL_NAMES}
-        union all
-        select next.* from walk cross join lateral (${nextLine}) as next
-        where way.upto is null or walk.key < way.upto
-      )
-      select * from walk where key > way.after or key <= way.upto
-    ) as turn
-    cross join lateral (
-      select at, id from line_position where priority = level.priority and (key = turn.key or key is null) order by key nulls last limit 1
+      select at, id from line_position where priority = turn.priority and (key = turn.key or key is null) order by key nulls last limit 1
     ) as start
     cross join lateral (${jobsOfKey(shape)}) as job
+    where turn.key_room > 0
     limit ${shape.room.seen}
+  ),
+  -- The lines that the walk has come to.
+  met as materialized (
+    select * from walked limit (select case when count(*) >= ${shape.room.seen} then coalesce(max(nth_line), 0) end from found_in_line)
   ),
   -- A key with jobs of several priorities was offered its room for each of them.
   candidate as materialized (
@@ -275,7 +291,7 @@ const partsInTurns = (shape: ClaimShape): string => `
       select *, row_number() over (partition by key order by nth_found) as nth_of_key
       from (select *, row_number() over () as nth_found from found_in_line) as found
     ) as found
-    where nth_of_key <= ${roomOf("key", shape)}
+    where nth_of_key <= key_room
     order by nth_found
   ),
   due as materialized (select *, false as is_before from candidate where not is_suspected_crasher),
@@ -286,11 +302,48 @@ const partsInTurns = (shape: ClaimShape): string => `
   ${takenParts(shape)},
   clock as (${clock(shape, "true")})`;
 
+/** The jobs of one name in the line of a limit key. */
+export type NamedLine = readonly [priority: number, key: string, name: string];
+
+/** A line is worth setting aside if its limit key stays closed for longer, in milliseconds. */
+export const LONG_CLOSED_MS = 1_000;
+
+/** Claims walk over so many of these lines, which is cheaper than to write their jobs twice more. */
+export const FEW_CLOSED_LINES = 20;
+
+/** Running jobs stay in line, so their lines are left out. Of a line with a position of its own, no name is known. */
+const CLOSED_LINES = `
+  select json_agg(json_build_array(priority, key, first_name)) from met
+  where opens_us > (select ${NOW_US}) + ${LONG_CLOSED_MS * 1_000} and running = 0 and first_name <> ''
+  having count(*) > ${FEW_CLOSED_LINES}`;
+
+const FIRST_ASIDE = `
+  select id from {jobs} where ${isSetAside()} and queue = $limited::text order by priority, ${LINE_KEY} limit 1`;
+
+/** What a claim in turns tells beside the limit of its queue. */
+export interface TurnsAnswer {
+  /** Whether as many jobs of some limit key run as may. Other jobs of that key may be waiting for their ends. */
+  readonly hasFullKeys: boolean;
+  /** Whether there are due jobs that only the next claim sees. */
+  readonly hasMore: boolean;
+  /** How long until the first limit key opens that its rate or a hold has closed, in microseconds. Null if the claim has met none. */
+  readonly keyWaitUs: number | null;
+  /** The shortest window among the rates of limit keys within which the claim has started jobs. Null if there is none to confirm. */
+  readonly keyPerMs: number | null;
+  /** The lines to set aside. Null while they are few. */
+  readonly closedLines: readonly NamedLine[] | null;
+  /** Whether any job is set aside. False unless the request has asked. */
+  readonly hasAside: boolean;
+  readonly unchecked: UncheckedAnswer;
+}
+
 /** A kind of claim, and what it adds to the parts that hold its queue's limit. */
 export interface KindWithinLimit extends ClaimKind {
   /** Further columns that it reads of the queue's row, and of the jobs that run. */
   readonly ofRow?: string;
   readonly ofRunning?: string;
+  /** Further parts, which may read `started`. Each begins with a comma. */
+  readonly noting?: string;
   /** Further assignments to the queue's row. */
   readonly noted?: string;
   /** Further fields of the `LimitAnswer`. */
@@ -304,9 +357,13 @@ export const CLAIM_IN_TURNS: KindWithinLimit = {
   results: ["claimed", "recovered", "clock"],
   startedIds:
     "select jsonb_array_elements_text(running)::bigint from {limits} where queue = $limited::text",
-  ofRow: ", turns",
+  ofRow: ", turns, pending_key_starts",
   ofRunning: ", fair_key",
-  noted: `, max_per_key = $per_key::int,
+  noting: `,
+    within_rate as materialized (select key, per_ms from candidate where per_ms is not null and id in (select id from started)),
+    ${storeKeyStartsParts("exists (select from started)")}`,
+  noted: `, max_per_key = $per_key::int, max_key_starts = $key_starts::int, key_per_ms = $key_per_ms::bigint,
+      ${pendingKeyStarts("within_rate")},
       -- Of several keys of a priority the last one counts. A key whose job got no slot has not had its turn.
       turns = turns || (
         select coalesce(jsonb_object_agg(priority, key), '{}') from (
@@ -315,10 +372,13 @@ export const CLAIM_IN_TURNS: KindWithinLimit = {
         ) as turn where had_turn
       )`,
   told: `,
-      'hasFullKeys', exists (
-        select from (select fair_key as key from running union all select key from candidate) as started
-        where key <> ${KEYLESS} group by key having count(*) >= $per_key::int
-      ),
+      'hasFullKeys', exists (select from met where running >= max_running) or exists (select from candidate where nth_of_key >= running_left),
       'hasMore', exists (select from lined) or (select count(*) from found_in_line) > (select count(*) from candidate),
+      'keyWaitUs', least(
+        (select min(opens_us) from met), (select min(more_us) from candidate where nth_of_key >= starts_left)
+      ) - ${NOW_US},
+      'keyPerMs', (select min(per_ms) from within_rate),
+      'closedLines', (${CLOSED_LINES}),
+      'hasAside', $asks_aside::boolean and (${FIRST_ASIDE}) is not null,
       'unchecked', ${UNCHECKED_ANSWER}`,
 };

@@ -9,20 +9,20 @@ export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
     name: "a claim starts jobs though the queue's row has changed since it began",
     changes: [
       ["where «ctid = (select * from version)» for no key update", "queue = $limited::text"],
-      ["where row_version = (select * from version)", ""],
+      ["from locked where «${IS_UNCHANGED}» --", "true"],
     ],
     expects: ["K1"],
     scenario: TWO_CLAIMS,
   },
   {
     name: "the jobs of a key that run take no places",
-    changes: [[" - coalesce(((select numbers from per_key) ->> ${key})::int, 0)", ""]],
+    changes: [["least(«max_running - running», starts_left)", "max_running"]],
     expects: ["K1"],
     scenario: PRIORITIES,
   },
   {
     name: "a key has its places anew for each priority",
-    changes: [['where nth_of_key <= ${roomOf("key", shape)}', "where true"]],
+    changes: [["where nth_of_key <= key_room", "where true"]],
     expects: ["K1"],
     scenario: PRIORITIES,
   },

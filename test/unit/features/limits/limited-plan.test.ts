@@ -1,8 +1,8 @@
 import { describe, expect, test } from "vitest";
 import type { QueueLimits } from "../../../../src/define/queue-limits.js";
 import { type ClaimPlans, createClaimPlans } from "../../../../src/engine/claim/plan.js";
+import { inheritedPlans, limitedPlans } from "../../../../src/features/limits/limited-plan.js";
 import type { LimitAnswer, LimitedRequest } from "../../../../src/features/limits/sql.js";
-import { inheritedPlans, limitedPlans } from "../../../../src/features/limits/worker.js";
 import { claimAnswer, claimedJob } from "../../../support/claims.js";
 import { room } from "../../engine/claim-plan-fixture.js";
 
@@ -216,11 +216,12 @@ describe("jobs with a limit key", () => {
 
   test("are counted after the app has given up their limit and kept one of starts", () => {
     const kept = { calls: { starts: { count: 5, perMs: 1_000 } } };
-    const plans = inheritedPlans(optionsOf(["calls"]), kept, { calls: 2, mails: 1 });
+    const stored = { calls: { running: 2 }, mails: { running: 1 } };
+    const plans = inheritedPlans(optionsOf(["calls"]), kept, stored);
     expect(plans.map((plan) => plan.next(0, room))).toMatchObject([
       { limit: { perKey: 2, running: 1_000, starts: 5 }, unchecked: undefined },
     ]);
-    expect(inheritedPlans(optionsOf(["calls"]), limits, { calls: 3 })).toEqual([]);
+    expect(inheritedPlans(optionsOf(["calls"]), limits, { calls: { running: 3 } })).toEqual([]);
   });
 
   test("share one claim with the jobs without a key, whose passes for unchecked jobs pause by their length", () => {

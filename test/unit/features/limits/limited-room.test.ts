@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import { NO_ROOM } from "../../../../src/engine/claim/request.js";
 import { createBatchRoom } from "../../../../src/engine/hold/capacity.js";
-import { createLimitedRoom } from "../../../../src/features/limits/worker.js";
+import { createLimitedRoom } from "../../../../src/features/limits/limited-plan.js";
 import { claimAnswer, claimedJob } from "../../../support/claims.js";
 
 const limit = { queue: "sync", running: 200, starts: null, perMs: null };
