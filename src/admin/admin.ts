@@ -148,7 +148,7 @@ export interface Admin<N extends string = string, T = TagFilter>
   readonly pauseQueue: (db: PgExecutor, queue: string) => Promise<PauseAnswer>;
 
   /**
-   * Resumes a paused queue, and wakes workers.
+   * Resumes a paused queue, and wakes workers. If a job holds the queue, that hold stays: see `listHolds` and `endHold`.
    *
    * @returns Whether it was paused.
    * @throws {QueueError} `INVALID_OPTION` when `queue` is not a name of 1 to 128 bytes. Errors of

@@ -220,6 +220,26 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: async () => (await import("./commands/pause.js")).resumeQueue,
   },
   {
+    name: "limits",
+    summary: "list changed limits, and what is held",
+    load: async () => (await import("./commands/limits.js")).limits,
+  },
+  {
+    name: "set-limit",
+    summary: "change the limit of a queue or of a limit key",
+    load: async () => (await import("./commands/limits.js")).setLimit,
+  },
+  {
+    name: "reset-limit",
+    summary: "put a limit back to that of the code",
+    load: async () => (await import("./commands/limits.js")).resetLimit,
+  },
+  {
+    name: "end-hold",
+    summary: "end the hold of a queue or of a limit key",
+    load: async () => (await import("./commands/limits.js")).endHold,
+  },
+  {
     name: "schedules",
     summary: "list schedules and how far each has come",
     load: async () => (await import("./commands/schedules.js")).schedules,

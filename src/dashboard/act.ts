@@ -1,11 +1,11 @@
 /** Carries out the action of a form. */
-import type { Admin, JobAnswer } from "../admin/index.js";
+import type { Admin, JobAnswer, LimitTarget } from "../admin/index.js";
 import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
 import { encodeResults } from "./layout.js";
 import { linkOf, type PageRequest, type Route, selectionOf } from "./request.js";
 
-/** @param key The key of a user schedule. Null in all other forms. */
+/** @param key The key of a user schedule, or a limit key. Null in all other forms. */
 type NameChange = (
   admin: Admin,
   db: PgExecutor,
@@ -54,11 +54,26 @@ const OF_JOBS: ReadonlyMap<string, JobsChange> = new Map<string, JobsChange>([
   ["run-now", async (admin, db, ids) => answers(await admin.runNowMany(db, ids))],
 ]);
 
+const targetOf = (queue: string, limitKey: string | null): LimitTarget =>
+  limitKey === null ? { queue } : { queue, limitKey };
+
 const BY_NAME: ReadonlyMap<string, NameChange> = new Map<string, NameChange>([
   ["pause-queue", async (admin, db, name) => [await admin.pauseQueue(db, name)]],
   [
     "resume-queue",
     async (admin, db, name) => [(await admin.resumeQueue(db, name)) ? "resumed" : "unchanged"],
+  ],
+  [
+    "end-hold",
+    async (admin, db, name, key) => [
+      (await admin.endHold(db, targetOf(name, key))) ? "hold_ended" : "unchanged",
+    ],
+  ],
+  [
+    "reset-limit",
+    async (admin, db, name, key) => [
+      (await admin.setLimit(db, targetOf(name, key), null)) ? "limit_reset" : "unchanged",
+    ],
   ],
   [
     "pause-schedule",

@@ -140,6 +140,8 @@ const ANSWERS: ReadonlyMap<string, string> = new Map([
   ["paused", "paused"],
   ["paused_unknown", "paused, but no job or worker has a queue of this name"],
   ["resumed", "resumed"],
+  ["hold_ended", "no longer held"],
+  ["limit_reset", "reset: the change of the limit is undone"],
   ["unchanged", "so before: nothing was changed"],
 ]);
 

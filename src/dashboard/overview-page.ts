@@ -6,6 +6,7 @@ import { lengthText } from "../admin/report/texts.js";
 import { activityList, periodLinks, periodOf } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
+import { limitList } from "./limit-list.js";
 import { queueTable, summarise, type Tally } from "./queue-table.js";
 import type { Page, PageRequest } from "./request.js";
 import { button, moment, quantity, wordMarkup } from "./widgets.js";
@@ -31,6 +32,7 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   const paused = await admin.listPausedQueues(db);
   const hasLimitKeys = counts.some(({ limited }) => limited > 0);
   const fullKeys = hasLimitKeys ? await admin.listFullKeys(db) : [];
+  const limits = await limitList(request);
   const workers = (await admin.listWorkers(db)).filter(({ isAlive }) => isAlive);
   const schedules = await admin.listSchedules(db);
   const mayBeHeldUp = counts.some(({ blocked, failed }) => blocked + failed > 0);
@@ -53,6 +55,7 @@ ${stuckList(request, stuckWork({ now, counts, workers, schedules, pausedQueues: 
 ${queueTable(request, queues)}
 ${fullKeys.length > 0 && fullKeyList(fullKeys)}
 ${total.isMore.failed && moreFailed(request, failedLimit)}
+${limits}
 <h2 id="failed">Failed</h2>
 ${failures.groups.length === 0 ? html`<p class="none">None: nothing has failed that is still there.</p>` : failureTable(request, failures, { label: "failed" })}
 <h2 id="activity">What ran</h2>

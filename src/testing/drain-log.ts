@@ -45,7 +45,10 @@ export interface DrainReport<N extends string = string> {
   readonly failed: readonly ErroredJob<N>[];
   /** Errored jobs that wait for their next attempt. */
   readonly retrying: readonly (ErroredJob<N> & { readonly retryInMs: number })[];
-  readonly snoozed: readonly (DrainedJob<N> & { readonly delayMs: number })[];
+  readonly snoozed: readonly (DrainedJob<N> & {
+    readonly delayMs: number;
+    readonly holds?: "limitKey" | "queue";
+  })[];
   /**
    * They wait in a step: for a message or a job; with `dueInMs` for a time too, which is null without one.
    *
@@ -128,7 +131,10 @@ export function createDrainLog(
     "attempt.errored": (event) =>
       end({ as: "retrying", job: { ...erroredOf(event), retryInMs: event.retryInMs } }),
     "job.snoozed": (event) =>
-      end({ as: "snoozed", job: { ...jobOf(event), delayMs: event.delayMs } }),
+      end({
+        as: "snoozed",
+        job: { ...jobOf(event), delayMs: event.delayMs, ...(event.holds && { holds: event.holds }) },
+      }),
     "job.waits": (event) =>
       end({ as: "waiting", job: { ...jobOf(event), dueInMs: event.dueInMs } }),
     "job.cancelled": (event) => end({ as: "cancelled", job: jobOf(event) }),

@@ -1,6 +1,6 @@
 /** The commands that pause and resume queues and schedules. */
 import type { Admin } from "../../admin/index.js";
-import { shellWord } from "../../admin/report/texts.js";
+import { shellWord, utcText } from "../../admin/report/texts.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { type Command, defineCommand, UsageError } from "../command.js";
 import { printable } from "../output.js";
@@ -63,13 +63,18 @@ Jobs can be enqueued meanwhile, and wait. Handlers that run go on.`,
 
 export const resumeQueue = defineNameChange({
   kind: "queue",
-  about: "Ends the pause of a queue, and wakes workers.",
+  about: "Ends the pause of a queue, and wakes workers. A hold stays: see end-hold.",
   examples: ["resume-queue mails"],
   async change(admin, tx, name) {
     const isResumed = await admin.resumeQueue(tx, name);
+    const [hold] = await admin.listHolds(tx, { queue: name, limit: 1 });
+    const held =
+      hold?.limitKey === null
+        ? `, but a job holds it until ${utcText(hold.until)}. To end that: drizzle-queue end-hold ${shellWord(name)}`
+        : "";
     return isResumed
-      ? { answer: "resumed", text: "resumed" }
-      : { answer: "unchanged", text: "it was not paused" };
+      ? { answer: "resumed", text: `resumed${held}` }
+      : { answer: "unchanged", text: `it was not paused${held}` };
   },
 });
 

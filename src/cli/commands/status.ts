@@ -8,12 +8,14 @@ import type {
   JobActivity,
   JobCounts,
   PausedQueue,
+  StoredHold,
   StoredWorker,
   TypicalTimes,
 } from "../../admin/index.js";
 import {
   backlogText,
   fullKeyText,
+  holdText,
   periodNamed,
   REPORT_DELAY,
 } from "../../admin/report/features.js";
@@ -31,6 +33,9 @@ import { type Column, type Output, paragraphs, printable, table } from "../outpu
 /** How many failed jobs are counted, the latest first. */
 const MOST_FAILED = 1_000_000;
 
+/** How many holds are listed. */
+const MOST_HOLDS = 10;
+
 /** What ran of a queue and job name, in sum. */
 type JobFigures = Omit<JobActivity, "slices">;
 
@@ -42,6 +47,7 @@ interface Status extends Session {
   readonly period: ActivityPeriod;
   readonly activity: readonly JobFigures[];
   readonly fullKeys: readonly FullKey[];
+  readonly holds: readonly StoredHold[];
   readonly workers: readonly StoredWorker[];
 }
 
@@ -85,6 +91,7 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
       const pausedQueues = await admin.listPausedQueues(tx);
       const hasLimitKeys = counts.some(({ limited }) => limited > 0);
       const fullKeys = hasLimitKeys ? await admin.listFullKeys(tx) : [];
+      const holds = await admin.listHolds(tx, { limit: MOST_HOLDS });
       const workers = await admin.listWorkers(tx);
       const unserved = unservedJobs(counts, workers);
       const activity = (await admin.activity(tx, { period })).map(inSum);
@@ -96,6 +103,7 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
         unserved,
         pausedQueues,
         fullKeys,
+        holds,
         period,
         activity,
         workers,
@@ -107,7 +115,7 @@ longer than it says, and 99 of 100 no longer than the number behind it (p99).`,
 });
 
 function statusText(output: Output, found: Status): string {
-  const { database, now, pausedQueues, fullKeys, period, activity } = found;
+  const { database, now, pausedQueues, fullKeys, holds, period, activity } = found;
   const backlogs = found.backlogs.map((backlog) => `Backlog of ${printable(backlogText(backlog))}`);
   const paused = pausedQueues.map(
     ({ queue, pausedAt }) => `${printable(queue)}, since ${timeText(pausedAt, now)}`,
@@ -117,6 +125,7 @@ function statusText(output: Output, found: Status): string {
     countsText(output, found),
     backlogs.length > 0 && backlogs.join("\n"),
     paused.length > 0 && `Paused queues: ${paused.join("; ")}`,
+    holds.length > 0 && `Holds: ${holds.map((hold) => printable(holdText(hold, now))).join("; ")}`,
     fullKeys.length > 0 &&
       `Limit keys whose jobs wait for places: ${fullKeys.map((key) => printable(fullKeyText(key))).join("; ")}`,
     activity.length > 0 && activityText(output, period, activity),

@@ -37,6 +37,7 @@ const reasonsOf = (job: Partial<StoredJob>, around: Partial<JobCircumstances> = 
   const waits = { steps: [], parent: null };
   const nothing = {
     pausedAt: null,
+    heldUntil: null,
     head: null,
     holderId: null,
     errorStep: null,
