@@ -4,7 +4,7 @@ import { expect, test } from "vitest";
 import { type Snippet, typeErrors } from "./compile.js";
 import { codeBlocks, projectFolder, readPages } from "./pages.js";
 
-const blocks = readPages().flatMap((page) =>
+const allBlocks = readPages().flatMap((page) =>
   codeBlocks(page)
     .filter(({ language }) => language === "ts")
     .map(
@@ -15,6 +15,9 @@ const blocks = readPages().flatMap((page) =>
       }),
     ),
 );
+/** A block that begins with `// saas/…` is cut from that example app, which `npm run types` compiles. */
+const cuts = allBlocks.filter(({ code }) => code.startsWith("// saas/"));
+const blocks = allBlocks.filter((block) => !cuts.includes(block));
 const examples = sourceFiles().flatMap(examplesIn);
 const wrong: Snippet = {
   at: "wrong:7",
@@ -30,6 +33,16 @@ const errorsOf = (snippets: readonly Snippet[]): readonly string[] =>
 test("every block of TypeScript in the docs compiles", () => {
   expect(blocks.length).toBeGreaterThan(8);
   expect(errorsOf(blocks)).toEqual([]);
+});
+
+test("every block that is cut from the example app stands in its file", () => {
+  const unindented = (text: string): string => text.replaceAll(/^ +/gm, "");
+  expect(cuts.length).toBeGreaterThan(5);
+  for (const { at, code } of cuts) {
+    const [first = "", ...lines] = code.split("\n");
+    const file = readFileSync(join(projectFolder, "examples/apps", first.slice(3)), "utf8");
+    expect(unindented(file), at).toContain(unindented(lines.join("\n")));
+  }
 });
 
 test("every example in a doc comment compiles", () => {

@@ -1,6 +1,6 @@
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, mkdirSync, mkdtempSync, realpathSync, rmSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, realpathSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import process from "node:process";
@@ -52,7 +52,8 @@ function install(name: string): string {
 
 /** Runs npm in an app's folder. What it wrote is part of the error, if it fails. */
 function npm(app: string, ...args: readonly string[]): void {
-  const env = { ...quietNpm(), ...ENVIRONMENT, DATABASE_URL: database.url };
+  const urls = { DATABASE_URL: database.url, OWNER_DATABASE_URL: database.url };
+  const env = { ...quietNpm(), ...ENVIRONMENT, ...urls };
   execFileSync("npm", args, { cwd: app, env, stdio: "pipe", encoding: "utf8" });
 }
 
@@ -169,4 +170,13 @@ test("the Hono app and its worker run from what their image would hold, and stop
     output: expect.stringContaining("worker.stopped"),
   });
   expect(await server.stop()).toMatchObject({ code: 0 });
+}, 300_000);
+
+// saas.test.ts runs it, with the packages of this project.
+test("the multi-tenant app installs, migrates and builds by its own settings", () => {
+  const app = install("saas");
+  npm(app, "run", "build");
+  expect(readdirSync(join(app, "dist"))).toEqual(
+    expect.arrayContaining(["server.js", "worker.js"]),
+  );
 }, 300_000);

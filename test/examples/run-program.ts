@@ -17,11 +17,16 @@ const projectFolder = fileURLToPath(new URL("../..", import.meta.url));
 /** Starts a program of examples/, on the server of `databaseUrl` or, without one, on its own. */
 export function startProgram(path: string, databaseUrl: string | undefined): Program {
   const { DATABASE_URL: _, ...env } = process.env;
-  const child = spawn(process.execPath, ["--import", "tsx", `examples/${path}`], {
-    cwd: projectFolder,
-    env: databaseUrl === undefined ? env : { ...env, DATABASE_URL: databaseUrl },
-    stdio: ["ignore", "pipe", "pipe"],
-  });
+  return startNode(
+    ["--import", "tsx", `examples/${path}`],
+    projectFolder,
+    databaseUrl === undefined ? env : { ...env, DATABASE_URL: databaseUrl },
+  );
+}
+
+/** Starts Node in a folder. It ends with the tests at the latest. */
+export function startNode(args: readonly string[], cwd: string, env: NodeJS.ProcessEnv): Program {
+  const child = spawn(process.execPath, args, { cwd, env, stdio: ["ignore", "pipe", "pipe"] });
   let output = "";
   for (const stream of [child.stdout, child.stderr]) {
     stream.setEncoding("utf8").on("data", (text: string) => {

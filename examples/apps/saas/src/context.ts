@@ -1,0 +1,7 @@
+import { AsyncLocalStorage } from "node:async_hooks";
+import { z } from "zod";
+
+export const contextSchema = z.object({ tenant: z.uuid(), requestId: z.string() });
+
+/** The context of the request that is being answered. */
+export const requests = new AsyncLocalStorage<z.infer<typeof contextSchema>>();

@@ -1,0 +1,23 @@
+import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import type { TxOf } from "drizzle-queue";
+import { Pool } from "pg";
+import { env } from "./env.js";
+
+const pool = new Pool({ connectionString: env.DATABASE_URL });
+pool.on("error", (error) => console.error(error.message)); // otherwise a lost idle connection ends the process
+
+export const db = drizzle({ client: pool });
+
+type Tx = TxOf<typeof db>;
+
+/** Tells the policies whose rows this transaction may read and write. */
+export const setTenant = (tx: Tx, tenant: string) =>
+  tx.execute(sql`select set_config('app.tenant', ${tenant}, true)`);
+
+/** Runs a transaction as a tenant. */
+export const asTenant = <T>(tenant: string, work: (tx: Tx) => Promise<T>): Promise<T> =>
+  db.transaction(async (tx) => {
+    await setTenant(tx, tenant);
+    return work(tx);
+  });

@@ -1,0 +1,16 @@
+import { eq } from "drizzle-orm";
+import { handlersFor } from "drizzle-queue/worker";
+import { admin } from "../../queue.js";
+import { setup } from "../../worker-setup.js";
+import { tenants } from "../accounts/schema.js";
+
+/** With null, a tenant has the limits that are in the code. */
+const webhookLimits = { free: null, pro: { running: 10, starts: { count: 50, perMs: 1_000 } } };
+
+export const handlers = handlersFor(setup, {
+  applyPlan: ({ payload: { tenant, plan }, commit }) =>
+    commit(async (tx) => {
+      await tx.update(tenants).set({ plan }).where(eq(tenants.id, tenant));
+      await admin.setLimit(tx, { queue: "webhooks", limitKey: tenant }, webhookLimits[plan]);
+    }),
+});

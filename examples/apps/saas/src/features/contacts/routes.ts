@@ -1,0 +1,15 @@
+import { Hono } from "hono";
+import { signedIn } from "../../auth.js";
+import { asTenant, db } from "../../db.js";
+import { queue } from "../../queue.js";
+import { contacts } from "./schema.js";
+
+export const routes = new Hono()
+  .get("/contacts", signedIn, async (c) =>
+    c.json(await asTenant(c.var.tenant, (tx) => tx.select().from(contacts).limit(100))),
+  )
+  .post("/contacts/sync", signedIn, async (c) => {
+    const { tenant, user } = c.var;
+    const { id, created } = await queue.enqueueNow(db, "syncContacts", { tenant, user });
+    return c.json({ id, created }, 202);
+  });

@@ -1,0 +1,27 @@
+import { SnoozeJob } from "drizzle-queue";
+import { handlersFor } from "drizzle-queue/worker";
+import { asTenant } from "../../db.js";
+import { setup } from "../../worker-setup.js";
+import { tenants } from "../accounts/schema.js";
+
+export const handlers = handlersFor(setup, {
+  deliverWebhook: async ({ payload, context, job, signal }) => {
+    const [account] = await asTenant(context.tenant, (tx) => tx.select().from(tenants));
+    if (!account?.webhookUrl) return;
+    // Tenants choose this URL. In production, send through a proxy that refuses internal addresses.
+    const answer = await fetch(account.webhookUrl, {
+      method: "POST",
+      headers: { "content-type": "application/json", "webhook-id": String(job.id) },
+      body: JSON.stringify(payload),
+      redirect: "error",
+      signal,
+    });
+    await answer.body?.cancel();
+    if (answer.status === 429) {
+      const seconds = Number(answer.headers.get("retry-after")) || 60;
+      const delayMs = Math.min(Math.max(seconds, 1), 3_600) * 1_000;
+      throw new SnoozeJob({ delayMs, holds: "limitKey" }); // this tenant's other webhooks wait too
+    }
+    if (!answer.ok) throw new Error(`HTTP ${answer.status}`);
+  },
+});

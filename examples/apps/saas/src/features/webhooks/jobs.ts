@@ -1,0 +1,19 @@
+import { defineJob } from "drizzle-queue";
+import { z } from "zod";
+import * as billing from "../billing/jobs.js";
+import * as contacts from "../contacts/jobs.js";
+
+export const jobs = {
+  deliverWebhook: defineJob({
+    payload: z.union([billing.messages.planChanged, contacts.messages.contactsSynced]),
+    on: ["planChanged", "contactsSynced"],
+    queue: "webhooks",
+    limitKey: ({ tenant }) => tenant,
+    tags: ({ tenant }) => ({ tenant }),
+    timeoutMs: 10_000,
+  }),
+};
+
+export const limits = {
+  webhooks: { perKey: { running: 1, starts: { count: 60, perMs: 60_000 } } },
+};

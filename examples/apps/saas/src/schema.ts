@@ -1,0 +1,1 @@
+export * from "drizzle-queue/schema"; // the queue's tables join your migrations

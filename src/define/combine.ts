@@ -1,0 +1,64 @@
+/** `combine`, which joins what several folders of an app define (ADR 0058). */
+import { invalidOption, isObject } from "../base/options.js";
+import { QueueError } from "../errors.js";
+
+/** What {@link combine} gives: one object with the properties of all parts. */
+export type Combined<Parts extends readonly object[], All = unknown> = Parts extends readonly [
+  infer First,
+  ...infer Rest extends readonly object[],
+]
+  ? Combined<Rest, All & First>
+  : Parts extends readonly []
+    ? { readonly [Name in keyof All]: All[Name] }
+    : All & Parts[number];
+
+/** The names of a part, if its type tells them. */
+type NamesOf<Part> = string extends keyof Part ? never : keyof Part & string;
+
+/** The names that two parts have. */
+type SharedNames<Parts, Seen = never, Shared = never> = Parts extends readonly [
+  infer First,
+  ...infer Rest,
+]
+  ? SharedNames<Rest, Seen | NamesOf<First>, Shared | Extract<NamesOf<First>, Seen>>
+  : Shared;
+
+/** Gives the same parts, or a type that they do not fit and that says why. */
+type WithoutSharedNames<Parts extends readonly object[]> = [SharedNames<Parts>] extends [never]
+  ? Parts
+  : readonly `drizzle-queue: two parts have the name "${SharedNames<Parts> & string}"`[];
+
+/**
+ * Joins the jobs, messages, limits or handlers of several folders into one frozen object.
+ *
+ * A name that two parts have does not compile. With `{ ...a, ...b }` the second would replace the first.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when two parts have the same name, or a part is no object.
+ * @example
+ * import { combine } from "drizzle-queue";
+ *
+ * const billingJobs = { charge: defineJob({ payload: z.object({ orderId: z.uuid() }) }) };
+ * const mailJobs = { welcome: defineJob({ payload: z.object({ userId: z.uuid() }) }) };
+ * export const queue = createQueue({ jobs: combine(billingJobs, mailJobs) });
+ */
+export function combine<const Parts extends readonly object[]>(
+  ...parts: WithoutSharedNames<Parts>
+): Combined<Parts>;
+export function combine(...parts: readonly unknown[]): unknown {
+  // No prototype, since a job may be called `constructor`.
+  const all: Record<string, unknown> = Object.create(null);
+  for (const [index, part] of parts.entries()) {
+    const what = `combine(): part ${index + 1}`;
+    if (!isObject(part) || Array.isArray(part))
+      throw invalidOption(what, "an object of names, as in combine(a, b)", part);
+    for (const [name, value] of Object.entries(part)) {
+      if (name in all)
+        throw new QueueError(
+          "INVALID_OPTION",
+          `${what} has the name "${name}", which an earlier part has too. Rename one of the two.`,
+        );
+      all[name] = value;
+    }
+  }
+  return Object.freeze(all);
+}

@@ -1,0 +1,184 @@
+import { once } from "node:events";
+import { createServer, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { json } from "node:stream/consumers";
+import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { waitUntil } from "../support/wait-until.js";
+import { BILLING_SECRET, createSaasApp, type SaasApp, type SaasProgram } from "./saas-app.js";
+
+let app: SaasApp;
+let server: SaasProgram;
+
+/** The webhooks that each user has got, and how the user answers the next one. */
+const inboxes = new Map<string, { got: unknown[]; answer(response: ServerResponse): unknown }>();
+const receiver = createServer((request, response) => {
+  void json(request).then((body) => {
+    const inbox = inboxes.get(request.url?.slice(1) ?? "");
+    inbox?.got.push(body);
+    return inbox?.answer(response);
+  });
+});
+
+beforeAll(async () => {
+  await once(receiver.listen(0, "127.0.0.1"), "listening");
+  app = await createSaasApp();
+  server = await app.start("server");
+});
+
+afterAll(async () => {
+  receiver.close();
+  const ended = await server.stop();
+  await app.remove();
+  expect(ended).toEqual({ code: 0, output: expect.stringMatching(/^Listening on port \d+\n$/) });
+});
+
+async function call<T>(route: string, token: string, body?: unknown): Promise<T> {
+  const [method = "", path] = route.split(" ");
+  const answer = await fetch(`${server.origin}${path}`, {
+    method,
+    headers: { authorization: `Bearer ${token}` },
+    body: body === undefined ? null : JSON.stringify(body),
+  });
+  if (!answer.ok) throw new Error(`${route}: ${answer.status}\n${server.output()}`);
+  return (answer.status === 204 ? undefined : await answer.json()) as T;
+}
+
+async function signUp(name: string) {
+  const inbox = { got: [] as unknown[], answer: (to: ServerResponse): unknown => to.end() };
+  inboxes.set(name, inbox);
+  const user = `${name}@example.com`;
+  const webhookUrl = `http://127.0.0.1:${(receiver.address() as AddressInfo).port}/${name}`;
+  const { tenant, token } = await call<{ tenant: string; token: string }>("POST /sign-up", "none", {
+    user,
+    webhookUrl,
+  });
+  return {
+    tenant,
+    user,
+    inbox,
+    call: <T>(route: string) => call<T>(route, token),
+    account: () => call<{ plan: string; isReady: boolean }>("GET /account", token),
+    hears: (count: number) =>
+      waitUntil(`${name} has ${count} webhooks`, () => inbox.got.length >= count),
+  };
+}
+
+/** Signs up, and waits until the jobs of the sign-up are done. */
+async function onboarded(name: string) {
+  const customer = await signUp(name);
+  await waitUntil(`${name} has no open job`, async () =>
+    (await jobsOf(customer.tenant)).every(({ status }) => status === "done"),
+  );
+  expect(customer.inbox.got.splice(0)).toEqual([
+    { type: "contactsSynced", tenant: customer.tenant, count: 2 },
+  ]);
+  return customer;
+}
+
+async function jobsOf(tenant: string) {
+  const { rows } = await app.database.pool.query<{ name: string; status: string }>(
+    "select name, status, waits_for from queue_jobs where context->>'tenant' = $1 order by id",
+    [tenant],
+  );
+  return rows;
+}
+
+const upgrade = (id: string, tenant: string) =>
+  call("POST /billing/webhook", BILLING_SECRET, { id, type: "planChanged", tenant, plan: "pro" });
+
+test("two clicks on Sync now give one job, and a user sees her own jobs with what they wait for", async () => {
+  const [ada] = await Promise.all([signUp("ada"), signUp("ben")]);
+  const { id } = await ada.call<{ id: number }>("POST /contacts/sync");
+  expect(await ada.call("POST /contacts/sync")).toEqual({ id, created: false });
+  expect(await ada.call("GET /account/jobs")).toEqual([
+    { id, name: "syncContacts", status: "queued", waitsFor: "worker" },
+    { id: expect.any(Number), name: "onboard", status: "queued", waitsFor: "worker" },
+  ]);
+});
+
+describe("with a worker", () => {
+  let worker: SaasProgram;
+  beforeAll(async () => {
+    worker = await app.start("worker");
+  });
+  afterAll(async () => {
+    expect(await worker.stop()).toMatchObject({ code: 0 });
+  });
+
+  test("a sign-up runs the jobs of three folders, as its tenant and with the id of its request", async () => {
+    const cleo = await onboarded("cleo");
+    expect(await jobsOf(cleo.tenant)).toMatchObject(
+      ["onboard", "syncContacts", "deliverWebhook"].map((name) => ({ name })),
+    );
+    expect(await cleo.account()).toMatchObject({ plan: "free", isReady: true });
+    expect(await cleo.call("GET /contacts")).toMatchObject([
+      { tenant: cleo.tenant },
+      { tenant: cleo.tenant },
+    ]);
+    expect(worker.output()).toMatch(/^\[[\da-f-]{36}\] onboard: begins with 2 contacts$/m);
+  });
+
+  test("the probes answer", async () => {
+    await expect.poll(async () => (await fetch(`${worker.origin}/ready`)).status).toBe(200);
+    expect((await fetch(`${worker.origin}/alive`)).status).toBe(200);
+  });
+
+  test("a tenant's job cannot write the rows of another tenant", async () => {
+    const [dan, eve] = await Promise.all([onboarded("dan"), onboarded("eve")]);
+    const before = await eve.call("GET /contacts");
+    const { rows } = await app.database.pool.query(
+      `insert into queue_jobs (queue, name, max_attempts, context, payload)
+       values ('default', 'syncContacts', 1, $1, $2) returning id`,
+      [
+        { tenant: dan.tenant, requestId: "with a wrong payload" },
+        { tenant: eve.tenant, user: dan.user },
+      ],
+    );
+    const ended = await waitUntil("the job has ended", async () => {
+      const found = await app.database.pool.query(
+        "select status, error_history::text from queue_jobs where id = $1 and finished_at is not null",
+        [rows[0].id],
+      );
+      return found.rows[0];
+    });
+    expect(ended).toEqual({
+      status: "failed",
+      error_history: expect.stringContaining("violates row-level security policy"),
+    });
+    expect(await eve.call("GET /contacts")).toEqual(before);
+  });
+
+  test("a billing webhook that comes twice changes the plan once, and the tenant's limit with it", async () => {
+    const finn = await onboarded("finn");
+    const unanswered: ServerResponse[] = [];
+    finn.inbox.answer = (response) => unanswered.push(response);
+    expect(await upgrade("event of Finn", finn.tenant)).toEqual({ isDuplicate: false });
+    expect(await upgrade("event of Finn", finn.tenant)).toEqual({ isDuplicate: true });
+    await expect.poll(finn.account).toMatchObject({ plan: "pro" });
+    expect((await jobsOf(finn.tenant)).filter(({ name }) => name === "applyPlan")).toHaveLength(1);
+
+    // The free plan allows one webhook at a time.
+    await finn.call("POST /contacts/sync");
+    await finn.hears(2);
+    expect(unanswered.map(({ closed }) => closed)).toEqual([false, false]);
+    for (const response of unanswered) response.end();
+  });
+
+  test("a 429 holds the webhooks of its tenant only, and deleting the account cancels them", async () => {
+    const [gil, hana] = await Promise.all([onboarded("gil"), onboarded("hana")]);
+    gil.inbox.answer = (response) => response.writeHead(429, { "retry-after": "600" }).end();
+    const deliveries = async () =>
+      (await jobsOf(gil.tenant)).filter(({ name }) => name === "deliverWebhook").slice(1);
+    await gil.call("POST /contacts/sync");
+    await expect.poll(deliveries).toMatchObject([{ status: "queued", waits_for: "snooze" }]);
+
+    await upgrade("event of Gil", gil.tenant);
+    await upgrade("event of Hana", hana.tenant);
+    await hana.hears(1);
+    expect(await deliveries()).toMatchObject([{ status: "queued" }, { status: "queued" }]);
+
+    await gil.call("DELETE /account");
+    expect(await deliveries()).toMatchObject([{ status: "cancelled" }, { status: "cancelled" }]);
+    expect(gil.inbox.got).toHaveLength(1);
+  });
+});
