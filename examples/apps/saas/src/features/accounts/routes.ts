@@ -30,7 +30,7 @@ export const routes = new Hono()
   })
   .get("/account/jobs", signedIn, async (c) => {
     const { tenant, user } = c.var;
-    const { jobs } = await admin.findJobs(db, { tags: { tenant, user } });
+    const jobs = await admin.findJobs(db, { tags: { tenant, user } });
     return c.json(jobs.map(({ id, name, status, waitsFor }) => ({ id, name, status, waitsFor })));
   })
   .delete("/account", signedIn, async (c) => {

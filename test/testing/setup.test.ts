@@ -1,0 +1,41 @@
+import { drizzle } from "drizzle-orm/node-postgres";
+import { combine, createQueue, defineJob } from "drizzle-queue";
+import { runHandler } from "drizzle-queue/testing";
+import { createWorker, defineWorker, handlersFor } from "drizzle-queue/worker";
+import pg from "pg";
+import { expect, inject, test } from "vitest";
+import { z } from "zod";
+
+const job = defineJob({ payload: z.void(), result: z.string() });
+const queue = createQueue({ jobs: { greet: job, part: job }, context: { schema: z.string() } });
+const db = drizzle(new pg.Pool({ connectionString: inject("databaseUrl") })); // nothing connects
+const setup = defineWorker({ queue, db, around: (_, run) => run({ word: "Hello" }) });
+const greetings = handlersFor(setup, { greet: ({ word, context }) => `${word} ${context}` });
+const invalid = (part: string) =>
+  expect.objectContaining({ code: "INVALID_OPTION", message: expect.stringContaining(part) });
+
+test("a handler gets the dependencies of its setup, or those that a test puts in their place", async () => {
+  const run = { handlers: greetings, name: "greet", payload: undefined, context: "Ada" } as const;
+  expect(await runHandler({ ...setup, ...run })).toMatchObject({ result: "Hello Ada" });
+  expect(
+    await runHandler({ ...setup, ...run, around: (_, next) => next({ word: "Hi" }) }),
+  ).toMatchObject({ result: "Hi Ada" });
+});
+
+test("a worker needs the handlers of all folders", () => {
+  const partings = handlersFor(setup, { part: () => "Bye" });
+  expect(createWorker({ ...setup, handlers: combine(greetings, partings) }).id).toBeTypeOf("string");
+  expect(() => createWorker({ ...setup, handlers: greetings as never })).toThrow(
+    invalid('job "part" needs a function'),
+  );
+});
+
+test("refuses a misspelt hook, a handler without a job, and a queue in place of a setup", () => {
+  expect(() => defineWorker({ queue, db, beforecommit: () => 0 } as never)).toThrow(
+    invalid('defineWorker(): unknown option "beforecommit"'),
+  );
+  expect(() => handlersFor(setup, { great: () => "" } as never)).toThrow(
+    invalid('"great" is not a job'),
+  );
+  expect(() => handlersFor(queue as never, {})).toThrow(invalid("made by defineWorker()"));
+});
