@@ -2,7 +2,6 @@ import { eq } from "drizzle-orm";
 import { Hono } from "hono";
 import { z } from "zod";
 import { signedIn, tokenOf } from "../../auth.js";
-import { requests } from "../../context.js";
 import { asTenant, db } from "../../db.js";
 import { admin, queue } from "../../queue.js";
 import { tenants } from "./schema.js";
@@ -16,12 +15,11 @@ export const routes = new Hono()
   .post("/sign-up", async (c) => {
     const { user, webhookUrl } = signUp.parse(await c.req.json().catch(() => undefined));
     const tenant = crypto.randomUUID();
-    await requests.run({ tenant, requestId: c.get("requestId") }, () =>
-      asTenant(tenant, async (tx) => {
-        await tx.insert(tenants).values({ id: tenant, webhookUrl });
-        await queue.send(tx, "signedUp", tenant, { tenant, user });
-      }),
-    );
+    const context = { tenant, requestId: c.get("requestId") };
+    await asTenant(tenant, async (tx) => {
+      await tx.insert(tenants).values({ id: tenant, webhookUrl });
+      await queue.send(tx, "signedUp", tenant, { tenant, user }, { context });
+    });
     return c.json({ tenant, token: await tokenOf({ tenant, user }) }, 201);
   })
   .get("/account", signedIn, async (c) => {

@@ -1,7 +1,6 @@
 import { Hono } from "hono";
 import { bearerAuth } from "hono/bearer-auth";
 import { z } from "zod";
-import { requests } from "../../context.js";
 import { db } from "../../db.js";
 import { env } from "../../env.js";
 import { queue } from "../../queue.js";
@@ -12,9 +11,9 @@ const fromProvider = bearerAuth({ token: env.BILLING_SECRET });
 
 export const routes = new Hono().post("/billing/webhook", fromProvider, async (c) => {
   const { id, ...change } = billingEvent.parse(await c.req.json().catch(() => undefined));
-  const { tenant } = change;
-  const { created } = await requests.run({ tenant, requestId: c.get("requestId") }, () =>
-    db.transaction((tx) => queue.send(tx, "planChanged", tenant, change, { idempotencyKey: id })),
+  const context = { tenant: change.tenant, requestId: c.get("requestId") };
+  const { created } = await db.transaction((tx) =>
+    queue.send(tx, "planChanged", change.tenant, change, { idempotencyKey: id, context }),
   );
   return c.json({ isDuplicate: !created });
 });
