@@ -1,7 +1,10 @@
 import { AsyncLocalStorage } from "node:async_hooks";
+import { type } from "arktype";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import type { Schema } from "drizzle-queue";
 import type { Hooks } from "drizzle-queue/worker";
+import * as v from "valibot";
 import { z } from "zod";
 import type { Ledger } from "./ledger.js";
 import { type Release, second } from "./releases.js";
@@ -19,6 +22,7 @@ export const QUEUES = ["default", "payments", "sync", "calls"] as const;
 const RATE = { count: 2, perMs: 100 };
 
 const named = z.object({ ref: z.string() });
+type Named = z.infer<typeof named>;
 const booking = named.extend({ account: z.string(), turn: z.int().optional() });
 const ofTenant = named.extend({ tenant: z.string() });
 const announcement = booking.extend(ofTenant.shape);
@@ -60,7 +64,12 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, 
   const hasTags = release !== second;
   const tagged = hasTags ? { tags: tagsOf } : {};
   const usual = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SOON_MS }) };
-  const payment = { ...usual, payload: named, result: z.string(), queue: "payments" };
+  /** 0.2.0 knows only zod. */
+  const schemas: { payload: Schema<Named, Named>; result: Schema<string, string> } =
+    release === second
+      ? { payload: named, result: z.string() }
+      : { payload: v.object({ ref: v.string() }), result: type("string") };
+  const payment = { ...usual, ...schemas, queue: "payments" };
   const ofAccount = { ...usual, orderingKey: ({ account }: { account: string }) => account };
   const fair = { ...usual, queue: "sync", limitKey: ({ tenant }: { tenant: string }) => tenant };
   /** 0.2.0 knows no subscribers. */
