@@ -101,10 +101,13 @@ function valuesOf({ tags, states, names, queue, kind }: TagsRequest, beforeId = 
   };
 }
 
-const STATES = "any($states::text::text[])";
+/** As a subquery, the list is parsed once and not for each row. */
+const anyOf = (list: string): string => `any((select ${list}::text::text[])::text[])`;
+
+const STATES = anyOf("$states");
 
 const FITS = `(status = ${STATES} or ('holding' = ${STATES} and ${isHolder()}))
-  and ($names::text is null or name = any($names::text::text[])) and ($queue::text is null or queue = $queue::text)
+  and ($names::text is null or name = ${anyOf("$names")}) and ($queue::text is null or queue = $queue::text)
   and ($kind::bigint is null or (${hasStatus("failed")} and ${ERROR_KIND} = $kind::bigint))`;
 
 const findText = `

@@ -24,7 +24,8 @@ export const tagValues = (
   beforeId: number,
 ): Values => ({ tags, outcomes: textList(outcomes), beforeId: beforeId || Number.MAX_SAFE_INTEGER });
 
-const TAGS = "$tags::text::jsonb";
+/** As a subquery, it is parsed once and not for each row. */
+const TAGS = "(select $tags::text::jsonb)";
 
 /**
  * The rows of one section that have the tags.
