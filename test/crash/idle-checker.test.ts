@@ -24,14 +24,14 @@ function isIdle(byLabel: Record<string, number>, batches = 0) {
 }
 
 test("a worker may prune while it is watched", () => {
-  expect(isIdle({ scan: 12, find_old_children: 11, prune_children: 9 }, 9)).toBe(true);
+  expect(isIdle({ scan: 15, find_old_children: 11, prune_children: 9 }, 9)).toBe(true);
 });
 
 test("pruning that deletes nothing must come to an end", () => {
-  expect(isIdle({ scan: 12, find_old_children: 11, prune_children: 9 })).toBe(false);
+  expect(isIdle({ scan: 15, find_old_children: 11, prune_children: 9 })).toBe(false);
 });
 
 test("pruning gives no room for more polls", () => {
-  expect(isIdle({ scan: 18, find_old_children: 1 }, 9)).toBe(true);
-  expect(isIdle({ scan: 19, find_old_children: 1 }, 9)).toBe(false);
+  expect(isIdle({ scan: 21, find_old_children: 1 }, 9)).toBe(true);
+  expect(isIdle({ scan: 22, find_old_children: 1 }, 9)).toBe(false);
 });

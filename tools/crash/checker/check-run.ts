@@ -23,6 +23,7 @@ import { deletedJobsAreJournaled } from "./invariants/journal.js";
 import { placesAreKept } from "./invariants/limits.js";
 import { linesAreKept } from "./invariants/ordering.js";
 import { exitsAreOurs, logsAreClean, nobodyIsDeaf, nothingIsStranded } from "./invariants/peace.js";
+import { holdsAreKept, ratesAreKept } from "./invariants/rates.js";
 import {
   childrenAreHeard,
   effectsHaveTheirSteps,
@@ -88,12 +89,14 @@ const INVARIANTS: readonly Invariant[] = [
   childrenAreHeard,
 ];
 
-/** These are about steps that 0.2.0 does not have, so a fleet of two versions does not take them. */
+/** These are about steps, rates and holds that 0.2.0 does not have, so a fleet of two versions has none of them. */
 const OF_ONE_VERSION: readonly Invariant[] = [
   handledErrorsStay,
   triesAreCounted,
   valuesAreWhole,
   roundsAreApart,
+  ratesAreKept,
+  holdsAreKept,
 ];
 
 const OF_TWO_VERSIONS: readonly Invariant[] = [

@@ -26,6 +26,7 @@ export const bundleOldFleet = (folder: string, release: string): Promise<string>
 
 const DOORS = {
   "drizzle-queue": join(projectFolder, "src/index.ts"),
+  "drizzle-queue/admin": join(projectFolder, "src/admin/index.ts"),
   "drizzle-queue/worker": join(projectFolder, "src/worker/index.ts"),
 };
 

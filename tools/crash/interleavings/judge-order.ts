@@ -40,6 +40,7 @@ export async function judgeOrder(watcher: pg.Client, key: string): Promise<strin
     outside: await rows<EffectEntry>(effectsQuery("outside")),
     steps: await rows<StepEntry>(stepsQuery),
     stepEffects: await rows<StepEffectEntry>(stepEffectsQuery),
+    ratedClaims: [],
     attempts: [],
     fleet: [],
   } as unknown as Ledger;

@@ -1,7 +1,7 @@
 import { tableNames } from "../../../src/db/table-names.js";
 import { claimJobs } from "../../../src/engine/claim/loop.js";
 import { withinLimit } from "../../../src/features/limits/sql.js";
-import { PLACES } from "../plan/orders.js";
+import { PLACES } from "../plan/rates.js";
 import { executorOf, type Hold, LEASE_MS, type Session, type Step } from "./actor.js";
 
 const tables = tableNames();

@@ -1,4 +1,5 @@
 import type { OrderKind } from "../plan/orders.js";
+import type { TenantLimit } from "../plan/rates.js";
 
 /** What a producer knows of one enqueue: written before it is sent, and once it is answered. */
 export type AckEntry =
@@ -149,6 +150,19 @@ export interface AuditedRow {
   readonly limitKey: string | null;
   /** How often it has restarted, by its payload. */
   readonly round: number;
+}
+
+/** A job that was taken from the queue with rates, and what was committed when its claim began. */
+export interface RatedClaim {
+  readonly seq: number;
+  readonly jobId: number;
+  readonly version: number;
+  readonly limitKey: string;
+  readonly statementMs: number;
+  /** The last limit that an app had set for its limit key. */
+  readonly limit: TenantLimit | null;
+  /** The latest end of a hold of its limit key or its queue. */
+  readonly heldUntilMs: number | null;
 }
 
 /** How a job ended that a step has waited for, as its parent was told. */

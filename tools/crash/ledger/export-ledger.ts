@@ -1,12 +1,14 @@
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type pg from "pg";
+import { HOLDS_QUEUE_EVERY } from "../plan/rates.js";
 import type {
   AuditEntry,
   EffectEntry,
   FinalState,
   JobRow,
   OrderRow,
+  RatedClaim,
   StepEffectEntry,
   StepEntry,
 } from "./entries.js";
@@ -37,6 +39,20 @@ export const stepsQuery = `
 export const stepEffectsQuery = `
   select job_id as "jobId", round, name, version, who, xid::text as xid from ledger.step_effects order by job_id`;
 
+/** Holds are read from the rows of the jobs that have snoozed, so a hold that the library has lost counts too. */
+const ratedClaims = `
+  with snooze as materialized (
+    select xid, no, new ->> 'limitKey' as limit_key, (new ->> 'dueMs')::float8 as due_ms from ledger.audit
+    where name = 'holding' and new ->> 'status' = 'queued' and old ->> 'status' = 'running'
+      and (new ->> 'attempts')::int < (old ->> 'attempts')::int and (new ->> 'dueMs')::numeric > extract(epoch from statement_at) * 1000
+  )
+  select seq, job_id as "jobId", version, limit_key as "limitKey", (extract(epoch from statement_at) * 1000)::float8 as "statementMs",
+    (select value from ledger.limits as changed
+      where changed.limit_key = claim.limit_key and pg_visible_in_snapshot(xid, snapshot) order by changed.seq desc limit 1) as limit,
+    (select max(due_ms) from snooze
+      where (snooze.limit_key = claim.limit_key or no % ${HOLDS_QUEUE_EVERY} = 0) and pg_visible_in_snapshot(xid, snapshot)) as "heldUntilMs"
+  from ledger.rated_claims as claim order by seq`;
+
 const jobs = `
   select id as "jobId", ledger.no_of(payload) as no, name, status, last_error as "lastError", ledger.is_old(job) as "isOld"
   from public.queue_jobs as job where ledger.no_of(payload) is not null order by id`;
@@ -51,6 +67,7 @@ export async function exportLedger(client: pg.Client, folder: string): Promise<v
   await exportRows<EffectEntry>(client, join(folder, "outside.jsonl"), effectsQuery("outside"));
   await exportRows<StepEntry>(client, join(folder, "steps.jsonl"), stepsQuery);
   await exportRows<StepEffectEntry>(client, join(folder, "step-effects.jsonl"), stepEffectsQuery);
+  await exportRows<RatedClaim>(client, join(folder, "rated-claims.jsonl"), ratedClaims);
   await exportRows<JobRow>(client, join(folder, "jobs.jsonl"), jobs);
   await exportRows<OrderRow>(client, join(folder, "orders.jsonl"), orders);
   writeFileSync(join(folder, "final.jsonl"), `${JSON.stringify(await finalState(client))}\n`);

@@ -100,9 +100,31 @@ const STEPS = `
   create trigger watch_end after update on public.queue_steps for each row
     when (old.ended_at is null and new.ended_at is not null) execute function ledger.watch_steps()`;
 
+/** Keeps the limits that apps have set, and the snapshot of each claim from the queue with rates. */
+const RATES = `
+  create table ledger.limits (
+    seq bigint generated always as identity, xid xid8 not null default pg_current_xact_id(),
+    limit_key text not null, value jsonb not null);
+  create table ledger.rated_claims (
+    seq bigint generated always as identity, statement_at timestamptz not null, snapshot pg_snapshot not null,
+    job_id bigint not null, version int not null, limit_key text not null);
+  create function ledger.watch_rated() returns trigger language plpgsql security definer set search_path = '' as $$
+  begin
+    insert into ledger.rated_claims (statement_at, snapshot, job_id, version, limit_key)
+    values (pg_catalog.statement_timestamp(), pg_catalog.current_setting('crash.snapshot')::pg_catalog.pg_snapshot,
+      new.id, new.lease_version, new.fair_key);
+    return null;
+  end $$;
+  create trigger watch_rated after update on public.queue_jobs for each row
+    when (new.queue = 'rated' and new.status = 'running' and new.lease_version > old.lease_version
+      -- The condition runs under the claim's snapshot. The function gets a later one.
+      and set_config('crash.snapshot', pg_current_snapshot()::text, true) is not null)
+    execute function ledger.watch_rated()`;
+
 /** Creates the ledger beside the queue's tables. */
 export async function createLedger(client: pg.Client): Promise<void> {
   await client.query(TABLES);
   await client.query(AUDIT);
   await client.query(STEPS);
+  await client.query(RATES);
 }

@@ -14,6 +14,7 @@ import type {
   FleetEntry,
   JobRow,
   OrderRow,
+  RatedClaim,
   StepEffectEntry,
   StepEntry,
 } from "./entries.js";
@@ -50,6 +51,7 @@ export interface Ledger {
   readonly outside: readonly EffectEntry[];
   readonly steps: readonly StepEntry[];
   readonly stepEffects: readonly StepEffectEntry[];
+  readonly ratedClaims: readonly RatedClaim[];
   readonly jobs: readonly JobRow[];
   readonly orderRows: readonly OrderRow[];
   readonly final: FinalState;
@@ -78,6 +80,7 @@ export function readLedger(folder: string): Ledger {
     outside: one<EffectEntry>("outside.jsonl"),
     steps: one<StepEntry>("steps.jsonl"),
     stepEffects: one<StepEffectEntry>("step-effects.jsonl"),
+    ratedClaims: one<RatedClaim>("rated-claims.jsonl"),
     jobs: one<JobRow>("jobs.jsonl"),
     orderRows: one<OrderRow>("orders.jsonl"),
     final,

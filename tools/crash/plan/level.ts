@@ -46,6 +46,8 @@ export interface Level {
   readonly batched: number;
   /** How many jobs have a limit key. */
   readonly limited: number;
+  /** How many jobs have a limit key with a rate. */
+  readonly rated: number;
   /** How long the fleet is watched once nothing is left to do; 0 for not at all. */
   readonly idleMs: number;
   /** The release whose workers, producers and SQL function run beside ours, if any does. */
@@ -79,6 +81,7 @@ export const T0: Level = {
   durable: 40,
   batched: 200,
   limited: 120,
+  rated: 300,
   idleMs: 3_000,
 };
 
@@ -109,6 +112,7 @@ const T1: Level = {
   durable: 400,
   batched: 2_000,
   limited: 1_500,
+  rated: 3_000,
   idleMs: 10_000,
 };
 
@@ -136,6 +140,7 @@ const T2: Level = {
   durable: 2_000,
   batched: 10_000,
   limited: 6_000,
+  rated: 12_000,
   idleMs: 60_000,
 };
 
@@ -164,6 +169,7 @@ const THROUGHPUT: Level = {
   durable: 0,
   batched: 0,
   limited: 0,
+  rated: 0,
   idleMs: 6_000,
 };
 
@@ -180,6 +186,7 @@ export const POINT: Level = {
   durable: 0,
   batched: 0,
   limited: 0,
+  rated: 0,
   workers: 1,
   producers: 1,
   leaseMs: 1_000,
@@ -190,6 +197,8 @@ export const POINT: Level = {
 export const besideOldRelease = (level: Level): Level => ({
   ...level,
   beside: OLD_RELEASE,
+  // 0.2.0 has no rates for limit keys.
+  rated: 0,
   chaosMs: Math.max(level.chaosMs, 30_000),
 });
 

@@ -1,5 +1,6 @@
 import type { Level } from "./level.js";
 import { createRandom, type Random } from "./random.js";
+import { TENANTS } from "./rates.js";
 
 /** What a job is made to do. */
 export type OrderKind =
@@ -51,6 +52,12 @@ export type OrderKind =
   | "limited"
   /** Has no limit key, in the queue of those that have one. */
   | "keyless"
+  /** Has a limit key with a rate, in a queue with a rate. */
+  | "rated"
+  /** The same, and the transaction that enqueues it changes the limit of its limit key. */
+  | "upgrading"
+  /** The same, and its first attempt holds its limit key or its queue. */
+  | "holding"
   /** Replaces the payload of the job of its ordering key that waits. Only in a fleet of two versions. */
   | "debounced";
 
@@ -80,9 +87,6 @@ export const lineOf = (no: number): string => `line ${no % LINES}`;
 
 /** The limit key of a limited job: few enough that each always has jobs that wait. */
 export const customerOf = (no: number): string => `customer ${no % LINES}`;
-
-/** How many jobs of a limit key may run at once. */
-export const PLACES = 2;
 
 /** How many of 1,000 jobs are of each kind, or where the level says it; the rest is `effect`. */
 const MIX: readonly (readonly [OrderKind, number | "half of contested"])[] = [
@@ -156,6 +160,8 @@ function oneOfEach({ leaseMs }: Level): Order[] {
     "ordered-settle",
     "ordered-settle",
     "ordered-settle",
+    "upgrading",
+    "holding",
   ];
   const ways = ["transaction", "batch", "now"] as const;
   return kinds.map((kind, index) => ({
@@ -176,7 +182,7 @@ function oneOfEach({ leaseMs }: Level): Order[] {
  * producer has given it up.
  */
 const isTransaction = (kind: OrderKind): boolean =>
-  kind === "keyed" || kind === "keyed-settle" || kind === "durable" || kind === "debounced";
+  ["keyed", "keyed-settle", "durable", "debounced", "upgrading"].includes(kind);
 
 /** Keyed jobs are one, and ordered and limited ones of one key. */
 function noOf(kind: OrderKind, index: number): number {
@@ -211,6 +217,7 @@ function mixed(level: Level, seed: number): Order[] {
       batched(level, seed),
       limited(level, seed),
       debounced(level, seed),
+      rated(level, seed),
     )
     .map((order) => (goesBySql(level, order) ? { ...order, way: "sql" as const } : order))
     .sort((a, b) => a.atMs - b.atMs);
@@ -277,6 +284,22 @@ function debounced(level: Level, seed: number): Order[] {
   );
 }
 
+/** Each tenant gets more jobs in a burst than its rate lets start. */
+const BURST = 5 * TENANTS;
+
+/** Drawn by themselves too. They never meet debounced jobs, so they can have their numbers. */
+function rated(level: Level, seed: number): Order[] {
+  const random = createRandom(seed ^ 0x4a7ed);
+  const first = level.jobs + level.unwanted + level.durable + level.batched + level.limited + 1;
+  const betweenMs = (level.chaosMs * 0.8 * BURST) / level.rated;
+  return Array.from({ length: level.rated }, (_, index) => {
+    const kind = random.next() < 0.8 ? "rated" : random.pick(["upgrading", "holding"] as const);
+    const order = makeOrder(random, level, { no: first + index, kind, spanMs: 1_000 });
+    const burstMs = level.calmMs + Math.round(Math.floor(index / BURST) * betweenMs);
+    return { ...order, atMs: burstMs + order.atMs };
+  });
+}
+
 const BY_SQL: ReadonlySet<OrderKind> = new Set(["effect", "ordered", "limited", "keyless"]);
 
 /** The function that 0.2.0 has printed stays in the database, and is called in every phase. */
@@ -327,6 +350,6 @@ function workOf(random: Random, { leaseMs }: Level, kind: OrderKind): number {
   if (kind === "slow-commit") return Math.round(leaseMs * (0.2 + random.next() * 0.25));
   if (kind === "blocking") return Math.round(leaseMs * (0.2 + random.next()));
   // Long enough that the others of its key wait for its end.
-  if (kind === "limited") return random.integer(10, 200);
+  if (kind === "limited" || kind === "rated") return random.integer(10, 200);
   return random.next() < 0.1 ? random.integer(50, 400) : random.integer(0, 20);
 }

@@ -6,6 +6,7 @@ import { FailJob, SnoozeJob } from "drizzle-queue";
 import { contestedText, LINGER_MS } from "../fleet/contest.js";
 import { childOf, echoOf } from "../plan/numbers.js";
 import type { OrderKind } from "../plan/orders.js";
+import { HOLDS_QUEUE_EVERY } from "../plan/rates.js";
 import {
   type Attempt,
   type Context,
@@ -50,6 +51,12 @@ export function createHandlers(tools: HandlerTools) {
     batched: batchHandler(tools),
     limited: flakes,
     keyless: commits,
+    rated: commits,
+    upgrading: commits,
+    holding: tell(async (attempt) => {
+      if ((await tellOutside(attempt)) === 1) throw holdOf(attempt);
+      await attempt.commit((tx) => effect(tx, attempt));
+    }),
     debounced: commits,
     snoozing: tell(async (attempt) => {
       if ((await tellOutside(attempt)) === 1) throw new SnoozeJob({ delayMs: 300 });
@@ -144,6 +151,12 @@ async function attemptOf(
     throw error;
   }
 }
+
+/** The hold of a limit key outlasts the window of its rate, which would otherwise hide a hold that is broken. */
+const holdOf = ({ payload, tools }: Attempt): SnoozeJob =>
+  payload.no % HOLDS_QUEUE_EVERY === 0
+    ? new SnoozeJob({ delayMs: 200, holds: "queue" })
+    : new SnoozeJob({ delayMs: tools.leaseMs * 0.8, holds: "limitKey" });
 
 /** The words of a contested job's holder are late; whoever follows him is still at it when they arrive. */
 async function contend({ payload, job, tools }: Attempt): Promise<void> {

@@ -1,7 +1,8 @@
 import { createQueue, defineJob, defineJobs, fixed, keepLatest } from "drizzle-queue";
 import { z } from "zod";
 import type { Level } from "../plan/level.js";
-import { customerOf, lineOf, type OrderKind, PLACES } from "../plan/orders.js";
+import { customerOf, lineOf, type OrderKind } from "../plan/orders.js";
+import { PLACES, QUEUE_RATE, TENANT_LIMIT, tenantOf } from "../plan/rates.js";
 import { MARKER } from "./surroundings.js";
 
 /** Enough that nothing but its own doing makes a job fail: in T2, one of four leases lost it a hundred times. */
@@ -43,6 +44,12 @@ export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "b
     queue: "limited",
     limitKey: ({ no }: { readonly no: number }) => (no % 2 === 0 ? customerOf(no) : null),
   };
+  // 0.2.0 would refuse the limits of their queue. Nobody orders them beside it.
+  const rated = {
+    ...usual,
+    queue: beside === undefined ? "rated" : "limited",
+    limitKey: ({ no }: { readonly no: number }) => tenantOf(no),
+  };
   const jobs = defineJobs({
     effect: defineJob(usual),
     delayed: defineJob(usual),
@@ -73,6 +80,9 @@ export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "b
     "ordered-settle": defineJob({ ...usual, orderingKey: ({ no }) => `settled ${lineOf(no)}` }),
     limited: defineJob({ ...usual, queue: "limited", limitKey: ({ no }) => customerOf(no) }),
     keyless: defineJob({ ...usual, queue: "limited" }),
+    rated: defineJob(rated),
+    upgrading: defineJob(rated),
+    holding: defineJob(rated),
     debounced: defineJob({
       ...usual,
       ...halfWithKey,
@@ -81,7 +91,10 @@ export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "b
     }),
     poison: defineJob({ ...usual, maxAttempts: 3, whenFailed: "echo" }),
   });
-  const limits = { limited: { running: 3 * PLACES, perKey: { running: PLACES } } };
+  const limits = {
+    limited: { running: 3 * PLACES, perKey: { running: PLACES } },
+    ...(beside === undefined && { rated: { starts: QUEUE_RATE, perKey: TENANT_LIMIT } }),
+  };
   return createQueue({ jobs, limits, messages: { answer: z.string() } });
 }
 

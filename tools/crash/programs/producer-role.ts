@@ -3,12 +3,14 @@ import { join } from "node:path";
 import process from "node:process";
 import { setTimeout as pauseFor } from "node:timers/promises";
 import { sql } from "drizzle-orm";
+import { createAdmin } from "drizzle-queue/admin";
 import type pg from "pg";
 import type { AckEntry } from "../ledger/entries.js";
 import { type Journal, openJournal, readJournal } from "../ledger/journal.js";
 import type { Level } from "../plan/level.js";
 import { customerOf, lineOf, makeOrders, type Order } from "../plan/orders.js";
 import { untilPhaseOf } from "../plan/phases.js";
+import { changedLimitOf, tenantOf } from "../plan/rates.js";
 import type { Tx } from "./attempt.js";
 import { type CrashQueue, createCrashQueue, NASTY, PLENTY } from "./jobs.js";
 import { createMessages, type Messages } from "./send-messages.js";
@@ -155,9 +157,19 @@ async function waysOf(producer: Producer, orders: readonly Order[]): Promise<Ans
         sql`insert into ledger.orders (no, job_id, who) values (${no}, ${answers[index]?.id}, ${who})`,
       );
     }
+    if (first.kind === "upgrading") await changeLimit(tx, queue, first);
     if (first.rollsBack) throw new RolledBack();
     return answers;
   });
+}
+
+/** The ledger's row comes second. So the lock on the limit gives the rows of one limit key the order of their commits. */
+async function changeLimit(tx: Tx, queue: CrashQueue, { no }: Order): Promise<void> {
+  const [limitKey, limit] = [tenantOf(no), changedLimitOf(no)];
+  await createAdmin({ queue }).setLimit(tx, { queue: "rated", limitKey }, limit);
+  await tx.execute(
+    sql`insert into ledger.limits (limit_key, value) values (${limitKey}, ${JSON.stringify(limit)})`,
+  );
 }
 
 async function enqueueIn(

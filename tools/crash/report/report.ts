@@ -29,7 +29,7 @@ export const besideNotes = ({ beside }: Level): string[] =>
     ? []
     : [
         `Phases: ${beside} alone, both versions, ours alone, a rollback to ${beside}, both, and ours to the end. The SQL function of ${beside} enqueues in all of them.`,
-        `Not judged: D6 to D9, which are about steps that ${beside} does not have. K1 does not count the jobs that ${beside} holds, since a key may exceed its limit while that runs.`,
+        `Not judged: D6 to D9, K2 and K3, which are about steps, rates and holds that ${beside} does not have. K1 does not count the jobs that ${beside} holds, since a key may exceed its limit while that runs.`,
       ];
 
 /** The whole report of a run. */

@@ -4,10 +4,10 @@ import type { Ledger } from "../../ledger/read-ledger.js";
 import { inquire, type Verdict } from "../verdict.js";
 
 /**
- * What an idle worker may send in a minute. Each second it looks for jobs, for the jobs of the queue with
+ * What an idle worker may send in a minute. Each second it looks for jobs, for the jobs of the two queues with
  * limits per key, and for messages. After 0.2.0 has run beside it, it also looks for old rows.
  */
-const STATEMENTS_A_MINUTE = 255;
+const STATEMENTS_A_MINUTE = 315;
 
 /** Of these, so many are the minute's round of pruning and waking. All of it may fall into a short watch. */
 const ROUND = 11;
@@ -45,7 +45,7 @@ const BYTES_PER_JOB = 10;
 export function idlenessIsCheap({ facts, attempts }: Ledger): Verdict {
   const inquiry = inquire(
     "I15",
-    "an idle worker sends at most 255 statements a minute, and has let go of every job that it ran",
+    "an idle worker sends at most 315 statements a minute, and has let go of every job that it ran",
   );
   const rests = new Map(
     attempts.flatMap((entry) => (entry.what === "rest" ? [[entry.who, entry] as const] : [])),

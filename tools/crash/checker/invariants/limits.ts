@@ -1,6 +1,6 @@
 import type { AuditEntry } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
-import { PLACES } from "../../plan/orders.js";
+import { PLACES } from "../../plan/rates.js";
 import { groupBy, isClaim, oldProcesses } from "../history.js";
 import { inquire, type Verdict } from "../verdict.js";
 
@@ -14,7 +14,10 @@ export function placesAreKept(ledger: Ledger): Verdict {
   const old = oldProcesses(ledger);
   const inquiry = inquire(
     "K1",
-    `of the jobs of one limit key at most ${PLACES} have a valid lease at one time${old.size > 0 ? ", those that 0.2.0 holds aside" : ""}`,
+    `of the jobs of one limit key at most ${PLACES}, or as many as an app has set, have a valid lease at one time${old.size > 0 ? ", those that 0.2.0 holds aside" : ""}`,
+  );
+  const changed = new Map(
+    ledger.ratedClaims.map(({ jobId, version, limit }) => [`${jobId} ${version}`, limit?.running]),
   );
   const keyOf = ({ old, new: now }: AuditEntry) => (now ?? old)?.limitKey ?? null;
   const limited = audit.filter((entry) => keyOf(entry) !== null);
@@ -29,11 +32,12 @@ export function placesAreKept(ledger: Ledger): Verdict {
       const { jobId, new: now, statementMs } = entry;
       if (counts(entry)) leases.set(jobId, now?.leaseMs ?? 0);
       else leases.delete(jobId);
-      if (!isClaim(entry)) continue;
+      if (!isClaim(entry) || now?.status !== "running") continue;
+      const places = changed.get(attemptOf(entry)) ?? PLACES;
       const running = [...leases].filter(([, leaseMs]) => leaseMs > statementMs);
       const ids = running.map(([id]) => id).join(", ");
       inquiry.look(
-        running.length > PLACES && `jobs ${ids} of ${key} ran at once when ${jobId} was taken`,
+        running.length > places && `jobs ${ids} of ${key} ran at once when ${jobId} was taken`,
       );
     }
   }
