@@ -8,6 +8,7 @@ import { JOURNAL_MUTANTS } from "../../tools/crash/mutants/journal-mutants.js";
 import { LIMIT_ORDER_MUTANTS } from "../../tools/crash/mutants/limit-mutants.js";
 import { mutatedFiles } from "../../tools/crash/mutants/mutant.js";
 import { CANCEL_MUTANTS, FENCE_MUTANTS, OTHER_MUTANTS } from "../../tools/crash/mutants/mutants.js";
+import { RATE_MUTANTS } from "../../tools/crash/mutants/rate-mutants.js";
 import { SCHEDULE_MUTANTS } from "../../tools/crash/mutants/schedule-mutants.js";
 import {
   STEP_MUTANTS,
@@ -32,6 +33,7 @@ const mutants = [
   ...JOURNAL_MUTANTS,
   ...SCHEDULE_MUTANTS,
   ...LIMIT_ORDER_MUTANTS,
+  ...RATE_MUTANTS,
 ];
 
 const CANNOT_FIND_NAME = new Set([2304, 2552]);

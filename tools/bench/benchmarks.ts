@@ -70,7 +70,7 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(claimCostAsleep, 100_000, 3, 1),
   plan(fanOut, 10_000, 3, 1.3),
   plan(wakeUps, 0, 1, 1.4),
-  plan(drainTenants, 50_000, 2, 1.3),
+  plan(drainTenants, 50_000, 2, 2.5),
   plan(fairTurns, 0, 1, 1.5),
   plan(answers, 0, 5, 0.6),
   plan(dashboardPages, 100_000, 5, 2.5),

@@ -36,6 +36,8 @@ export interface DrainOptions {
   readonly countsStatements?: boolean;
   /** Another session keeps a transaction with a snapshot open meanwhile. */
   readonly holdsSnapshot?: boolean;
+  /** SQL for what else lies in the tables. */
+  readonly fill?: string | undefined;
   /** Writes a processor profile of the worker to this file. */
   readonly profile?: string;
 }
@@ -52,12 +54,16 @@ export async function drainOnce(
     warmUp = warmUpOf(jobs),
     holdsSnapshot = false,
     countsStatements = false,
+    fill,
     ...task
   }: DrainOptions,
 ): Promise<DrainRun> {
   const database = "drain";
   const store = bench.storeOf(entry);
   await bench.seed(entry, database, jobs + warmUp);
+  if (fill !== undefined)
+    for (const statement of [fill, "vacuum analyze", "checkpoint"])
+      await bench.server.query(database, statement);
   if (countsStatements) await countStatements(bench, database);
   const { concurrency } = bench;
   const url = store.urlOf(database);

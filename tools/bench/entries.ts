@@ -112,6 +112,8 @@ export interface Kind {
   readonly limit?: QueueLimit;
   /** How many limit keys the jobs have among them. */
   readonly limitKeys?: number;
+  /** Whether other jobs stay in the table, whose limit keys end in "closed". */
+  readonly hasClosedKeys?: boolean;
   /** How many ordering keys the jobs have among them. */
   readonly orderingKeys?: number;
 }

@@ -44,12 +44,25 @@ export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
 }
 
 function tenantGoals(outcomes: readonly Outcome[]): readonly Goal[] {
+  const rate = (row: string) => cellOf(outcomes, "tenants", `${OURS}, 1,000 tenants${row}`, "jobs/s");
   return [
     {
       what: "drain with a limit for each of 1,000 tenants",
       unit: "jobs/s",
       atLeast: 5_000,
-      measured: asFigure(cellOf(outcomes, "tenants", `${OURS}, 1,000 tenants`, "jobs/s")),
+      measured: asFigure(rate("")),
+    },
+    {
+      what: "1,000 keys with `perKey.starts`, against `perKey.running` alone",
+      unit: "×",
+      atLeast: 0.8,
+      measured: ratio(rate(" with a rate"), rate("")),
+    },
+    {
+      what: "the same beside 10,000 throttled keys, against none",
+      unit: "×",
+      atLeast: 0.9,
+      measured: ratio(rate(" with a rate, beside 10,000 throttled"), rate(" with a rate")),
     },
     {
       what: "enqueue to start of nine tenants, beside one with 1,000,000 waiting jobs, p99",

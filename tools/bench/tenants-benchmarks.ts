@@ -12,6 +12,42 @@ const ofTenants = (entry: Entry, tenants: number, running: number): Entry =>
     entry,
   );
 
+/** No tenant reaches this rate, so a drain shows what it costs to count the starts. */
+const WITH_RATE = { perKey: { running: 3, starts: { count: 1_000, perMs: 1_000 } } };
+
+/** 10,000 further tenants, each with three jobs, who have used their one start of the day. They sort among the others. */
+const throttled = (lineCheckedAt: string): string => `
+  with tenant as (select 'key ' || number || ' closed' as key from generate_series(1, 10000) as number),
+  override as (
+    insert into queue_controls (queue, of_queue, limit_key, limits)
+    select array['default', key]::text, 'default', key, '{"starts": {"count": 1, "perMs": 86400000}}' from tenant
+  ), used as (
+    insert into queue_limits (queue, of_queue, limit_key, per_ms, key_starts)
+    select key, 'default', key, 86400000, array[(extract(epoch from now()) * 1000000)::bigint] from tenant
+  )
+  insert into queue_jobs (queue, name, payload, fair_key, line_checked_at)
+  select 'default', 'bench', '{"n": -1, "note": ""}', key, ${lineCheckedAt} from tenant, generate_series(1, 3)`;
+
+/** An entry, and what else lies in its tables. */
+interface Filled extends Entry {
+  readonly fill?: string;
+}
+
+/** The rows with a rate for each tenant, which 0.2.0 does not have. */
+function withRates(entry: Entry): readonly Filled[] {
+  const name = `${entry.name}, 1,000 tenants with a rate`;
+  const kind = { limitKeys: 1_000, limit: WITH_RATE };
+  const beside = (what: string, lineCheckedAt: string): Filled => ({
+    ...ofKind(`${name}, beside ${what}`, { ...kind, hasClosedKeys: true }, entry),
+    fill: throttled(lineCheckedAt),
+  });
+  return [
+    ofKind(name, kind, entry),
+    beside("10,000 throttled", "'infinity'"),
+    beside("10,000 just throttled", "now()"),
+  ];
+}
+
 /** A drain takes this long at most. */
 const CAP_MS = 20_000;
 
@@ -22,12 +58,15 @@ export const drainTenants: Benchmark = {
   async run(bench): Promise<Result> {
     const [entry] = bench.entries(/^drizzle-queue, done: 0$/);
     if (entry === undefined) throw new Error("There is no entry that deletes what is done.");
-    const entries = [ofTenants(entry, 1_000, 3), ofTenants(entry, 10, 3)].flatMap((one) =>
-      withRelease(one, bench.release),
-    );
+    const entries: readonly Filled[] = [
+      ...withRelease(ofTenants(entry, 1_000, 3), bench.release),
+      ...withRates(entry),
+      ...withRelease(ofTenants(entry, 10, 3), bench.release),
+    ];
     const runs = new Map<Entry, DrainRun[]>(entries.map((one) => [one, []]));
     await interleave(entries, bench.rounds, async (one, round) => {
-      const run = await drainOnce(bench, one, { jobs: bench.jobs, handlerMs: 0, capMs: CAP_MS });
+      const task = { jobs: bench.jobs, handlerMs: 0, capMs: CAP_MS, fill: one.fill };
+      const run = await drainOnce(bench, one, task);
       runs.get(one)?.push(run);
       const rate = Math.round(run.jobsPerSecond).toLocaleString("en-US");
       bench.progress(`round ${round + 1}/${bench.rounds}  ${one.name}: ${rate} jobs/s`);
@@ -45,6 +84,7 @@ export const drainTenants: Benchmark = {
       })),
       notes: [
         `${bench.jobs} jobs, handlers that do nothing, one process, concurrency ${bench.concurrency}; 3 jobs of a tenant at once.`,
+        "The rate is 1,000 starts a second, which no tenant reaches. Throttled tenants have three jobs each, and no start left for a day. The worker first has to set the jobs of those aside that were just throttled.",
       ],
     };
   },

@@ -12,6 +12,9 @@ import { type BenchQueue, openQueue, payload } from "./drizzle-queue.js";
 /** The size of the app's pool, which does not grow with the number of functions. */
 const POOL_SIZE = 26;
 
+const OPEN_JOB =
+  "select from queue_jobs where finished_at is null and fair_key not like '%closed' limit 1";
+
 /** Gives the jobs their keys in turn. Jobs with negative numbers have one more key. */
 const keyAmong =
   (keys: number) =>
@@ -73,6 +76,9 @@ export function open(options: ContenderOptions): Contender {
 
   return {
     ...plain,
+    ...(kind.hasClosedKeys === true && {
+      isUnfinished: async () => (await pool.query(OPEN_JOB)).rowCount === 1,
+    }),
     async start(handler) {
       worker = createWorker({
         queue,

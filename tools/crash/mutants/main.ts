@@ -4,6 +4,7 @@ import { parseArgs } from "node:util";
 import { CONVERSION_MUTANTS } from "./conversion-mutants.js";
 import { JOURNAL_MUTANTS } from "./journal-mutants.js";
 import { FENCE_MUTANTS, OTHER_MUTANTS } from "./mutants.js";
+import { RATE_MUTANTS } from "./rate-mutants.js";
 import { STEP_MUTANTS } from "./step-mutants.js";
 import { type MutantResult, mutantReport, tryMutant } from "./try-mutants.js";
 
@@ -36,6 +37,7 @@ async function main(): Promise<number> {
     ...FENCE_MUTANTS,
     ...OTHER_MUTANTS,
     ...STEP_MUTANTS,
+    ...RATE_MUTANTS,
     ...JOURNAL_MUTANTS,
     ...CONVERSION_MUTANTS,
   ].filter(({ name }, index) => name.includes(values.only) && index % parts === part - 1);

@@ -109,6 +109,9 @@ const STEP_POINTS: readonly CrashPoint[] = [
 const GUARD = /^with done as/;
 const SWAPS_ROLES = /^select set_config\('role'/;
 
+const SETS_LIMIT = /^insert into .*queue_controls/;
+const NOTES_LIMIT = /^insert into ledger\.limits/;
+
 const LIMIT_POINTS: readonly CrashPoint[] = [
   { name: "limits: store the limits of keys", by: "worker", statement: /^store_key_limits/ },
   { name: "limits: claim in turns", by: "worker", statement: IN_TURNS },
@@ -120,6 +123,14 @@ const LIMIT_POINTS: readonly CrashPoint[] = [
     statement: /^find_unanswered_limited_claim_in_turns/,
     after: { statement: IN_TURNS, deed: "answer-lost" },
   },
+  { name: "rates: confirm starts", by: "worker", statement: /^confirm_starts/ },
+  { name: "rates: bring back a line", by: "worker", statement: /^move_lines/ },
+  { name: "rates: settle with a hold", by: "worker", statement: /_holds/ },
+  { name: "rates: look for old holds", by: "worker", statement: /^find_old_limits/ },
+  { name: "rates: prune holds", by: "worker", statement: /^prune_limits/ },
+  { name: "rates: change a limit", by: "producer", statement: SETS_LIMIT },
+  { name: "rates: row of a changed limit", by: "producer", statement: NOTES_LIMIT },
+  { name: "rates: commit of a limit", by: "producer", statement: /^commit/, follows: NOTES_LIMIT },
 ];
 
 /** What workers send that keep a journal. */

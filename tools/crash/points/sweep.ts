@@ -10,6 +10,7 @@ import { bundleFleet } from "../fleet/bundle.js";
 import { connectDirectly } from "../fleet/server-faults.js";
 import { createLedger } from "../ledger/ledger-tables.js";
 import { customerOf } from "../plan/orders.js";
+import { tenantOf } from "../plan/rates.js";
 import type { CrashPoint, Deed } from "./crash-point.js";
 import { type PointResult, runPoint } from "./run-point.js";
 
@@ -58,12 +59,13 @@ async function templateOf(serverUrl: string): Promise<() => Promise<string>> {
   await client.query("create database template_point");
   const template = await connectDirectly(withDatabase(serverUrl, "template_point"));
   await migrate(drizzle(template), { migrationsFolder });
-  // Something to prune that no invariant is about: a key, an entry, and a job that a step has enqueued. Workers
+  // Something to prune that no invariant is about: a key, a hold, an entry, and a job that a step has enqueued. Workers
   // look for such jobs only where there are steps.
   await template.query(`
     insert into queue_processed_keys (name, idempotency_key, job_id, expires_at) values ('gone', 'gone', 0, now());
     insert into queue_jobs (queue, name, payload, status, outcome, finished_at, parent_id)
       values ('gone', 'gone', '{}', 'done', 'done', now(), 0);
+    insert into queue_limits (queue, of_queue, limit_key, held_until) values ('gone', 'gone', '', now());
     insert into queue_journal (id, queue, name, outcome, attempts, created_at, finished_at)
       values (0, 'gone', 'gone', 'done', 1, 'epoch', 'epoch');
     insert into queue_steps (job_id, kind, name, ended_at) values (0, 'step', 'gone', now())`);
@@ -73,6 +75,11 @@ async function templateOf(serverUrl: string): Promise<() => Promise<string>> {
     insert into queue_jobs (queue, name, payload, max_attempts, limit_key, available_at)
     values ('limited', 'limited', '{"no": 1000, "kind": "limited", "workMs": 5, "fails": 0, "text": ""}', 1000,
       '${customerOf(1_000)}', now() + 5 * interval '876576 hours')`);
+  // A job that a dead worker has set aside. It has to come back.
+  await template.query(`
+    insert into queue_jobs (queue, name, payload, max_attempts, fair_key, line_checked_at)
+    values ('rated', 'rated', '{"no": 1001, "kind": "rated", "workMs": 5, "fails": 0, "text": ""}', 1000,
+      '${tenantOf(1_001)}', 'infinity')`);
   await template.end();
   await client.end();
   let count = 0;

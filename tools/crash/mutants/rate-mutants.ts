@@ -1,0 +1,20 @@
+import type { Mutant } from "./mutant.js";
+
+/** Faults at the rates of limit keys, changed limits and holds: each is to be seen in a T0 run. */
+export const RATE_MUTANTS: readonly Mutant[] = [
+  {
+    name: "a start of a limit key counts only once its worker has confirmed it",
+    changes: [["|| (${limit}.pending ->> ${key})::bigint[]", ""]],
+    expects: ["K2"],
+  },
+  {
+    name: "claims ignore the changed limit of a limit key",
+    changes: [['merged(«"stored.override"», limitIn(limit))', '"null::jsonb"']],
+    expects: ["K1", "K2"],
+  },
+  {
+    name: "claims ignore the hold of a limit key",
+    changes: [["case when «stored.held_us > ${limit}.at_us»", "false"]],
+    expects: ["K3"],
+  },
+];
