@@ -20,6 +20,9 @@ export const FAR_MS = 30 * 86_400_000;
 export const QUEUES = ["default", "payments", "sync", "calls"] as const;
 
 const RATE = { count: 2, perMs: 100 };
+/** The rate of each tenant, and the one that `setLimit` gives to tenant "b". */
+const TENANT_RATE = { count: 3, perMs: 60 };
+export const RATE_OF_B = { count: 1, perMs: 40 };
 
 const named = z.object({ ref: z.string() });
 type Named = z.infer<typeof named>;
@@ -78,6 +81,8 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, 
     payload: announcement,
     ...(hasSubscribers && { on: "announced" as const }),
   };
+  /** 0.2.0 knows no rates of limit keys, no overrides and no holds. */
+  const hasRates = release !== second;
   const hasContext = wantsContext && release !== second;
 
   const queue = createQueue({
@@ -130,7 +135,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, 
     }),
     messages: { approved: z.object({}), announced: announcement },
     limits: {
-      sync: { running: 2, perKey: { running: 1 } },
+      sync: { running: 2, perKey: { running: 1, ...(hasRates && { starts: TENANT_RATE }) } },
       calls: { running: 1, starts: RATE },
     },
     ...(hasContext && { context: { schema: context, current: () => requests.getStore() } }),
@@ -169,6 +174,18 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, 
   /** The test kit lifts the limits of queues, but not the order of a key. */
   const limits = { areKept: true };
   const within = (most: Record<string, number>) => witness.works(limits.areKept ? most : {});
+
+  const answered = new Set<string>();
+  /** Calls a tenant's service, which answers the first call of each tenant and of some refs with a 429. */
+  const callService = (ref: string, tenant: string, signal: AbortSignal): void => {
+    if (!hasRates) return;
+    if (limits.areKept) witness.isCalled(tenant === "b" ? RATE_OF_B : TENANT_RATE, tenant);
+    const call = ref.endsWith("1") ? ref : tenant;
+    if (answered.has(call) || signal.aborted) return;
+    answered.add(call);
+    witness.holds(tenant, 2 * SOON_MS);
+    throw new release.queue.SnoozeJob({ delayMs: 2 * SOON_MS, holds: "limitKey" });
+  };
 
   const handlers = release.worker.defineHandlers(queue, db, {
     order: ({ job, payload: { ref, key, ifUnpaid, waits }, step, commit }) => {
@@ -279,8 +296,9 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, 
       if (ends.some(({ status }) => status !== "done")) throw new FailJob("A part is missing.");
       await commit(effect(ref));
     },
-    sync: async ({ job, payload: { ref, tenant }, commit }) => {
+    sync: async ({ job, payload: { ref, tenant }, commit, signal }) => {
       witness.starts(job, ref);
+      callService(ref, tenant, signal);
       await within({ sync: 2, [`tenant ${tenant}`]: 1 });
       mayFail(ref, job);
       await commit(effect(ref));
@@ -335,6 +353,7 @@ export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, 
     hooks: hasContext ? hooks : {},
     hasContext,
     limits,
+    hasRates,
     hasSubscribers,
     hasTags,
     admin: release.admin.createAdmin({ queue }),

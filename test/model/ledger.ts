@@ -8,6 +8,7 @@ export type Rule =
   | "jobs of a key keep their order"
   | "a holder keeps its place"
   | "a limit holds"
+  | "a hold starts nothing"
   | "a paused queue starts nothing"
   | "a debounce is kept"
   | "a key is taken while its job is open"

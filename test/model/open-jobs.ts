@@ -79,7 +79,8 @@ function hindrance(
 function wait(job: StoredJobDetails, waits: StoredStep[], approved: Set<string>): Wait {
   const dueInMs = Number(job.availableAt) - Date.now();
   if (dueInMs < FAR_FROM_MS) {
-    const isDelayed = job.attempts > 0 || job.name === "index" || waits.some(isBrief);
+    const mayBeHeld = job.queue === "sync";
+    const isDelayed = job.attempts > 0 || job.name === "index" || mayBeHeld || waits.some(isBrief);
     return { waitsFor: isDelayed ? "a moment" : "nothing" };
   }
   if (waits.some(({ children, key }) => children?.open === 0 || approved.has(key ?? "")))

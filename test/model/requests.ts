@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import type { Random } from "../../tools/crash/plan/random.js";
-import { type App, askedFor, contextOf, FAR_MS, type Order } from "./app.js";
+import { type App, askedFor, contextOf, FAR_MS, type Order, RATE_OF_B } from "./app.js";
 import { refresh, regenerate } from "./clicks.js";
 import { second } from "./releases.js";
 
@@ -145,7 +145,13 @@ export function createRequests(app: App, random: Random) {
       const context = contextOf((item.payload as { ref: string }).ref);
       return app.hasContext ? { ...item, options: { ...item.options, context } } : item;
     });
-    const jobs = await db.transaction((tx) => queue.enqueueMany(tx, given));
+    const jobs = await db.transaction(async (tx) => {
+      if (app.hasRates) {
+        await app.admin.setLimit(tx, { queue: "sync", limitKey: "b" }, { starts: RATE_OF_B });
+        await app.admin.setLimit(tx, { queue: "sync" }, turn % 3 === 0 ? { running: 1 } : null);
+      }
+      return queue.enqueueMany(tx, given);
+    });
     for (const [index, { name, payload, options }] of items.entries()) {
       const id = jobs[index]?.id ?? 0;
       ledger.enqueued.push({ id, name, ref: (payload as { ref: string }).ref });

@@ -19,7 +19,8 @@ export function createWitness(ledger: Ledger) {
   const highest = new Map<string, number>();
   const running = new Map<string, number>();
   const jobOfHandedKey = new Map<string | null, number>();
-  const calledMs: number[] = [];
+  const callsOf = new Map<string, number[]>();
+  const heldUntilMs = new Map<string, number>();
 
   /** Within `series`, numbers never fall. */
   const rises = (series: string, number: number): void => {
@@ -81,10 +82,19 @@ export function createWitness(ledger: Ledger) {
     },
 
     /** Counts the call of a handler for a rate limit. */
-    isCalled({ count, perMs }: { readonly count: number; readonly perMs: number }): void {
+    isCalled({ count, perMs }: { readonly count: number; readonly perMs: number }, of = ""): void {
+      const calledMs = callsOf.get(of) ?? [];
+      callsOf.set(of, calledMs);
+      const leftMs = (heldUntilMs.get(of) ?? 0) - performance.now();
+      ledger.check("a hold starts nothing", leftMs <= 0, `${of} was called ${leftMs} ms early`);
       const sinceMs = performance.now() - (calledMs.at(-count) ?? Number.NEGATIVE_INFINITY);
       ledger.check("a limit holds", sinceMs >= perMs, `${count + 1} calls in ${sinceMs} ms`);
       calledMs.push(performance.now());
+    },
+
+    /** A handler is about to hold its limit key. */
+    holds(limitKey: string, delayMs: number): void {
+      heldUntilMs.set(limitKey, performance.now() + delayMs);
     },
 
     /** Works for a moment, and takes a place in each of these limits meanwhile. */

@@ -12,7 +12,8 @@ import { settleJobs, settlePiece } from "../../src/engine/settle/sql.js";
 import { cancelOutdated, lockAlone } from "../../src/features/debounce/outdated-sql.js";
 import { findCancelled, followUpCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { failLostJobs } from "../../src/features/follow-ups/sql.js";
-import { withinLimit } from "../../src/features/limits/sql.js";
+import { BEFORE_ALL_LINES, moveLines } from "../../src/features/limits/aside-sql.js";
+import { confirmStarts, withinLimit } from "../../src/features/limits/sql.js";
 import { surveyLines } from "../../src/features/limits/survey-sql.js";
 import type { UncheckedSearch } from "../../src/features/limits/turns-sql.js";
 import { unblockHeads } from "../../src/features/ordering/sql.js";
@@ -94,6 +95,24 @@ export const STATEMENTS: readonly (readonly [
       const page = { priority: 3, at: new Date(Date.now() - 600_000).toISOString(), id: 0 };
       return claimJobs(executor, tables, requestInTurns({ newestMs: 60_000, page }));
     },
+  ],
+  [
+    "confirm starts",
+    (executor) => confirmStarts(executor, tables, "default", [{ claimUs: 1, unused: 0 }]),
+  ],
+  [
+    "move lines",
+    (executor) =>
+      moveLines(
+        executor,
+        tables,
+        { ...limit, perKey: 3 },
+        { lines: [[5, "a", "note"]], page: BEFORE_ALL_LINES },
+      ),
+  ],
+  [
+    "settle: snooze with holds",
+    (executor, ids) => settle(executor, itemsOf(ids, { ...ends, holds: "queue" })),
   ],
   ["survey lines", (executor) => surveyLines(executor, tables, "default")],
   [

@@ -1,0 +1,46 @@
+import { afterAll, beforeAll, expect, test } from "vitest";
+import { browse } from "../dashboard/fixture.js";
+import { openRoom, type Room } from "../worker/room.js";
+import { type CommandRun, runCommand } from "./command-line.js";
+
+let room: Room;
+beforeAll(async () => {
+  room = await openRoom();
+  await room.rows("insert into queue_limits (queue, max_per_key) values ('llm', 3)");
+});
+afterAll(() => room.close());
+
+const run = (...args: string[]): Promise<CommandRun> => runCommand(args, { databaseUrl: room.url });
+const hold = (key: string) =>
+  room.rows(
+    `insert into queue_limits (queue, of_queue, limit_key, held_until)
+     values (gen_random_uuid(), 'llm', $1, now() + interval '1 hour')`,
+    [key],
+  );
+
+test("an operator changes a limit, sees it and the holds, and undoes both", async () => {
+  expect(await run("set-limit", "mails", "--running", "2")).toMatchObject({ code: 2 });
+  await run("set-limit", "llm", "--limit-key", "acme", "--running", "20", "--starts", "9/1000");
+  await hold("");
+  const { output } = await run("limits");
+  expect(output).toContain('"acme" in queue llm: 20 at once, 9 starts in 1000 ms');
+  expect(output).toContain("queue llm is held until");
+  expect((await run("resume-queue", "llm")).output).toContain("drizzle-queue end-hold llm");
+  expect((await run("doctor")).output).toContain("Jobs that have snoozed hold queue llm");
+  expect((await run("end-hold", "llm")).output).toContain("no longer held");
+  expect((await run("reset-limit", "llm", "--limit-key", "acme")).output).toContain("reset");
+  expect(await room.rows("select from queue_controls")).toEqual([]);
+});
+
+test("the dashboard does the same, and shows a limit key as text", async () => {
+  await run("set-limit", "llm", "--per-key-running", "7");
+  await hold("<i>");
+  const browser = browse(room);
+  const { text, body } = await browser.get();
+  expect(text).toContain("queue llm: of each key 7 at once");
+  expect(body).not.toContain("<i>");
+  const ended = await browser.post("", { action: "end-hold", name: "llm", key: "<i>" });
+  expect(ended.text).toContain("No longer held.");
+  const reset = await browser.post("", { action: "reset-limit", name: "llm" });
+  expect(reset.text).not.toContain("Holds and changed limits");
+});

@@ -1,0 +1,33 @@
+import { createQueue, defineJob, type PgExecutor, SnoozeJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
+
+declare const db: PgExecutor;
+
+const starts = { count: 10, perMs: 60_000 };
+const ask = defineJob({ payload: z.string(), queue: "llm", limitKey: (tenant) => tenant });
+const queue = createQueue({ jobs: { ask }, limits: { llm: { perKey: { starts } } } });
+const admin = createAdmin({ queue });
+
+test("a rate is enough for perKey, and the queue object tells its running all the same", () => {
+  const perKey = queue.limits["llm"]?.perKey;
+  if (perKey) expectTypeOf(perKey.running).toEqualTypeOf<number>();
+});
+
+test("setLimit takes the parts of a limit that claims hold, or null", async () => {
+  expectTypeOf(await admin.setLimit(db, { queue: "llm" }, null)).toEqualTypeOf<boolean>();
+  await admin.setLimit(db, { queue: "llm", limitKey: ["org", 7] }, { running: 1, starts });
+  // @ts-expect-error A backlog is limited by those who enqueue.
+  await admin.setLimit(db, { queue: "llm" }, { waiting: undefined });
+  // @ts-expect-error Only null takes a change back.
+  await admin.setLimit(db, { queue: "llm" }, undefined);
+});
+
+test("a snooze holds its limit key or its queue", () => {
+  expectTypeOf(new SnoozeJob({ delayMs: 1, holds: "limitKey" }).holds).toEqualTypeOf<
+    "limitKey" | "queue" | undefined
+  >();
+  // @ts-expect-error There are several kinds of keys.
+  void new SnoozeJob({ delayMs: 1, holds: "key" });
+});

@@ -1,0 +1,59 @@
+import fc from "fast-check";
+import { expect, test } from "vitest";
+import { createAsideLines } from "../../../../src/features/limits/aside-plan.js";
+import type { NamedLine } from "../../../../src/features/limits/turns-sql.js";
+
+const POLL_MS = 5_000;
+
+const event = fc.record({
+  atMs: fc.nat(20_000),
+  closedMs: fc.integer({ min: 1, max: 20_000 }),
+  by: fc.constantFrom("this worker", "another worker"),
+});
+
+test("each line comes back when it opens, that of another worker within a poll, and then no statement is due", () => {
+  fc.assert(
+    fc.property(fc.array(event, { maxLength: 8 }), (events) => {
+      const plan = createAsideLines(POLL_MS);
+      /** When each line opens that is set aside, and when it has to be back. */
+      const aside = new Map<string, { opensMs: number; backMs: number }>();
+      const lineOf = (key: string): NamedLine => [5, key, "note"];
+      for (let nowMs = 0; nowMs < 60_000; nowMs += 100) {
+        const closedLines: NamedLine[] = [];
+        for (const [index, { atMs, closedMs, by }] of events.entries()) {
+          if (atMs - (atMs % 100) !== nowMs) continue;
+          const opensMs = nowMs + closedMs;
+          const knownMs = by === "this worker" ? nowMs : nowMs + POLL_MS;
+          aside.set(`${index}`, { opensMs, backMs: Math.max(opensMs, knownMs) + 100 });
+          if (by === "this worker") closedLines.push(lineOf(`${index}`));
+        }
+        const hasAside = plan.asks(nowMs) && aside.size > 0;
+        plan.claimed({ closedLines: closedLines.length > 0 ? closedLines : null, hasAside }, nowMs);
+        if (plan.dueMs() <= nowMs) {
+          const sent = plan.next(nowMs);
+          const found = sent.page === undefined ? [] : [...aside.keys()];
+          const visits: [NamedLine, number][] = [];
+          for (const key of new Set([...found, ...sent.lines.map(([, name]) => name)])) {
+            const inMs = (aside.get(key)?.opensMs ?? 0) - nowMs;
+            if (inMs > 0) visits.push([lineOf(key), inMs]);
+            else aside.delete(key);
+          }
+          const moved = { visits, nextPage: null, found: found.length, readMs: 1 };
+          plan.learn(sent, { ...moved, hasBroughtBack: false }, nowMs);
+        }
+        if ([...aside.values()].some(({ backMs }) => backMs < nowMs)) return false;
+      }
+      return plan.dueMs() === Infinity && !plan.hasWork();
+    }),
+  );
+});
+
+test("a pass is followed by a pause that grows with it, and that a change of a limit shortens", () => {
+  const plan = createAsideLines(POLL_MS);
+  plan.claimed({ hasAside: true }, 0);
+  const moved = { visits: [], nextPage: null, found: 1, readMs: 200, hasBroughtBack: false };
+  plan.learn(plan.next(0), moved, 0);
+  expect([plan.dueMs(), plan.hasWork(), plan.asks(9_000)]).toEqual([8_000, false, false]);
+  plan.hurry();
+  expect([plan.dueMs(), plan.hasWork()]).toEqual([1_800, true]);
+});
