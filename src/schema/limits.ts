@@ -76,8 +76,9 @@ export function defineLimitsTable<Name extends string>(
     keyStarts: bigint("key_starts", { mode: "number" }).array(),
   };
   return table(tableName, columns, (limit) => [
+    // With the time before the queue, a claim reads no hold of a queue that has ended.
     index(`${tableName}_key_idx`)
-      .on(limit.limitKey, limit.ofQueue, limit.heldUntil)
+      .on(limit.limitKey, limit.heldUntil, limit.ofQueue)
       .where(sql`limit_key is not null`),
   ]) as unknown as QueueLimitsTable<Name>;
 }

@@ -4,8 +4,9 @@ import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
+import { readHoldNotice } from "../../src/engine/settle/hold-sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
-import { BEFORE_ALL_LINES, moveLines } from "../../src/features/limits/aside-sql.js";
+import { BEFORE_ALL_LINES, LONGEST_LINE, moveLines } from "../../src/features/limits/aside-sql.js";
 import { pruneLimits } from "../../src/features/limits/key-starts-sql.js";
 import { endHold, setOverride } from "../../src/features/limits/overrides-sql.js";
 import {
@@ -229,7 +230,11 @@ describe("a hold", () => {
   });
 
   test("of a key is written once, and keeps only that key back", async () => {
+    const heard: unknown[] = [];
+    client.on("notification", ({ payload = "" }) => heard.push(readHoldNotice(payload)));
+    await run(`listen "${tables.channel}"`);
     expect(await snooze("limitKey", [1, 1])).toEqual([{ limit_key: "a" }]);
+    expect(heard).toEqual([["default", "a"]]);
     await seed("'a'", 1);
     expect(await dueInMinutes()).toBe(10);
     await seed("'b'", 1);
@@ -297,6 +302,15 @@ test("a few closed lines are not set aside", async () => {
   await seed("'key ' || n", FEW_CLOSED_LINES);
   for (let n = 1; n <= FEW_CLOSED_LINES; n += 1) await hold(`key ${n}`, 5);
   expect((await claim()).limit).toMatchObject({ closedLines: null, hasAside: false });
+});
+
+test("a long line is not set aside", async () => {
+  await seed("'a'", LONGEST_LINE + 1);
+  await hold("a", 5);
+  const line: NamedLine = [5, "a", "report"];
+  const { visits } = await moveLines(executor, tables, LIMIT, { lines: [line], page: undefined });
+  expect(visits).toEqual([[line, expect.closeTo(300_000, -5), true]]);
+  expect((await claim()).limit).toMatchObject({ hasAside: false });
 });
 
 test("at random, a claim after a pass starts just the oldest jobs that rates, overrides and holds allow", async () => {

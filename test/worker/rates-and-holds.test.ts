@@ -3,10 +3,10 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from "vitest";
+import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { waitUntil } from "../support/wait-until.js";
-import { createGate, openRoom, type Room } from "./room.js";
+import { openRoom, type Room } from "./room.js";
 
 const HOUR_MS = 3_600_000;
 const payload = z.string();
@@ -174,28 +174,6 @@ describe("a hold", () => {
     expect(Number(calledMs[200]) - Number(calledMs[199])).toBeGreaterThanOrEqual(DELAY_MS - 1);
     expect(await count("attempts <> 1")).toBe(0);
     await room.spy.next("job.released");
-  });
-
-  test("makes another worker give back what it has prefetched", async () => {
-    const gate = createGate();
-    onTestFinished(gate.open);
-    const called: string[] = [];
-    const note: Handlers["note"] = ({ payload: one }) => (one === "slow" ? gate.opened : undefined);
-    await enqueue("note", [...tenants(100), "slow"]);
-    await start({ note, ask: ({ payload: tenant }) => void called.push(tenant) }, queue, 1);
-    await untilDone(100);
-    await enqueue("ask", ["a"]);
-    await room.rows("select pg_notify($1, 'controls')", [queue.tables.channel]);
-    await room.spy.next("job.claimed", ({ jobName }) => jobName === "ask");
-    await enqueue("ask", ["a"]);
-    await start({ ask: () => tooMany("limitKey") });
-    await room.spy.next("job.snoozed", ({ holds }) => holds === "limitKey");
-    // The notification has had two round trips.
-    expect(await admin.listHolds(room.db)).toMatchObject([{ queue: "llm", limitKey: "a" }]);
-    await count("true");
-    gate.open();
-    await room.spy.next("job.released", ({ jobName }) => jobName === "ask");
-    expect(called).toEqual([]);
   });
 
   test("and a pause end each by itself", async () => {

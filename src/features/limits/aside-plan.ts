@@ -37,6 +37,14 @@ export interface AsideLines {
   learn(sent: LinesToMove, moved: MovedLines, nowMs: number): void;
 }
 
+/** When a line is looked at next. */
+interface Visit {
+  readonly line: NamedLine;
+  readonly atMs: number;
+  /** Whether the line stays where it is. Claims go on naming it. */
+  readonly isTooLong: boolean;
+}
+
 const NEVER = Number.POSITIVE_INFINITY;
 
 /** The pause after a pass is so many times as long as its reading, unless it is hurried. */
@@ -51,7 +59,7 @@ const GATHER_MS = 20;
 /** Begins without knowing of any line. */
 export function createAsideLines(pollIntervalMs: number): AsideLines {
   /** In the order in which the lines were met, so that one line is finished before the next. */
-  const visits = new Map<string, { readonly line: NamedLine; atMs: number }>();
+  const visits = new Map<string, Visit>();
   let firstVisitMs = NEVER;
   let restedMs = 0;
   let askMs = 0;
@@ -73,8 +81,8 @@ export function createAsideLines(pollIntervalMs: number): AsideLines {
     isHurried = false;
   };
 
-  const visit = (line: NamedLine, atMs: number): void =>
-    void visits.set(JSON.stringify(line), { line, atMs });
+  const visit = (line: NamedLine, atMs: number, isTooLong = false): void =>
+    void visits.set(JSON.stringify(line), { line, atMs, isTooLong });
 
   return {
     asks(nowMs) {
@@ -83,8 +91,11 @@ export function createAsideLines(pollIntervalMs: number): AsideLines {
       return true;
     },
     claimed({ closedLines, hasAside }, nowMs) {
-      for (const line of closedLines ?? []) visit(line, nowMs);
-      if (closedLines) firstVisitMs = 0;
+      for (const line of closedLines ?? []) {
+        if (visits.get(JSON.stringify(line))?.isTooLong) continue;
+        visit(line, nowMs);
+        firstVisitMs = 0;
+      }
       if (hasAside && page === undefined) beginPass();
     },
     hurry() {
@@ -100,7 +111,7 @@ export function createAsideLines(pollIntervalMs: number): AsideLines {
     },
     learn(sent, moved, nowMs) {
       for (const line of sent.lines) visit(line, NEVER);
-      for (const [line, inMs] of moved.visits) visit(line, nowMs + inMs);
+      for (const [line, inMs, isTooLong] of moved.visits) visit(line, nowMs + inMs, isTooLong);
       firstVisitMs = NEVER;
       for (const [name, { atMs }] of visits)
         if (atMs === NEVER) visits.delete(name);

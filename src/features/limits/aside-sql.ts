@@ -23,10 +23,13 @@ export const PAGE_SIZE = 1_000;
 /** A statement moves about so many jobs, shared equally among its lines. */
 const MOST_MOVED = 5_000;
 
+/** A line with more jobs stays: it costs a claim one step, however long it is. */
+export const LONGEST_LINE = 1_000;
+
 /** What a statement has done. */
 export interface MovedLines {
-  /** The lines that may have jobs aside, each with the milliseconds until it is to be looked at again. */
-  readonly visits: readonly (readonly [line: NamedLine, inMs: number])[];
+  /** The lines that have jobs aside or are too long for that, each with the milliseconds until it is to be looked at again. */
+  readonly visits: readonly (readonly [line: NamedLine, inMs: number, isTooLong?: boolean])[];
   /** The line behind which the next page begins. Null after the last page. */
   readonly nextPage: NamedLine | null;
   /** How many lines the page had. */
@@ -84,7 +87,8 @@ const MOVE_LINES = statement(
     select ceil(${MOST_MOVED}.0 / greatest(1, count(*)))::int as most, clock_timestamp() as read_at from line
   ),
   chosen as materialized (
-    select line.*, case when is_closed then array(select id from (${oldest(WAITS_IN_LINE, "(select most from share)")}) as job) else array(
+    select line.*, is_too_long, case when is_too_long then '{}'
+    when is_closed then array(select id from (${oldest(WAITS_IN_LINE, "(select most from share)")}) as job) else array(
       -- Jobs in line count too. So a second worker brings back no further ones.
       select id from (
         select *, true as is_aside from (${oldest(isSetAside(), "least(line.wanted, (select most from share))")}) as job
@@ -93,20 +97,22 @@ const MOVE_LINES = statement(
         order by available_at, id limit line.wanted
       ) as job where is_aside
     ) end as ids
-    from line
+    from line cross join lateral (
+      select is_closed and (select id from (${oldest(WAITS_IN_LINE, "1")} offset ${LONGEST_LINE}) as job) is not null as is_too_long offset 0
+    ) as length
   ),
   set_aside as (update {jobs} set ${SET_ASIDE} where ${chosen("is_closed", hasStatus("queued"))} returning id),
   brought_back as (update {jobs} set ${CHECK_LINE} where ${chosen("not is_closed")} returning id),
   visit as (
-    select json_build_array(priority, key, name) as named, case
+    select json_build_array(priority, key, name) as named, is_too_long, case
       -- The line has more jobs to move, unless all are locked.
       when cardinality(ids) = (select most from share) and (exists (select from set_aside) or exists (select from brought_back)) then 0
-      when cardinality(ids) > 0 or (select id from (${oldest(isSetAside(), "1")}) as job) is not null then more_in_ms
+      when is_too_long or cardinality(ids) > 0 or (select id from (${oldest(isSetAside(), "1")}) as job) is not null then more_in_ms
     end as in_ms
     from chosen as line
   )
   select json_build_object(
-    'visits', (select coalesce(json_agg(json_build_array(named, in_ms)), '[]') from visit where in_ms is not null),
+    'visits', (select coalesce(json_agg(json_build_array(named, in_ms, is_too_long)), '[]') from visit where in_ms is not null),
     'nextPage', (select json_build_array(priority, key, name) from walk where nth = ${PAGE_SIZE}),
     'found', (select count(*) from walk where nth > 0),
     'hasBroughtBack', exists (select from brought_back),

@@ -165,8 +165,13 @@ function requestOf(who: string, filter: LimitFilter = {}): SubjectsRequest {
 
 function checkOverride({ limitKey }: Subject, limit: LimitOverride): void {
   const option = "setLimit(): limit";
-  refuseUnknownOptions(option, limit, ["running", "starts", ...(limitKey ? [] : ["perKey"])]);
+  refuseUnknownOptions(option, limit, ["running", "starts", "perKey"]);
   const { running, starts, perKey } = limit;
+  if (limitKey !== null && perKey !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${option}.perKey is for a whole queue. Give a limit key running or starts.`,
+    );
   if ([running, starts, perKey].every((part) => part === undefined))
     throw new QueueError(
       "INVALID_OPTION",

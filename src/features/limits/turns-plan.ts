@@ -23,7 +23,7 @@ const MOST_RESTED_MS = 25;
 
 const NEVER = Number.POSITIVE_INFINITY;
 
-/** A claim for a limit key that opens waits so long at least, in milliseconds. Otherwise each single start would have its claim. */
+/** A claim for a limit key that opens waits so many milliseconds at least, and rests like one under a backlog. Otherwise each single start would have its claim. */
 const GATHERED_MS = 10;
 
 /** A claim in turns brings the surveys of its queue, and its lines that are set aside, to their duties. */
@@ -111,7 +111,8 @@ export function createTurnsPlan(
         (hasFreed && hasFullKeys) ||
         (isFull && jobs.length + ended.length > 0);
       restedMs = nowMs + Math.min(answer.tookMs * REST_FACTOR, MOST_RESTED_MS);
-      const opensInMs = Math.max((limit?.keyWaitUs ?? NEVER) / 1_000 + 1, GATHERED_MS);
+      const keyWaitMs = (limit?.keyWaitUs ?? NEVER) / 1_000 + 1;
+      const opensInMs = Math.max(keyWaitMs, GATHERED_MS, answer.tookMs * REST_FACTOR);
       nextPollMs = nowMs + Math.min(jittered(options.pollIntervalMs), dueInMs(answer), opensInMs);
     },
     forget() {

@@ -57,3 +57,13 @@ test("a pass is followed by a pause that grows with it, and that a change of a l
   plan.hurry();
   expect([plan.dueMs(), plan.hasWork()]).toEqual([1_800, true]);
 });
+
+test("a line that is too long is visited once, however often claims name it", () => {
+  const plan = createAsideLines(POLL_MS);
+  const line: NamedLine = [5, "a", "note"];
+  plan.claimed({ closedLines: [line] }, 0);
+  const moved = { nextPage: null, found: 0, readMs: 1, hasBroughtBack: false };
+  plan.learn(plan.next(0), { ...moved, visits: [[line, 60_000, true]] }, 0);
+  plan.claimed({ closedLines: [line] }, 100);
+  expect(plan.dueMs()).toBe(60_000);
+});
