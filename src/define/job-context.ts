@@ -13,7 +13,7 @@ export interface ContextOptions<C extends Schema> {
    * context may have 8,192 bytes.
    *
    * For a job without a context the schema gets `undefined`. Make it optional, or give it a
-   * default, if you have such jobs: from SQL, or from before you added the option.
+   * default, if you have such jobs: from schedules, or from before you added the option.
    */
   readonly schema: C & MustBeJson<C>;
   /**
@@ -53,7 +53,8 @@ export interface RunningJob extends JobContext {
 
 export const runningJob = sharedStore<RunningJob>("running-job");
 
-const MAX_CONTEXT_BYTES = 8_192;
+/** How large a context may be as JSON. */
+export const MAX_CONTEXT_BYTES = 8_192;
 const LIMIT = { option: "the most for a context" };
 
 /**

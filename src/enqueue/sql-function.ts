@@ -1,5 +1,6 @@
 /** The PL/pgSQL functions by which other writers enqueue a job (ADR 0036). */
 import type { TableNames } from "../db/table-names.js";
+import { MAX_CONTEXT_BYTES } from "../define/job-context.js";
 import {
   lockOlder,
   noteOwn,
@@ -91,6 +92,11 @@ const sharedChecks = (maxPayloadBytes: number): string =>
       `payload must be JSON of at most ${maxPayloadBytes} bytes`,
       "INVALID_PAYLOAD",
     ),
+    check(
+      `coalesce(octet_length(new_context::text), 0) <= ${MAX_CONTEXT_BYTES}`,
+      `drizzle_queue.context must be JSON of at most ${MAX_CONTEXT_BYTES} bytes`,
+      "INVALID_PAYLOAD",
+    ),
     // Few payloads have so many digits in a row, and the others are spared a query.
     `
   if $payload::text ~ '[0-9]{16}' then${indented(
@@ -115,13 +121,14 @@ const VALUES: Readonly<Record<string, string>> = {
   holds_key: "nullif($hold_key_when_failed, false)",
   keep_key_ms: "new_keep_ms",
   fair_key: "$limit_key",
+  context: "new_context",
   is_per_key: "is_per_key",
 };
 
 /** Inserts the job, which is due at `new_due_at`. */
 const insert = (shape: Shape, more: Readonly<Record<string, string>> = {}): string =>
   `${insertSql(
-    shape,
+    [...shape, "context"],
     {
       read: ({ column }) => VALUES[column] ?? `$${column}`,
       dueAt: "new_due_at",
@@ -250,7 +257,7 @@ const replace = (shape: Shape): string => `
   with listed as (
     select 1 as place, $queue as queue, $name as name, $payload as payload, $priority as priority, $max_attempts as max_attempts,
       $ordering_key as ordering_key, is_per_key, $limit_key as fair_key, new_due_at as due_at, $max_delay as max_delay
-  ),${waitingPart()},${replacedPart(shape, "", { payload_version: `${NEVER_CHECKED}`, trace_context: "null" })}
+  ),${waitingPart()},${replacedPart(shape, "", { payload_version: `${NEVER_CHECKED}`, trace_context: "null", context: "new_context" })}
   select id into found_id from replaced;`;
 
 const DEBOUNCE: SqlFunction = {
@@ -316,6 +323,7 @@ export const enqueueFunctionNames = ({ prefix }: TableNames): readonly string[] 
 
 const bodyOf = (own: SqlFunction, maxPayloadBytes: number): string => `
 declare${own.variables}
+  new_context jsonb := nullif(current_setting('drizzle_queue.context', true), '')::jsonb;
   new_blockers smallint := 0;
   is_per_key boolean := false;
   found_id bigint;

@@ -138,12 +138,6 @@ export const sectionOf = (id: string): string => `${id} >> 15`;
 export const sectionEntry = (section: string, outcome: string): string =>
   `(${section} & ${SECTIONS - 1}) * 256 + coalesce(ascii(${outcome}), 0)`;
 
-/**
- * SQL for the job's context. If the SQL function has replaced a debounced job, the row still has the context of the
- * earlier payload, which may be another tenant's.
- */
-export const ownContext = (): string => `case when not (${isFromSql()}) then context end`;
-
 // What operators are shown. Each statement that shows a due time or a limit key reads it here.
 
 /** The job's due time, also in a row that is not converted yet. */

@@ -202,8 +202,10 @@ test("the SQL of the manual enqueues, and its trigger for a role without any gra
       `begin; set local role ${role}; insert into users default values; commit`,
     );
   });
-  expect(await room.rows("select name, payload from queue_jobs order by id")).toMatchObject([
-    { name: "report" },
+  expect(await room.rows("select name, payload, context from queue_jobs order by id")).toMatchObject([
+    { name: "report", context: null },
+    { name: "report", context: { tenant: "acme" } },
+    { name: "syncNow", context: null },
     { name: "index" },
     { name: "welcome", payload: { userId: "9007199254740993" } },
   ]);
@@ -277,7 +279,7 @@ test("a payload that the app has put into a job from SQL waits for a worker that
 test("a payload that SQL has put into a job of the app fails at once if it does not fit", async () => {
   await queue.enqueueNow(room.db, "latest", { n: 1 });
   const { id } = await queue.enqueueNow(room.db, "latest", { n: 2 });
-  const more = "grant update (limit_key, payload_version) on queue_jobs to app_web";
+  const more = "grant update (limit_key, payload_version, context) on queue_jobs to app_web";
   await withRole(DEBOUNCE_GRANTS + more, async (role) => {
     await room.pool.query(
       `begin; set local role ${role}; select queue_debounce('latest', '3', 'l', '0', '0'); commit`,

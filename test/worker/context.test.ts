@@ -114,9 +114,21 @@ describe("an enqueue", () => {
       return (await admin.getJob(room.db, id))?.context;
     };
     expect([await replace(ADA), await replace(null), await replace(BEN)]).toEqual([ADA, null, BEN]);
-    await room.rows(enqueueFunctionSql(queue.tables, queue.maxPayloadBytes));
-    await room.rows("select queue_debounce('latest', '{}', 'a', '0', '0')");
-    expect([(await stored()).length, await drain()]).toEqual([1, [["latest", undefined]]]);
+  });
+
+  test("from SQL takes it from a setting, which ends with its transaction", async () => {
+    const debounce = "select queue_debounce('latest', '{}', 'a', '1 minute', '1 minute')";
+    const as = (tenant: string) =>
+      `select set_config('drizzle_queue.context', '{"tenant": "${tenant}"}', true)`;
+    await room.pool.query(enqueueFunctionSql(queue.tables, queue.maxPayloadBytes));
+    await room.pool.query(`${as("ben")}; select queue_enqueue('plain', '{}'); ${debounce}`);
+    expect(await stored()).toEqual([BEN, BEN]);
+    await expect(room.pool.query(`${as("x".repeat(8_192))}; ${debounce}`)).rejects.toThrow("8192");
+    await room.pool.query(debounce);
+    expect(await drain()).toEqual([
+      ["plain", BEN],
+      ["latest", undefined],
+    ]);
   });
 });
 

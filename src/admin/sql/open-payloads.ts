@@ -2,7 +2,6 @@
 import type { Executor } from "../../db/executor.js";
 import { statement, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { ownContext } from "../../row/states.js";
 import {
   blocked,
   type Cursor,
@@ -33,7 +32,7 @@ const READ_PAYLOADS = statementByShape<PageShape>(
   ({ name, isFirst }) => `read_${isFirst ? "" : "further_"}${name}_payloads`,
   ({ where, orderBy, behind, at, isFirst }) => `
   select json_build_object('id', id, 'name', name, 'queue', queue, 'priority', priority,
-    'key', ordering_key, 'at', ${micros(at)}, 'payload', payload, 'context', ${ownContext()})::text as job
+    'key', ordering_key, 'at', ${micros(at)}, 'payload', payload, 'context', context)::text as job
   from (
     select * from {jobs}
     -- With "is true" the primary key is not used, which leads through all jobs that have ended.

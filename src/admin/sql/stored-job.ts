@@ -18,7 +18,6 @@ import {
 import {
   isBlocked,
   isFromSql,
-  ownContext,
   SHOWN_IDEMPOTENCY_KEY,
   shownDueAt,
   shownLimitKey,
@@ -45,7 +44,7 @@ export const START_BY = `case when (${isFromSql()}) is not true then date_part('
 /** The further columns of {@link StoredJobDetails}, of the table `job`. */
 const storedJobDetails = `
   ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
-  ${START_BY} as start_by, ${ownContext()} as context,
+  ${START_BY} as start_by, context,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**

@@ -36,6 +36,8 @@ export function withHooks(options: HookOptions, runJob: RunJob): RunJob {
 const endsOf = async (jobs: Jobs, endOf: (held: HeldJob) => Promise<Outcome>): Promise<Ends> =>
   new Map(await Promise.all(jobs.map(async (held) => [held, await endOf(held)] as const)));
 
+const MISSING = [{ path: [], message: "the job has none" }];
+
 /** Never rejects. */
 async function runHooked(
   options: HookOptions,
@@ -49,8 +51,10 @@ async function runHooked(
   for (const held of claimed) {
     const read = jobContext && readStored(jobContext.schema, held.job.context);
     if (read?.ok) held.added = { context: read.output };
-    else if (read !== undefined)
-      refused.set(held, await endOfThrown(options, held, unreadable(held, "context", read.issues)));
+    else if (read !== undefined) {
+      const issues = held.job.context === null ? MISSING : read.issues;
+      refused.set(held, await endOfThrown(options, held, unreadable(held, "context", issues)));
+    }
   }
   const [first, ...others] = claimed.filter((held) => !refused.has(held));
   if (first === undefined) return refused;

@@ -1,7 +1,6 @@
 /** The answer of a claim: the SQL that writes it, its types, and its reader. */
 import type { Said } from "../../db/compose.js";
 import type { Attempt } from "../../row/fence.js";
-import { ownContext } from "../../row/states.js";
 import { type ClaimRequest, type Place, wordsOf } from "./request.js";
 
 /** The values that few jobs have. Each has an entry in {@link EXTRAS}. */
@@ -123,7 +122,7 @@ const EXTRAS: Readonly<Record<keyof Extras, Extra>> = {
   sharesIdempotencyKey: { column: "idempotency_key", value: "keep_key_ms >= 0" },
   orderingKey: { column: "ordering_key" },
   limitKey: { column: "fair_key" },
-  context: { column: "context", value: ownContext() },
+  context: { column: "context" },
   traceContext: { column: "trace_context" },
   parentId: { column: "parent_id" },
   hasErrored: { column: "last_error", value: "true" },

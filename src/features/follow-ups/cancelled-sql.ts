@@ -18,7 +18,7 @@ import { wokenPart } from "../../engine/settle/sql.js";
 import { IS_ALIVE } from "../../enqueue/wake.js";
 import type { NewJob } from "../../row/insert.js";
 import { mayRead } from "../../row/installed.js";
-import { lacksFollowUp, ownContext } from "../../row/states.js";
+import { lacksFollowUp } from "../../row/states.js";
 import { type FollowUp, followUpsSql, readFollowUps } from "./sql.js";
 
 /** The payload of a notification for all workers: a job was cancelled. */
@@ -145,8 +145,7 @@ export interface AwaitingJob {
 
 const FOUND = `json_build_object(
   'id', id, 'version', xmin::text, 'name', name, 'payload', payload, 'traceContext', trace_context::text,
-  'context', ${ownContext()},
-  'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null
+  'context', context, 'hasStarted', lease_version > 0, 'isReplaced', replaced_at is not null
 ) as job`;
 
 const FIND_CANCELLED = statement(

@@ -1,6 +1,6 @@
 import type { WayOfFeature } from "../../engine/settle/sql.js";
 import { tagColumns } from "../../row/insert.js";
-import { hasStatus, ownContext } from "../../row/states.js";
+import { hasStatus } from "../../row/states.js";
 import { dueAt, TO_QUEUED } from "../../row/transitions.js";
 
 /**
@@ -161,7 +161,7 @@ const forNextRound = (column: string, value: string): string =>
 /** Settles a run that restarts. The job goes behind the due jobs. Its keys and the hash of its input stay those of the enqueue. */
 export const SETTLE_RESTART: WayOfFeature = (item) => ({
   set: `${TO_QUEUED}, ${dueAt("statement_timestamp()")},
-    ${forNextRound("payload", item.json("payload"))}, ${forNextRound("payload_version", "1")}, context = ${ownContext()},
+    ${forNextRound("payload", item.json("payload"))}, ${forNextRound("payload_version", "1")},
     ${Object.entries(tagColumns(`coalesce(${item.text("tags")}::jsonb, tags)`)).map(([column, value]) => forNextRound(column, value)).join(", ")},
     ${forNextRound("attempts", "0")}, ${forNextRound("expired_leases", "0")}`,
   returns: `, created_at, started_at, ${item.json("received")} as received`,
