@@ -97,7 +97,7 @@ export interface Queue<
   Given = never,
   C = unknown,
 > extends Enqueue<M, Given>,
-    SendMessage<S>,
+    SendMessage<S, Given>,
     UserSchedules<M>,
     Answers<M> {
   readonly jobs: M;
@@ -171,7 +171,7 @@ export function createQueue<
     follow,
   };
   const functions = createEnqueue<M, SchemaInput<C>>(enqueueParts);
-  const send = createSend(enqueueParts, messages);
+  const send = createSend<S, SchemaInput<C>>(enqueueParts, messages);
   const answers = createAnswers<M>({ jobs, tables, emit, follow });
   const parts = { jobs, tables, maxPayloadBytes, limits, messages, jobContext, instrumentation };
   return Object.freeze({

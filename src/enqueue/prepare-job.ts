@@ -103,6 +103,10 @@ const hasPerKey = (limits: Admission["limits"], queue: string): boolean =>
  */
 export const MAX_ENQUEUE_BATCH_LENGTH = 40 * 1024 * 1024;
 
+/** What a job adds to that text. */
+export const lengthOf = ({ payload, input, tags }: NewJob): number =>
+  payload.length + (input?.length ?? 0) + (tags?.length ?? 0);
+
 /**
  * Checks the jobs of a batch and makes them ready to insert. Synchronous.
  *
@@ -121,7 +125,7 @@ export function prepareEnqueueBatch(
       refuseUnknownOptions("job", item, ["name", "payload", "options"]);
       return prepareJob(admission, item.name, item.payload, item.options);
     });
-    length += job.payload.length + (job.input?.length ?? 0) + (job.tags?.length ?? 0);
+    length += lengthOf(job);
     if (length <= MAX_ENQUEUE_BATCH_LENGTH) return job;
     throw new QueueError(
       "INVALID_PAYLOAD",

@@ -144,3 +144,24 @@ test("a waiting job hears a duplicate once, and a subscriber hears what follows 
   });
   expect(heard).toEqual([[1, 2], 2, "nothing"]);
 });
+
+test("subscribers get the sender's context or the given one, and their own tags", async () => {
+  const user = z.object({ user: z.string() });
+  let current: string | undefined;
+  const queue = createQueue({
+    messages: { joined: user },
+    jobs: { greet: defineJob({ on: "joined", payload: user, tags: (payload) => payload }) },
+    context: { schema: z.string(), current: () => current },
+  });
+  await room.db.transaction(async (tx) => {
+    await expect(queue.send(tx, "joined", "a", { user: "nobody" })).rejects.toThrow("is missing");
+    await queue.send(tx, "joined", "a", { user: "ada" }, { context: "given" });
+    current = "current";
+    await queue.send(tx, "joined", "b", { user: "ben" });
+  });
+  expect(await room.rows("select context, tags from queue_jobs order by id")).toEqual([
+    { context: "given", tags: { user: "ada" } },
+    { context: "current", tags: { user: "ben" } },
+  ]);
+  expect(await room.rows("select from queue_messages")).toHaveLength(2);
+});

@@ -68,3 +68,12 @@ test("a stand-in for send may answer nothing", () => {
   };
   expectTypeOf(standIn.send).toEqualTypeOf(queue.send);
 });
+
+test("send takes the context of its queue", () => {
+  const { send } = createQueue({ jobs: { welcome }, messages, context: { schema: user } });
+  void send(tx, "count", "a", 1, { context: { user: "ada" } });
+  // @ts-expect-error -- A user is a string.
+  void send(tx, "count", "a", 1, { context: { user: 5 } });
+  // @ts-expect-error -- This queue has no context.
+  void queue.send(tx, "count", "a", 1, { context: { user: "ada" } });
+});

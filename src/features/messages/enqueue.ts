@@ -13,7 +13,12 @@ import { type ParsedPayload, parseMessage, parsePayload } from "../../define/par
 import { type EnqueueParts, insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { keyContended, MAX_ROUNDS } from "../../enqueue/insert-many.js";
 import { keyOf, messageKeyOf } from "../../enqueue/options.js";
-import { MAX_ENQUEUE_BATCH_LENGTH, PARSED, prepareJob } from "../../enqueue/prepare-job.js";
+import {
+  lengthOf,
+  MAX_ENQUEUE_BATCH_LENGTH,
+  PARSED,
+  prepareJob,
+} from "../../enqueue/prepare-job.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import { subscribersOf } from "./define.js";
@@ -25,8 +30,8 @@ import {
   WITHDRAW_MESSAGE,
 } from "./sql.js";
 
-/** The options of {@link SendMessage.send}. */
-export interface SendOptions {
+/** The options of {@link SendMessage.send}. `C` is the queue's context. */
+export interface SendOptions<C = never> {
   /**
    * 1 to 512 bytes, such as the id of a webhook, or null for no key. For 30 days, another message of
    * this name with the same idempotency key does nothing.
@@ -37,6 +42,8 @@ export interface SendOptions {
    * @default no key
    */
   readonly idempotencyKey?: JobKey | null | undefined;
+  /** The context of the subscribers, or null for none. @default as for `enqueue` */
+  readonly context?: C | null | undefined;
 }
 
 /** The answer of a `send` with options. */
@@ -46,7 +53,7 @@ export interface Sent {
 }
 
 /** The way to send messages. */
-export interface SendMessage<S extends MessageMap> {
+export interface SendMessage<S extends MessageMap, C = never> {
   /**
    * Sends a message as part of your transaction. `key` says what it is about, such as a user's id.
    *
@@ -67,7 +74,7 @@ export interface SendMessage<S extends MessageMap> {
       message: N,
       key: JobKey,
       value: MessageInput<S[N]>,
-      options: SendOptions | undefined,
+      options: SendOptions<C> | undefined,
       // Always `Sent`. The compiler erases `N` when it compares overloads, so an app's stand-in may answer nothing.
     ): Promise<N extends string ? Sent : void>;
     <T extends PgExecutor, N extends keyof S & string>(
@@ -84,17 +91,17 @@ export interface SendMessage<S extends MessageMap> {
  *
  * @throws {QueueError} `INVALID_OPTION` when a job subscribes to a message that is not declared.
  */
-export function createSend<S extends MessageMap>(
+export function createSend<S extends MessageMap, C>(
   parts: EnqueueParts,
   messages: S,
-): SendMessage<S>["send"] {
+): SendMessage<S, C>["send"] {
   const subscribers = subscribersOf(parts.jobs, messages);
   async function send(
     tx: PgExecutor,
     name: string,
     givenKey: JobKey,
     given: unknown,
-    ...rest: readonly [options?: SendOptions | undefined]
+    ...rest: readonly [options?: SendOptions<unknown> | undefined]
   ): Promise<Sent | undefined> {
     if (!isTransaction(tx))
       throw new QueueError(
@@ -102,7 +109,7 @@ export function createSend<S extends MessageMap>(
         "send() needs the `tx` of db.transaction(async (tx) => …).",
       );
     const [options = {}] = rest;
-    refuseUnknownOptions("send options", options, ["idempotencyKey"]);
+    refuseUnknownOptions("send options", options, ["idempotencyKey", "context"]);
     const schema = messageSchema(messages, name);
     const what = `Message "${name}"`;
     const key = messageKeyOf(`${what}: key`, givenKey);
@@ -117,38 +124,37 @@ export function createSend<S extends MessageMap>(
         messageInput: `[${JSON.stringify(key)},${keptInput(value.input, value.stored)}]`,
       }),
     };
-    const jobs = prepareSubscribers(parts, what, subscribers.get(name) ?? [], given, value);
+    const names = subscribers.get(name) ?? [];
+    const jobs = names.map((job) => prepareSubscriber(parts, job, given, value, options.context));
+    refuseTooLarge(what, jobs);
     const created = await sendOnce(parts, tx, message, jobs);
     return rest.length > 0 ? { created } : undefined;
   }
-  return send as unknown as SendMessage<S>["send"];
+  return send as unknown as SendMessage<S, C>["send"];
 }
 
 /** Each subscriber parses the value as it is stored, so that all get the same defaults. */
-function prepareSubscribers(
+function prepareSubscriber(
   parts: EnqueueParts,
-  what: string,
-  names: readonly string[],
+  name: string,
   given: unknown,
   { input, stored }: ParsedPayload,
-): readonly NewJob[] {
-  let length = 0;
-  return names.map((name) => {
-    const definition = definitionOf(parts.jobs, name);
-    // JSON would turn undefined into null.
-    const value: unknown = stored === input ? given : JSON.parse(stored);
-    const own = parsePayload(name, definition, value, parts.maxPayloadBytes);
-    const parsed = definition.idempotencyKey
-      ? { ...own, input: keptInput(input, own.stored) }
-      : own;
-    const job = prepareJob(parts, name, value, { [PARSED]: parsed });
-    length += job.payload.length + (job.input?.length ?? 0);
-    if (length <= MAX_ENQUEUE_BATCH_LENGTH) return { ...job, isSubscriber: true };
-    throw new QueueError(
-      "INVALID_PAYLOAD",
-      `${what}: the payloads of its subscribers have more than ${MAX_ENQUEUE_BATCH_LENGTH} characters. Send a reference.`,
-    );
-  });
+  context: unknown,
+): NewJob {
+  const definition = definitionOf(parts.jobs, name);
+  // JSON would turn undefined into null.
+  const value: unknown = stored === input ? given : JSON.parse(stored);
+  const own = parsePayload(name, definition, value, parts.maxPayloadBytes);
+  const parsed = definition.idempotencyKey ? { ...own, input: keptInput(input, own.stored) } : own;
+  return { ...prepareJob(parts, name, value, { context, [PARSED]: parsed }), isSubscriber: true };
+}
+
+function refuseTooLarge(what: string, jobs: readonly NewJob[]): void {
+  if (jobs.reduce((sum, job) => sum + lengthOf(job), 0) <= MAX_ENQUEUE_BATCH_LENGTH) return;
+  throw new QueueError(
+    "INVALID_PAYLOAD",
+    `${what}: the payloads of its subscribers have more than ${MAX_ENQUEUE_BATCH_LENGTH} characters. Send a reference.`,
+  );
 }
 
 /**
