@@ -2,7 +2,6 @@ import { once } from "node:events";
 import { serve } from "@hono/node-server";
 import { createWorker } from "drizzle-queue/worker";
 import { Hono } from "hono";
-import { db } from "./db.js";
 import { env } from "./env.js";
 import { handlers } from "./handlers.js";
 import { setup } from "./worker-setup.js";
@@ -13,11 +12,10 @@ await worker.start();
 const probes = new Hono()
   .get("/alive", (c) => c.json(worker.health(), worker.health().isAlive ? 200 : 503))
   .get("/ready", (c) => c.json(worker.health(), worker.health().isReady ? 200 : 503));
-const server = serve({ fetch: probes.fetch, port: env.PROBE_PORT }, ({ port }) =>
+serve({ fetch: probes.fetch, port: env.PROBE_PORT }, ({ port }) =>
   console.log(`Probes on port ${port}`),
 );
 
 await Promise.race([once(process, "SIGTERM"), once(process, "SIGINT")]);
 await worker.stop({ gracePeriodMs: 25_000 }); // your platform must wait longer before it kills the process
-server.close();
-await db.$client.end();
+process.exit(); // a stuck handler would keep the process open
