@@ -66,6 +66,8 @@ const handlersOf = (db: NodePgDatabase) =>
         if (does.includes("hangs")) await gate.opened;
         if (does.includes("chains")) await queue.enqueue(tx, "answer", { text: "next" });
         if (does.includes("triggers")) await tx.execute(bySql("next"));
+        // As a tenant's role does, it lacks all rights to the queue.
+        await tx.execute(sql`set local role pg_monitor`);
       };
       if (does === "listens" && !signal.aborted) await once(signal, "abort");
       if (does === "sleep") await step.sleep("nap", { days: 1 });
