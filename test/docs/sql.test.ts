@@ -132,8 +132,8 @@ describe("the roles of docs/schema.md", () => {
     await expect(queue.enqueueNow(db, "sync", { n: 1 })).rejects.toThrow("freed_key");
     const grants = /(?<=`)grant select \((created_at|keep_key_ms|id, processed_at)[^`]*/g;
     for (const [grant] of schemaPage.text.matchAll(grants)) await database.pool.query(named(grant));
-    for (const name of ["sync", "answer"] as const)
-      expect(await queue.enqueueNow(db, name, { n: 1 })).toMatchObject({ created: true });
+    expect(await queue.enqueueNow(db, "sync", { n: 1 })).toMatchObject({ created: true });
+    expect(await queue.enqueueNow(db, "answer", { n: 1 })).toMatchObject({ created: true });
   });
 
   test("with the further grants it can wait for jobs", async () => {

@@ -49,10 +49,10 @@ const handlers = defineHandlers(queue, {
   },
   timed: ({ job }) => job.id,
   async parent({ payload: { user, does }, step }) {
-    const name = does === "timed" ? "timed" : "sync";
+    const name = does as "sync";
     const first = await step.job(name, { user }, { as: "first" });
     const second = await step.job(name, { user }, { as: "second" });
-    if (name === "timed") await step.sleep("pause", { minutes: 6 });
+    if (does === "timed") await step.sleep("pause", { minutes: 6 });
     return [first, second, await step.job(name, { user }, { as: "third" })];
   },
   broken() {
@@ -61,8 +61,8 @@ const handlers = defineHandlers(queue, {
   alert: ({ job }) => void keys.push(job.idempotencyKey),
 });
 
-const enqueue = (does?: string, name: "sync" | "timed" = "sync") =>
-  queue.enqueueNow(room.db, name, { user: "ada", does });
+const enqueue = (does?: string, name = "sync") =>
+  queue.enqueueNow(room.db, name as "sync", { user: "ada", does });
 const drain = () => drainJobs({ queue, db: room.db, handlers, runsScheduled: true });
 
 async function start(retention: Retention) {
