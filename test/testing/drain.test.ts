@@ -50,6 +50,7 @@ function drainWith(steps: readonly ((tell: Tell) => Partial<NextDue>)[]) {
     id: "w",
     start: async () => undefined,
     stop: async () => ({ released: 0, abandoned: [] }),
+    health: () => expect.unreachable(),
     async [Symbol.asyncDispose]() {},
   };
   const tables = tableNames();

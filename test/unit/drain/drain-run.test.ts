@@ -27,6 +27,7 @@ function quietParts() {
         id: "w",
         start: async () => void (starts += 1),
         stop: async () => ({ released: 0, abandoned: [] }),
+        health: () => expect.unreachable(),
         [Symbol.asyncDispose]: stop,
       },
       workload: () => ({
