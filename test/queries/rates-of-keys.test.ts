@@ -232,7 +232,8 @@ describe("a hold", () => {
   test("of a key is written once, and keeps only that key back", async () => {
     const heard: unknown[] = [];
     client.on("notification", ({ payload = "" }) => heard.push(readHoldNotice(payload)));
-    await run(`listen "${tables.channel}"`);
+    await run(`listen "${tables.channel}";
+      insert into queue_workers (id, queues, names, poll_interval_ms) values ('other', '{}', '{}', 1)`);
     expect(await snooze("limitKey", [1, 1])).toEqual([{ limit_key: "a" }]);
     expect(heard).toEqual([["default", "a"]]);
     await seed("'a'", 1);

@@ -4,6 +4,7 @@
  * They read the rows that the statement has just written, so a hold is fenced with its outcome, and is written once. Each
  * hold is a new row with a name of its own, so the insert waits for nobody.
  */
+import { IS_ALIVE } from "../../enqueue/wake.js";
 
 /** The beginning of the notification of a hold. Its queue and limit key follow as JSON. */
 const NOTICE = "hold ";
@@ -40,5 +41,5 @@ export const holdParts = (holds: string): string => `
   -- Other workers give back the jobs that they have prefetched.
   holds as (
     select concat_ws(',', '"holds"', count(pg_notify('{channel}', '${NOTICE}' || json_build_array(of_queue, limit_key)::text))) as said
-    from new_hold
+    from new_hold where exists (select from {workers} where ${IS_ALIVE})
   )`;

@@ -53,7 +53,7 @@ export const storeKeyStartsParts = (condition: string): string => `
   ),
   changed_key_row as (
     update {limits} as stored set key_starts = key_row.starts, per_ms = key_row.per_ms
-    from key_row where stored.ctid = key_row.row_version
+    from key_row where stored.ctid = key_row.row_version and stored.ctid = any(array(select row_version from key_row))
   ),
   new_key_row as (
     insert into {limits} (queue, of_queue, limit_key, key_starts, per_ms)

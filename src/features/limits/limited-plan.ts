@@ -82,9 +82,9 @@ const CLOSE_POLL_MS = 100;
 
 /** The limit of a queue under an override, which is JSON. What that says of limit keys, the claim reads itself. */
 function overridden(inCode: ClaimLimit, override: string | null): ClaimLimit {
-  const { running = inCode.running, starts }: QueueLimit = JSON.parse(override ?? "{}");
+  const { running, starts }: QueueLimit = JSON.parse(override ?? "{}");
   const rate = starts && { starts: starts.count, perMs: starts.perMs };
-  return { ...inCode, running, ...rate, override };
+  return { ...inCode, running: running ?? inCode.running, ...rate, override };
 }
 
 /** Creates the plan of a limited queue: it holds `plan` back while no job may start. `plan` is for this queue alone, and does not poll closely. */
