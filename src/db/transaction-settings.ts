@@ -12,17 +12,16 @@ const OTHER_ROLE = "'drizzle_queue.other_role'";
 /** An expression that keeps the present role. It belongs at the beginning of the transaction. */
 export const KEEP_ROLE = `set_config(${OTHER_ROLE}, current_setting('role'), true)`;
 
-/** Whether the two roles differ. The setting is empty after a "reset all". */
-const isOther = (other: string, present: string): string => `${other} not in (${present}, '')`;
-
 /** SQL that swaps the roles, and answers a row. If they are the same, it sets nothing and answers none. */
 const swapRoles = (isLocal: boolean): string => `
   select set_config('role', other, ${isLocal}) as role, set_config(${OTHER_ROLE}, present, true) as other
   -- "offset 0" has both roles read before either is set.
   from (select current_setting('role') as present, current_setting(${OTHER_ROLE}, true) as other offset 0) as roles
-  where ${isOther("other", "present")}`;
+  -- The setting is empty after a "reset all".
+  where other not in (present, '')`;
 
-const SWAP_ROLES: Statement = serverStatement("swap_roles", swapRoles(true))();
+/** Swaps the roles until the transaction ends. After a statement of ours the app needs its role back, also for its deferred triggers. */
+export const SWAP_ROLES: Statement = serverStatement("swap_roles", swapRoles(true))();
 
 /**
  * Calls the effect of a commit. Each statement that it has the queue send, such as an enqueue, goes between two swaps of
@@ -39,20 +38,12 @@ export const sendingAsFirstRole = <T>(effect: () => T): T =>
   }, effect);
 
 /**
- * Swaps the roles for the last statement of ours.
+ * Swaps the roles for a guard.
  *
  * The role is set for the session, so that the pool gets its connection back as it was, also after
  * the app's `set role` or `reset role`, which outlive a transaction.
  */
 export const TO_FIRST_ROLE: Statement = serverStatement("to_first_role", swapRoles(false))();
-
-/** Takes the other role until the transaction ends. The app's deferred triggers run at COMMIT, and need its role back. */
-export const TO_OTHER_ROLE: Statement = serverStatement(
-  "to_other_role",
-  `
-  select set_config('role', current_setting(${OTHER_ROLE}), true) as role
-  where ${isOther(`current_setting(${OTHER_ROLE}, true)`, "current_setting('role')")}`,
-)();
 
 /**
  * Time limits of a transaction, in milliseconds: for each statement, and for each pause between two.

@@ -119,13 +119,16 @@ export function prepareEnqueueBatch(
 ): readonly NewJob[] {
   if (!Array.isArray(items)) throw invalidOption("enqueueMany(): jobs", "an array", items);
   let length = 0;
+  let firstContext: string | null | undefined;
   // Not `items.map()`, which would skip holes in the array.
   return Array.from(items, (item: EnqueueItem<JobMap>, index) => {
     const job = namingIndex(index, () => {
       refuseUnknownOptions("job", item, ["name", "payload", "options"]);
       return prepareJob(admission, item.name, item.payload, item.options);
     });
-    length += lengthOf(job);
+    // The first job's context is sent once for all jobs that have it.
+    firstContext ??= job.context;
+    length += lengthOf(job) + (job.context === firstContext ? 0 : (job.context?.length ?? 0));
     if (length <= MAX_ENQUEUE_BATCH_LENGTH) return job;
     throw new QueueError(
       "INVALID_PAYLOAD",

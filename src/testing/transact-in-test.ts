@@ -7,7 +7,7 @@ import {
   type PgTransaction,
 } from "../db/executor.js";
 import { serverStatement } from "../db/statement.js";
-import { KEEP_ROLE, TO_FIRST_ROLE, TO_OTHER_ROLE } from "../db/transaction-settings.js";
+import { KEEP_ROLE, SWAP_ROLES, TO_FIRST_ROLE } from "../db/transaction-settings.js";
 import type { WritingTransact } from "../db/writing-transact.js";
 import {
   createGuardedTransaction,
@@ -119,7 +119,7 @@ async function keepingRole(
   await executor.run(KEEP_FIRST_ROLE());
   await work(tx);
   if (!isSavepoint) await executor.run(TO_FIRST_ROLE);
-  await executor.run(TO_OTHER_ROLE);
+  await executor.run(SWAP_ROLES);
 }
 
 /**

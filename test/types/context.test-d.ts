@@ -32,7 +32,7 @@ test("the schema says what enqueues take and what handlers get", () => {
   createQueue({ jobs, context: { schema, current: () => ({ tenant: 1 }) } });
   // @ts-expect-error A Date does not survive JSON.
   createQueue({ jobs, context: { schema: z.object({ at: z.date() }) } });
-  defineHandlers(queue, db, { mail: ({ context }) => expectTypeOf(context).toEqualTypeOf<Tenant>() });
+  defineHandlers(queue, db, { mail: ({ context }) => void expectTypeOf(context).toEqualTypeOf<Tenant>() });
   const _optional = createQueue({ jobs, context: { schema: schema.optional() } });
   expectTypeOf<ContextOf<typeof _optional>>().toEqualTypeOf<Tenant | undefined>();
   expectTypeOf(queue).toExtend<Queue<typeof jobs>>();
@@ -51,12 +51,12 @@ test("around types the handlers after it", () => {
       expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>();
       return context.tenant;
     },
-    handlers: { mail: (given) => expectTypeOf(given.mailer).toEqualTypeOf<typeof mailer>() },
+    handlers: { mail: (given) => void expectTypeOf(given.mailer).toEqualTypeOf<typeof mailer>() },
   });
   createWorker({
     queue,
     db,
-    handlers: { mail: ({ context }) => context.tenant },
+    handlers: { mail: ({ context }) => void context.tenant },
     around: async (_, run) => {
       await run();
     },
@@ -67,7 +67,7 @@ test("around types the handlers after it", () => {
 
 test("a handler in another file needs an around that gives its dependencies", () => {
   const mail: HandlerFor<typeof queue, "mail", typeof db, Dependencies> = (given) =>
-    given.mailer.send(given.context.tenant);
+    void given.mailer.send(given.context.tenant);
   const hooks: Hooks<TxOf<typeof db>, Tenant, Dependencies> = {
     around: (_, run) => run({ mailer }),
   };

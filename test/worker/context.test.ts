@@ -156,10 +156,15 @@ describe("a job's context", () => {
 
   test("gives way to one that its handler makes current", async () => {
     await queue.enqueueNow(room.db, "parent", {}, { context: ADA });
-    const seen = await drain(async ({ step }) => {
+    const seen = await drain(async ({ context, step }) => {
       await requests.run(BEN, () => step.job("plain", {}));
+      const changed = Object.assign(context ?? ADA, { tenant: "cy" });
+      await requests.run(changed, () => step.job("keyed", {}));
     });
-    expect(seen).toEqual([["plain", BEN]]);
+    expect(seen).toEqual([
+      ["plain", BEN],
+      ["keyed", { ...ADA, tenant: "cy" }],
+    ]);
   });
 
   test("is passed on as it is stored, though its schema transforms it and current throws", async () => {
@@ -203,7 +208,7 @@ describe("a job's context", () => {
   test("is shown on its page only with payloads", async () => {
     const { id } = await queue.enqueueNow(room.db, "plain", {}, { context: { tenant: "<ada>" } });
     const page = async (showPayloads: boolean) => {
-      const dashboard = createDashboard({ db: room.db, basePath: "/q", authorize: () => true, showPayloads });
+      const dashboard = createDashboard({ queue, db: room.db, basePath: "/q", authorize: () => true, showPayloads });
       return (await dashboard(new Request(`http://localhost/q/jobs/${id}`))).text();
     };
     expect(await page(true)).toMatch(/<h2>Context<\/h2>[^]*&lt;ada&gt;/);

@@ -10,7 +10,7 @@ import type { Executor, PgDatabase, PgTransaction } from "../../db/executor.js";
 import { backendState, watchSilence } from "../../db/lost-answer.js";
 import { isAnswered } from "../../db/sql-errors.js";
 import { serverStatement } from "../../db/statement.js";
-import { TO_FIRST_ROLE, TO_OTHER_ROLE } from "../../db/transaction-settings.js";
+import { SWAP_ROLES, TO_FIRST_ROLE } from "../../db/transaction-settings.js";
 import type { WritingLink, WritingTransact } from "../../db/writing-transact.js";
 import { type Leased, leaseEndMs, refuseWhenAborted } from "../hold/held-job.js";
 
@@ -155,12 +155,12 @@ function asFirstRole(
     async run(guard) {
       if (commitAfter === undefined) {
         const [swapped, rows] = await runBoth(TO_FIRST_ROLE, guard);
-        if (swapped.length > 0) await executor.run(TO_OTHER_ROLE);
+        if (swapped.length > 0) await executor.run(SWAP_ROLES);
         return rows;
       }
       noteCommit(true);
       try {
-        const [, rows = []] = await commitAfter([TO_FIRST_ROLE, guard, TO_OTHER_ROLE]);
+        const [, rows = []] = await commitAfter([TO_FIRST_ROLE, guard, SWAP_ROLES]);
         return rows;
       } catch (error) {
         if (isAnswered(error)) noteCommit(false);

@@ -164,6 +164,11 @@ export type HandlerFor<Q, N extends keyof JobsOf<Q> & string, DB, D = unknown> =
  *   report: async ({ payload, commit }) => commit((tx) => save(tx, payload)),
  * });
  */
+export function defineHandlers<M extends JobMap, S extends MessageMap = NoMessages, C = unknown>(
+  queue: HandledQueue<M, S, C>,
+  handlers: NoInfer<AnyHandlers<M, PgTransaction, keyof M & string, S, Added<C>>>,
+): DefinedHandlers<M, PgTransaction, S, Added<C>>;
+// Both overloads take three type arguments. This one is last, since `Parameters<typeof defineHandlers<M, DB, S>>` reads the last.
 export function defineHandlers<
   M extends JobMap,
   DB extends PgDatabase,
@@ -175,10 +180,6 @@ export function defineHandlers<
   // `NoInfer`: otherwise a result such as "pdf" would become `string`.
   handlers: NoInfer<AnyHandlers<M, TxOf<DB>, keyof M & string, S, Added<C>>>,
 ): DefinedHandlers<M, TxOf<DB>, S, Added<C>>;
-export function defineHandlers<M extends JobMap, S extends MessageMap = NoMessages, C = unknown>(
-  queue: HandledQueue<M, S, C>,
-  handlers: NoInfer<AnyHandlers<M, PgTransaction, keyof M & string, S, Added<C>>>,
-): DefinedHandlers<M, PgTransaction, S, Added<C>>;
 export function defineHandlers(
   queue: { readonly jobs: JobMap },
   dbOrHandlers: object,

@@ -80,7 +80,7 @@ async function runHooked(
  * What the enqueues of a run go by. They pass on the job's stored context, unless the run has made another one current.
  * What was current before the run belongs to whoever has created the worker, which may be another tenant's request.
  */
-function asRunning({ schema, current }: JobContext, { job, added }: HeldJob): RunningJob {
+function asRunning({ schema, current }: JobContext, { job }: HeldJob): RunningJob {
   const ask = (): unknown => {
     try {
       return current?.();
@@ -90,12 +90,16 @@ function asRunning({ schema, current }: JobContext, { job, added }: HeldJob): Ru
     }
   };
   const before = ask();
+  const stored = JSON.stringify(job.context);
   return {
     schema,
-    stored: JSON.stringify(job.context),
+    stored,
     current() {
       const now = ask();
-      return [before, added?.context].some((old) => isDeepStrictEqual(now, old)) ? undefined : now;
+      if (isDeepStrictEqual(now, before)) return undefined;
+      // Parsed anew, since the handler may have changed its own copy to enqueue for another tenant.
+      const own = readStored(schema, JSON.parse(stored));
+      return own.ok && isDeepStrictEqual(now, own.output) ? undefined : now;
     },
   };
 }
