@@ -281,6 +281,7 @@ test("of racing senders with shared keys, each accepted message is there once, w
 describe("wrong use", () => {
   test("of `on` is refused when the job or the queue is defined", () => {
     expect(() => defineJob({ payload: paid, on: [5] as never })).toThrow("on must be a string");
+    expect(() => defineJob({ payload: paid, on: [] })).toThrow("at least one message");
     expect(() => createQueue({ jobs, messages: { paid } } as never)).toThrow(
       'Job "mail" subscribes to "refunded", which is not declared.',
     );

@@ -57,7 +57,8 @@ export interface SendMessage<S extends MessageMap, C = never> {
   /**
    * Sends a message as part of your transaction. `key` says what it is about, such as a user's id.
    *
-   * - Every job that subscribes to it with `on` is enqueued, with the value as its payload.
+   * - Every job that subscribes to it with `on` is enqueued, with the value as its payload. `key` does
+   *   not order these jobs: their `orderingKey` does.
    * - Every job that waits for this name and key with `step.waitFor` hears it. So does a job that
    *   waits later, if it was enqueued before, or in the same transaction.
    *
@@ -185,7 +186,7 @@ async function sendOnce(
         ? await drizzleExecutor(tx).run(sendMessage(parts.tables, message))
         : [await insertWithSubscribers(parts, tx, message, jobs)];
     if (answer?.earlier === "other")
-      throw conflict(message, "Its idempotency key belongs to another key or value");
+      throw conflict(message, "Its idempotency key belongs to another key or value. Use another one");
     if (answer?.earlier !== "unseen") return answer?.earlier !== "same";
   }
   throw keyContended();
@@ -207,12 +208,10 @@ async function insertWithSubscribers(
     // The batch has lost a race for a subscriber's key, and has withdrawn its jobs.
     if (answer.sent && (isConflict || isQueueError(error, "KEY_CONTENDED")))
       await drizzleExecutor(tx).run(WITHDRAW_MESSAGE(parts.tables, { id: answer.sent }));
-    throw isConflict ? conflict(message, error.issues[0]?.message) : error;
+    const remedy = "Narrow that job's payload, or give it keepKey";
+    throw isConflict ? conflict(message, `${error.issues[0]?.message}. ${remedy}`) : error;
   }
 }
 
-const conflict = ({ message }: NewMessage, reason: string | undefined): QueueError =>
-  new QueueError(
-    "IDEMPOTENCY_CONFLICT",
-    `Message "${message}" was not sent. ${reason}. Use another idempotency key.`,
-  );
+const conflict = ({ message }: NewMessage, reason: string): QueueError =>
+  new QueueError("IDEMPOTENCY_CONFLICT", `Message "${message}" was not sent. ${reason}.`);
