@@ -37,7 +37,7 @@ export interface TaggedJob extends Omit<StoredJob, "waitsFor"> {
    * - `retry`, `snooze`, `sleep`: the end of these.
    * - `message`, `children`: what one of its steps waits for.
    * - `pause`: the end of its queue's pause.
-   * - `limit`: room within a limit of its queue or of its limit key.
+   * - `limit`: room within a limit of its queue or of its limit key, or the end of their hold.
    * - `worker`: only a free slot.
    */
   readonly waitsFor: WaitsFor | "order" | "time" | "pause" | "limit" | "worker" | null;
@@ -119,7 +119,7 @@ const findText = `
   when_due as materialized (
     select queue, shown_key,
       case when queue in (${PAUSED}) then 'pause' when ${isHeldBack("waiting.queue", "waiting.shown_key")} then 'limit' else 'worker' end as word
-    from (select distinct queue, shown_key from page where ${hasStatus("queued")}) as waiting
+    from (select distinct queue, shown_key from page where ${shownWait("'due'")} = 'due') as waiting
   )
   select to_json(row)::text as job
   from (

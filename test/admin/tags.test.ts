@@ -36,7 +36,7 @@ const ACME = { tags: { tenant: "acme" } };
 type Name = Exclude<keyof typeof queue.jobs, "alert">;
 
 const add = async (name: Name, tenant = "acme", order?: number): Promise<number> =>
-  (await queue.enqueueNow(db, name, { tenant, order })).id;
+  (await queue.enqueueNow(db, name as "mail", { tenant, order })).id;
 const end = (id: number, outcome: string) =>
   room.rows("update queue_jobs set status = $2, outcome = $2, finished_at = now() where id = $1", [
     id,

@@ -169,14 +169,14 @@ function remarkOn({ status, next, searched }: StatePage): readonly string[] {
 const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");
 const decodeCursor = (cursor: string): string => Buffer.from(cursor, "base64url").toString();
 
-const TAGS: Column<Pick<StoredJob, "tags">> = {
+const TAGS: Column<Pick<JournalEntry, "tags">> = {
   head: "tags",
-  value: ({ tags }) => tagTexts(tags).join(" "),
+  value: ({ tags = {} }) => tagTexts(tags).join(" "),
   mayShrink: true,
 };
 
 /** The column of tags, if any of these has one. */
-const tagsColumn = (rows: readonly Pick<StoredJob, "tags">[]): readonly (typeof TAGS)[] =>
+const tagsColumn = (rows: readonly Pick<JournalEntry, "tags">[]): readonly (typeof TAGS)[] =>
   rows.some((row) => TAGS.value(row) !== "") ? [TAGS] : [];
 
 const WAITS_FOR: Column<TaggedJob> = { head: "waits for", value: ({ waitsFor }) => waitsFor ?? "" };

@@ -23,21 +23,25 @@ import { wantedTags } from "../tags/define.js";
 import { newestTagged, tagValues } from "../tags/sql.js";
 
 /** Which entries of the journal to list. */
-export interface JournalFilter<T = TagFilter> {
+export interface JournalFilter {
   /** Only the job with this id. */
   readonly id?: number | undefined;
   /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. */
   readonly name?: string | undefined;
   /** Only jobs with this idempotency key, as it is stored. Needs `name`. */
   readonly idempotencyKey?: string | undefined;
-  /** Only jobs with all of these tags. Then the job that was enqueued last comes first. Must not be undefined. */
-  readonly tags?: T;
   /** Only jobs that ended before this time. */
   readonly before?: Date | undefined;
   /** The `next` of the page before. */
   readonly after?: string | null | undefined;
   /** How many at most: 1 to 1,000. @default 50 */
   readonly limit?: number | undefined;
+}
+
+/** The same, with tags of the type `T`. */
+interface TaggedFilter<T = TagFilter> extends JournalFilter {
+  /** Only jobs with all of these tags. Then the job that was enqueued last comes first. Must not be undefined. */
+  readonly tags?: T;
 }
 
 const WHO = "listJournal()";
@@ -53,7 +57,7 @@ export interface JournalAdmin<T = TagFilter> {
    * @example
    * const { entries } = await admin.listJournal(db, { name: "charge", idempotencyKey: "INV-7" });
    */
-  listJournal(db: PgExecutor, filter?: JournalFilter<T>): Promise<JournalPage>;
+  listJournal(db: PgExecutor, filter?: TaggedFilter<T>): Promise<JournalPage>;
 }
 
 export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
@@ -65,7 +69,7 @@ export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
   },
 });
 
-function checkFilter(filter: JournalFilter, jobs: JobNames): JournalRequest {
+function checkFilter(filter: TaggedFilter, jobs: JobNames): JournalRequest {
   refuseUnknownOptions(WHO, filter, ["id", "name", "idempotencyKey", "tags", "before", "after", "limit"]);
   const { id, name, before, after = null, limit = 50 } = filter;
   if (id !== undefined) checkId(`${WHO}: id`, id);
@@ -111,7 +115,8 @@ export interface JournalEntry {
   readonly queue: string;
   readonly idempotencyKey: string | null;
   readonly orderingKey: string | null;
-  readonly tags: Readonly<Record<string, string>>;
+  /** Its tags by their names. Missing if its definition had no `tags`. */
+  readonly tags?: Readonly<Record<string, string>>;
   readonly outcome: JobOutcome;
   /** How many attempts it had used at its end. */
   readonly attempts: number;
@@ -187,7 +192,7 @@ const entriesOf = (parts: readonly string[], order: string): string => `
   select round(extract(epoch from finished_at) * 1000000) || '_' || id as place,
     json_build_object(
       'id', job_id, 'name', name, 'queue', queue, 'idempotencyKey', idempotency_key, 'orderingKey', ordering_key,
-      'tags', coalesce(tags, '{}'), 'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000,
+      'tags', tags, 'outcome', outcome, 'attempts', attempts, 'createdAt', extract(epoch from created_at) * 1000,
       'startedAt', extract(epoch from started_at) * 1000, 'finishedAt', extract(epoch from finished_at) * 1000,
       'worker', worker
     )::text as entry
@@ -206,7 +211,7 @@ function byTime(names: JournalRequest["names"], conditions: readonly string[]): 
 
 /** The index of tags has the order of ids, so only the id of a cursor counts. */
 function byTags(names: JournalRequest["names"], conditions: readonly string[]): string {
-  const ofNames = names === null ? [] : [`name in (${names.map((_, index) => `$name${index}::text`)})`];
+  const ofNames = names === null ? [] : [`name in (${names.map((_, index) => `$name${index}::text`).join()})`];
   const all = [...ofNames, ...conditions];
   const parts = [taggedOf("{journal}", all.map(inJournal)), taggedOf("{jobs}", all)];
   return withoutJit(entriesOf(parts, `order by id desc limit ${ROWS}`), "place", "entry");
@@ -232,14 +237,16 @@ const READ_JOURNAL = statementByShape<JournalRequest>(
 );
 
 /** An entry as JSON, which no driver parses in a way of its own. Times are milliseconds since 1970. */
-interface EntryJson extends Omit<JournalEntry, "createdAt" | "startedAt" | "finishedAt"> {
+interface EntryJson extends Omit<JournalEntry, "tags" | "createdAt" | "startedAt" | "finishedAt"> {
+  readonly tags: JournalEntry["tags"] | null;
   readonly createdAt: number;
   readonly startedAt: number | null;
   readonly finishedAt: number;
 }
 
-const entryOf = (json: EntryJson): JournalEntry => ({
+const entryOf = ({ tags, ...json }: EntryJson): JournalEntry => ({
   ...json,
+  ...(tags && { tags }),
   createdAt: instant(json.createdAt),
   startedAt: instantOrNull(json.startedAt),
   finishedAt: instant(json.finishedAt),
