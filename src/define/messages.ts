@@ -21,10 +21,11 @@ export type Schemas = Readonly<Record<string, Schema>>;
 export type NoMessages = Readonly<Record<never, never>>;
 
 /** What `send` takes: the schema's input. */
-export type MessageInput<S> = S extends Schema ? SchemaInput<S> : never;
+export type MessageInput<S> = S extends infer T extends Schema ? SchemaInput<T> : never;
 
 /** What a job hears: the schema's output. */
-export type MessageOutput<S> = S extends Schema ? SchemaOutput<S> : never;
+// With `infer`, handlers that hear messages also fit options whose type names no messages.
+export type MessageOutput<S> = S extends infer T extends Schema ? SchemaOutput<T> : never;
 
 /**
  * What a wait with a time hears. A message without a value is `true`, since undefined means that the time is over.

@@ -119,9 +119,10 @@ interface StandardIssue {
 /** The library's own messages are left out: they quote the value, and errors are stored and logged. */
 function checkByStandard({ "~standard": standard }: Schema, value: unknown): Checked {
   const result = standard.validate(value) as StandardResult;
-  if (result instanceof Promise) {
+  // Not by `instanceof`, since a test runner may have another Promise than the library.
+  if ("then" in result) {
     // Nothing awaits this promise, so its rejection would end the process.
-    result.catch(() => undefined);
+    Promise.resolve(result).catch(() => undefined);
     throw new $ZodAsyncError();
   }
   if (!result.issues) return { success: true, data: result.value };

@@ -1,3 +1,4 @@
+import { runInNewContext } from "node:vm";
 import { type } from "arktype";
 import {
   changedShape,
@@ -164,8 +165,8 @@ test("a schema that says it is asynchronous is refused when it is defined", () =
   expect(() => createQueue({ jobs: {}, messages: { paid: payload } })).toThrow("messages.paid");
 });
 
-test("one that answers with a promise is refused when it is used, and its rejection is handled", () => {
-  const validate = () => Promise.reject(new Error("late"));
+test("one that answers with a promise, even of another realm, is refused when it is used, and its rejection is handled", () => {
+  const validate = (): unknown => runInNewContext("Promise.reject(new Error())");
   expect(refusal({ "~standard": { version: 1, vendor: "other", validate } }, 1)).toMatchObject({
     code: "INVALID_OPTION",
     message: "Payload is invalid: the schema must not be asynchronous.",
