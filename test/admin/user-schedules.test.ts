@@ -61,7 +61,7 @@ test("operators pause and resume them, and see the pause", async () => {
   const browser = browse(room);
   expect(await run("pause-schedule", "digest", "--key", "bob<i>")).toContain("digest: paused");
   expect(await run("pause-schedule", "digest", "--key", "zoe")).toContain("no user schedule");
-  expect(await run("user-schedules")).toMatch(/bob<i>.*paused/);
+  expect(await run("user-schedules")).toMatch(/bob<i>.*paused.*No fit/);
   expect(await admin.listUserSchedules(room.db, { stuck: true })).toMatchObject([{ key: "eve" }]);
   const { text, body } = await browser.get("/schedules");
   expect(text).toMatch(/bob\S+ paused/);
@@ -70,7 +70,7 @@ test("operators pause and resume them, and see the pause", async () => {
   await browser.post("/schedules", { action: "pause-schedule", name: "digest", key: "ada" });
   expect(await admin.listUserSchedules(room.db, { name: "digest" })).toMatchObject([
     { key: "ada", pausedAt: expect.any(Date), nextDueAt: null },
-    { key: "bob<i>", pausedAt: null, nextDueAt: FAR_AT },
+    { key: "bob<i>", lastError: null, pausedAt: null, nextDueAt: FAR_AT },
   ]);
   expect(await run("resume-schedule", "digest", "--key", "ada")).toContain("digest: resumed");
   await expect(admin.pauseUserSchedule(room.db, { name: "digest" } as never)).rejects.toMatchObject({

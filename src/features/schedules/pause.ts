@@ -38,11 +38,12 @@ const changeText = (isPaused: boolean, change: string, answer: string): string =
   select case when exists (select from changed) then '${answer}' when exists (select from found) then 'unchanged' else 'missing' end as answer
   where ${MAY_CHANGE}`;
 
+/** The last error stays, since it may be the reason for the pause. */
 const PAUSE = statement(
   "pause_user_schedule",
   changeText(
     false,
-    "paused_at = statement_timestamp(), next_due_at = null, errors = 0, last_error = null",
+    "paused_at = statement_timestamp(), next_due_at = null, errors = 0",
     "paused",
   ),
 );
@@ -63,7 +64,7 @@ const RESUME = statement(
   "resume_user_schedule",
   changeText(
     true,
-    `paused_at = null, last_due_at = ${RESUMED_AT},
+    `paused_at = null, last_error = null, last_due_at = ${RESUMED_AT},
       -- If the pattern has changed since it was read, a scheduler calculates the next occurrence.
       next_due_at = case when (cron, time_zone) = ($cron::text, $timeZone::text) then ${instantOf("$nextDueMs")} else ${RESUMED_AT} end`,
     "resumed",
