@@ -35,7 +35,9 @@ import type { Added } from "./hooks.js";
  * What `effect` returns is awaited in the transaction, even a query of Drizzle. If the job has a
  * `result` schema, it is the job's result and what `commit` returns. Otherwise it is ignored.
  *
- * @throws {AttemptError} `LEASE_LOST` when another attempt holds the job. Then nothing was written.
+ * With `cancelsRunning`, `effect` may be rolled back and called again, so let it change nothing but `tx`.
+ *
+ * @throws {AttemptError} `LEASE_LOST` when another attempt holds the job, `JOB_CANCELLED` when a newer job has cancelled it. Then nothing was written.
  */
 export type Commit<D, Tx> = (effect: (tx: Tx) => EffectReturn<D>) => Promise<ResultInput<D>>;
 

@@ -19,7 +19,7 @@ export interface KeepLatestOptions {
   /**
    * Whether an enqueue also cancels the older job if that has started: if it runs, sleeps, or waits for a
    * retry. Once the enqueue has committed, no `commit` or `step.commit` of the older job succeeds, and its
-   * `signal` aborts. With it, the two delays may be left out together, and are 0 then. @default false
+   * `signal` aborts. With it, give both delays or neither, which means 0. @default false
    */
   readonly cancelsRunning?: boolean | undefined;
 }
