@@ -166,7 +166,7 @@ export class SnoozeJob extends Error {
   override readonly name: string = "SnoozeJob";
   /** How long to wait, in milliseconds: 0 to 315,576,000,000, ten years. */
   readonly delayMs: number;
-  /** What else waits for so long. `"limitKey"` needs a `limitKey` in the job's definition. @default only this job */
+  /** What else waits for so long. `"limitKey"` needs a `limitKey` in the job's definition. If that gave null, only this job waits. @default only this job */
   declare readonly holds?: SnoozeHold;
   declare readonly [BRAND]: "SnoozeJob";
 

@@ -51,7 +51,8 @@ The limits in your code are not listed.`,
   },
   examples: ["limits", "limits --queue llm --limit-key acme"],
   async run({ options, open }) {
-    const filter = { queue: options.queue, limitKey: options["limit-key"], limit: limitOf(options) };
+    const { queue, "limit-key": limitKey } = options;
+    const filter = { queue, limit: limitOf(options), ...(limitKey !== undefined && { limitKey }) };
     const { admin, look } = await open();
     const { overrides, holds, now } = await look(async (tx, session) => ({
       overrides: await admin.listOverrides(tx, filter),

@@ -2,7 +2,7 @@
 import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
 import { timeText, utcText } from "../../admin/report/texts.js";
-import { checkInteger, checkText, refuseUnknownOptions } from "../../base/options.js";
+import { checkInteger, checkText, invalidOption, refuseUnknownOptions } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import type { JobKey } from "../../define/job-definition.js";
 import { type LimitOverride, limitsClaims } from "../../define/queue-limits.js";
@@ -42,8 +42,8 @@ export interface LimitTarget {
 export interface LimitFilter {
   /** @default any queue */
   readonly queue?: string | undefined;
-  /** @default whole queues and all limit keys */
-  readonly limitKey?: JobKey | undefined;
+  /** Undefined is refused. @default whole queues and all limit keys */
+  readonly limitKey?: JobKey;
   /** How many are listed: 1 to 100,000. @default 1_000 */
   readonly limit?: number | undefined;
 }
@@ -144,23 +144,27 @@ export const limitsAdmin = (queue: AdminQueue): LimitsAdmin => ({
   },
 });
 
-const limitKeyOf = (who: string, given: unknown): string =>
-  requiredKeyOf(`${who}: limitKey`, given ?? null);
+/** Null if the limit key is left out. One without a value is refused, since it would mean all customers. */
+function limitKeyOf(who: string, given: Pick<LimitTarget, "limitKey">): string | null {
+  if (!("limitKey" in given)) return null;
+  const option = `${who}: limitKey`;
+  if (given.limitKey !== undefined && given.limitKey !== null)
+    return requiredKeyOf(option, given.limitKey);
+  throw invalidOption(option, "a limit key, or left out for the whole queue", given.limitKey);
+}
 
 function subjectOf(who: string, target: LimitTarget): Subject {
   refuseUnknownOptions(who, target, ["queue", "limitKey"]);
   checkText(`${who}: queue`, target.queue);
-  const limitKey = "limitKey" in target ? limitKeyOf(who, target.limitKey) : null;
-  return { queue: target.queue, limitKey };
+  return { queue: target.queue, limitKey: limitKeyOf(who, target) };
 }
 
 function requestOf(who: string, filter: LimitFilter = {}): SubjectsRequest {
   refuseUnknownOptions(who, filter, ["queue", "limitKey", "limit"]);
-  const { queue, limitKey, limit = 1_000 } = filter;
+  const { queue, limit = 1_000 } = filter;
   if (queue !== undefined) checkText(`${who}: queue`, queue);
   checkInteger(`${who}: limit`, limit, 1, 100_000);
-  const key = limitKey === undefined ? null : limitKeyOf(who, limitKey);
-  return { queue: queue ?? null, limitKey: key, limit };
+  return { queue: queue ?? null, limitKey: limitKeyOf(who, filter), limit };
 }
 
 function checkOverride({ limitKey }: Subject, limit: LimitOverride): void {
