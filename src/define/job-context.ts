@@ -18,7 +18,7 @@ export interface ContextOptions<C extends Schema> {
   readonly schema: C & MustBeJson<C>;
   /**
    * Gives the context of the present request, such as `() => requests.getStore()`. Each enqueue
-   * calls it. @default only the option `context` of an enqueue gives one
+   * calls it, and gives its value to the schema as input. @default only the option `context` of an enqueue gives one
    */
   readonly current?: (() => NoInfer<SchemaInput<C>> | null | undefined) | undefined;
 }
