@@ -1,5 +1,6 @@
 /** What the workers, drains and tests of an app share, and the handlers that are written for it (ADR 0058). */
 import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
+import type { Queue } from "../create-queue.js";
 import type { PgDatabase, TxOf } from "../db/executor.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
@@ -9,7 +10,6 @@ import {
   type DefinedHandlers,
 } from "../engine/attempt/handlers.js";
 import { type Added, checkHooks, HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
-import type { WorkerQueue } from "./options.js";
 
 /** What {@link defineWorker} takes and gives. `C` is the context, and `D` has the dependencies. */
 export interface WorkerSetup<
@@ -19,7 +19,7 @@ export interface WorkerSetup<
   C = unknown,
   D = unknown,
 > extends Hooks<TxOf<DB>, C, D, keyof M & string> {
-  readonly queue: WorkerQueue<M, S, C>;
+  readonly queue: Queue<M, S, never, C>;
   /** The app's Drizzle database. */
   readonly db: DB;
 }

@@ -4,6 +4,7 @@ import { z } from "zod";
 import { signedIn, tokenOf } from "../../auth.js";
 import { asTenant, db } from "../../db.js";
 import { admin, queue } from "../../queue.js";
+import { accountOf } from "./account.js";
 import { tenants } from "./schema.js";
 
 const signUp = z.object({
@@ -23,7 +24,7 @@ export const routes = new Hono()
     return c.json({ tenant, token: await tokenOf({ tenant, user }) }, 201);
   })
   .get("/account", signedIn, async (c) => {
-    const [account] = await asTenant(c.var.tenant, (tx) => tx.select().from(tenants));
+    const account = await accountOf(c.var.tenant);
     return account ? c.json(account) : c.notFound();
   })
   .get("/account/jobs", signedIn, async (c) => {

@@ -1,12 +1,11 @@
 import { SnoozeJob } from "drizzle-queue";
 import { handlersFor } from "drizzle-queue/worker";
-import { asTenant } from "../../db.js";
 import { setup } from "../../worker-setup.js";
-import { tenants } from "../accounts/schema.js";
+import { accountOf } from "../accounts/account.js";
 
 export const handlers = handlersFor(setup, {
   deliverWebhook: async ({ payload, context, job, signal }) => {
-    const [account] = await asTenant(context.tenant, (tx) => tx.select().from(tenants));
+    const account = await accountOf(context.tenant);
     if (!account?.webhookUrl) return;
     // Tenants choose this URL. In production, send through a proxy that refuses internal addresses.
     const answer = await fetch(account.webhookUrl, {
