@@ -290,6 +290,77 @@ from (
 ) as uncompiled
 limit 1000000
 
+-- count_tagged_jobs
+select null::text as counts
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select json_object_agg(status, jobs)::text as counts
+  from (
+    select status, count(*) as jobs
+    from (
+      select job.*
+      from (
+        select newest, greatest((select min(id) from {jobs}) >> 15, newest - 1023) as oldest
+        from (select max(id) >> 15 as newest from {jobs} where id < $beforeId::bigint) as latest
+      ) as sections,
+      generate_series(oldest, newest) as section,
+      lateral (
+        select *
+        from (
+          select *
+          from {jobs}
+          where tag_hashes operator(pg_catalog.@>) (
+            select array_agg(
+              ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+            )
+            from jsonb_each_text(((select $tags::text::jsonb))::jsonb)
+          )
+          and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
+            select (section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
+            from unnest($outcomes::text::text[]) as wanted (outcome)
+          ) offset 0
+        ) as job
+        where job.tags @> (select $tags::text::jsonb)
+        and job.id < $beforeId::bigint
+        and (
+          status = any((select $states::text::text[])::text[])
+          or (
+            'holding' = any((select $states::text::text[])::text[]) and holds_key and outcome = 'failed' and blockers = 0
+          )
+        )
+        and ($names::text is null or name = any((select $names::text::text[])::text[]))
+        and ($queue::text is null or queue = $queue::text)
+        and (
+          $kind::bigint is null
+          or (
+            status = 'failed'
+            and hashtextextended(
+              left(
+                regexp_replace(
+                  split_part(coalesce(last_error, ''), ' (in step "', 1),
+                  '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
+                  '',
+                  'g'
+                ),
+                200
+              ) || case
+              when last_error like '%status%'
+              or last_error like '%code%'
+              or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
+              else '' end,
+              0
+            ) = $kind::bigint
+          )
+        )
+      ) as job
+    ) as found
+    group by status
+  ) as counted
+) as uncompiled
+limit 1000000
+
 -- exposed_objects
 with relation as ( select * from pg_class where oid in (select to_regclass(name) from unnest($tables::text::text[]) as name) )
 select json_build_object(
@@ -400,22 +471,7 @@ order by role, name
 -- failure_facts
 with latest as materialized (
   select *,
-  hashtextextended(
-    left(
-      regexp_replace(
-        split_part(coalesce(last_error, ''), ' (in step "', 1),
-        '[^][ "''(){}<>,;]*[0-9/@\\][^][ "''(){}<>,;]*',
-        '',
-        'g'
-      ),
-      200
-    ) || case
-    when last_error like '%status%'
-    or last_error like '%code%'
-    or last_error like '%HTTP%' then coalesce(substring(last_error from '(?:status|code|HTTP)[ :=]+([1-5][0-9][0-9])'), '')
-    else '' end,
-    0
-  ) as kind
+  hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) as kind
   from (
     select queue,
     name,
@@ -578,8 +634,9 @@ from (
   attempts,
   max_attempts,
   expired_leases,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
   ordering_key,
+  tags,
   finished_at is null
   and blockers = 1 as is_blocked,
   locked_by,
@@ -658,7 +715,7 @@ order by row.id
 -- find_jobs_by_ordering_key
 with found as materialized (select id from {jobs} where finished_at  … 1267 characters as in find_ids_by_ordering_key)
 select to_json(row)::text as job
-from (select case when started_at is not null  … 4084 characters as in find_jobs_by_idempotency_key) as row
+from (select case when started_at is not null  … 4130 characters as in find_jobs_by_idempotency_key) as row
 order by row.id
 
 -- find_key_mates
@@ -676,6 +733,319 @@ join pg_namespace as namespace on namespace.oid = relnamespace
 where attname = 'lease_version' and relname like '%jobs' and relkind in ('r', 'p')
 order by 1, 2
 limit 5
+
+-- find_tagged_ids
+select null::text as ids, null::text as transaction
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select string_agg(id::text, ',' order by id) as ids,
+  case
+  when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
+  from (select job.* from ( select newest, great … 1576 characters as in count_tagged_jobs) as found
+) as uncompiled
+limit 1000000
+
+-- find_tagged_jobs
+select null::text as job
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  with page as materialized (
+    select *, coalesce(fair_key, limit_key) as shown_key
+    from {jobs}
+    where id = any(
+      array(
+        with recursive walk as (
+          select newest as section, oldest, '{}'::bigint[] as ids, 0::bigint as sure
+          from (select newest, greatest((select min(id)  … 173 characters as in count_tagged_jobs) as sections
+          union all
+          select walk.section - 1, walk.oldest, found.ids, walk.sure + found.sure
+          from walk
+          cross join lateral (
+            select array_agg(id) as ids, count(*) filter (where id >> 15 = walk.section) as sure
+            from (
+              select id
+              from (
+                select *
+                from (
+                  select *
+                  from {jobs}
+                  where tag_hashes operator(pg_catalog.@>) (select array_agg(('x' || encode(pg_catal … 192 characters as in count_tagged_jobs)
+                  and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
+                    select (walk.section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
+                    from unnest($outcomes::text::text[]) as wanted (outcome)
+                  ) offset 0
+                ) as job
+                where job.tags @> (select $tags::text::jsonb)
+                and job.id < $beforeId::bigint
+                and (status = any((select $states::text::text … 167 characters as in count_tagged_jobs)
+                and ($names::text is null or name = any((select $names::text::text[])::text[]))
+                and ($queue::text is null or queue = $queue::text)
+                and ($kind::bigint is null or (status = 'fail … 426 characters as in count_tagged_jobs)
+              ) as job
+              order by id desc
+              limit $limit::int
+            ) as newest
+          ) as found
+          where walk.sure < $limit::int and walk.section >= walk.oldest
+        )
+        select id
+        from walk, unnest(ids) as id
+        order by id desc
+        limit $limit::int
+      )
+    )
+  ),
+  when_due as materialized (
+    select queue,
+    shown_key,
+    case
+    when queue in (select queue from {controls} where paused_at is not null) then 'pause'
+    when (
+      waiting.queue in (
+        select queue
+        from (
+          select of_queue as queue, held_until
+          from {limits}
+          where limit_key = '' and held_until > statement_timestamp()
+        ) as hold
+      )
+      or exists (
+        select
+        from {limits} as limited
+        cross join lateral (
+          select coalesce((override.limits ->> 'running')::int, limited.max_running) as max_running,
+          coalesce((override.limits -> 'starts' ->> 'count')::int, limited.max_starts) as max_starts,
+          coalesce((override.limits -> 'starts' ->> 'perMs')::bigint, limited.per_ms) as per_ms
+          from (select (select limits from {controls} where queue = array[limited.queue, '']::text) as limits offset 0) as override
+        ) as given
+        cross join lateral (
+          select limited.queue as queue,
+          limited.queue as overridden,
+          (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+          coalesce((override.limits -> 'perKey' ->> 'running')::int, limited.max_per_key) as max_running,
+          coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, limited.max_key_starts) as max_starts,
+          coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, limited.key_per_ms) as per_ms,
+          (
+            select jsonb_object_agg(key, starts::text)
+            from (
+              select key,
+              array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+              from jsonb_to_recordset(limited.pending_key_starts) as start (key text, call_by bigint, number int)
+              cross join generate_series(1, number)
+              group by key
+            ) as of_key
+          ) as pending
+          from (select (select limits from {controls} where queue = array[limited.queue, '']::text) as limits offset 0) as override offset 0
+        ) as key_limit
+        cross join lateral (
+          select max_running,
+          max_starts,
+          per_ms,
+          held_us,
+          opens_us,
+          case
+          when opens_us is null then max_starts - cardinality(recent)
+          else 0 end as starts_left,
+          coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
+          from (
+            select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+            from (
+              select *,
+              (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+              from (
+                select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+                coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+                coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+                case
+                when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+                coalesce(stored.starts, '{}') || (key_limit.pending ->> waiting.shown_key)::bigint[] as starts
+                from (
+                  select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+                  max(key_starts) as starts,
+                  (select limits from {controls} where queue = array[key_limit.overridden, waiting.shown_key]::text) as override
+                  from {limits}
+                  where limit_key = waiting.shown_key and of_queue = key_limit.queue
+                ) as stored offset 0
+              ) as own offset 0
+            ) as own
+          ) as own
+        ) as use
+        where limited.queue = waiting.queue
+        and (
+          given.max_running <= (
+            select count(*)
+            from {jobs}
+            where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
+            and lease_until > statement_timestamp()
+          )
+          or (
+            select counts_from + given.per_ms * 1000
+            from (
+              select at,
+              greatest(
+                at,
+                least(
+                  (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+                  coalesce((limited.pending_starts ->> at::text)::bigint, at)
+                )
+              ) as counts_from
+              from (select jsonb_array_elements_text(limited.starts)::bigint as at) as start
+            ) as start
+            order by counts_from desc offset given.max_starts - 1
+            limit 1
+          ) > (extract(epoch from statement_timestamp()) * 1000000)::bigint
+          or use.max_running <= (
+            select count(*)
+            from {jobs}
+            where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
+            and lease_until > statement_timestamp()
+            and fair_key = waiting.shown_key
+          )
+          or use.opens_us is not null
+        )
+      )
+    ) then 'limit'
+    else 'worker' end as word
+    from (
+      select distinct queue, shown_key
+      from page
+      where case
+      when not status = 'queued' then null
+      when finished_at is null
+      and blockers = 1 then 'order'
+      when case
+      when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+      when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+      when lease_version > 0
+      and available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+      else available_at - case
+      when available_at < '2310-01-01 00:00+00' then case
+      when lease_version > 0
+      or parent_id is not null
+      or unshifted_at is not null then interval '876576 hours'
+      else '0' end
+      when available_at < '2440-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+      when available_at >= '2510-01-01 00:00+00'
+      and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+      when parent_id is not null then interval '876576 hours'
+      else '0' end end <= statement_timestamp() then 'due'
+      else coalesce(waits_for, 'time') end = 'due'
+    ) as waiting
+  )
+  select to_json(row)::text as job
+  from (
+    select case
+    when started_at is not null
+    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+    case
+    when status = 'queued' then lease_version > 0
+    when status = 'running' then lease_version > 1
+    else false end as may_wait_for_children,
+    id,
+    name,
+    queue,
+    status,
+    priority,
+    attempts,
+    max_attempts,
+    expired_leases,
+    coalesce(idempotency_key, freed_key) as idempotency_key,
+    ordering_key,
+    tags,
+    finished_at is null
+    and blockers = 1 as is_blocked,
+    locked_by,
+    last_error,
+    date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+    case
+    when status = 'queued'
+    and not case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+    date_part('epoch', created_at) * 1000 as created_at,
+    date_part('epoch', started_at) * 1000 as started_at,
+    date_part('epoch', finished_at) * 1000 as finished_at,
+    date_part('epoch', lease_until) * 1000 as lease_until,
+    date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at,
+    case
+    when not status = 'queued' then null
+    when finished_at is null
+    and blockers = 1 then 'order'
+    when case
+    when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+    when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+    when lease_version > 0
+    and available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+    else available_at - case
+    when available_at < '2310-01-01 00:00+00' then case
+    when lease_version > 0
+    or parent_id is not null
+    or unshifted_at is not null then interval '876576 hours'
+    else '0' end
+    when available_at < '2440-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+    when available_at >= '2510-01-01 00:00+00'
+    and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+    when parent_id is not null then interval '876576 hours'
+    else '0' end end <= statement_timestamp() then (select word from when_due where queue = page.queue and shown_key is not distinct from page.shown_key)
+    else coalesce(waits_for, 'time') end as wait
+    from page
+  ) as row
+  order by row.id desc
+) as uncompiled
+limit 1000000
 
 -- get_job
 select to_json(row)::text as job
@@ -695,8 +1065,9 @@ from (
   attempts,
   max_attempts,
   expired_leases,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
   ordering_key,
+  tags,
   finished_at is null
   and blockers = 1 as is_blocked,
   locked_by,
@@ -757,6 +1128,7 @@ from (
   ) as has_steps,
   case
   when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
+  context,
   case
   when jsonb_typeof(error_history) = 'array' then error_history end as errors
   from {jobs} as job
@@ -786,8 +1158,9 @@ from (
     attempts,
     max_attempts,
     expired_leases,
-    idempotency_key,
+    coalesce(idempotency_key, freed_key) as idempotency_key,
     ordering_key,
+    tags,
     finished_at is null
     and blockers = 1 as is_blocked,
     locked_by,
@@ -833,6 +1206,11 @@ from (
     when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
     date_part('epoch', statement_timestamp()) * 1000 as now,
     (select date_part('epoch', paused_at) * 1000 from {controls} as control where control.queue = job.queue) as paused_at,
+    (
+      select date_part('epoch', max(held_until)) * 1000
+      from (select of_queue as queue, held_until fro … 110 characters as in find_tagged_jobs) as hold
+      where hold.queue = job.queue
+    ) as held_until,
     exists (
       select
       from {workers}
@@ -873,37 +1251,18 @@ from (
     (
       select json_build_object(
         'maxRunning',
-        max_running,
+        given.max_running,
         'maxStarts',
-        max_starts,
+        given.max_starts,
         'perMs',
-        per_ms,
+        given.per_ms,
         'running',
-        (
-          select count(*)
-          from {jobs}
-          where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
-          and lease_until > statement_timestamp()
-        ),
+        (select count(*) from {jobs} where id = a … 148 characters as in find_tagged_jobs),
         'nextStartAt',
-        (
-          select counts_from / 1000 + per_ms
-          from (
-            select at,
-            greatest(
-              at,
-              least(
-                (extract(epoch from statement_timestamp()) * 1000000)::bigint,
-                coalesce((limited.pending_starts ->> at::text)::bigint, at)
-              )
-            ) as counts_from
-            from (select jsonb_array_elements_text(limited.starts)::bigint as at) as start
-          ) as start
-          order by counts_from desc offset max_starts - 1
-          limit 1
-        )
+        (select counts_from + given.per_ms * 1000 … 368 characters as in find_tagged_jobs) / 1000
       )
       from {limits} as limited
+      cross join lateral (select coalesce((override.limits ->> 'ru … 390 characters as in find_tagged_jobs) as given
       where limited.queue = job.queue
     ) as within,
     case
@@ -1002,7 +1361,7 @@ from (
   and ($name::text is null or name = $name::text)
   and (
     $kind::bigint is null
-    or hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in failure_facts) = $kind::bigint
+    or hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) = $kind::bigint
   )
 ) as job
 
@@ -1028,8 +1387,9 @@ from (
     attempts,
     max_attempts,
     expired_leases,
-    idempotency_key,
+    coalesce(idempotency_key, freed_key) as idempotency_key,
     ordering_key,
+    tags,
     finished_at is null
     and blockers = 1 as is_blocked,
     locked_by,
@@ -1151,8 +1511,9 @@ page as materialized (
   attempts,
   max_attempts,
   expired_leases,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
   ordering_key,
+  tags,
   finished_at is null
   and blockers = 1 as is_blocked,
   locked_by,
@@ -1266,7 +1627,7 @@ from (
     select job.queue,
     job.name,
     finished_at,
-    hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in failure_facts) as kind
+    hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) as kind
     from source
     cross join lateral (
       select queue, name, finished_at, last_error
@@ -1318,7 +1679,7 @@ from (
               where outcome = 'failed'
               and finished_at is not null
               and finished_at = found.last_at
-              and hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in failure_facts) = found.kind
+              and hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) = found.kind
               order by id desc
               limit 1
             )
@@ -1355,8 +1716,9 @@ from (
     attempts,
     max_attempts,
     expired_leases,
-    idempotency_key,
+    coalesce(idempotency_key, freed_key) as idempotency_key,
     ordering_key,
+    tags,
     finished_at is null
     and blockers = 1 as is_blocked,
     locked_by,
@@ -1468,8 +1830,9 @@ page as materialized (
   attempts,
   max_attempts,
   expired_leases,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
   ordering_key,
+  tags,
   finished_at is null
   and blockers = 1 as is_blocked,
   locked_by,
@@ -1605,8 +1968,9 @@ from (
     attempts,
     max_attempts,
     expired_leases,
-    idempotency_key,
+    coalesce(idempotency_key, freed_key) as idempotency_key,
     ordering_key,
+    tags,
     finished_at is null
     and blockers = 1 as is_blocked,
     locked_by,
@@ -1748,10 +2112,15 @@ from (
       lease_until,
       parent_id,
       idempotency_key,
+      freed_key,
       ordering_key,
       (
         replaced_at is not null
-        or (parent_id is not null and idempotency_key is null and length(input_hash) > 0) is true
+        or case
+        when freed_key is not null then status in ('failed', 'cancelled')
+        else parent_id is not null
+        and idempotency_key is null
+        and length(input_hash) > 0 end is true
       ) as is_replaced,
       (holds_key and outcome = 'failed' and blockers = 0) is true as is_holder,
       status = 'cancelled'
@@ -1829,6 +2198,8 @@ from (
         idempotency_key is not null,
         'hasOrderingKey',
         ordering_key is not null,
+        'hasFreedKey',
+        freed_key is not null,
         'isFollowedUp',
         is_followed_up,
         'isHolder',
@@ -1914,7 +2285,7 @@ from (
                         or $anew::boolean
                         and (
                           not status = 'done'
-                          or listed.key is null
+                          or not (listed.key is not null and keep_key_ms is distinct from 0)
                           and ( select id from {steps} where job_id = child.id and kind = 'jobs' limit 1 ) is not null
                         )
                       ),
@@ -1924,7 +2295,7 @@ from (
                     coalesce(
                       json_agg(listed.id) filter (
                         where $anew::boolean
-                        and listed.key is not null
+                        and (listed.key is not null and keep_key_ms is distinct from 0)
                         and coalesce(status, listed.recorded ->> 'status', 'done') = 'done'
                       ),
                       '[]'
@@ -1939,7 +2310,7 @@ from (
                     jsonb_array_elements((step.value #>> '{}')::jsonb)
                   ) as listed(id, key, recorded)
                   left join lateral (
-                    select id, status
+                    select id, status, keep_key_ms
                     from {jobs}
                     where id = listed.id
                     and (
@@ -1950,7 +2321,7 @@ from (
                         and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
                       )
                     ) is true
-                    and not (replaced_at is not null or (parent_id is … 113 characters as in read_families)
+                    and not (replaced_at is not null or case when fre … 191 characters as in read_families)
                     limit 1
                   ) as child on true
                 ) end
@@ -2002,7 +2373,7 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with job as materialized (select found.* from unnest($ids::text::b … 697 characters as in read_families),
+  with job as materialized (select found.* from unnest($ids::text::b … 786 characters as in read_families),
   sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
   link as materialized (select id, parent_id as step_id from job … 622 characters as in read_families),
   parents as materialized (select json_object_agg(id, steps) as by_ … 500 characters as in read_families)
@@ -2025,6 +2396,8 @@ from (
         idempotency_key is not null,
         'hasOrderingKey',
         ordering_key is not null,
+        'hasFreedKey',
+        freed_key is not null,
         'isFollowedUp',
         is_followed_up,
         'isHolder',
@@ -2073,9 +2446,9 @@ from (
                     'name',
                     step.children ->> 'name',
                     'ids',
-                    coalesce(json_agg(listed.id) filter (where status … 235 characters as in read_families),
+                    coalesce(json_agg(listed.id) filter (where status … 280 characters as in read_families),
                     'doneWithKey',
-                    coalesce(json_agg(listed.id) filter ( where $anew … 152 characters as in read_families),
+                    coalesce(json_agg(listed.id) filter ( where $anew … 189 characters as in read_families),
                     'areGone',
                     bool_or(
                       child.id is not null
@@ -2085,7 +2458,7 @@ from (
                   )
                   from rows
                   from (unnest((step.children ->> 'ids')::bigint … 147 characters as in read_families) as listed(id, key, recorded)
-                  left join lateral (select id, status from {jobs} where id = … 360 characters as in read_families) as child on true
+                  left join lateral (select id, status, keep_key_ms from {job … 451 characters as in read_families) as child on true
                 ) end
               )
               order by id
@@ -2133,7 +2506,9 @@ select json_build_object(
   when isfinite(available_at) then trunc(extract(epoch from available_at) * 1000000)::text
   else available_at::text end,
   'payload',
-  payload
+  payload,
+  'context',
+  context
 )::text as job
 from (
   select *
@@ -2149,7 +2524,7 @@ from (
 order by queue, ordering_key, id
 
 -- read_open_payloads
-select json_build_object('id', id, 'name', name, 'queue', queue,  … 230 characters as in read_further_blocked_queue_payloads)::text as job
+select json_build_object('id', id, 'name', name, 'queue', queue,  … 250 characters as in read_further_blocked_queue_payloads)::text as job
 from (
   select *
   from {jobs}

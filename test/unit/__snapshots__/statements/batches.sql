@@ -31,17 +31,22 @@ with completed as (
   and started_at = 'epoch'::timestamptz + (select $batch_claimed_us::text::float8[])[width_bucket(id, (select $batch_first_ids::text::bigint[]))] * interval '1 microsecond'
   and status = 'running'
   and lease_until > statement_timestamp()
-  returning id, name, idempotency_key, input_hash, result
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result
 ) ,
 recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
-  idempotency_key,
+  case
+  when keep_key_ms = 0 then idempotency_key || ' freed ' || pg_catalog.gen_random_uuid()
+  else idempotency_key end,
   id,
   input_hash,
   result,
   statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  statement_timestamp() + coalesce(
+    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    $processed_keys_ms::float8 * interval '1 millisecond'
+  )
   from completed
   where idempotency_key is not null
   on conflict (name, idempotency_key) do update

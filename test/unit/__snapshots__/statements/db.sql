@@ -66,17 +66,22 @@ with complete_item as materialized (
   lease_until = null,
   locked_by = null
   where ctid = any(array(select ctid from complete_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
-  idempotency_key,
+  case
+  when keep_key_ms = 0 then idempotency_key || ' freed ' || pg_catalog.gen_random_uuid()
+  else idempotency_key end,
   id,
   input_hash,
   result,
   statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
-  from (select id, name, idempotency_key, input_hash, result, status from complete_job) as job
+  statement_timestamp() + coalesce(
+    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    $processed_keys_ms::float8 * interval '1 millisecond'
+  )
+  from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from complete_job) as job
   where idempotency_key is not null
   on conflict (name, idempotency_key) do update
   set job_id = excluded.job_id,
@@ -126,7 +131,14 @@ asked as materialized (
     $position_ids::text::bigint[]
   ) with ordinality as pair(queue, priority, position_us, position_id, rank)
 ),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (
+  select queue, null::timestamptz as held_until
+  from (select queue from {controls} where paused_at is not null) as pause
+  union all
+  select of_queue as queue, held_until
+  from {limits}
+  where limit_key = '' and held_until > statement_timestamp()
+),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (
@@ -198,6 +210,8 @@ claimed as (
     case
     when idempotency_key is not null
     or ordering_key is not null
+    or fair_key is not null
+    or context is not null
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
@@ -217,7 +231,13 @@ claimed as (
         )
       )::text end,
       case
+      when idempotency_key is not null then '"sharesIdempotencyKey":' || to_json(keep_key_ms >= 0)::text end,
+      case
       when ordering_key is not null then '"orderingKey":' || to_json(ordering_key)::text end,
+      case
+      when fair_key is not null then '"limitKey":' || to_json(fair_key)::text end,
+      case
+      when context is not null then '"context":' || to_json(context)::text end,
       case
       when trace_context is not null then '"traceContext":' || to_json(trace_context)::text end,
       case
@@ -284,7 +304,11 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        from paused
+        join asked using (queue)
+      )
     )
   ) as said
 ),
@@ -346,7 +370,7 @@ successor_job as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from successor))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in complete_keys_claim_successors) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1836 characters as in complete_keys_claim_successors) as said
 ),
 successors as (
   select concat_ws(
@@ -377,18 +401,18 @@ select said
 from successors
 
 -- complete_keys_claim_successors_by_rules
-with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete_keys_claim_successors),complete_job as (update only {jobs} as job set status = ' … 258 characters as in complete_keys_claim_successors),recorded as (insert into {processedKeys} as processed … 676 characters as in complete_keys_claim_successors),
+with complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete_keys_claim_successors),complete_job as (update only {jobs} as job set status = ' … 271 characters as in complete_keys_claim_successors),recorded as (insert into {processedKeys} as processed … 864 characters as in complete_keys_claim_successors),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete_keys_claim_successors),
 asked as materialized (select queue, priority, rank, position_i … 343 characters as in complete_keys_claim_successors),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in complete_keys_claim_successors),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (select job.* from (select * from request … 679 characters as in complete_keys_claim_successors),
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in complete_keys_claim_successors),
-claimed as (update only {jobs} as job set status = ' … 2048 characters as in complete_keys_claim_successors),
-clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in complete_keys_claim_successors),
+claimed as (update only {jobs} as job set status = ' … 2365 characters as in complete_keys_claim_successors),
+clock as (select concat_ws(',', '"clock"', json_bu … 1445 characters as in complete_keys_claim_successors),
 done as materialized (select * from unnest($done_ids::text::bi … 264 characters as in complete_keys_claim_successors),
 next as materialized (
   select done.id as after, done.queue, done.key, waiting.id
@@ -434,7 +458,7 @@ next as materialized (
 ),
 startable as materialized (select job.*, next.after, (select number … 714 characters as in complete_keys_claim_successors),
 successor as materialized ( select id, after from startable where nth <= $free::int or (nth <= $wanted::int and may_wait) ),
-successor_job as (update {jobs} as job set blockers = 0, a … 2035 characters as in complete_keys_claim_successors),
+successor_job as (update {jobs} as job set blockers = 0, a … 2352 characters as in complete_keys_claim_successors),
 successors as (select concat_ws(',', '"clock"', json_bu … 221 characters as in complete_keys_claim_successors)
 select said
 from unsettled
@@ -554,6 +578,13 @@ select pg_catalog.pg_backend_pid() as pid, pg_catalog.current_setting('applicati
 -- set_read_write
 set transaction read write
 
+-- swap_roles
+select set_config('role', other, true) as role, set_config('drizzle_queue.other_role', present, true) as other
+from (
+  select current_setting('role') as present, current_setting('drizzle_queue.other_role', true) as other offset 0
+) as roles
+where other not in (present, '')
+
 -- terminate_backend
 select pg_catalog.pg_terminate_backend(case pg_catalog.set_config('role', 'none', true) when 'none' then pid end)
 from pg_catalog.pg_stat_activity
@@ -562,11 +593,5 @@ where pid = $pid::int and usename = session_user and application_name like 'driz
 -- to_first_role
 select set_config('role', other, false) as role,
 set_config('drizzle_queue.other_role', present, true) as other
-from (
-  select current_setting('role') as present, current_setting('drizzle_queue.other_role', true) as other offset 0
-) as roles
+from (select current_setting('role') as presen … 110 characters as in swap_roles) as roles
 where other not in (present, '')
-
--- to_other_role
-select set_config('role', current_setting('drizzle_queue.other_role'), true) as role
-where current_setting('drizzle_queue.other_role', true) not in (current_setting('role'), '')

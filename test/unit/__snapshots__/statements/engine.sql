@@ -12,7 +12,14 @@ with asked as materialized (
     $position_ids::text::bigint[]
   ) with ordinality as pair(queue, priority, position_us, position_id, rank)
 ),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (
+  select queue, null::timestamptz as held_until
+  from (select queue from {controls} where paused_at is not null) as pause
+  union all
+  select of_queue as queue, held_until
+  from {limits}
+  where limit_key = '' and held_until > statement_timestamp()
+),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (
@@ -84,6 +91,8 @@ claimed as (
     case
     when idempotency_key is not null
     or ordering_key is not null
+    or fair_key is not null
+    or context is not null
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
@@ -103,7 +112,13 @@ claimed as (
         )
       )::text end,
       case
+      when idempotency_key is not null then '"sharesIdempotencyKey":' || to_json(keep_key_ms >= 0)::text end,
+      case
       when ordering_key is not null then '"orderingKey":' || to_json(ordering_key)::text end,
+      case
+      when fair_key is not null then '"limitKey":' || to_json(fair_key)::text end,
+      case
+      when context is not null then '"context":' || to_json(context)::text end,
       case
       when trace_context is not null then '"traceContext":' || to_json(trace_context)::text end,
       case
@@ -170,7 +185,11 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (
+        select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000)::bigint))
+        from paused
+        join asked using (queue)
+      )
     )
   ) as said
 )
@@ -182,7 +201,7 @@ from clock
 
 -- claim_avoiding
 with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (
@@ -220,7 +239,7 @@ ranked as materialized (
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select *, false as needs_scan from (select * from ranked offset $free::int) as beyond where not (may_wait)),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
-claimed as (update only {jobs} as job set status = ' … 2048 characters as in claim),
+claimed as (update only {jobs} as job set status = ' … 2365 characters as in claim),
 clock as (
   select concat_ws(
     ',',
@@ -268,7 +287,7 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (select json_agg(json_build_array(rank, ( … 128 characters as in claim)
     )
   ) as said
 )
@@ -280,7 +299,7 @@ from clock
 
 -- claim_batched
 with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (
@@ -356,9 +375,9 @@ claimed as (
       where may_wait
     )
   )
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1836 characters as in claim) as said
 ),
-clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in claim)
+clock as (select concat_ws(',', '"clock"', json_bu … 1445 characters as in claim)
 select said
 from claimed
 union all
@@ -388,7 +407,10 @@ where ctid = any(
     and lease_until is null
     and attempts < max_attempts
     and expired_leases < 2
-    and queue not in (select queue from {controls} where paused_at is not null)
+    and queue not in (
+      select queue
+      from (select queue, null::timestamptz as held_ … 239 characters as in claim) as stopped
+    )
     for no key update skip locked
   )
 )
@@ -412,16 +434,18 @@ returning concat_ws(
   case
   when idempotency_key is not null
   or ordering_key is not null
+  or fair_key is not null
+  or context is not null
   or trace_context is not null
   or parent_id is not null
   or last_error is not null
-  or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 849 characters as in claim) || '}' end
+  or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1119 characters as in claim) || '}' end
 ) as said,
 (extract(epoch from started_at) * 1000000)::bigint::text as claimed_us
 
 -- claim_many
 with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (select job.* from (select * from request … 679 characters as in claim),
@@ -438,10 +462,10 @@ claimed as (
   started_at = statement_timestamp(),
   priority = priority
   where ctid = any(array( (select ctid from ranked limit $f … 174 characters as in claim)
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1836 characters as in claim) as said
 ),
 gathered as (select string_agg(said, '],[0,') as said from claimed),
-clock as (select concat_ws(',', '"clock"', json_bu … 1391 characters as in claim)
+clock as (select concat_ws(',', '"clock"', json_bu … 1445 characters as in claim)
 select said
 from gathered
 union all
@@ -523,17 +547,22 @@ with complete_item as materialized (select ctid from only {jobs} where id =  …
   lease_until = null,
   locked_by = null
   where ctid = any(array(select ctid from complete_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
-  idempotency_key,
+  case
+  when keep_key_ms = 0 then idempotency_key || ' freed ' || pg_catalog.gen_random_uuid()
+  else idempotency_key end,
   id,
   input_hash,
   result,
   statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
-  from (select id, name, idempotency_key, input_hash, result, status from complete_job) as job
+  statement_timestamp() + coalesce(
+    keep_key_ms * interval '1 millisecond' + interval '24 hours',
+    $processed_keys_ms::float8 * interval '1 millisecond'
+  )
+  from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from complete_job) as job
   where idempotency_key is not null
   on conflict (name, idempotency_key) do update
   set job_id = excluded.job_id,
@@ -560,15 +589,15 @@ complete_item as materialized (select ctid from only {jobs} where id =  … 429 
   result = coalesce(((select by_id from said) -> job.id::text -> 'result'), result),
   progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from complete_item))
-  returning id, name, idempotency_key, input_hash, result, status
-),recorded as (insert into {processedKeys} as processed … 676 characters as in complete_keys),
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
+),recorded as (insert into {processedKeys} as processed … 864 characters as in complete_keys),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 793 characters as in complete)
 select said
 from unsettled
 
 -- complete_remove_discard_end_keys_details
 with said as materialized (select $ends::text::jsonb as by_id),
-complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (update only {jobs} as job set status = ' … 421 characters as in complete_keys_details),
+complete_item as materialized (select ctid from only {jobs} where id =  … 429 characters as in complete),complete_job as (update only {jobs} as job set status = ' … 434 characters as in complete_keys_details),
 remove_item as materialized (
   select ctid
   from only {jobs}
@@ -584,6 +613,7 @@ remove_item as materialized (
   name,
   idempotency_key,
   input_hash,
+  keep_key_ms,
   coalesce(((select by_id from said) -> job.id::text -> 'result'), result) as result,
   status
 ),
@@ -598,7 +628,7 @@ discard_item as materialized (
 ),discard_job as (
   delete from only {jobs} as job
   where ctid = any(array(select ctid from discard_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),
 end_item as materialized (
   select ctid
@@ -652,21 +682,23 @@ end_item as materialized (
   ) end,
   progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from end_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
-  idempotency_key,
+  case
+  when keep_key_ms = 0 then idempotency_key || ' freed ' || pg_catalog.gen_random_uuid()
+  else idempotency_key end,
   id,
   input_hash,
   result,
   statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  statement_timestamp() + coalesce(keep_key_ms * interval '1 millisecond' + … 115 characters as in complete_keys)
   from (
-    select id, name, idempotency_key, input_hash, result, status
+    select id, name, idempotency_key, input_hash, keep_key_ms, result, status
     from complete_job
     union all
-    select id, name, idempotency_key, input_hash, result, status
+    select id, name, idempotency_key, input_hash, keep_key_ms, result, status
     from remove_job
   ) as job
   where idempotency_key is not null
@@ -810,7 +842,7 @@ end_item as materialized (select ctid from only {jobs} where id =  … 404 chara
   when jsonb_array_length(error_history) >= 10 then error_history - 0
   else error_history end || (((select by_id from said) -> job.id::tex … 169 characters as in complete_remove_discard_end_keys_details) end
   where ctid = any(array(select ctid from end_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),
 unsettled as (
   select concat_ws(',', '"unsettled"', id, to_json(answer)) as said
@@ -830,7 +862,7 @@ from unsettled
 
 -- end_followed
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2074 characters as in end),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2087 characters as in end),
 item as (
   select given.*,
   case
@@ -960,7 +992,7 @@ from woken
 
 -- end_followed_debounced
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2074 characters as in end),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2087 characters as in end),
 listed as (
   select given.*,
   case
@@ -1017,23 +1049,7 @@ waiting as materialized (
   and nth = 1
   and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
 ),
-replaced as (
-  update {jobs} as job
-  set payload = waiting.payload,
-  priority = waiting.priority,
-  max_attempts = waiting.max_attempts,
-  trace_context = coalesce(waiting.trace_context, 'null'),
-  available_at = case
-  when job.blockers = 0
-  and available_at <= statement_timestamp()
-  and job.priority = waiting.priority then available_at
-  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
-  from waiting
-  where job.id = job_id and job.id = any(array(select job_id from waiting))
-  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
-),
-item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
-added as (select * from item where known_id is null),
+added as (select * from listed where found_id is null and place not in (select place from waiting)),
 inserted as (
   insert into {jobs} as job (queue, name, payload, priority, max_atte … 138 characters as in end_followed)
   select queue,
@@ -1062,6 +1078,22 @@ inserted as (
   where idempotency_key is not null do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 ),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = coalesce(waiting.trace_context, 'null'),
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced),
 follow_ups as (
   select concat_ws(',', '"followed"', json_build_object( 'i … 127 characters as in end_followed) as said
@@ -1083,6 +1115,70 @@ from follow_ups
 union all
 select said
 from woken
+
+-- end_holds
+with said as materialized (select $ends::text::jsonb as by_id),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (
+  update only {jobs} as job
+  set status = case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+  else 'cancelled' end,
+  outcome = nullif(nullif(case when cancel_requested_at is  … 148 characters as in complete_remove_discard_end_keys_details),
+  finished_at = case
+  when case
+  when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+  else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
+  lease_until = null,
+  locked_by = null,
+  available_at = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint
+  else available_at end,
+  waits_for = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then case
+  when ((select by_id from said) -> job.id::text -> 'error') is null then 'snooze'
+  else 'retry' end
+  else waits_for end,
+  unshifted_at = case
+  when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then null
+  else unshifted_at end,
+  attempts = attempts - (((select by_id from said) -> job.id::text -> 'isUncounted') is not null)::int,
+  expired_leases = least(expired_leases + (((select by_id from said) -> job.id::text -> 'hasLostLease') is not null)::int, 32767),
+  last_error = coalesce(((select by_id from said) -> job.id::text ->> 'errorLine'), last_error),
+  error_history = case
+  when ((select by_id from said) -> job.id::text -> 'error') is null then error_history
+  else case
+  when jsonb_typeof(error_history) is distinct from 'array' then '[]'
+  when jsonb_array_length(error_history) >= 10 then error_history - 0
+  else error_history end || (((select by_id from said) -> job.id::tex … 169 characters as in complete_remove_discard_end_keys_details) end
+  where ctid = any(array(select ctid from end_item))
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status, queue, fair_key, available_at
+),
+new_hold as (
+  insert into {limits} (queue, of_queue, limit_key, held_until)
+  select gen_random_uuid()::text, queue, key, max(available_at)
+  from (
+    select queue,
+    available_at,
+    case ((select by_id from said) -> job.id::text ->> 'holds')
+    when 'queue' then ''
+    when 'limitKey' then fair_key end as key
+    from end_job as job
+  ) as job
+  where key is not null
+  group by queue, key
+  returning of_queue, limit_key
+),
+holds as (
+  select concat_ws(',', '"holds"', count(pg_notify('{channel}', 'hold ' || json_build_array(of_queue, limit_key)::text))) as said
+  from new_hold
+  where exists (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds')
+),
+unsettled as (select concat_ws(',', '"unsettled"', id, … 973 characters as in end)
+select said
+from unsettled
+union all
+select said
+from holds
 
 -- find_old_jobs
 select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000)::bigint as at_us
@@ -1208,17 +1304,19 @@ with done as (
   and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
   and status = 'running'
   and lease_until > statement_timestamp()
-  returning id, name, idempotency_key, input_hash, result
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result
 ) ,
 recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
-  idempotency_key,
+  case
+  when keep_key_ms = 0 then idempotency_key || ' freed ' || pg_catalog.gen_random_uuid()
+  else idempotency_key end,
   id,
   input_hash,
   result,
   statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
+  statement_timestamp() + coalesce(keep_key_ms * interval '1 millisecond' + … 115 characters as in complete_keys)
   from done
   where idempotency_key is not null
   on conflict (name, idempotency_key) do update
@@ -1259,9 +1357,9 @@ with done as (
   and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
   and status = 'running'
   and lease_until > statement_timestamp()
-  returning id, name, idempotency_key, input_hash, result
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result
 ) ,
-recorded as (insert into {processedKeys} as processed … 593 characters as in guard_with_key)
+recorded as (insert into {processedKeys} as processed … 768 characters as in guard_with_key)
 select
 where (coalesce((select case when idempotency_k … 177 characters as in guard_with_key)::boolean
 
@@ -1273,50 +1371,70 @@ with remove_item as materialized (select ctid from only {jobs} where id =  … 4
   name,
   idempotency_key,
   input_hash,
+  keep_key_ms,
   result,
   status,
   queue,
   ordering_key,
+  freed_key,
   attempts,
   created_at,
   started_at,
   finished_at,
   outcome,
-  locked_by
+  locked_by,
+  tags,
+  tag_hashes
 ),
 remove_job_entry as (
   insert into {journal} (
-    id, queue, name, idempotency_key, ordering_key, attempts, created_at, started_at, finished_at, outcome, worker
+    id,
+    queue,
+    name,
+    idempotency_key,
+    ordering_key,
+    attempts,
+    created_at,
+    started_at,
+    finished_at,
+    outcome,
+    worker,
+    tags,
+    tag_hashes
   )
   select id,
   queue,
   name,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key),
   ordering_key,
   attempts,
   created_at,
   started_at,
   coalesce(finished_at, statement_timestamp()),
   coalesce(outcome, 'done'),
-  $journal_worker::text
+  $journal_worker::text,
+  tags,
+  tag_hashes
   from remove_job
   on conflict (id) do update
   set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
   returning reused_id
 ),
 remove_job_later_entry as (
-  insert into {journal} (id, queue, name, idempotency_key, orderi … 110 characters as in journal_remove)
+  insert into {journal} (id, queue, name, idempotency_key, orderi … 128 characters as in journal_remove)
   select id,
   queue,
   name,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key),
   ordering_key,
   attempts,
   created_at,
   started_at,
   coalesce(finished_at, statement_timestamp()),
   coalesce(outcome, 'done'),
-  $journal_worker::text
+  $journal_worker::text,
+  tags,
+  tag_hashes
   from remove_job
   where id in (select reused_id from remove_job_entry where reused_id is not null)
 ),
@@ -1480,18 +1598,19 @@ with version as materialized (
   order by queue desc
   limit 1
 ),
-made as (
-  insert into {limits} (queue)
-  select $limited::text
-  where not exists (select from version)
-  on conflict do nothing
-),
 locked as materialized (
   select ctid as row_version, running, starts, pending_starts
   from {limits}
   where ctid = (select * from version)
   for no key update skip locked
 ),
+made as (
+  insert into {limits} (queue)
+  select $limited::text
+  where not exists (select from version)
+  on conflict do nothing
+),
+override as materialized (select (select limits from {controls} where queue = array[$overridden::text, '']::text)::text as limits),
 present as materialized (
   select running,
   case
@@ -1517,6 +1636,7 @@ present as materialized (
   pending_starts
   from locked
   where row_version = (select * from version)
+  and (select limits from override) is not distinct from $override::text
 ),
 running as materialized (
   select id
@@ -1551,7 +1671,7 @@ allowed as materialized (
   )::int * (select count(*) from present)::int as room
 ),
 asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 ranked as materialized (
@@ -1602,7 +1722,7 @@ claimed as (
       where may_wait
     )
   )
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said,
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1836 characters as in claim) as said,
   id,
   status
 ),
@@ -1628,7 +1748,7 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (select json_agg(json_build_array(rank, ( … 128 characters as in claim)
     )
   ) as said
 ),
@@ -1674,6 +1794,8 @@ within as (
       json_build_object(
         'room',
         (select room from allowed),
+        'override',
+        (select limits from override),
         'isBusy',
         not exists (select from present),
         'isFull',
@@ -1700,22 +1822,25 @@ from within
 
 -- limited_claim_in_turns
 with version as materialized (select ctid from {limits} where queue >= … 111 characters as in limited_claim),
-made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
 locked as materialized (
-  select ctid as row_version, running, starts, pending_starts, turns
+  select ctid as row_version, running, starts, pending_starts, turns, pending_key_starts
   from {limits}
   where ctid = (select * from version)
   for no key update skip locked
 ),
+made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
+override as materialized (select (select limits from {controls} where queue = array[$overridden::text, '']::text)::text as limits),
 present as materialized (
   select running,
   case
   when $unused::text = '{}' then starts
   else (select coalesce(jsonb_agg(case when unus … 414 characters as in limited_claim) end as starts,
   pending_starts,
-  turns
+  turns,
+  pending_key_starts
   from locked
   where row_version = (select * from version)
+  and (select limits from override) is not distinct from $override::text
 ),
 running as materialized (
   select id, fair_key
@@ -1726,7 +1851,7 @@ running as materialized (
 recent as materialized (select at, counts_from from present cros … 427 characters as in limited_claim),
 allowed as materialized (select greatest(0, least($wanted::int, $ … 193 characters as in limited_claim),
 asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 line_position as materialized (
@@ -1852,64 +1977,141 @@ per_key as materialized (
   select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
   from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
 ),
-found_in_line as materialized (
-  select job.*, turn.key
-  from (select *, coalesce((select turns from present) ->> priority::text, '') as last_key from level) as level
-  cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
-  cross join lateral (
-    with recursive walk (key, first_name, first_at, first_id) as (
-      select coalesce(way.after, ''), ''::text, null::timestamptz, null::bigint
-      union all
-      select next.*
-      from walk
-      cross join lateral (
-        select line.*
-        from (select min(key) as key from line_position where priority = level.priority and key > walk.key) as own
+key_limit as materialized (
+  select $limited::text as queue,
+  $overridden::text as overridden,
+  (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+  coalesce((override.limits -> 'perKey' ->> 'running')::int, $per_key::int) as max_running,
+  coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, $key_starts::int) as max_starts,
+  coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, $key_per_ms::bigint) as per_ms,
+  (
+    select jsonb_object_agg(key, starts::text)
+    from (
+      select key,
+      array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+      from jsonb_to_recordset((select pending_key_starts from present)) as start (key text, call_by bigint, number int)
+      cross join generate_series(1, number)
+      group by key
+    ) as of_key
+  ) as pending
+  from (select (select limits from {controls} where queue = array[$overridden::text, '']::text) as limits offset 0) as override offset 0
+),
+walked as materialized (
+  select *,
+  row_number() over (rows unbounded preceding) as nth_line,
+  case
+  when key = '' then ((select room from allowed) + $seen::int - $wanted::int)
+  else greatest(0, least(max_running - running, starts_left)) end as key_room
+  from (
+    select level.queue,
+    level.priority,
+    turn.*,
+    use.*,
+    coalesce(((select numbers from per_key) ->> turn.key)::int, 0) as running
+    from key_limit
+    cross join (select *, coalesce((select turns from present) ->> priority::text, '') as last_key from level) as level
+    cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
+    cross join lateral (
+      with recursive walk (key, first_name, first_at, first_id) as (
+        select coalesce(way.after, ''), ''::text, null::timestamptz, null::bigint
+        union all
+        select next.*
+        from walk
         cross join lateral (
-          (
-            select coalesce(fair_key, ''), name, available_at, id
-            from {jobs}
-            where available_at <= line_checked_at
-            and finished_at is null
-            and blockers < 1
-            and queue = level.queue
-            and priority = level.priority
-            and coalesce(fair_key, '') > walk.key
-            and coalesce(fair_key, '') < own.key
-            and (available_at, id) >= (level.at, level.id)
-            order by coalesce(fair_key, ''), name, available_at, id
+          select line.*
+          from (select min(key) as key from line_position where priority = level.priority and key > walk.key) as own
+          cross join lateral (
+            (
+              select coalesce(fair_key, ''), name, available_at, id
+              from {jobs}
+              where available_at <= line_checked_at
+              and isfinite(line_checked_at)
+              and finished_at is null
+              and blockers < 1
+              and queue = level.queue
+              and priority = level.priority
+              and coalesce(fair_key, '') > walk.key
+              and coalesce(fair_key, '') < own.key
+              and (available_at, id) >= (level.at, level.id)
+              order by coalesce(fair_key, ''), name, available_at, id
+              limit 1
+            )
+            union all (
+              select coalesce(fair_key, ''), name, available_at, id
+              from {jobs}
+              where available_at <= line_checked_at
+              and isfinite(line_checked_at)
+              and finished_at is null
+              and blockers < 1
+              and queue = level.queue
+              and priority = level.priority
+              and coalesce(fair_key, '') > walk.key
+              and own.key is null
+              and (available_at, id) >= (level.at, level.id)
+              order by coalesce(fair_key, ''), name, available_at, id
+              limit 1
+            )
+            union all
+            select own.key, ''::text, null::timestamptz, null::bigint
+            where own.key is not null
             limit 1
-          )
-          union all (
-            select coalesce(fair_key, ''), name, available_at, id
-            from {jobs}
-            where available_at <= line_checked_at
-            and finished_at is null
-            and blockers < 1
-            and queue = level.queue
-            and priority = level.priority
-            and coalesce(fair_key, '') > walk.key
-            and own.key is null
-            and (available_at, id) >= (level.at, level.id)
-            order by coalesce(fair_key, ''), name, available_at, id
-            limit 1
-          )
-          union all
-          select own.key, ''::text, null::timestamptz, null::bigint
-          where own.key is not null
-          limit 1
-        ) as line
-      ) as next
-      where way.upto is null or walk.key < way.upto
-    )
-    select *
-    from walk
-    where key > way.after or key <= way.upto
-  ) as turn
+          ) as line
+        ) as next
+        where way.upto is null or walk.key < way.upto
+      )
+      select *
+      from walk
+      where key > way.after or key <= way.upto
+    ) as turn
+    left join lateral (
+      select max_running,
+      max_starts,
+      per_ms,
+      held_us,
+      opens_us,
+      case
+      when opens_us is null then max_starts - cardinality(recent)
+      else 0 end as starts_left,
+      coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
+      from (
+        select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+        from (
+          select *,
+          (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+          from (
+            select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+            coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+            coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+            case
+            when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+            coalesce(stored.starts, '{}') || (key_limit.pending ->> turn.key)::bigint[] as starts
+            from (
+              select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+              max(key_starts) as starts,
+              (select limits from {controls} where queue = array[key_limit.overridden, turn.key]::text) as override
+              from {limits}
+              where limit_key = turn.key and of_queue = key_limit.queue
+            ) as stored offset 0
+          ) as own offset 0
+        ) as own
+      ) as own
+    ) as use on turn.key <> ''
+  ) as line
+),
+found_in_line as materialized (
+  select job.*,
+  turn.key,
+  turn.nth_line,
+  turn.key_room,
+  turn.max_running - turn.running as running_left,
+  turn.starts_left,
+  turn.more_us,
+  turn.per_ms
+  from walked as turn
   cross join lateral (
     select at, id
     from line_position
-    where priority = level.priority and (key = turn.key or key is null)
+    where priority = turn.priority and (key = turn.key or key is null)
     order by key nulls last
     limit 1
   ) as start
@@ -1923,10 +2125,11 @@ found_in_line as materialized (
         select name, available_at, id
         from {jobs}
         where available_at <= line_checked_at
+        and isfinite(line_checked_at)
         and finished_at is null
         and blockers < 1
-        and queue = level.queue
-        and priority = level.priority
+        and queue = turn.queue
+        and priority = turn.priority
         and coalesce(fair_key, '') = turn.key
         and name > named.job_name
         and (available_at, id) >= (start.at, start.id)
@@ -1948,10 +2151,11 @@ found_in_line as materialized (
       expired_leases + (lease_until is not null)::int >= 2 as is_suspected_crasher
       from {jobs}
       where available_at <= line_checked_at
+      and isfinite(line_checked_at)
       and finished_at is null
       and blockers < 1
-      and queue = level.queue
-      and priority = level.priority
+      and queue = turn.queue
+      and priority = turn.priority
       and coalesce(fair_key, '') = turn.key
       and (name, available_at, id) >= (named.job_name, named.first_at, named.first_id)
       and name <= named.job_name
@@ -1964,18 +2168,24 @@ found_in_line as materialized (
         or least($suspected_crashers::int, (select room from allowed)) > 0
       )
       order by name, available_at, id
-      limit case
-      when turn.key = '' then ((select room from allowed) + $seen::int - $wanted::int)
-      else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> turn.key)::int, 0)) end
+      limit turn.key_room
       for no key update skip locked
     ) as job
     where (named.job_name in (select unnest($names::text::text[]))) is true
     order by available_at, id
-    limit case
-    when turn.key = '' then ((select room from allowed) + $seen::int - $wanted::int)
-    else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> turn.key)::int, 0)) end
+    limit turn.key_room
   ) as job
+  where turn.key_room > 0
   limit ((select room from allowed) + $seen::int - $wanted::int)
+),
+met as materialized (
+  select *
+  from walked
+  limit (
+    select case
+    when count(*) >= ((select room from allowed) + $seen::int - $wanted::int) then coalesce(max(nth_line), 0) end
+    from found_in_line
+  )
 ),
 candidate as materialized (
   select *
@@ -1983,9 +2193,7 @@ candidate as materialized (
     select *, row_number() over (partition by key order by nth_found) as nth_of_key
     from (select *, row_number() over () as nth_found from found_in_line) as found
   ) as found
-  where nth_of_key <= case
-  when key = '' then ((select room from allowed) + $seen::int - $wanted::int)
-  else greatest(0, $per_key::int - coalesce(((select numbers from per_key) ->> key)::int, 0)) end
+  where nth_of_key <= key_room
   order by nth_found
 ),
 due as materialized (select *, false as is_before from candidate where not is_suspected_crasher),
@@ -2038,7 +2246,7 @@ claimed as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from chosen where not is_lost))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said,
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1836 characters as in claim) as said,
   id,
   status
 ),
@@ -2116,10 +2324,12 @@ recovered as (
     case
     when idempotency_key is not null
     or ordering_key is not null
+    or fair_key is not null
+    or context is not null
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
-    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 849 characters as in claim) || '}' end
+    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1119 characters as in claim) || '}' end
   ) as said,
   id,
   status
@@ -2146,11 +2356,64 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (select json_agg(json_build_array(rank, ( … 128 characters as in claim)
     )
   ) as said
 ),
 started as materialized ( select id from claimed union all select id from recovered where status = 'running' ),
+within_rate as materialized (select key, per_ms from candidate where per_ms is not null and id in (select id from started)),
+pending as materialized (
+  select *, unused is not null or counts_from = call_by as is_decided
+  from (
+    select start.*,
+    least(call_by, (select (extract(epoch from clock_timestamp()) * 1000000)::bigint from present)) as counts_from,
+    (select $unused_of_keys::text::jsonb) -> at::text as unused
+    from present
+    cross join jsonb_to_recordset(pending_key_starts) as start (at bigint, call_by bigint, key text, number int, per_ms bigint)
+  ) as start
+),
+decided as materialized (
+  select key, max(per_ms) as per_ms, array_agg(counts_from order by counts_from) as starts
+  from pending
+  cross join generate_series(1, number - coalesce((unused ->> key)::int, 0))
+  where is_decided and exists (select from started)
+  group by key
+),
+key_row as materialized (
+  select key,
+  per_ms,
+  (
+    select (max(key_starts))[width_bucket(
+      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) - decided.per_ms * 1000,
+      max(key_starts)
+    ) + 1 : width_bucket(
+      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) + decided.per_ms * 1000,
+      max(key_starts)
+    )]
+    from {limits}
+    where limit_key = decided.key and of_queue = $limited::text
+  ) || starts as starts,
+  (
+    select ctid
+    from {limits}
+    where limit_key = decided.key and of_queue = $limited::text and held_until is null
+    limit 1
+    for no key update skip locked
+  ) as row_version
+  from decided
+),
+changed_key_row as (
+  update {limits} as stored
+  set key_starts = key_row.starts, per_ms = key_row.per_ms
+  from key_row
+  where stored.ctid = key_row.row_version and stored.ctid = any(array(select row_version from key_row))
+),
+new_key_row as (
+  insert into {limits} (queue, of_queue, limit_key, key_starts, per_ms)
+  select gen_random_uuid()::text, $limited::text, key, starts, per_ms
+  from key_row
+  where row_version is null
+),
 running_now as materialized (select id from running union select id from started),
 starts_now as materialized (select at, counts_from from recent union … 189 characters as in limited_claim),
 noted as (
@@ -2168,6 +2431,24 @@ noted as (
   when $max_starts::int is null then pending_starts
   else (select coalesce(jsonb_object_agg(key, va … 128 characters as in limited_claim) || jsonb_build_object((extract(epoch from statement_timestamp( … 136 characters as in limited_claim) end,
   max_per_key = $per_key::int,
+  max_key_starts = $key_starts::int,
+  key_per_ms = $key_per_ms::bigint,
+  pending_key_starts = (
+    select coalesce(jsonb_agg(start), '[]')
+    from (
+      select at, call_by, key, number, per_ms
+      from pending
+      where not is_decided
+      union all
+      select (select (extract(epoch from statement_timestamp()) * 1000000)::bigint),
+      (select (extract(epoch from clock_timestamp()) * 1000000)::bigint + 5000000),
+      key,
+      count(*),
+      min(per_ms)
+      from within_rate
+      group by key
+    ) as start
+  ),
   turns = turns || (
     select coalesce(jsonb_object_agg(priority, key), '{}')
     from (
@@ -2189,6 +2470,8 @@ within as (
       json_build_object(
         'room',
         (select room from allowed),
+        'override',
+        (select limits from override),
         'isBusy',
         not exists (select from present),
         'isFull',
@@ -2196,16 +2479,37 @@ within as (
         'waitUs',
         (select counts_from + $per_ms::bigint * 1 … 185 characters as in limited_claim),
         'hasFullKeys',
-        exists (
-          select
-          from (select fair_key as key from running union all select key from candidate) as started
-          where key <> ''
-          group by key
-          having count(*) >= $per_key::int
-        ),
+        exists (select from met where running >= max_running)
+        or exists (select from candidate where nth_of_key >= running_left),
         'hasMore',
         exists (select from lined)
         or (select count(*) from found_in_line) > (select count(*) from candidate),
+        'keyWaitUs',
+        least( (select min(opens_us) from met), (select min(more_us) from candidate where nth_of_key >= starts_left) ) - (extract(epoch from statement_timestamp()) * 1000000)::bigint,
+        'keyPerMs',
+        (select min(per_ms) from within_rate),
+        'closedLines',
+        (
+          select json_agg(json_build_array(priority, key, first_name))
+          from met
+          where opens_us > (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) + 1000000
+          and running = 0
+          and first_name <> ''
+          having count(*) > 20
+        ),
+        'hasAside',
+        $asks_aside::boolean
+        and (
+          select id
+          from {jobs}
+          where available_at <= line_checked_at
+          and not isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = $limited::text
+          order by priority, coalesce(fair_key, '')
+          limit 1
+        ) is not null,
         'unchecked',
         json_build_object(
           'found',
@@ -2231,14 +2535,15 @@ from within
 
 -- limited_scan
 with version as materialized (select ctid from {limits} where queue >= … 111 characters as in limited_claim),
-made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
 locked as materialized (select ctid as row_version, running, sta … 140 characters as in limited_claim),
-present as materialized (select running, case when $unused::text  … 568 characters as in limited_claim),
+made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
+override as materialized (select (select limits from {controls} where queue = array[$overridden::text, '']::text)::text as limits),
+present as materialized (select running, case when $unused::text  … 639 characters as in limited_claim),
 running as materialized (select id from {jobs} where id = any(arr … 169 characters as in limited_claim),
 recent as materialized (select at, counts_from from present cros … 427 characters as in limited_claim),
 allowed as materialized (select greatest(0, least($wanted::int, $ … 193 characters as in limited_claim),
 asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on ),
@@ -2344,8 +2649,8 @@ chosen as materialized (select id, is_lost from ranked where nth … 167 charact
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
-claimed as (update {jobs} as job set status = 'runni … 1925 characters as in limited_claim_in_turns),
-recovered as (update {jobs} as job set status = case w … 3321 characters as in limited_claim_in_turns),
+claimed as (update {jobs} as job set status = 'runni … 2242 characters as in limited_claim_in_turns),
+recovered as (update {jobs} as job set status = case w … 3638 characters as in limited_claim_in_turns),
 clock as (
   select concat_ws(
     ',',
@@ -2368,7 +2673,7 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (select json_agg(json_build_array(rank, ( … 128 characters as in claim)
     )
   ) as said
 ),
@@ -2376,7 +2681,7 @@ started as materialized ( select id from claimed union all select id from recove
 running_now as materialized (select id from running union select id from started),
 starts_now as materialized (select at, counts_from from recent union … 189 characters as in limited_claim),
 noted as (update {limits} set max_running = $max_r … 767 characters as in limited_claim),
-within as (select concat_ws(',', '"clock"', json_bu … 454 characters as in limited_claim)
+within as (select concat_ws(',', '"clock"', json_bu … 497 characters as in limited_claim)
 select said
 from claimed
 union all
@@ -2460,44 +2765,51 @@ with deleted as (
   idempotency_key,
   queue,
   ordering_key,
+  freed_key,
   attempts,
   created_at,
   started_at,
   finished_at,
   outcome,
-  locked_by
+  locked_by,
+  tags,
+  tag_hashes
 ),
 deleted_entry as (
-  insert into {journal} (id, queue, name, idempotency_key, orderi … 110 characters as in journal_remove)
+  insert into {journal} (id, queue, name, idempotency_key, orderi … 128 characters as in journal_remove)
   select id,
   queue,
   name,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key),
   ordering_key,
   attempts,
   created_at,
   started_at,
   coalesce(finished_at, statement_timestamp()),
   coalesce(outcome, 'done'),
-  locked_by
+  locked_by,
+  tags,
+  tag_hashes
   from deleted
   on conflict (id) do update
   set id = -1 - floor(random() * 2 ^ 52)::bigint, reused_id = excluded.id
   returning reused_id
 ),
 deleted_later_entry as (
-  insert into {journal} (id, queue, name, idempotency_key, orderi … 110 characters as in journal_remove)
+  insert into {journal} (id, queue, name, idempotency_key, orderi … 128 characters as in journal_remove)
   select id,
   queue,
   name,
-  idempotency_key,
+  coalesce(idempotency_key, freed_key),
   ordering_key,
   attempts,
   created_at,
   started_at,
   coalesce(finished_at, statement_timestamp()),
   coalesce(outcome, 'done'),
-  locked_by
+  locked_by,
+  tags,
+  tag_hashes
   from deleted
   where id in (select reused_id from deleted_entry where reused_id is not null)
 )
@@ -2545,17 +2857,19 @@ returning exists (select from pg_listening_channels() as channel where channel =
 with remove_item as materialized (select ctid from only {jobs} where id =  … 412 characters as in complete_remove_discard_end_keys_details),remove_job as (
   delete from only {jobs} as job
   where ctid = any(array(select ctid from remove_item))
-  returning id, name, idempotency_key, input_hash, result, status
+  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,
-  idempotency_key,
+  case
+  when keep_key_ms = 0 then idempotency_key || ' freed ' || pg_catalog.gen_random_uuid()
+  else idempotency_key end,
   id,
   input_hash,
   result,
   statement_timestamp(),
-  statement_timestamp() + $processed_keys_ms::float8 * interval '1 millisecond'
-  from (select id, name, idempotency_key, input_hash, result, status from remove_job) as job
+  statement_timestamp() + coalesce(keep_key_ms * interval '1 millisecond' + … 115 characters as in complete_keys)
+  from (select id, name, idempotency_key, input_hash, keep_key_ms, result, status from remove_job) as job
   where idempotency_key is not null
   on conflict (name, idempotency_key) do update
   set job_id = excluded.job_id,
@@ -2644,6 +2958,17 @@ restart_item as materialized (
   payload_version = case
   when cancel_requested_at is null then 1
   else payload_version end,
+  tags = case
+  when cancel_requested_at is null then (coalesce(((select by_id from said) -> job.id::text ->> 'tags')::jsonb, tags))::jsonb
+  else tags end,
+  tag_hashes = case
+  when cancel_requested_at is null then (
+    select array_agg(
+      ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+    )
+    from jsonb_each_text((coalesce(((select by_id from said) -> job.id::text ->> 'tags')::jsonb, tags))::jsonb)
+  )
+  else tag_hashes end,
   attempts = case
   when cancel_requested_at is null then 0
   else attempts end,
@@ -2803,7 +3128,7 @@ from unsettled
 
 -- scan
 with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on ),
@@ -2877,7 +3202,7 @@ claimed as (
   locked_by = $worker,
   started_at = statement_timestamp()
   where id = any(array(select id from chosen where not is_lost))
-  returning concat_ws(',', '"claimed"', id, lease_version, att … 1519 characters as in claim) as said
+  returning concat_ws(',', '"claimed"', id, lease_version, att … 1836 characters as in claim) as said
 ),
 recovered as (
   update {jobs} as job
@@ -2909,7 +3234,7 @@ recovered as (
   when jsonb_array_length(error_history) >= 10 then error_history - 0
   else error_history end || (jsonb_strip_nulls(jsonb_build_object('at … 306 characters as in limited_claim_in_turns)
   where id = any(array(select id from chosen where is_lost))
-  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1528 characters as in limited_claim_in_turns) as said
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1845 characters as in limited_claim_in_turns) as said
 ),
 clock as (
   select concat_ws(
@@ -2933,7 +3258,7 @@ clock as (
       'leavesDue',
       exists (select from left_over where not needs_scan),
       'pausedPairs',
-      (select json_agg(rank) from asked where queue in (select queue from paused))
+      (select json_agg(json_build_array(rank, ( … 128 characters as in claim)
     )
   ) as said
 )
@@ -2948,7 +3273,7 @@ from clock
 
 -- scan_failing
 with asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
-paused as materialized (select queue from {controls} where paused_at is not null),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
 request as materialized (select * from asked where queue not in (select queue from paused)),
 given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
 scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lock($scan_lock::bigint) as is_on ),
@@ -2961,7 +3286,7 @@ chosen as materialized (select id, is_lost from ranked where nth … 153 charact
 found as materialized (select count(*) as number from ranked),
 left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
 passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
-claimed as (update {jobs} as job set status = 'runni … 1913 characters as in scan),
+claimed as (update {jobs} as job set status = 'runni … 2230 characters as in scan),
 recovered as (
   update {jobs} as job
   set status = case
@@ -2995,9 +3320,9 @@ recovered as (
   and (
     attempts >= max_attempts and cancel_requested_at is null and name in (select unnest($followed::text::text[]))
   ) is not true
-  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1528 characters as in limited_claim_in_turns) as said
+  returning concat_ws(',', '"' || status || '"', id, lease_ver … 1845 characters as in limited_claim_in_turns) as said
 ),
-clock as (select concat_ws(',', '"clock"', json_bu … 1410 characters as in scan),
+clock as (select concat_ws(',', '"clock"', json_bu … 1464 characters as in scan),
 failing as (
   update {jobs} as job
   set status = 'running',
@@ -3035,10 +3360,12 @@ failing as (
     case
     when idempotency_key is not null
     or ordering_key is not null
+    or fair_key is not null
+    or context is not null
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
-    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 849 characters as in claim) || '}' end
+    or start_by is not null then '{' || concat_ws(',', case when idempotency_key is not nu … 1119 characters as in claim) || '}' end
   ) as said
 )
 select said

@@ -17,6 +17,7 @@ set plan_cache_mode = force_custom_plan
 set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_due_at timestamptz := coalesce("queue_enqueue".run_at, statement_timestamp());
 new_hash bytea;
 found_hash bytea;
+new_context jsonb := nullif(current_setting('drizzle_queue.context', true), '')::jsonb;
 new_blockers smallint := 0;
 is_per_key boolean := false;
 found_id bigint;
@@ -44,6 +45,8 @@ end if;
 if ("queue_enqueue".max_attempts >= 1) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, max_attempts must be 1 or more';
 end if;
 if (octet_length("queue_enqueue".payload::text) <= 65536) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload must be JSON of at most 65536 bytes';
+end if;
+if (coalesce(octet_length(new_context::text), 0) <= 8192) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, drizzle_queue.context must be JSON of at most 8192 bytes';
 end if;
 if "queue_enqueue".payload::text ~ '[0-9]{16}' then if (
   not exists (
@@ -101,7 +104,8 @@ if found_hash not in (new_hash, pg_catalog.sha256(pg_catalog.convert_to(("queue_
   'drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key',
   found_id
 );
-elsif found_id is not null then return found_id;
+end if;
+if found_id is not null then return found_id;
 end if;
 end if;
 if "queue_enqueue".ordering_key is not null then new_blockers := case
@@ -151,6 +155,7 @@ insert into "public"."queue_jobs" as job (
   holds_key,
   sequence_number,
   fair_key,
+  context,
   available_at,
   created_at,
   unshifted_at,
@@ -170,6 +175,7 @@ values (
   nullif("queue_enqueue".hold_key_when_failed, false),
   "queue_enqueue".sequence_number,
   "queue_enqueue".limit_key,
+  new_context,
   new_due_at,
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
   case
@@ -201,6 +207,280 @@ end loop;
 raise serialization_failure using message = 'drizzle-queue: KEY_CONTENDED, a key was taken and freed 100 times, or the sequence of the jobs table is behind. Try again';
 end $body$;
 create
+or replace function "public"."queue_enqueue_unique"(
+  name text,
+  payload jsonb,
+  queue text default 'default',
+  priority integer default 5,
+  max_attempts integer default 10,
+  run_at timestamptz default null,
+  idempotency_key text default null,
+  ordering_key text default null,
+  limit_key text default null,
+  hold_key_when_failed boolean default false,
+  sequence_number bigint default null,
+  keep_key interval default '0'
+) returns bigint language plpgsql
+set plan_cache_mode = force_custom_plan
+set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_due_at timestamptz := coalesce("queue_enqueue_unique".run_at, statement_timestamp());
+new_hash bytea;
+found_hash bytea;
+new_keep_ms bigint;
+freed text;
+new_context jsonb := nullif(current_setting('drizzle_queue.context', true), '')::jsonb;
+new_blockers smallint := 0;
+is_per_key boolean := false;
+found_id bigint;
+begin if (
+  "queue_enqueue_unique".idempotency_key is null
+  or octet_length("queue_enqueue_unique".idempotency_key) between 1
+  and 512
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, idempotency_key must be null or have 1 to 512 bytes';
+end if;
+if (
+  "queue_enqueue_unique".ordering_key is not null
+  or ("queue_enqueue_unique".hold_key_when_failed is not true and "queue_enqueue_unique".sequence_number is null)
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, hold_key_when_failed and sequence_number need an ordering_key';
+end if;
+if (coalesce("queue_enqueue_unique".sequence_number, 0) between -9007199254740991 and 9007199254740991) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, sequence_number must be null or a safe integer';
+end if;
+if (new_due_at >= '0001-01-01 00:00+00' and new_due_at < '10000-01-01 00:00+00') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, run_at must be null or in the years 1 to 9999';
+end if;
+if ("queue_enqueue_unique".keep_key between '0' and '10 years') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, keep_key must be from 0 to ten years';
+end if;
+if (
+  "queue_enqueue_unique".idempotency_key is not null and "queue_enqueue_unique".hold_key_when_failed is not true
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, keep_key needs an idempotency_key and no hold_key_when_failed';
+end if;
+if (octet_length("queue_enqueue_unique".name) between 1 and 128) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, name must have 1 to 128 bytes';
+end if;
+if (octet_length("queue_enqueue_unique".queue) between 1 and 128) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, queue must have 1 to 128 bytes';
+end if;
+if (
+  "queue_enqueue_unique".ordering_key is null
+  or octet_length("queue_enqueue_unique".ordering_key) between 1
+  and 512
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, ordering_key must be null or have 1 to 512 bytes';
+end if;
+if ("queue_enqueue_unique".limit_key is null or octet_length("queue_enqueue_unique".limit_key) between 1 and 512) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key must be null or have 1 to 512 bytes';
+end if;
+if ("queue_enqueue_unique".priority between 0 and 9) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, priority must be from 0 to 9';
+end if;
+if ("queue_enqueue_unique".max_attempts >= 1) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, max_attempts must be 1 or more';
+end if;
+if (octet_length("queue_enqueue_unique".payload::text) <= 65536) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload must be JSON of at most 65536 bytes';
+end if;
+if (coalesce(octet_length(new_context::text), 0) <= 8192) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, drizzle_queue.context must be JSON of at most 8192 bytes';
+end if;
+if "queue_enqueue_unique".payload::text ~ '[0-9]{16}' then if (
+  not exists (
+    select
+    from jsonb_path_query("queue_enqueue_unique".payload, 'strict $.** ? (@.type() == "number")') as found (number)
+    where case
+    when abs(number::numeric) <= 9007199254740991 then false
+    when abs(number::numeric) > 1e308 then true
+    else number::numeric not in (number::float8::text::numeric, number::float8::numeric) end
+  )
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload has a number above 2^53, which JavaScript would round. Pass it as text, such as id::text';
+end if;
+end if;
+begin is_per_key := exists (select from "public"."queue_limits" where queue = "queue_enqueue_unique".queue and max_per_key is not null);
+exception when insufficient_privilege then if "queue_enqueue_unique".limit_key is not null then raise;
+end if;
+end;
+if (is_per_key or "queue_enqueue_unique".limit_key is null) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, limit_key needs a queue with a limit for each key. Set limits.perKey in the app, and start a worker once';
+end if;
+for round in 1..100 loop new_keep_ms := ceil(date_part('epoch', "queue_enqueue_unique".keep_key) * 1000);
+with added as (
+  select given.*,
+  keep_key_ms is not null
+  and coalesce(
+    (
+      select (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+      from "public"."queue_jobs"
+      where name = given.name and idempotency_key = given.idempotency_key
+    ),
+    (
+      select (processed_at + least(null, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+      from "public"."queue_processed_keys"
+      where name = given.name
+      and idempotency_key = given.idempotency_key
+      and coalesce(expires_at > statement_timestamp(), true)
+    ),
+    false
+  ) as frees_key
+  from (
+    select "queue_enqueue_unique".name as name,
+    "queue_enqueue_unique".idempotency_key as idempotency_key,
+    new_keep_ms as keep_key_ms
+  ) given
+),
+freed_jobs as (
+  update "public"."queue_jobs"
+  set freed_key = idempotency_key, idempotency_key = null
+  where id = any(
+    array(
+      select losing.id
+      from (select * from added where frees_key order by name collate "C", idempotency_key collate "C") given
+      cross join lateral (
+        select id
+        from "public"."queue_jobs"
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        for no key update
+      ) losing
+    )
+  )
+  returning id
+),
+freed_keys as (
+  update "public"."queue_processed_keys"
+  set idempotency_key = idempotency_key || ' freed ' || pg_catalog.gen_random_uuid(),
+  expires_at = statement_timestamp() + interval '24 hours'
+  where id = any(
+    array(
+      select losing.id
+      from (select * from added where frees_key order by name collate "C", idempotency_key collate "C") given
+      cross join lateral (
+        select id
+        from "public"."queue_processed_keys"
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and coalesce(expires_at > statement_timestamp(), true)
+        for no key update
+      ) losing
+    )
+  )
+  returning id
+)
+select concat((select count(*) from freed_jobs), (select count(*) from freed_keys)) into freed;
+if "queue_enqueue_unique".idempotency_key is not null then new_hash := pg_catalog.sha256(pg_catalog.convert_to(("queue_enqueue_unique".payload)::text, 'UTF8'));
+if "queue_enqueue_unique".payload::text ~ '[0-9][.][0-9]' then new_hash := pg_catalog.sha256(
+  pg_catalog.convert_to(
+    (
+      (
+        select string_agg(case when token[2] is null then token[1] … 191 characters as in (SQL function))
+        from regexp_matches("queue_enqueue_unique".payload::text, E'("(?:[^"\\\\]|\\\\.)*"|([0-9]+[.][0-9]+)|[0-9]+|[^"0-9]+)', 'g') with ordinality as tokens (token, place)
+      )::jsonb
+    )::text,
+    'UTF8'
+  )
+);
+end if;
+select id, input_hash into found_id, found_hash
+from (
+  select id, input_hash
+  from "public"."queue_jobs"
+  where name = "queue_enqueue_unique".name and idempotency_key = "queue_enqueue_unique".idempotency_key
+  union all
+  select job_id, input_hash
+  from "public"."queue_processed_keys"
+  where name = "queue_enqueue_unique".name
+  and idempotency_key = "queue_enqueue_unique".idempotency_key
+  and coalesce(expires_at > statement_timestamp(), true)
+) as known
+limit 1;
+if found_id is not null then return found_id;
+end if;
+end if;
+if "queue_enqueue_unique".ordering_key is not null then new_blockers := case
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 1
+  and queue = "queue_enqueue_unique".queue
+  and ordering_key >= "queue_enqueue_unique".ordering_key
+  and ordering_key <= "queue_enqueue_unique".ordering_key
+  order by ordering_key desc, id desc
+  limit 1
+) is not null then 1
+when (
+  select id
+  from "public"."queue_jobs"
+  where finished_at is null
+  and blockers = 0
+  and queue = "queue_enqueue_unique".queue
+  and ordering_key >= "queue_enqueue_unique".ordering_key
+  and ordering_key <= "queue_enqueue_unique".ordering_key
+  order by ordering_key desc
+  limit 1
+) is not null then 1
+when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+when pg_catalog.pg_try_advisory_xact_lock(
+  pg_catalog.hashtext('drizzle_queue_d80036cf9206c450'),
+  pg_catalog.hashtext("queue_enqueue_unique".queue || ' ' || "queue_enqueue_unique".ordering_key)
+)
+and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+else 1 end;
+end if;
+insert into "public"."queue_jobs" as job (
+  queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  keep_key_ms,
+  holds_key,
+  sequence_number,
+  fair_key,
+  context,
+  available_at,
+  created_at,
+  unshifted_at,
+  line_checked_at,
+  blockers,
+  input_hash,
+  payload_version
+)
+values (
+  "queue_enqueue_unique".queue,
+  "queue_enqueue_unique".name,
+  "queue_enqueue_unique".payload,
+  "queue_enqueue_unique".priority,
+  "queue_enqueue_unique".max_attempts,
+  "queue_enqueue_unique".ordering_key,
+  "queue_enqueue_unique".idempotency_key,
+  new_keep_ms,
+  nullif("queue_enqueue_unique".hold_key_when_failed, false),
+  "queue_enqueue_unique".sequence_number,
+  "queue_enqueue_unique".limit_key,
+  new_context,
+  new_due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when new_due_at >= '2110-01-01 00:00+00'
+  and new_due_at < '2640-01-01 00:00+00' then new_due_at end,
+  case
+  when is_per_key then statement_timestamp() end,
+  new_blockers,
+  new_hash,
+  0
+)
+on conflict do nothing
+returning id into found_id;
+continue when found_id is null;
+perform array(
+  select pg_notify('drizzle_queue_d80036cf9206c450', id || ' ' || job.id::text || ' ' || job.queue)::text
+  from "public"."queue_workers"
+  where waiting
+  and seen_at > statement_timestamp() - interval '30 seconds'
+  and "queue_enqueue_unique".queue::text = any(queues)
+  and "queue_enqueue_unique".name::text = any(names)
+  and new_due_at <= statement_timestamp() + poll_interval_ms * interval '1200 microseconds'
+  order by random()
+  limit 2
+)
+from (select found_id as id, "queue_enqueue_unique".queue as queue) as job;
+return found_id;
+end loop;
+raise serialization_failure using message = 'drizzle-queue: KEY_CONTENDED, a key was taken and freed 100 times, or the sequence of the jobs table is behind. Try again';
+end $body$;
+create
 or replace function "public"."queue_debounce"(
   name text,
   payload jsonb,
@@ -210,10 +490,12 @@ or replace function "public"."queue_debounce"(
   queue text default 'default',
   priority integer default 5,
   max_attempts integer default 10,
-  limit_key text default null
+  limit_key text default null,
+  cancels_running boolean default false
 ) returns bigint language plpgsql
 set plan_cache_mode = force_custom_plan
 set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_due_at timestamptz;
+new_context jsonb := nullif(current_setting('drizzle_queue.context', true), '')::jsonb;
 new_blockers smallint := 0;
 is_per_key boolean := false;
 found_id bigint;
@@ -236,6 +518,8 @@ end if;
 if ("queue_debounce".max_attempts >= 1) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, max_attempts must be 1 or more';
 end if;
 if (octet_length("queue_debounce".payload::text) <= 65536) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, payload must be JSON of at most 65536 bytes';
+end if;
+if (coalesce(octet_length(new_context::text), 0) <= 8192) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_PAYLOAD, drizzle_queue.context must be JSON of at most 8192 bytes';
 end if;
 if "queue_debounce".payload::text ~ '[0-9]{16}' then if (
   not exists (
@@ -318,6 +602,7 @@ replaced as (
   line_checked_at = case
   when waiting.is_per_key then statement_timestamp() end,
   payload_version = 0,
+  context = new_context,
   available_at = case
   when job.blockers = 0
   and available_at <= statement_timestamp()
@@ -338,6 +623,7 @@ replaced as (
   max_attempts = waiting.max_attempts,
   trace_context = null,
   payload_version = 0,
+  context = new_context,
   available_at = case
   when job.blockers = 0
   and available_at <= statement_timestamp()
@@ -350,7 +636,45 @@ replaced as (
 select id into found_id
 from replaced;
 end if;
-if found_id is null then new_blockers := case
+if found_id is null then if "queue_debounce".cancels_running then perform status
+from "public"."queue_jobs"
+where id = any(
+  array[(
+    select id
+    from "public"."queue_jobs"
+    where finished_at is null
+    and blockers = 0
+    and queue = "queue_debounce".queue
+    and ordering_key >= "queue_debounce".ordering_key
+    and ordering_key <= "queue_debounce".ordering_key
+    order by ordering_key desc
+    limit 1
+  ),
+  (
+    select id
+    from "public"."queue_jobs"
+    where finished_at is null
+    and blockers = 1
+    and queue = "queue_debounce".queue
+    and ordering_key >= "queue_debounce".ordering_key
+    and ordering_key <= "queue_debounce".ordering_key
+    and name = "queue_debounce".name
+    order by ordering_key desc, id desc
+    limit 1
+  )]
+)
+for key share;
+perform (
+  select pg_notify('drizzle_queue_d80036cf9206c450', 'outdated')::text
+  from (
+    select
+    from "public"."queue_workers"
+    where seen_at > statement_timestamp() - interval '30 seconds' and found
+    limit 1
+  ) as worker
+);
+end if;
+new_blockers := case
 when (
   select id
   from "public"."queue_jobs"
@@ -362,17 +686,7 @@ when (
   order by ordering_key desc, id desc
   limit 1
 ) is not null then 1
-when (
-  select id
-  from "public"."queue_jobs"
-  where finished_at is null
-  and blockers = 0
-  and queue = "queue_debounce".queue
-  and ordering_key >= "queue_debounce".ordering_key
-  and ordering_key <= "queue_debounce".ordering_key
-  order by ordering_key desc
-  limit 1
-) is not null then 1
+when (select id from "public"."queue_jobs" whe … 249 characters as in (SQL function)) is not null then 1
 when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
 when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
 when pg_catalog.pg_try_advisory_xact_lock(
@@ -389,6 +703,7 @@ insert into "public"."queue_jobs" as job (
   max_attempts,
   ordering_key,
   fair_key,
+  context,
   available_at,
   created_at,
   line_checked_at,
@@ -404,6 +719,7 @@ values (
   "queue_debounce".max_attempts,
   "queue_debounce".ordering_key,
   "queue_debounce".limit_key,
+  new_context,
   new_due_at,
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
   case
@@ -415,6 +731,14 @@ values (
 on conflict (queue, ordering_key)
 where ordering_key is not null and finished_at is null and blockers = 0 do nothing
 returning id into found_id;
+perform set_config(
+  'drizzle_queue.debounced_ids',
+  concat_ws(',', nullif(coalesce(current_setting('drizzle_queue.debounced_ids', true), ''), ''), found_id),
+  true
+)
+from "public"."queue_jobs"
+where id = (select id from "public"."queue_jobs" whe … 249 characters as in (SQL function))
+and status = 'running';
 end if;
 continue when found_id is null;
 perform array(
@@ -432,6 +756,31 @@ from (select found_id as id, "queue_debounce".queue as queue) as job;
 return found_id;
 end loop;
 raise serialization_failure using message = 'drizzle-queue: KEY_CONTENDED, a key was taken and freed 100 times, or the sequence of the jobs table is behind. Try again';
+end $body$;
+create or replace function "public"."queue_tag"( job_id bigint, tags jsonb ) returns bigint language plpgsql
+set plan_cache_mode = force_custom_plan
+set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_tags jsonb;
+begin if (jsonb_typeof("queue_tag".tags) = 'object') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, tags must be a JSON object';
+end if;
+select coalesce(jsonb_object_agg(key, value), '{}') into new_tags
+from jsonb_each_text("queue_tag".tags)
+where value <> '';
+if (
+  select count(*) <= 16
+  and bool_and(octet_length(key) between 1 and 128 and strpos(key, '=') = 0 and octet_length(value) <= 512) is not false
+  from jsonb_each_text(new_tags)
+) is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, tags must be at most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes';
+end if;
+update "public"."queue_jobs"
+set tags = new_tags,
+tag_hashes = (
+  select array_agg(
+    ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+  )
+  from jsonb_each_text((new_tags)::jsonb)
+)
+where id = "queue_tag".job_id and tags is distinct from new_tags;
+return "queue_tag".job_id;
 end $body$;
 
 -- insert_child_jobs
@@ -492,7 +841,7 @@ select (select string_agg(id::text, ',' order by id) from written) as drawn,
   ) worker
 ) as woken
 
--- insert_debounced_ordered_job_of_driver_batch
+-- insert_debounced_cancelling_ordered_jobs
 with listed as (
   select given.*,
   case
@@ -511,7 +860,8 @@ with listed as (
     (other->>'idempotencyKey')::text as idempotency_key,
     coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
     (other->>'input')::jsonb as input,
-    (other->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    (other->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay,
+    other ? 'cancelsRunning' as cancels_running
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
   ) given
@@ -568,22 +918,6 @@ waiting as materialized (
   and not exists (select from listed where known_hash <> hash)
   and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
 ),
-replaced as (
-  update {jobs} as job
-  set payload = waiting.payload,
-  priority = waiting.priority,
-  max_attempts = waiting.max_attempts,
-  trace_context = 'null',
-  available_at = case
-  when job.blockers = 0
-  and available_at <= statement_timestamp()
-  and job.priority = waiting.priority then available_at
-  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
-  from waiting
-  where job.id = job_id and job.id = any(array(select job_id from waiting))
-  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
-),
-item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 added as (
   select added.*,
   case
@@ -623,12 +957,49 @@ added as (
       select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
       from (
         select *
-        from item
-        where known_id is null and not exists (select from item where known_hash <> hash)
+        from listed
+        where found_id is null
+        and place not in (select place from waiting)
+        and not exists (select from listed where known_hash <> hash)
         order by place
       ) ordered
     ) drawn
   ) added
+),
+older as materialized (
+  select given.id, job.status
+  from added as given
+  cross join lateral (
+    select status
+    from {jobs}
+    where id = any(
+      array[(
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 0
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        order by ordering_key desc
+        limit 1
+      ),
+      (
+        select id
+        from {jobs}
+        where finished_at is null
+        and blockers = 1
+        and queue = given.queue
+        and ordering_key >= given.ordering_key
+        and ordering_key <= given.ordering_key
+        and name = given.name
+        order by ordering_key desc, id desc
+        limit 1
+      )]
+    )
+    for key share
+  ) as job
+  where cancels_running
 ),
 inserted as (
   insert into {jobs} as job (
@@ -660,10 +1031,111 @@ inserted as (
   else ''::bytea end,
   id
   from added
+  where concat(
+    (select count(*) from older),
+    (
+      select pg_notify('{channel}', 'outdated')::text
+      from (
+        select
+        from {workers}
+        where seen_at > statement_timestamp() - interval '30 seconds' and exists (select from older)
+        limit 1
+      ) as worker
+    ),
+    (
+      select set_config(
+        'drizzle_queue.debounced_ids',
+        concat_ws(
+          ',', nullif(coalesce(current_setting('drizzle_queue.debounced_ids', true), ''), ''), string_agg(id::text, ',')
+        ),
+        true
+      ) = ''
+      from older
+      where status = 'running'
+    )
+  ) <> ''
   order by name collate "C", idempotency_key collate "C"
   on conflict do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 ),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = 'null',
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id and job.id = any(array(select job_id from waiting))
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
+written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
+select (
+  select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
+  from added
+) as drawn,
+(
+  select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash))
+  from item
+  where known_id is not null
+)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_debounced_ordered_job_of_driver_batch
+with listed as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as found_id,
+  known.status as known_status,
+  known.input_hash as known_hash
+  from (
+    select place,
+    coalesce((other->>'queue')::text, $queue::text) as queue,
+    coalesce((other->>'name')::text, $name::text) as name,
+    payload as payload,
+    coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+    coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+    (other->>'orderingKey')::text as ordering_key,
+    (other->>'idempotencyKey')::text as idempotency_key,
+    coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+    (other->>'input')::jsonb as input,
+    (other->>'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
+    from rows
+    from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
+),
+waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+inserted as (
+  insert into {jobs} as job (queue, name, payload, priority, max_atte … 127 characters as in insert_debounced_cancelling_ordered_jobs) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  blockers,
+  case
+  when max_delay is null then hash
+  else ''::bytea end,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
+replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_cancelling_ordered_jobs),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select case
 when known_hash <> hash then ('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input' || left(place::text, 0))::integer::text
@@ -680,24 +1152,50 @@ where (select count(pg_notify('{channel}', work … 696 characters as in insert_
 
 -- insert_debounced_ordered_jobs
 with listed as (select given.*, case when idempotency_ke … 1419 characters as in insert_debounced_ordered_job_of_driver_batch),
-waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_ordered_job_of_driver_batch),
-replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_ordered_job_of_driver_batch),
-item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
-added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
+waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
+replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_cancelling_ordered_jobs),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
+written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
+-- insert_debounced_ordered_keyed_jobs
+with listed as (select given.*, case when idempotency_ke … 1419 characters as in insert_debounced_ordered_job_of_driver_batch),
+waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
+replaced as (
+  update {jobs} as job
+  set payload = waiting.payload,
+  priority = waiting.priority,
+  max_attempts = waiting.max_attempts,
+  trace_context = 'null',
+  available_at = case
+  when job.blockers = 0
+  and available_at <= statement_timestamp()
+  and job.priority = waiting.priority then available_at
+  else least(waiting.due_at, greatest(available_at, job.created_at + max_delay, statement_timestamp())) end
+  from waiting
+  where job.id = job_id
+  and job.id = any(array(select job_id from waiting))
+  and (select count(*) from inserted) = (select count(*) from added)
+  returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
+),
+item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select (
   select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place)
-  from added
-) as drawn,
-(
-  select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash))
   from item
-  where known_id is not null
-)::text as known,
+  left join added using (place)
+  where known_id is null
+) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
--- insert_debounced_ordered_perKey_limited_far_traced_jobs
+-- insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs
 with listed as (
   select given.*,
   case
@@ -716,6 +1214,7 @@ with listed as (
     (other->>'idempotencyKey')::text as idempotency_key,
     coalesce((other->>'isPerKey')::boolean, $isPerKey::boolean) as is_per_key,
     (other->>'limitKey')::text as fair_key,
+    (other->>'tags')::text as tags,
     $traceContext::text::jsonb as trace_context,
     coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
     (other->>'input')::jsonb as input,
@@ -723,9 +1222,62 @@ with listed as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
-waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_ordered_job_of_driver_batch),
+waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+inserted as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    ordering_key,
+    idempotency_key,
+    fair_key,
+    tags,
+    trace_context,
+    available_at,
+    created_at,
+    unshifted_at,
+    line_checked_at,
+    tag_hashes,
+    blockers,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  ordering_key,
+  idempotency_key,
+  fair_key,
+  (tags)::jsonb,
+  trace_context,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  case
+  when due_at >= '2110-01-01 00:00+00'
+  and due_at < '2640-01-01 00:00+00' then due_at end,
+  case
+  when is_per_key then statement_timestamp() end,
+  (
+    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in (SQL function))
+    from jsonb_each_text((tags)::jsonb)
+  ),
+  blockers,
+  case
+  when max_delay is null then hash
+  else ''::bytea end,
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  on conflict do nothing
+  returning id, queue, name, ordering_key, available_at as due_at
+),
 replaced as (
   update {jobs} as job
   set payload = waiting.payload,
@@ -735,6 +1287,11 @@ replaced as (
   fair_key = waiting.fair_key,
   line_checked_at = case
   when waiting.is_per_key then statement_timestamp() end,
+  tags = (waiting.tags)::jsonb,
+  tag_hashes = (
+    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in (SQL function))
+    from jsonb_each_text((waiting.tags)::jsonb)
+  ),
   available_at = case
   when job.blockers = 0
   and available_at <= statement_timestamp()
@@ -760,55 +1317,9 @@ replaced as (
   returning job.id, place, job.queue, job.name, job.ordering_key, available_at as due_at
 ),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
-added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
-inserted as (
-  insert into {jobs} as job (
-    queue,
-    name,
-    payload,
-    priority,
-    max_attempts,
-    ordering_key,
-    idempotency_key,
-    fair_key,
-    trace_context,
-    available_at,
-    created_at,
-    unshifted_at,
-    line_checked_at,
-    blockers,
-    input_hash,
-    id
-  ) overriding system value
-  select queue,
-  name,
-  payload,
-  priority,
-  max_attempts,
-  ordering_key,
-  idempotency_key,
-  fair_key,
-  trace_context,
-  due_at,
-  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
-  case
-  when due_at >= '2110-01-01 00:00+00'
-  and due_at < '2640-01-01 00:00+00' then due_at end,
-  case
-  when is_per_key then statement_timestamp() end,
-  blockers,
-  case
-  when max_delay is null then hash
-  else ''::bytea end,
-  id
-  from added
-  order by name collate "C", idempotency_key collate "C"
-  on conflict do nothing
-  returning id, queue, name, ordering_key, available_at as due_at
-),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_expiring_jobs
@@ -888,7 +1399,7 @@ with item as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
 bound as materialized (
   select place,
@@ -969,8 +1480,8 @@ written as (
   order by name collate "C", idempotency_key collate "C"
   returning id, queue, name, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
 (
   select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by place)
@@ -1020,14 +1531,142 @@ backlog as materialized (
 ),
 added as (select nextval((select pg_get_serial_seq … 292 characters as in insert_jobs_within_bytes),
 written as (insert into {jobs} as job (queue, name,  … 418 characters as in insert_jobs_within_bytes)
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
 (select json_agg(json_build_object('jobs' … 130 characters as in insert_jobs_within_bytes)::text as backlogs
 
+-- insert_keyed_freeing_jobs
+with item as (
+  select given.*,
+  case
+  when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
+  known.id as known_id,
+  known.status as known_status,
+  case
+  when keep_key_ms is null then known.input_hash end as known_hash
+  from (
+    select given.*,
+    keep_key_ms is not null
+    and coalesce(
+      (
+        select (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        from {jobs}
+        where name = given.name and idempotency_key = given.idempotency_key
+      ),
+      (
+        select (processed_at + least(null, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        from {processedKeys}
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and coalesce(expires_at > statement_timestamp(), true)
+      ),
+      false
+    ) as frees_key
+    from (
+      select place,
+      coalesce((other->>'queue')::text, $queue::text) as queue,
+      coalesce((other->>'name')::text, $name::text) as name,
+      payload as payload,
+      coalesce((other->>'priority')::smallint, $priority::smallint) as priority,
+      coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
+      (other->>'idempotencyKey')::text as idempotency_key,
+      (other->>'keepKeyMs')::bigint as keep_key_ms,
+      coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at,
+      (other->>'input')::jsonb as input
+      from rows
+      from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
+    ) given
+  ) given
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on not frees_key
+),
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (
+    select *
+    from item
+    where known_id is null and not exists (select from item where known_hash <> hash)
+    order by place
+  ) ordered
+),
+freed_jobs as (
+  update {jobs}
+  set freed_key = idempotency_key, idempotency_key = null
+  where id = any(
+    array(
+      select losing.id
+      from (select * from added where frees_key order by name collate "C", idempotency_key collate "C") given
+      cross join lateral (
+        select id
+        from {jobs}
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and (finished_at + least(keep_key_ms, given.keep_key_ms) * interval '1 millisecond' <= statement_timestamp()) is true
+        for no key update
+      ) losing
+    )
+  )
+  returning id
+),
+freed_keys as (
+  update {processedKeys}
+  set idempotency_key = idempotency_key || ' freed ' || pg_catalog.gen_random_uuid(),
+  expires_at = statement_timestamp() + interval '24 hours'
+  where id = any(
+    array(
+      select losing.id
+      from (select * from added where frees_key order by name collate "C", idempotency_key collate "C") given
+      cross join lateral (
+        select id
+        from {processedKeys}
+        where name = given.name
+        and idempotency_key = given.idempotency_key
+        and coalesce(expires_at > statement_timestamp(), true)
+        for no key update
+      ) losing
+    )
+  )
+  returning id
+),
+written as (
+  insert into {jobs} as job (
+    queue,
+    name,
+    payload,
+    priority,
+    max_attempts,
+    idempotency_key,
+    keep_key_ms,
+    available_at,
+    created_at,
+    input_hash,
+    id
+  ) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  idempotency_key,
+  keep_key_ms,
+  due_at,
+  coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
+  hash,
+  id
+  from added
+  where concat((select count(*) from freed_jobs), (select count(*) from freed_keys)) <> ''
+  order by name collate "C", idempotency_key collate "C"
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
+
 -- insert_keyed_jobs
 with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
-added as (select nextval((select pg_get_serial_seq … 229 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (select nextval((select pg_get_serial_seq … 229 characters as in insert_keyed_freeing_jobs),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash, id) overriding system value
   select queue,
@@ -1046,11 +1685,11 @@ written as (
   where idempotency_key is not null do nothing
   returning id, queue, name, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
--- insert_later_perKey_limited_far_traced_job
+-- insert_later_perKey_limited_far_tagged_traced_job
 insert into {jobs} as job (
   queue,
   name,
@@ -1058,11 +1697,13 @@ insert into {jobs} as job (
   priority,
   max_attempts,
   fair_key,
+  tags,
   trace_context,
   available_at,
   created_at,
   unshifted_at,
-  line_checked_at
+  line_checked_at,
+  tag_hashes
 )
 values (
   $queue::text,
@@ -1071,6 +1712,7 @@ values (
   $priority::smallint,
   $maxAttempts::integer,
   $limitKey::text,
+  ($tags::text)::jsonb,
   $traceContext::text::jsonb,
   coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond'),
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
@@ -1078,7 +1720,11 @@ values (
   when coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') >= '2110-01-01 00:00+00'
   and coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') < '2640-01-01 00:00+00' then coalesce($runAt::text::timestamptz, statement_timestamp() + $delayMs::float8 * interval '1 millisecond') end,
   case
-  when $isPerKey::boolean then statement_timestamp() end
+  when $isPerKey::boolean then statement_timestamp() end,
+  (
+    select array_agg(('x' || encode(pg_catalog.sha256(pg_cata … 115 characters as in (SQL function))
+    from jsonb_each_text(($tags::text)::jsonb)
+  )
 )
 returning job.id::text as id,
 array(
@@ -1307,9 +1953,26 @@ with item as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
-added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (
+  select added.*,
+  case
+  when ordering_key is null then 0
+  when nth > 1 then 1
+  else case
+  when (select id from {jobs} where finished_at  … 210 characters as in insert_debounced_cancelling_ordered_jobs) is not null then 1
+  when (select id from {jobs} where finished_at  … 201 characters as in insert_debounced_cancelling_ordered_jobs) is not null then 1
+  when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then 1
+  when coalesce(nullif(current_setting('drizzle_queue.heads', true), ''), '0')::int >= 100 then 1
+  when pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(added.queue || ' ' || added.ordering_key))
+  and set_config('drizzle_queue.heads', (coalesce(nullif( … 117 characters as in (SQL function)) is not null then 0
+  else 1 end end as blockers
+  from (
+    select *, row_number() over (partition by queue, ordering_key order by id) as nth
+    from (select nextval((select pg_get_serial_seq … 229 characters as in insert_keyed_freeing_jobs) drawn
+  ) added
+),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, ordering_key, available_at, created_at, blockers, id) overriding system value
   select queue,
@@ -1328,8 +1991,8 @@ written as (
   where ordering_key is not null and finished_at is null and blockers = 0 do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_ordered_ruled_jobs
@@ -1356,9 +2019,9 @@ with item as (
     from rows
     from (jsonb_array_elements($payloads::text::jsonb), jsonb_array_elements($others::text::jsonb)) with ordinality as given (payload, other, place)
   ) given
-  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_ordered_job_of_driver_batch) known on true
+  left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
-added as (select added.*, case when ordering_key i … 1399 characters as in insert_debounced_ordered_job_of_driver_batch),
+added as (select added.*, case when ordering_key i … 1399 characters as in insert_ordered_jobs),
 written as (
   insert into {jobs} as job (
     queue,
@@ -1392,19 +2055,20 @@ written as (
   where ordering_key is not null and finished_at is null and blockers = 0 do nothing
   returning id, queue, name, ordering_key, available_at as due_at
 )
-select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_ordered_jobs)::text as known,
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
--- insert_perKey_limited_far_traced_jobs
+-- insert_perKey_limited_far_tagged_traced_jobs
 with written as (
-  insert into {jobs} as job (queue, name, payload, priority, max_atte … 126 characters as in insert_later_perKey_limited_far_traced_job)
+  insert into {jobs} as job (queue, name, payload, priority, max_atte … 144 characters as in insert_later_perKey_limited_far_tagged_traced_job)
   select queue,
   name,
   payload,
   priority,
   max_attempts,
   fair_key,
+  (tags)::jsonb,
   trace_context,
   due_at,
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
@@ -1412,7 +2076,8 @@ with written as (
   when due_at >= '2110-01-01 00:00+00'
   and due_at < '2640-01-01 00:00+00' then due_at end,
   case
-  when is_per_key then statement_timestamp() end
+  when is_per_key then statement_timestamp() end,
+  (select array_agg(('x' || encode(pg_catal … 169 characters as in insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs)
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -1422,6 +2087,7 @@ with written as (
     coalesce((other->>'maxAttempts')::integer, $maxAttempts::integer) as max_attempts,
     coalesce((other->>'isPerKey')::boolean, $isPerKey::boolean) as is_per_key,
     (other->>'limitKey')::text as fair_key,
+    (other->>'tags')::text as tags,
     $traceContext::text::jsonb as trace_context,
     coalesce((other->>'runAt')::timestamptz, statemen … 138 characters as in insert_child_jobs) as due_at
     from rows
@@ -1437,6 +2103,99 @@ select (select string_agg(id::text, ',' order by id) from written) as drawn,
 insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)
 values ($queue::text, $name::text, $payload::tex … 227 characters as in insert_now_job)
 returning job.id::text as id
+
+-- insert_subscriber_jobs_send_keyed_message
+with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+message as materialized (
+  select hash,
+  true
+  and not exists (select from item where known_hash <> hash) as may_write,
+  (
+    select input_hash is not distinct from hash
+    from {messages}
+    where name = $message::text and idempotency_key = $messageIdempotencyKey::text
+  ) as is_same
+  from (select pg_catalog.sha256(pg_catalog.convert_to(($messageInput::text::jsonb)::text, 'UTF8')) as hash) as input
+),
+sent as (
+  insert into {messages} (name, key, value, sent_at, idempotency_key, input_hash)
+  select $message::text,
+  $messageKey::text,
+  $messageValue::text::jsonb,
+  statement_timestamp(),
+  $messageIdempotencyKey::text,
+  hash
+  from message
+  where may_write and is_same is null and pg_current_xact_id() is not null
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id::text as id,
+  (
+    select count(pg_notify('{channel}', 'message'))
+    from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+  ) as told,
+  set_config(
+    'drizzle_queue.first_sent_at',
+    to_json(
+      coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+    ) #>> '{}',
+    true
+  ) as noted
+),
+added as (
+  select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
+  from (
+    select *
+    from item
+    where known_id is null
+    and not exists (select from item where known_hash <> hash)
+    and exists (select from sent)
+    order by place
+  ) ordered
+),
+written as (
+  insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at, id) overriding system value
+  select queue,
+  name,
+  payload,
+  priority,
+  max_attempts,
+  due_at,
+  statement_timestamp() + interval '1 microsecond',
+  id
+  from added
+  order by name collate "C", idempotency_key collate "C"
+  returning id, queue, name, available_at as due_at
+)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
+(select id from sent) as sent,
+(
+  select case
+  when is_same then 'same'
+  when not is_same then 'other'
+  when may_write
+  and not exists (select from sent) then 'unseen' end
+  from message
+) as earlier
+
+-- insert_subscriber_jobs_send_message
+with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+sent as (
+  insert into {messages} (name, key, value, sent_at)
+  select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()
+  where pg_current_xact_id() is not null and true and not exists (select from item where known_hash <> hash)
+  returning id::text as id,
+  (select count(pg_notify('{channel}', 'mes … 168 characters as in insert_subscriber_jobs_send_keyed_message) as told,
+  set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in insert_subscriber_jobs_send_keyed_message) as noted
+),
+added as (select nextval((select pg_get_serial_seq … 259 characters as in insert_subscriber_jobs_send_keyed_message),
+written as (insert into {jobs} as job (queue, name,  … 356 characters as in insert_subscriber_jobs_send_keyed_message)
+select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
+(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
+(select id from sent) as sent
 
 -- insert_telling_job
 insert into {jobs} as job (queue, name, payload, priority, max_attempts, available_at, created_at)

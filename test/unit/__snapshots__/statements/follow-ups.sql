@@ -51,6 +51,8 @@ select exists (
         payload,
         'traceContext',
         trace_context::text,
+        'context',
+        context,
         'hasStarted',
         lease_version > 0,
         'isReplaced',

@@ -11,6 +11,8 @@ json_build_object(
   idempotency_key,
   'orderingKey',
   ordering_key,
+  'tags',
+  tags,
   'outcome',
   outcome,
   'attempts',
@@ -31,6 +33,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -49,6 +52,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -67,6 +71,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -85,6 +90,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -103,7 +109,7 @@ limit $limit::int + 1
 
 -- read_journal_1_id_key_beforeMs_after
 select round(extract(epoch from finished_at) * 1000000) || '_' || id as place,
-json_build_object('id', job_id, 'name', name, 'queue', que … 324 characters as in read_journal_0)::text as entry
+json_build_object('id', job_id, 'name', name, 'queue', que … 338 characters as in read_journal_0)::text as entry
 from (
   (
     select id,
@@ -111,6 +117,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -137,6 +144,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -161,6 +169,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -185,6 +194,7 @@ from (
     queue,
     idempotency_key,
     ordering_key,
+    tags,
     outcome,
     attempts,
     created_at,
@@ -206,3 +216,138 @@ from (
 ) as ended
 order by finished_at desc, id desc
 limit $limit::int + 1
+
+-- read_tagged_journal_1
+select null::text as place, null::text as entry
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select round(extract(epoch from finished_at) * 1000000) || '_' || id as place,
+  json_build_object('id', job_id, 'name', name, 'queue', que … 338 characters as in read_journal_0)::text as entry
+  from (
+    (
+      select id,
+      name,
+      queue,
+      idempotency_key,
+      ordering_key,
+      tags,
+      outcome,
+      attempts,
+      created_at,
+      started_at,
+      finished_at,
+      coalesce(reused_id, id) as job_id,
+      worker
+      from {journal}
+      where id = any(
+        array(
+          with recursive walk as (
+            select newest as section, oldest, '{}'::bigint[] as ids, 0::bigint as sure
+            from (
+              select newest, greatest((select min(id) from {journal}) >> 15, newest - 1023) as oldest
+              from (select max(id) >> 15 as newest from {journal} where id < $beforeId::bigint) as latest
+            ) as sections
+            union all
+            select walk.section - 1, walk.oldest, found.ids, walk.sure + found.sure
+            from walk
+            cross join lateral (
+              select array_agg(id) as ids, count(*) filter (where id >> 15 = walk.section) as sure
+              from (
+                select id
+                from (
+                  select *
+                  from (
+                    select *
+                    from {journal}
+                    where tag_hashes operator(pg_catalog.@>) (
+                      select array_agg(
+                        ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
+                      )
+                      from jsonb_each_text(((select $tags::text::jsonb))::jsonb)
+                    )
+                    and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
+                      select (walk.section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
+                      from unnest($outcomes::text::text[]) as wanted (outcome)
+                    ) offset 0
+                  ) as job
+                  where job.tags @> (select $tags::text::jsonb)
+                  and job.id < $beforeId::bigint
+                  and true
+                  and name in ($name0::text)
+                ) as job
+                order by id desc
+                limit $limit::int + 1
+              ) as newest
+            ) as found
+            where walk.sure < $limit::int + 1 and walk.section >= walk.oldest
+          )
+          select id
+          from walk, unnest(ids) as id
+          order by id desc
+          limit $limit::int + 1
+        )
+      )
+    )
+    union all (
+      select id,
+      name,
+      queue,
+      idempotency_key,
+      ordering_key,
+      tags,
+      outcome,
+      attempts,
+      created_at,
+      started_at,
+      finished_at,
+      id,
+      locked_by
+      from {jobs}
+      where id = any(
+        array(
+          with recursive walk as (
+            select newest as section, oldest, '{}'::bigint[] as ids, 0::bigint as sure
+            from (
+              select newest, greatest((select min(id) from {jobs}) >> 15, newest - 1023) as oldest
+              from (select max(id) >> 15 as newest from {jobs} where id < $beforeId::bigint) as latest
+            ) as sections
+            union all
+            select walk.section - 1, walk.oldest, found.ids, walk.sure + found.sure
+            from walk
+            cross join lateral (
+              select array_agg(id) as ids, count(*) filter (where id >> 15 = walk.section) as sure
+              from (
+                select id
+                from (
+                  select *
+                  from (
+                    select *
+                    from {jobs}
+                    where tag_hashes operator(pg_catalog.@>) (select array_agg(('x' || encode(pg_catal … 192 characters as in read_tagged_journal_1)
+                    and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(select (walk.section & 1023) * 256 + coa … 128 characters as in read_tagged_journal_1) offset 0
+                  ) as job
+                  where job.tags @> (select $tags::text::jsonb)
+                  and job.id < $beforeId::bigint
+                  and true
+                  and name in ($name0::text)
+                ) as job
+                order by id desc
+                limit $limit::int + 1
+              ) as newest
+            ) as found
+            where walk.sure < $limit::int + 1 and walk.section >= walk.oldest
+          )
+          select id
+          from walk, unnest(ids) as id
+          order by id desc
+          limit $limit::int + 1
+        )
+      )
+    )
+  ) as ended
+  order by id desc
+  limit $limit::int + 1
+) as uncompiled
+limit 1000000

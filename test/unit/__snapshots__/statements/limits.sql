@@ -1,5 +1,70 @@
 -- confirm_starts
-update {limits}
+with version as materialized (
+  select ctid
+  from {limits}
+  where queue >= $limited::text and queue <= $limited::text
+  order by queue desc
+  limit 1
+),
+locked as materialized (
+  select ctid as row_version, pending_key_starts
+  from {limits}
+  where ctid = (select * from version)
+  for no key update skip locked
+),
+present as materialized (select * from locked where row_version = (select * from version)),
+pending as materialized (
+  select *, unused is not null or counts_from = call_by as is_decided
+  from (
+    select start.*,
+    least(call_by, (select (extract(epoch from clock_timestamp()) * 1000000)::bigint from present)) as counts_from,
+    (select $unused_of_keys::text::jsonb) -> at::text as unused
+    from present
+    cross join jsonb_to_recordset(pending_key_starts) as start (at bigint, call_by bigint, key text, number int, per_ms bigint)
+  ) as start
+),
+decided as materialized (
+  select key, max(per_ms) as per_ms, array_agg(counts_from order by counts_from) as starts
+  from pending
+  cross join generate_series(1, number - coalesce((unused ->> key)::int, 0))
+  where is_decided and true
+  group by key
+),
+key_row as materialized (
+  select key,
+  per_ms,
+  (
+    select (max(key_starts))[width_bucket(
+      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) - decided.per_ms * 1000,
+      max(key_starts)
+    ) + 1 : width_bucket(
+      (select (extract(epoch from statement_timestamp()) * 1000000)::bigint) + decided.per_ms * 1000,
+      max(key_starts)
+    )]
+    from {limits}
+    where limit_key = decided.key and of_queue = $limited::text
+  ) || starts as starts,
+  (
+    select ctid
+    from {limits}
+    where limit_key = decided.key and of_queue = $limited::text and held_until is null
+    limit 1
+    for no key update skip locked
+  ) as row_version
+  from decided
+),
+changed_key_row as (
+  update {limits} as stored
+  set key_starts = key_row.starts, per_ms = key_row.per_ms
+  from key_row
+  where stored.ctid = key_row.row_version and stored.ctid = any(array(select row_version from key_row))
+),
+new_key_row as (
+  insert into {limits} (queue, of_queue, limit_key, key_starts, per_ms)
+  select gen_random_uuid()::text, $limited::text, key, starts, per_ms
+  from key_row
+  where row_version is null
+) update {limits}
 set pending_starts = pending_starts - array(select jsonb_object_keys($unused::text::jsonb)),
 starts = (
   select coalesce(
@@ -18,148 +83,637 @@ starts = (
     from jsonb_array_elements_text(starts) as stored (at)
   ) as start
   where nth > coalesce(unused, 0)
+),
+pending_key_starts = (
+  select coalesce(jsonb_agg(start), '[]')
+  from ( select at, call_by, key, number, per_ms from pending where not is_decided ) as start
 )
-where ctid = (
-  select ctid
-  from {limits}
-  where ctid = (select ctid from {limits} where queue >= $queue::text and queue <= $queue::text order by queue desc limit 1)
-  for no key update skip locked
-)
+where ctid = (select row_version from present)
 returning queue
 
+-- end_hold
+delete from {limits}
+where limit_key = coalesce($key::text, '')
+and of_queue = $queue::text
+and limit_key is not null
+and held_until > statement_timestamp()
+returning (
+  select count(pg_notify('{channel}', 'controls'))
+  from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+) as notified
+
+-- find_old_limits
+select exists (
+  select ctid
+  from {limits}
+  where limit_key is not null
+  and coalesce(
+    held_until,
+    (
+      'epoch'::timestamptz + (key_starts[cardinality(key_starts)] + per_ms::bigint * 1000) * interval '1 microsecond'
+    )
+  ) < statement_timestamp()
+) as is_found
+
 -- full_keys
-select to_json(full_key)::text as key
+select null::text as key
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
 from (
-  select queue,
-  fair_key as key,
-  started as running,
-  max_per_key as "maxRunning",
-  (
-    select count(*)
-    from (
-      select
-      from generate_series(0, 9) as level(priority)
-      cross join lateral (
+  select to_json(full_key)::text as key
+  from (
+    select queue,
+    fair_key as key,
+    running,
+    max_running as "maxRunning",
+    (
+      select count(*)
+      from (
         select
-        from {jobs}
-        where available_at <= line_checked_at
-        and finished_at is null
-        and blockers < 1
-        and queue = full_key.queue
-        and priority = level.priority::smallint
-        and coalesce(fair_key, '') = full_key.fair_key
-        and lease_until is null
-        order by name
+        from generate_series(0, 9) as level(priority)
+        cross join lateral (
+          select
+          from {jobs}
+          where available_at <= line_checked_at
+          and isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = full_key.queue
+          and priority = level.priority::smallint
+          and coalesce(fair_key, '') = full_key.fair_key
+          and lease_until is null
+          order by name
+          limit 10000
+        ) as waiting
         limit 10000
       ) as waiting
-      limit 10000
     ) as waiting
-  ) as waiting
-  from (
-    select limited.queue, limited.max_per_key, started.fair_key, count(*) as started
-    from {limits} as limited
-    cross join lateral (
-      select id, fair_key
-      from {jobs}
-      where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
-      and lease_until > statement_timestamp()
-      and fair_key is not null
-    ) as started
-    group by limited.queue, limited.max_per_key, started.fair_key
-    having count(*) >= limited.max_per_key
+    from (
+      select limited.queue, started.*, use.max_running
+      from {limits} as limited
+      cross join lateral (
+        select fair_key, count(*) as running
+        from (
+          select id, fair_key
+          from {jobs}
+          where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
+          and lease_until > statement_timestamp()
+          and fair_key is not null
+        ) as job
+        group by fair_key
+      ) as started
+      cross join lateral (
+        select limited.queue as queue,
+        limited.queue as overridden,
+        (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+        coalesce((override.limits -> 'perKey' ->> 'running')::int, limited.max_per_key) as max_running,
+        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, limited.max_key_starts) as max_starts,
+        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, limited.key_per_ms) as per_ms,
+        (
+          select jsonb_object_agg(key, starts::text)
+          from (
+            select key,
+            array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+            from jsonb_to_recordset(limited.pending_key_starts) as start (key text, call_by bigint, number int)
+            cross join generate_series(1, number)
+            group by key
+          ) as of_key
+        ) as pending
+        from (select (select limits from {controls} where queue = array[limited.queue, '']::text) as limits offset 0) as override offset 0
+      ) as key_limit
+      cross join lateral (
+        select max_running,
+        max_starts,
+        per_ms,
+        held_us,
+        opens_us,
+        case
+        when opens_us is null then max_starts - cardinality(recent)
+        else 0 end as starts_left,
+        coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
+        from (
+          select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+          from (
+            select *,
+            (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+            from (
+              select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+              coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+              coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+              case
+              when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+              coalesce(stored.starts, '{}') || (key_limit.pending ->> started.fair_key)::bigint[] as starts
+              from (
+                select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+                max(key_starts) as starts,
+                (select limits from {controls} where queue = array[key_limit.overridden, started.fair_key]::text) as override
+                from {limits}
+                where limit_key = started.fair_key and of_queue = key_limit.queue
+              ) as stored offset 0
+            ) as own offset 0
+          ) as own
+        ) as own
+      ) as use
+      where limited.max_per_key is not null and started.running >= use.max_running
+    ) as full_key
   ) as full_key
-) as full_key
-where waiting > 0
-order by waiting desc, queue, key
-limit $limit::int
+  where waiting > 0
+  order by waiting desc, queue, key
+  limit $limit::int
+) as uncompiled
+limit 1000000
 
 -- key_state
-select to_json(found)::text as state
+select null::text as state
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
 from (
-  select coalesce(job.fair_key, job.limit_key) as key,
-  limited.max_per_key as "maxRunning",
-  (
-    select coalesce(json_agg(id order by id), '[]')
-    from (select id, fair_key from {jobs} where id … 177 characters as in full_keys) as started
-    where fair_key = coalesce(job.fair_key, job.limit_key)
-  ) as running,
-  (
-    select count(*)
-    from (
-      select
-      from generate_series(0, job.priority) as level(priority)
-      cross join lateral (
+  select to_json(found)::text as state
+  from (
+    select shown.key,
+    case
+    when limited.max_per_key is not null then use.max_running end as "maxRunning",
+    use.max_starts as "maxStarts",
+    use.per_ms as "perMs",
+    use.held_us / 1000 as "heldUntilMs",
+    use.opens_us / 1000 as "nextStartMs",
+    (
+      select coalesce(json_agg(id order by id), '[]')
+      from (select id, fair_key from {jobs} where id … 177 characters as in full_keys) as started
+      where fair_key = shown.key
+    ) as running,
+    (
+      select count(*)
+      from (
         select
-        from {jobs} as earlier
-        where available_at <= line_checked_at
-        and finished_at is null
-        and blockers < 1
-        and queue = job.queue
-        and priority = level.priority::smallint
-        and coalesce(fair_key, '') = coalesce(job.fair_key, job.limit_key)
-        and lease_until is null
-        and (
-          level.priority < job.priority
-          or (available_at, id) < (
-            case
-            when not (
-              job.available_at >= '2110-01-01 00:00+00'
-              and job.available_at < '2640-01-01 00:00+00'
-              and job.available_at is distinct from job.unshifted_at
-            ) then job.available_at
-            when job.available_at - interval '1753152 hours' = job.unshifted_at then job.unshifted_at
-            when job.lease_version > 0
-            and job.available_at - case
-            when job.available_at < '2310-01-01 00:00+00' then case
-            when job.lease_version > 0
-            or job.parent_id is not null
-            or job.unshifted_at is not null then interval '876576 hours'
-            else '0' end
-            when job.available_at < '2440-01-01 00:00+00'
-            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '2629728 hours'
-            when job.available_at >= '2510-01-01 00:00+00'
-            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '4382880 hours'
-            when job.parent_id is not null then interval '876576 hours'
-            else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
-            else job.available_at - case
-            when job.available_at < '2310-01-01 00:00+00' then case
-            when job.lease_version > 0
-            or job.parent_id is not null
-            or job.unshifted_at is not null then interval '876576 hours'
-            else '0' end
-            when job.available_at < '2440-01-01 00:00+00'
-            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '2629728 hours'
-            when job.available_at >= '2510-01-01 00:00+00'
-            and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '4382880 hours'
-            when job.parent_id is not null then interval '876576 hours'
-            else '0' end end,
-            job.id
+        from generate_series(0, job.priority) as level(priority)
+        cross join lateral (
+          select
+          from {jobs} as earlier
+          where available_at <= line_checked_at
+          and isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = job.queue
+          and priority = level.priority::smallint
+          and coalesce(fair_key, '') = shown.key
+          and lease_until is null
+          and (
+            level.priority < job.priority
+            or (available_at, id) < (
+              case
+              when not (
+                job.available_at >= '2110-01-01 00:00+00'
+                and job.available_at < '2640-01-01 00:00+00'
+                and job.available_at is distinct from job.unshifted_at
+              ) then job.available_at
+              when job.available_at - interval '1753152 hours' = job.unshifted_at then job.unshifted_at
+              when job.lease_version > 0
+              and job.available_at - case
+              when job.available_at < '2310-01-01 00:00+00' then case
+              when job.lease_version > 0
+              or job.parent_id is not null
+              or job.unshifted_at is not null then interval '876576 hours'
+              else '0' end
+              when job.available_at < '2440-01-01 00:00+00'
+              and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '2629728 hours'
+              when job.available_at >= '2510-01-01 00:00+00'
+              and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '4382880 hours'
+              when job.parent_id is not null then interval '876576 hours'
+              else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+              else job.available_at - case
+              when job.available_at < '2310-01-01 00:00+00' then case
+              when job.lease_version > 0
+              or job.parent_id is not null
+              or job.unshifted_at is not null then interval '876576 hours'
+              else '0' end
+              when job.available_at < '2440-01-01 00:00+00'
+              and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '2629728 hours'
+              when job.available_at >= '2510-01-01 00:00+00'
+              and (job.limit_key is not null or job.line_checked_at is not null or job.unshifted_at is not null) then interval '4382880 hours'
+              when job.parent_id is not null then interval '876576 hours'
+              else '0' end end,
+              job.id
+            )
           )
-        )
-        order by name
+          order by name
+          limit 10000
+        ) as earlier
         limit 10000
       ) as earlier
-      limit 10000
-    ) as earlier
-  ) as ahead
-  from {jobs} as job
-  left join {limits} as limited on limited.queue = job.queue
-  where job.id = $id::bigint
-) as found
+    ) as ahead
+    from {jobs} as job
+    cross join lateral (select coalesce(job.fair_key, job.limit_key) as key) as shown
+    left join {limits} as limited on limited.queue = job.queue
+    cross join lateral (select limited.queue as queue, limited.q … 925 characters as in full_keys) as key_limit
+    cross join lateral (
+      select max_running,
+      max_starts,
+      per_ms,
+      held_us,
+      opens_us,
+      case
+      when opens_us is null then max_starts - cardinality(recent)
+      else 0 end as starts_left,
+      coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
+      from (
+        select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+        from (
+          select *,
+          (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+          from (
+            select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+            coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+            coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+            case
+            when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+            coalesce(stored.starts, '{}') || (key_limit.pending ->> shown.key)::bigint[] as starts
+            from (
+              select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+              max(key_starts) as starts,
+              (select limits from {controls} where queue = array[key_limit.overridden, shown.key]::text) as override
+              from {limits}
+              where limit_key = shown.key and of_queue = key_limit.queue
+            ) as stored offset 0
+          ) as own offset 0
+        ) as own
+      ) as own
+    ) as use
+    where job.id = $id::bigint
+  ) as found
+) as uncompiled
+limit 1000000
+
+-- known_limit
+select max_per_key is not null as has_keys
+from {limits}
+where queue = $queue::text
+
+-- list_holds
+select json_build_object('queue', of_queue, 'limitKey', nullif(limit_key, ''), 'until', date_part('epoch', max(held_until)) * 1000)::text as found
+from {limits}
+where limit_key is not null
+and held_until > statement_timestamp()
+and ($queue::text is null or of_queue = $queue::text)
+and ($key::text is null or limit_key = $key::text)
+group by limit_key, of_queue
+order by limit_key, of_queue
+limit $limit::int
+
+-- list_overrides
+select json_build_object('queue', of_queue, 'limitKey', nullif(limit_key, ''), 'limit', limits)::text as found
+from {controls}
+where limits is not null
+and ($queue::text is null or of_queue = $queue::text)
+and ($key::text is null or limit_key = $key::text)
+order by limit_key, of_queue
+limit $limit::int
+
+-- move_lines
+with recursive walk (priority, key, name, nth) as (
+  select ($page::text::json ->> 0)::smallint, $page::text::json ->> 1, $page::text::json ->> 2, 0
+  where $page::text is not null
+  union all
+  select next.*, walk.nth + 1
+  from walk
+  cross join lateral (
+    select priority, coalesce(fair_key, ''), name
+    from {jobs}
+    where available_at <= line_checked_at
+    and not isfinite(line_checked_at)
+    and finished_at is null
+    and blockers < 1
+    and queue = $limited::text
+    and (priority, coalesce(fair_key, ''), name) > (walk.priority, walk.key, walk.name)
+    order by priority, coalesce(fair_key, ''), name
+    limit 1
+  ) as next
+  where walk.nth < 1000
+),
+key_limit as materialized (
+  select $limited::text as queue,
+  $overridden::text as overridden,
+  (extract(epoch from statement_timestamp()) * 1000000)::bigint + 100000 as at_us,
+  coalesce((override.limits -> 'perKey' ->> 'running')::int, $per_key::int) as max_running,
+  coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, $key_starts::int) as max_starts,
+  coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, $key_per_ms::bigint) as per_ms,
+  (
+    select jsonb_object_agg(key, starts::text)
+    from (
+      select key,
+      array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint + 100000, call_by) order by call_by) as starts
+      from jsonb_to_recordset(
+        (
+          select pending_key_starts
+          from {limits}
+          where ctid = (select ctid from {limits} where queue >= … 111 characters as in confirm_starts)
+        )
+      ) as start (key text, call_by bigint, number int)
+      cross join generate_series(1, number)
+      group by key
+    ) as of_key
+  ) as pending
+  from (select (select limits from {controls} where queue = array[$overridden::text, '']::text) as limits offset 0) as override offset 0
+),
+line as materialized (
+  select named.*,
+  use.opens_us is not null as is_closed,
+  (use.more_us - key_limit.at_us) / 1000 + 1 as more_in_ms,
+  case
+  when use.per_ms > 1000 then use.starts_left end as wanted
+  from key_limit
+  cross join (
+    select priority, key, name
+    from walk
+    where nth > 0
+    union
+    select (given ->> 0)::smallint, given ->> 1, given ->> 2
+    from json_array_elements($lines::text::json) as given
+  ) as named
+  cross join lateral (
+    select max_running,
+    max_starts,
+    per_ms,
+    held_us,
+    opens_us,
+    case
+    when opens_us is null then max_starts - cardinality(recent)
+    else 0 end as starts_left,
+    coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
+    from (
+      select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+      from (
+        select *,
+        (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+        from (
+          select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+          coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+          coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+          case
+          when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+          coalesce(stored.starts, '{}') || (key_limit.pending ->> named.key)::bigint[] as starts
+          from (
+            select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+            max(key_starts) as starts,
+            (select limits from {controls} where queue = array[key_limit.overridden, named.key]::text) as override
+            from {limits}
+            where limit_key = named.key and of_queue = key_limit.queue
+          ) as stored offset 0
+        ) as own offset 0
+      ) as own
+    ) as own
+  ) as use
+),
+share as materialized ( select ceil(5000.0 / greatest(1, count(*)))::int as most, clock_timestamp() as read_at from line ),
+chosen as materialized (
+  select line.*,
+  is_too_long,
+  case
+  when is_too_long then '{}'
+  when is_closed then array(
+    select id
+    from (
+      select id, available_at
+      from {jobs}
+      where available_at <= line_checked_at
+      and isfinite(line_checked_at)
+      and finished_at is null
+      and blockers < 1
+      and lease_until is null
+      and queue = $limited::text
+      and priority = line.priority
+      and coalesce(fair_key, '') = line.key
+      and name >= line.name
+      and name <= line.name
+      order by name, available_at, id
+      limit (select most from share)
+    ) as job
+  )
+  else array(
+    select id
+    from (
+      select *, true as is_aside
+      from (
+        select id, available_at
+        from {jobs}
+        where available_at <= line_checked_at
+        and not isfinite(line_checked_at)
+        and finished_at is null
+        and blockers < 1
+        and queue = $limited::text
+        and priority = line.priority
+        and coalesce(fair_key, '') = line.key
+        and name >= line.name
+        and name <= line.name
+        order by name, available_at, id
+        limit least(line.wanted, (select most from share))
+      ) as job
+      union all
+      select *, false
+      from (
+        select id, available_at
+        from {jobs}
+        where available_at <= line_checked_at
+        and isfinite(line_checked_at)
+        and finished_at is null
+        and blockers < 1
+        and lease_until is null
+        and queue = $limited::text
+        and priority = line.priority
+        and coalesce(fair_key, '') = line.key
+        and name >= line.name
+        and name <= line.name
+        order by name, available_at, id
+        limit coalesce(line.wanted, 0)
+      ) as job
+      order by available_at, id
+      limit line.wanted
+    ) as job
+    where is_aside
+  ) end as ids
+  from line
+  cross join lateral (
+    select is_closed
+    and (
+      select id
+      from (
+        select id, available_at
+        from {jobs}
+        where available_at <= line_checked_at
+        and isfinite(line_checked_at)
+        and finished_at is null
+        and blockers < 1
+        and lease_until is null
+        and queue = $limited::text
+        and priority = line.priority
+        and coalesce(fair_key, '') = line.key
+        and name >= line.name
+        and name <= line.name
+        order by name, available_at, id
+        limit 1 offset 1000
+      ) as job
+    ) is not null as is_too_long offset 0
+  ) as length
+),
+set_aside as (
+  update {jobs}
+  set line_checked_at = 'infinity'
+  where id = any(
+    array(
+      select id
+      from {jobs}
+      where id = any(array(select unnest(ids) from chosen where is_closed)) and status = 'queued'
+      for no key update skip locked
+    )
+  )
+  returning id
+),
+brought_back as (
+  update {jobs}
+  set line_checked_at = statement_timestamp()
+  where id = any(
+    array(
+      select id
+      from {jobs}
+      where id = any(array(select unnest(ids) from chosen where not is_closed)) and true
+      for no key update skip locked
+    )
+  )
+  returning id
+),
+visit as (
+  select json_build_array(priority, key, name) as named,
+  is_too_long,
+  case
+  when cardinality(ids) = (select most from share)
+  and (exists (select from set_aside) or exists (select from brought_back)) then 0
+  when is_too_long
+  or cardinality(ids) > 0
+  or (
+    select id
+    from (
+      select id, available_at
+      from {jobs}
+      where available_at <= line_checked_at
+      and not isfinite(line_checked_at)
+      and finished_at is null
+      and blockers < 1
+      and queue = $limited::text
+      and priority = line.priority
+      and coalesce(fair_key, '') = line.key
+      and name >= line.name
+      and name <= line.name
+      order by name, available_at, id
+      limit 1
+    ) as job
+  ) is not null then more_in_ms end as in_ms
+  from chosen as line
+)
+select json_build_object(
+  'visits',
+  (
+    select coalesce(json_agg(json_build_array(named, in_ms, is_too_long)), '[]')
+    from visit
+    where in_ms is not null
+  ),
+  'nextPage',
+  (select json_build_array(priority, key, name) from walk where nth = 1000),
+  'found',
+  (select count(*) from walk where nth > 0),
+  'hasBroughtBack',
+  exists (select from brought_back),
+  'readMs',
+  (select date_part('epoch', read_at - statement_timestamp()) * 1000 from share)
+)::text as moved
+
+-- prune_limits
+with pruned as (
+  delete from {limits}
+  where ctid = any(
+    array(
+      select ctid
+      from {limits}
+      where limit_key is not null
+      and coalesce(held_until, ('epoch'::timestamptz + (key … 125 characters as in find_old_limits) < statement_timestamp()
+      limit 1000
+      for update skip locked
+    )
+  )
+  returning 1
+)
+select count(*) = 1000 as has_more
+from pruned
 
 -- read_key_limits
-select json_object_agg(queue, max_per_key)::text as known
-from {limits}
-where max_per_key is not null
+select json_build_object(
+  'perKey',
+  (
+    select coalesce(
+      json_object_agg(
+        queue,
+        json_strip_nulls(
+          json_build_object(
+            'running',
+            max_per_key,
+            'starts',
+            case
+            when max_key_starts is not null then json_build_object('count', max_key_starts, 'perMs', key_per_ms) end
+          )
+        )
+      ),
+      '{}'
+    )
+    from {limits}
+    where max_per_key is not null
+  ),
+  'overridden',
+  (
+    select coalesce(json_agg(override), '[]')
+    from (
+      select of_queue as queue, bool_or(limit_key <> '' or limits -> 'perKey' is not null) as "hasKeys"
+      from {controls}
+      where limits is not null
+      group by of_queue
+    ) as override
+  )
+)::text as known
+
+-- remove_override
+delete from {controls}
+where queue = array[$queue::text, coalesce($key::text, '')]::text and limits is not null
+returning (select count(pg_notify('{channel}', 'con … 157 characters as in end_hold) as notified
+
+-- set_override
+insert into {controls} as control (queue, of_queue, limit_key, limits)
+values (
+  array[$queue::text,
+  coalesce($key::text, '')]::text,
+  $queue::text,
+  coalesce($key::text, ''),
+  $limits::text::jsonb
+)
+on conflict (queue) do update
+set limits = excluded.limits
+where control.limits is distinct from excluded.limits
+returning (select count(pg_notify('{channel}', 'con … 157 characters as in end_hold) as notified
 
 -- store_key_limits
-insert into {limits} (queue, max_per_key)
+insert into {limits} (queue, max_per_key, max_key_starts, key_per_ms)
 select *
-from unnest($queues::text::text[], $per_key::text::int[]) as given (queue, per_key)
-where not exists (select from {limits} where queue = given.queue and max_per_key = given.per_key)
-order by queue
+from json_to_recordset($limits::text::json) as given (limited text, per_key int, key_starts int, key_per_ms int)
+where not exists (
+  select
+  from {limits}
+  where queue = given.limited
+  and (max_per_key, max_key_starts, key_per_ms) is not distinct from (given.per_key, given.key_starts, given.key_per_ms)
+)
+order by limited
 on conflict (queue) do update
-set max_per_key = excluded.max_per_key
+set max_per_key = excluded.max_per_key,
+max_key_starts = excluded.max_key_starts,
+key_per_ms = excluded.key_per_ms
 
 -- survey_lines
 with recursive level as (select unnest('{0,1,2,3,4,5,6,7,8,9}'::smallint[]) as priority),
@@ -173,6 +727,7 @@ walk (priority, key, name, at, id) as (
     select coalesce(fair_key, ''), name, available_at, id
     from {jobs}
     where available_at <= line_checked_at
+    and isfinite(line_checked_at)
     and finished_at is null
     and blockers < 1
     and queue = $queue::text

@@ -79,7 +79,16 @@ found as materialized (
       select name, result, count(*) over () as fitting
       from {processedKeys}
       where job_id = gone.id
-      and (known is null or (name = known ->> 0 and (known -> 1 is null or idempotency_key = known ->> 1)))
+      and (
+        known is null
+        or (
+          name = known ->> 0
+          and (
+            known -> 1 is null
+            or (idempotency_key = known ->> 1 or pg_catalog.starts_with(idempotency_key, (known ->> 1) || ' freed '))
+          )
+        )
+      )
     ) as processed
     where fitting = 1
     limit 1
@@ -177,7 +186,7 @@ found as materialized (
   from gone
   left join lateral (
     select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-    from (select name, result, count(*) over () as … 194 characters as in look_at_jobs) as processed
+    from (select name, result, count(*) over () as … 267 characters as in look_at_jobs) as processed
     where fitting = 1
     union all
     select name, outcome, null, false, created_at

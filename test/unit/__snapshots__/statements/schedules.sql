@@ -52,7 +52,9 @@ select json_build_object(
   'lastJobId',
   last_job_id,
   'lastError',
-  last_error
+  last_error,
+  'pausedAt',
+  date_part('epoch', paused_at) * 1000
 )::text as schedule
 from job
 cross join lateral (
@@ -69,6 +71,7 @@ cross join lateral (
     where name = job.name
     and ($key::text is null or key = $key::text)
     and errors = 0
+    and paused_at is null
     and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'
     order by next_due_at
     limit $limit::int
@@ -80,7 +83,7 @@ limit $limit::int
 
 -- list_user_schedules
 with recursive job (name) as (select min(name) from {userSchedules} wh … 183 characters as in list_stuck_user_schedules)
-select json_build_object('id', id, 'name', job.name, 'key', key,  … 232 characters as in list_stuck_user_schedules)::text as schedule
+select json_build_object('id', id, 'name', job.name, 'key', key,  … 282 characters as in list_stuck_user_schedules)::text as schedule
 from job
 cross join lateral (
   (
@@ -125,7 +128,7 @@ from (
   cross join lateral (
     select next_due_at
     from {userSchedules}
-    where name = job.name and next_due_at is not null
+    where name = job.name and next_due_at is not null and paused_at is null
     order by next_due_at
     limit 1
   ) as first
@@ -188,7 +191,10 @@ from (
   cross join lateral (
     select next_due_at
     from {userSchedules}
-    where name = job.name and next_due_at between statement_timestamp() and '9999-01-01 00:00:00+00'
+    where name = job.name
+    and next_due_at between statement_timestamp()
+    and '9999-01-01 00:00:00+00'
+    and paused_at is null
     order by next_due_at
     limit 1
   ) as first
@@ -218,6 +224,52 @@ changed as (
 select exists (select from changed) as changed
 from found
 
+-- pause_user_schedule
+with found as materialized (
+  select id, paused_at is not null as is_paused
+  from {userSchedules}
+  where key = $key::text
+  and name = any($names::text::text[])
+  and ($transactionId::text is null or pg_current_xact_id_if_assigned()::text = $transactionId::text)
+  order by id
+  for no key update
+),
+changed as (
+  update {userSchedules}
+  set paused_at = statement_timestamp(), next_due_at = null, errors = 0
+  where id = any(array(select id from found where is_paused = false))
+  returning id
+)
+select case
+when exists (select from changed) then 'paused'
+when exists (select from found) then 'unchanged'
+else 'missing' end as answer
+where ($transactionId::text is null or pg_current_xact_id_if_assigned()::text = $transactionId::text)
+
+-- read_user_schedule_pattern
+select json_build_object(
+  'cron',
+  cron,
+  'timeZone',
+  time_zone,
+  'resumedMs',
+  round(
+    date_part(
+      'epoch',
+      date_trunc(
+        'milliseconds',
+        least(
+          greatest(greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())), 'epoch'),
+          '9999-01-01 00:00:00+00'
+        )
+      )
+    ) * 1000
+  )::bigint::text::bigint
+)::text as pattern
+from {userSchedules}
+where key = $key::text and name = any($names::text::text[])
+limit 1
+
 -- read_user_schedule_payloads
 select json_build_object(
   'id',
@@ -235,10 +287,10 @@ select json_build_object(
   'settings',
   settings,
   'nextDueMs',
-  floor(date_part('epoch', next_due_at) * 1000)
+  floor(date_part('epoch', coalesce(next_due_at, statement_timestamp())) * 1000)
 )::text as schedule
 from {userSchedules}
-where id < $beforeId::bigint and next_due_at is not null
+where id < $beforeId::bigint and (next_due_at is not null or paused_at is not null)
 order by id desc
 limit $limit::int
 
@@ -266,6 +318,25 @@ changed as (
 )
 select exists (select from changed) as changed
 from found
+
+-- resume_user_schedule
+with found as materialized (select id, paused_at is not null as is_p … 256 characters as in pause_user_schedule),
+changed as (
+  update {userSchedules}
+  set paused_at = null,
+  last_error = null,
+  last_due_at = greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())),
+  next_due_at = case
+  when (cron, time_zone) = ($cron::text, $timeZone::text) then 'epoch'::timestamptz + $nextDueMs::bigint * interval '1 millisecond'
+  else greatest(last_due_at, date_trunc('milliseconds', statement_timestamp())) end
+  where id = any(array(select id from found where is_paused = true))
+  returning id
+)
+select case
+when exists (select from changed) then 'resumed'
+when exists (select from found) then 'unchanged'
+else 'missing' end as answer
+where ($transactionId::text is null or pg_current_xact_id_if_assigned()::text = $transactionId::text)
 
 -- store_user_schedule
 with kept as materialized (
@@ -303,10 +374,11 @@ last_due_at = case
 when (stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone) then stored.last_due_at
 else greatest(stored.last_due_at, excluded.last_due_at) end,
 next_due_at = case
+when stored.paused_at is not null then null
 when not (stored.cron, stored.time_zone) = (excluded.cron, excluded.time_zone) then excluded.next_due_at
 when stored.errors > 0 then excluded.last_due_at
 else stored.next_due_at end
-returning id
+returning id, paused_at is not null as paused
 
 -- take_schedule
 select exists (select from {jobs} where id = schedule.last_job_id and finished_at is null) as unfinished,
@@ -322,7 +394,7 @@ for no key update skip locked
 with due as materialized (
   select xmin::text as version, *
   from {userSchedules}
-  where name = $name::text and next_due_at <= statement_timestamp()
+  where name = $name::text and next_due_at <= statement_timestamp() and paused_at is null
   order by next_due_at
   limit $most::int
   for no key update skip locked

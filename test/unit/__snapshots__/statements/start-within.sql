@@ -72,6 +72,8 @@ returning concat_ws(
   case
   when idempotency_key is not null
   or ordering_key is not null
+  or fair_key is not null
+  or context is not null
   or trace_context is not null
   or parent_id is not null
   or last_error is not null
@@ -91,7 +93,13 @@ returning concat_ws(
       )
     )::text end,
     case
+    when idempotency_key is not null then '"sharesIdempotencyKey":' || to_json(keep_key_ms >= 0)::text end,
+    case
     when ordering_key is not null then '"orderingKey":' || to_json(ordering_key)::text end,
+    case
+    when fair_key is not null then '"limitKey":' || to_json(fair_key)::text end,
+    case
+    when context is not null then '"context":' || to_json(context)::text end,
     case
     when trace_context is not null then '"traceContext":' || to_json(trace_context)::text end,
     case

@@ -456,7 +456,7 @@ seen as materialized (
                 where job_id = case
                 when job.id is null then listed.id end
                 and name = (select wait.children ->> 'name')
-                and idempotency_key = listed.key
+                and (idempotency_key = listed.key or pg_catalog.starts_with(idempotency_key, (listed.key) || ' freed '))
               ) as processed
               where fitting = 1
               limit 1
@@ -595,7 +595,7 @@ seen as materialized (
             left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
             left join lateral (
               select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-              from (select name, result, count(*) over () as … 206 characters as in end_waits) as processed
+              from (select name, result, count(*) over () as … 278 characters as in end_waits) as processed
               where fitting = 1
               union all
               select name, outcome, null, false, created_at
@@ -771,7 +771,7 @@ array_to_string(stored_ids, ',') as children,
 ) as told
 from answered
 
--- enqueue_children_perKey_limited_far_expiring_traced
+-- enqueue_children_perKey_limited_far_expiring_context_traced
 with item as materialized (select * from unnest($job_id::text::bigi … 255 characters as in enqueue_children),
 tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
 held as not materialized (select * from tried where answer is null),
@@ -788,6 +788,7 @@ written as (
     priority,
     max_attempts,
     fair_key,
+    context,
     trace_context,
     available_at,
     created_at,
@@ -803,6 +804,7 @@ written as (
   child."priority"::smallint,
   child."maxAttempts"::integer,
   child."limitKey"::text,
+  child."context"::jsonb,
   child."traceContext"::jsonb,
   coalesce("runAt"::timestamptz, statement_timestamp() + "delayMs" * interval '1 millisecond'),
   coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp()),
@@ -825,6 +827,7 @@ written as (
       "isPerKey" boolean,
       "limitKey" text,
       "startWithinMs" float8,
+      "context" text,
       "traceContext" text,
       "runAt" text,
       "delayMs" float8
@@ -1305,7 +1308,7 @@ from (
     union all
     select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
     from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
-    left join lateral (select to_jsonb(concat('[', string_agg(  … 4671 characters as in end_waits) as ended on true
+    left join lateral (select to_jsonb(concat('[', string_agg(  … 4743 characters as in end_waits) as ended on true
   ),
   written as materialized (
     select id,
@@ -1350,23 +1353,6 @@ from (
   left join kept using (id)
 ) as uncompiled
 limit 1000000
-
--- send_message
-insert into {messages} (name, key, value, sent_at)
-select $name::text, $key::text, $value::text::jsonb, statement_timestamp()
-where pg_current_xact_id() is not null
-returning id::text as id,
-(
-  select count(pg_notify('{channel}', 'message'))
-  from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
-) as told,
-set_config(
-  'drizzle_queue.first_sent_at',
-  to_json(
-    coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
-  ) #>> '{}',
-  true
-) as noted
 
 -- steps_in_use
 select (select id from {steps} order by id limit 1) is not null as used

@@ -309,7 +309,12 @@ order by start_by
 limit 1
 
 -- pass_time
-with deadlines as (
+with holds as (
+  update {limits}
+  set held_until = held_until - $ms::float8 * interval '1 millisecond'
+  where limit_key is not null and held_until > statement_timestamp()
+),
+deadlines as (
   update {jobs}
   set start_by = start_by - $ms::float8 * interval '1 millisecond'
   where id = any(
@@ -323,6 +328,11 @@ with deadlines as (
       for no key update skip locked
     )
   )
+),
+kept_keys as (
+  update {jobs}
+  set keep_key_ms = greatest(keep_key_ms - $ms::float8, 0)
+  where id = any(array(select id from {jobs} where keep_key_ms > 0 and finished_at is not null for no key update skip locked))
 ) update {steps}
 set due_at = due_at - $ms::float8 * interval '1 millisecond'
 where job_id in (select unnest($ids::text::bigint[])) and position is null and due_at is not null

@@ -10,19 +10,36 @@ from (
     where queue not in (select queue from {controls} where paused_at is not null)
   ),
   queue_limit as materialized (
-    select queue,
-    coalesce(given.per_key, limited.max_per_key) as per_key,
+    select served.queue,
+    code.overridden,
     limited.running,
+    limited.pending_key_starts,
+    coalesce(code.per_key, limited.max_per_key) as per_key,
+    case
+    when code.per_key is null then limited.max_key_starts
+    else code.key_starts end as key_starts,
+    case
+    when code.per_key is null then limited.key_per_ms
+    else code.key_per_ms end as key_per_ms,
     greatest(
+      (
+        select max(held_until)
+        from (
+          select of_queue as queue, held_until
+          from {limits}
+          where limit_key = '' and held_until > statement_timestamp()
+        ) as hold
+        where hold.queue = served.queue
+      ),
       (
         select min(lease_until)
         from {jobs}
         where id = any(array(select jsonb_array_elements_text(limited.running)::bigint))
         and lease_until > statement_timestamp()
-        having count(*) >= given.running
+        having count(*) >= given.max_running
       ),
       (
-        select 'epoch'::timestamptz + (counts_from + given.per_ms * 1000) * interval '1 microsecond'
+        select ('epoch'::timestamptz + (counts_from + given.per_ms * 1000) * interval '1 microsecond')
         from (
           select at,
           greatest(
@@ -34,33 +51,114 @@ from (
           ) as counts_from
           from (select jsonb_array_elements_text(limited.starts)::bigint as at) as start
         ) as start
-        where given.starts is not null
-        and 'epoch'::timestamptz + at * interval '1 microsecond' <= statement_timestamp()
-        order by counts_from desc offset given.starts - 1
+        where given.max_starts is not null
+        and ('epoch'::timestamptz + (at) * interval '1 microsecond') <= statement_timestamp()
+        order by counts_from desc offset given.max_starts - 1
         limit 1
       )
     ) as opens_at
     from served
-    left join unnest(
-      $limited::text::text[],
-      $most_running::text::int[],
-      $most_starts::text::int[],
-      $per_ms::text::bigint[],
-      $per_key::text::int[]
-    ) as given (queue, running, starts, per_ms, per_key) using (queue)
-    left join {limits} as limited using (queue)
+    left join json_to_recordset($limits::text::json) as code (
+      limited text,
+      overridden text,
+      max_running int,
+      max_starts int,
+      per_ms bigint,
+      per_key int,
+      key_starts int,
+      key_per_ms bigint
+    ) on code.limited = served.queue
+    left join {limits} as limited on limited.queue = served.queue
+    cross join lateral (
+      select coalesce((override.limits ->> 'running')::int, code.max_running) as max_running,
+      coalesce((override.limits -> 'starts' ->> 'count')::int, code.max_starts) as max_starts,
+      coalesce((override.limits -> 'starts' ->> 'perMs')::bigint, code.per_ms) as per_ms
+      from (select (select limits from {controls} where queue = array[code.overridden, '']::text) as limits offset 0) as override
+    ) as given
   ),
   full_keys as materialized (
-    select jsonb_object_agg(queue_limit.queue || ' ' || key.fair_key, key.opens_at) as opens_at
-    from queue_limit
-    cross join lateral (
-      select fair_key, min(lease_until) as opens_at
-      from {jobs}
-      where id = any(array(select jsonb_array_elements_text(queue_limit.running)::bigint))
-      and lease_until > statement_timestamp()
-      and fair_key is not null
-      group by fair_key
-      having count(*) >= queue_limit.per_key
+    select jsonb_object_agg(name, opens_at) filter (where opens_at is not null) as opens_at
+    from (
+      select array[queue_limit.queue,
+      known.key]::text as name,
+      greatest(
+        ('epoch'::timestamptz + (use.opens_us) * interval '1 microsecond'),
+        case
+        when known.running >= use.max_running then known.lease_until end
+      ) as opens_at
+      from queue_limit
+      cross join lateral (
+        select queue_limit.queue as queue,
+        queue_limit.overridden as overridden,
+        (extract(epoch from statement_timestamp()) * 1000000)::bigint as at_us,
+        coalesce((override.limits -> 'perKey' ->> 'running')::int, queue_limit.per_key) as max_running,
+        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'count')::int, queue_limit.key_starts) as max_starts,
+        coalesce((override.limits -> 'perKey' -> 'starts' ->> 'perMs')::bigint, queue_limit.key_per_ms) as per_ms,
+        (
+          select jsonb_object_agg(key, starts::text)
+          from (
+            select key,
+            array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+            from jsonb_to_recordset(queue_limit.pending_key_starts) as start (key text, call_by bigint, number int)
+            cross join generate_series(1, number)
+            group by key
+          ) as of_key
+        ) as pending
+        from (
+          select (select limits from {controls} where queue = array[queue_limit.overridden, '']::text) as limits offset 0
+        ) as override offset 0
+      ) as key_limit
+      cross join lateral (
+        select key, count(lease_until) as running, min(lease_until) as lease_until
+        from (
+          select fair_key as key, lease_until
+          from {jobs}
+          where id = any(array(select jsonb_array_elements_text(queue_limit.running)::bigint))
+          and lease_until > statement_timestamp()
+          and fair_key is not null
+          union all
+          select limit_key, null
+          from {limits}
+          where limit_key > '' and of_queue = queue_limit.queue
+          union all
+          select jsonb_object_keys(key_limit.pending), null
+        ) as used
+        group by key
+      ) as known
+      cross join lateral (
+        select max_running,
+        max_starts,
+        per_ms,
+        held_us,
+        opens_us,
+        case
+        when opens_us is null then max_starts - cardinality(recent)
+        else 0 end as starts_left,
+        coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
+        from (
+          select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+          from (
+            select *,
+            (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+            from (
+              select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+              coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+              coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+              case
+              when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+              coalesce(stored.starts, '{}') || (key_limit.pending ->> known.key)::bigint[] as starts
+              from (
+                select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+                max(key_starts) as starts,
+                (select limits from {controls} where queue = array[key_limit.overridden, known.key]::text) as override
+                from {limits}
+                where limit_key = known.key and of_queue = key_limit.queue
+              ) as stored offset 0
+            ) as own offset 0
+          ) as own
+        ) as own
+      ) as use
+      where queue_limit.per_key is not null offset 0
     ) as key
   ),
   ordering_key as materialized (
@@ -136,7 +234,7 @@ from (
           case
           when fair_key is null then null
           when queue in (select queue from queue_limit where per_key is null) then 'infinity'::timestamptz
-          else ((select opens_at from full_keys) ->> (queue || ' ' || fair_key))::timestamptz end,
+          else ((select opens_at from full_keys) ->> array[queue, fair_key]::text)::timestamptz end,
           case
           when (
             last_error like 'STORED_PAYLOAD_INVALID%'
@@ -164,7 +262,7 @@ from (
         from (
           select available_at as due_at,
           name = any($names::text::text[]) as is_served,
-          greatest(greatest(available_at, lease_until), cas … 466 characters as in find_next_due) as at
+          greatest(greatest(available_at, lease_until), cas … 468 characters as in find_next_due) as at
           from {jobs}
           where queue = level.queue
           and priority = level.priority
@@ -179,7 +277,7 @@ from (
       least(
         (
           select min(at)
-          from (select available_at as due_at, name = an … 737 characters as in find_next_due) as job
+          from (select available_at as due_at, name = an … 739 characters as in find_next_due) as job
           where is_served
         ),
         (
@@ -187,7 +285,7 @@ from (
           from (
             select available_at as due_at,
             name = any($names::text::text[]) as is_served,
-            greatest(greatest(available_at, lease_until), cas … 466 characters as in find_next_due) as at
+            greatest(greatest(available_at, lease_until), cas … 468 characters as in find_next_due) as at
             from {jobs}
             where queue = level.queue
             and priority = level.priority

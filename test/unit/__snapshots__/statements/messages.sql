@@ -1,0 +1,56 @@
+-- send_keyed_message
+with message as materialized (
+  select hash,
+  true as may_write,
+  (
+    select input_hash is not distinct from hash
+    from {messages}
+    where name = $message::text and idempotency_key = $messageIdempotencyKey::text
+  ) as is_same
+  from (select pg_catalog.sha256(pg_catalog.convert_to(($messageInput::text::jsonb)::text, 'UTF8')) as hash) as input
+),
+sent as (
+  insert into {messages} (name, key, value, sent_at, idempotency_key, input_hash)
+  select $message::text,
+  $messageKey::text,
+  $messageValue::text::jsonb,
+  statement_timestamp(),
+  $messageIdempotencyKey::text,
+  hash
+  from message
+  where may_write and is_same is null and pg_current_xact_id() is not null
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id::text as id,
+  (
+    select count(pg_notify('{channel}', 'message'))
+    from (select from {workers} where waiting and seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
+  ) as told,
+  set_config(
+    'drizzle_queue.first_sent_at',
+    to_json(
+      coalesce(nullif(current_setting('drizzle_queue.first_sent_at', true), '')::timestamptz, statement_timestamp())
+    ) #>> '{}',
+    true
+  ) as noted
+)
+select (
+  select case
+  when is_same then 'same'
+  when not is_same then 'other'
+  when may_write
+  and not exists (select from sent) then 'unseen' end
+  from message
+) as earlier
+
+-- send_message
+insert into {messages} (name, key, value, sent_at)
+select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()
+where pg_current_xact_id() is not null
+returning id::text as id,
+(select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as told,
+set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in send_keyed_message) as noted
+
+-- withdraw_message
+delete from {messages}
+where id = $id::text::bigint
