@@ -118,6 +118,11 @@ describe("with a worker", () => {
     expect(worker.output()).toMatch(/^\[[\da-f-]{36}\] onboard: begins with 2 contacts$/m);
   });
 
+  test("a sign-up goes on although its user has asked for a sync before the worker started", async () => {
+    const unready = () => app.database.pool.query("select id from tenants where not is_ready");
+    await expect.poll(unready).toMatchObject({ rows: [] });
+  });
+
   test("the probes answer", async () => {
     await expect.poll(async () => (await fetch(`${worker.origin}/ready`)).status).toBe(200);
     expect((await fetch(`${worker.origin}/alive`)).status).toBe(200);

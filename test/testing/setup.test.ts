@@ -24,7 +24,9 @@ test("a handler gets the dependencies of its setup, or those that a test puts in
 
 test("a worker needs the handlers of all folders", () => {
   const partings = handlersFor(setup, { part: () => "Bye" });
-  expect(createWorker({ ...setup, handlers: combine(greetings, partings) }).id).toBeTypeOf("string");
+  expect(createWorker({ ...setup, handlers: combine(greetings, partings) }).id).toBeTypeOf(
+    "string",
+  );
   expect(() => createWorker({ ...setup, handlers: greetings as never })).toThrow(
     invalid('job "part" needs a function'),
   );

@@ -35,7 +35,9 @@ const shop = handlersFor(setup, {
     expectTypeOf(given.payload).toEqualTypeOf<{ order: string }>();
     expectTypeOf(given.context).toEqualTypeOf<{ tenant: string }>();
     expectTypeOf(given.mailer).toEqualTypeOf<typeof mailer>();
-    expectTypeOf((await given.step.job("charge", given.payload)).by).toEqualTypeOf<"card" | "bank">();
+    expectTypeOf((await given.step.job("charge", given.payload)).by).toEqualTypeOf<
+      "card" | "bank"
+    >();
     expectTypeOf(await given.step.waitFor("returned", "A7")).toBeNumber();
     await given.commit((tx) => expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>());
   },

@@ -12,7 +12,11 @@ const invalid = (message: string) => expect.objectContaining({ code: "INVALID_OP
 
 test("joins the parts in their order, whatever their names are", () => {
   const all = combine({ constructor: job }, {}, { ["__proto__"]: job, mail: job });
-  expect(Object.keys(createQueue({ jobs: all }).jobs)).toEqual(["constructor", "__proto__", "mail"]);
+  expect(Object.keys(createQueue({ jobs: all }).jobs)).toEqual([
+    "constructor",
+    "__proto__",
+    "mail",
+  ]);
 });
 
 test("a job may name a follow-up and a message of another part", () => {
