@@ -341,6 +341,7 @@ type IsError<T> = T extends Error
 /** What a driver answers to `execute`, or to a write without `returning`. On postgres.js it is an array. */
 export type DriverAnswer =
   | { readonly rows: unknown; readonly fields: readonly { readonly dataTypeID: number }[] }
+  | Readonly<Record<"rows" | "columns" | "command" | "rowCount", unknown>>
   | (readonly unknown[] & { readonly statement: unknown; readonly columns: unknown });
 
 /** What `step.commit` gives back: what its function returns, unless that is a driver's answer or a list of them. */
@@ -364,5 +365,6 @@ function isDriverAnswer(value: unknown): boolean {
   const has = (...keys: readonly string[]): boolean => keys.every((key) => key in value);
   if (Array.isArray(value)) return has("statement", "columns");
   // An app's own value may have rows and fields too.
-  return has("rows", "fields") && (has("command", "rowCount") || has("affectedRows"));
+  if (has("rows", "command", "rowCount")) return has("fields") || has("columns");
+  return has("rows", "fields", "affectedRows");
 }
