@@ -65,6 +65,7 @@ export interface Worker {
    * throws, and can be called at any time.
    *
    * @example
+   * const worker = createWorker({ queue, db, handlers });
    * const probe = () => new Response(null, { status: worker.health().isAlive ? 200 : 503 });
    */
   health(): WorkerHealth;
