@@ -1,4 +1,6 @@
 /** The transactions of `commit` and `step.commit` for a job that has no row, on a database, a transaction or a fake. */
+import { lendClient } from "../db/drivers/lent-client.js";
+import type { Client } from "../db/drivers/pipeline.js";
 import { oneByOne } from "../db/drivers/transact.js";
 import {
   drizzleExecutor,
@@ -117,9 +119,25 @@ async function keepingRole(
 ): Promise<void> {
   const executor = drizzleExecutor(tx);
   await executor.run(KEEP_FIRST_ROLE());
-  await work(tx);
+  await onLentClient(tx, work);
   if (!isSavepoint) await executor.run(TO_FIRST_ROLE);
   await executor.run(SWAP_ROLES);
+}
+
+/** Lends a client of node-postgres to the work, as a worker does. The client itself warns of statements that come at once. */
+async function onLentClient(
+  tx: PgTransaction,
+  work: (tx: PgTransaction) => Promise<void>,
+): Promise<void> {
+  const { session = {} } = tx as { readonly session?: { client?: object } };
+  const { client } = session;
+  if (client === undefined || !("connectionParameters" in client)) return work(tx);
+  session.client = lendClient(client as unknown as Client, () => []).client;
+  try {
+    await work(tx);
+  } finally {
+    session.client = client;
+  }
 }
 
 /**

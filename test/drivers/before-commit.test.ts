@@ -104,6 +104,7 @@ describe.each(DATABASES)("beforeCommit on $driver", ({ open }) => {
   });
 
   test("does the same in a transaction of a test", async () => {
+    using warnings = vi.spyOn(process, "emitWarning");
     const inTest = app.db.transaction(async (tx) => {
       const job = { name: "plain", payload: {}, context: { tenant: "ada" } } as const;
       const end = await runHandler({ ...setupOn(app.db), db: tx as unknown as Db, ...job });
@@ -112,6 +113,7 @@ describe.each(DATABASES)("beforeCommit on $driver", ({ open }) => {
       tx.rollback();
     });
     await expect(inTest).rejects.toThrow("Rollback");
+    expect(warnings.mock.calls).toEqual([]);
   });
 
   test("keeps the effect from running if it throws", async () => {

@@ -141,10 +141,10 @@ describe("a job's context", () => {
       await step.job("plain", {});
       await step.job("keyed", {});
       await step.commit("send", (tx) => queue.send(tx, "happened", "key", {}));
-      await queue.enqueueNow(room.db, "latest", {});
+      await queue.enqueueNow(room.db, "latest", {}, { delayMs: 0 });
       throw new FailJob("no");
     });
-    const names = ["plain", "keyed", "subscriber", "failed", "latest"];
+    const names = ["plain", "keyed", "subscriber", "latest", "failed"];
     expect(seen).toEqual(names.map((name) => [name, ADA]));
   });
 
