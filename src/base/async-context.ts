@@ -69,7 +69,10 @@ export interface SharedStore<T> {
 /** Its storage is on `globalThis`, since an app may have bundled the entries apart. It is made when first set. */
 export function sharedStore<T>(name: string): SharedStore<T> {
   const key = Symbol.for(`drizzle-queue.${name}`);
-  const shared = globalThis as unknown as Record<symbol, AsyncHooks.AsyncLocalStorage<T> | undefined>;
+  const shared = globalThis as unknown as Record<
+    symbol,
+    AsyncHooks.AsyncLocalStorage<T> | undefined
+  >;
   return {
     get: () => shared[key]?.getStore(),
     run(value, call) {

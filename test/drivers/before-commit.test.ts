@@ -72,7 +72,10 @@ async function runEach(db: Db) {
   await drainJobs({ ...setupOn(db), timeoutMs: 25_000 });
   return {
     errors: await rowsOf(db, "select last_error from queue_jobs where status <> 'done'"),
-    notes: await rowsOf(db, "select tenant, author, count(*)::int from notes group by 1, 2 order by 1"),
+    notes: await rowsOf(
+      db,
+      "select tenant, author, count(*)::int from notes group by 1, 2 order by 1",
+    ),
     next: await rowsOf(
       db,
       "select context ->> 'tenant' as tenant, count(*)::int from queue_jobs where name = 'next' group by 1 order by 1",

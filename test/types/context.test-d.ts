@@ -32,7 +32,9 @@ test("the schema says what enqueues take and what handlers get", () => {
   createQueue({ jobs, context: { schema, current: () => ({ tenant: 1 }) } });
   // @ts-expect-error A Date does not survive JSON.
   createQueue({ jobs, context: { schema: z.object({ at: z.date() }) } });
-  defineHandlers(queue, db, { mail: ({ context }) => void expectTypeOf(context).toEqualTypeOf<Tenant>() });
+  defineHandlers(queue, db, {
+    mail: ({ context }) => void expectTypeOf(context).toEqualTypeOf<Tenant>(),
+  });
   const _optional = createQueue({ jobs, context: { schema: schema.optional() } });
   expectTypeOf<ContextOf<typeof _optional>>().toEqualTypeOf<Tenant | undefined>();
   expectTypeOf(queue).toExtend<Queue<typeof jobs>>();

@@ -88,7 +88,10 @@ describe("run", () => {
         const error = await run().catch((thrown: unknown) => thrown);
         seen.push([job.name, error, (await room.job(job.id))?.status]);
       },
-      handlers: { timed: (given) => aborted(given as never), plain: () => new Promise<never>(() => {}) },
+      handlers: {
+        timed: (given) => aborted(given as never),
+        plain: () => new Promise<never>(() => {}),
+      },
     });
     await worker.start();
     await room.spy.next("job.failed");

@@ -208,7 +208,13 @@ describe("a job's context", () => {
   test("is shown on its page only with payloads", async () => {
     const { id } = await queue.enqueueNow(room.db, "plain", {}, { context: { tenant: "<ada>" } });
     const page = async (showPayloads: boolean) => {
-      const dashboard = createDashboard({ queue, db: room.db, basePath: "/q", authorize: () => true, showPayloads });
+      const dashboard = createDashboard({
+        queue,
+        db: room.db,
+        basePath: "/q",
+        authorize: () => true,
+        showPayloads,
+      });
       return (await dashboard(new Request(`http://localhost/q/jobs/${id}`))).text();
     };
     expect(await page(true)).toMatch(/<h2>Context<\/h2>[^]*&lt;ada&gt;/);
@@ -254,7 +260,9 @@ test.for([
   { per: ["tenant"] as const, batches: ["ada 1, ada 2, ada 1", "ben 1"] },
   { per: ["misspelt" as "tenant"], batches: ["ada 1, ada 1", "ada 2", "ben 1"] },
 ])("a handler batch with per $per has the jobs of one tenant", async ({ per, batches }) => {
-  for (const [tenant = "", request] of ["ada 1", "ben 1", "ada 2", "ada 1"].map((t) => t.split(" ")))
+  for (const [tenant = "", request] of ["ada 1", "ben 1", "ada 2", "ada 1"].map((t) =>
+    t.split(" "),
+  ))
     await strict.enqueueNow(room.db, "plain", {}, { context: { tenant, request } });
   const seen: string[] = [];
   const { done } = await drainJobs({
@@ -268,7 +276,9 @@ test.for([
         batch: { max: 10, per },
         run({ jobs: members, context, hooked }) {
           expect([context, hooked]).toEqual([members[0]?.context, members[0]?.context.tenant]);
-          seen.push(members.map((job) => `${job.context.tenant} ${job.context.request}`).join(", "));
+          seen.push(
+            members.map((job) => `${job.context.tenant} ${job.context.request}`).join(", "),
+          );
         },
       },
     },

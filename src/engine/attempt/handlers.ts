@@ -113,7 +113,12 @@ export type Handlers<
 };
 
 /** The same as {@link defineHandlers} gives them. A test may call them without `defer`, which 0.2.0 did not have. */
-export type DefinedHandlers<M extends JobMap, Tx, S extends MessageMap = NoMessages, X = unknown> = {
+export type DefinedHandlers<
+  M extends JobMap,
+  Tx,
+  S extends MessageMap = NoMessages,
+  X = unknown,
+> = {
   readonly [K in keyof M & string]: (
     context: DeferOptional<HandlerContext<M[K], K, Tx, M, S>> & X,
   ) => ReturnType<Handler<M[K], K, Tx, M, S>>;
