@@ -79,7 +79,12 @@ export function changesOf<A>(
       if (isByTags(jobs)) {
         const request = byTags(`${who}Many()`, jobs, names, USUAL_STATES[who]);
         const call = callOf(`${who}Many`, db);
-        const { ids, transaction } = await findTaggedIds(call.executor, tables, request, call.isInTransaction);
+        const { ids, transaction } = await findTaggedIds(
+          call.executor,
+          tables,
+          request,
+          call.isInTransaction,
+        );
         return changeJobs(change, { ...call, transaction }, ids);
       }
       if (isByKey(jobs)) {

@@ -11,7 +11,10 @@ import { readStored } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
 import type { Schema } from "../define/schema.js";
 import type { Issue } from "../errors.js";
-import { createScheduleProblems, readSchedulePayloads } from "../features/schedules/stored-payloads.js";
+import {
+  createScheduleProblems,
+  readSchedulePayloads,
+} from "../features/schedules/stored-payloads.js";
 import { listMessageWaits, type MessageWaits } from "../features/steps/operate.js";
 import { mayRead } from "../row/installed.js";
 import { executorOf } from "./arguments.js";

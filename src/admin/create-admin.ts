@@ -13,7 +13,13 @@ import type { Admin } from "./admin.js";
 import { type AnyJobs, checkId, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
 import { featureAdmin } from "./features.js";
-import { checkFailuresFilter, checkFilter, checkSelection, TAGS_ELSEWHERE, writeCursor } from "./job-pages.js";
+import {
+  checkFailuresFilter,
+  checkFilter,
+  checkSelection,
+  TAGS_ELSEWHERE,
+  writeCursor,
+} from "./job-pages.js";
 import { keyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
 import { modeOf, requeueJobs, requeueReasons } from "./requeue/requeue.js";

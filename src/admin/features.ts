@@ -36,4 +36,9 @@ export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
   ...schedulesAdmin(queue),
 });
 
-export const FEATURE_CHECKS: readonly Check[] = [checkBacklogs, checkHolds, checkUserSchedules, checkOldRows];
+export const FEATURE_CHECKS: readonly Check[] = [
+  checkBacklogs,
+  checkHolds,
+  checkUserSchedules,
+  checkOldRows,
+];

@@ -65,14 +65,12 @@ export function checkSelection(selection: JobSelection): Selection {
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, out of its range, or no state.
  */
 export function checkFilter(filter: JobFilter): JobsRequest {
-  refuseUnknownOptions("listJobs()", filter, [
-    "status",
-    "name",
-    "queue",
-    "error",
-    "limit",
-    "after",
-  ], TAGS_ELSEWHERE);
+  refuseUnknownOptions(
+    "listJobs()",
+    filter,
+    ["status", "name", "queue", "error", "limit", "after"],
+    TAGS_ELSEWHERE,
+  );
   const { limit = 100, after } = filter;
   const request = checked("listJobs()", filter);
   checkInteger("listJobs(): limit", limit, 1, 1_000);

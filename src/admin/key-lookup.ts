@@ -46,7 +46,11 @@ export interface KeyLookup<N extends string, T = TagFilter> {
    * @example
    * const ofTenant = await admin.findJobs(db, { tags: { tenant: "acme" } }, { limit: 20 });
    */
-  findJobs(db: PgExecutor, filter: ByTags<T> & NamedFilter<N>, page?: FoundPage): Promise<readonly TaggedJob[]>;
+  findJobs(
+    db: PgExecutor,
+    filter: ByTags<T> & NamedFilter<N>,
+    page?: FoundPage,
+  ): Promise<readonly TaggedJob[]>;
 
   /**
    * Lists the jobs of an ordering key, the oldest first: those that are queued, running or failed,
@@ -81,7 +85,10 @@ export const keyLookup = ({ tables, jobs }: AdminQueue): KeyLookup<string> => ({
     checkInteger("findJobs(): afterId", afterId, 0, Number.MAX_SAFE_INTEGER);
     const executor = executorOf("findJobs", db);
     if (isByTags(given))
-      return findTaggedJobs(executor, tables, byTags("findJobs()", given, jobs), { limit, afterId });
+      return findTaggedJobs(executor, tables, byTags("findJobs()", given, jobs), {
+        limit,
+        afterId,
+      });
     const request = byOrderingKey("findJobs()", given, USUAL_STATES.findJobs);
     const values = { ...valuesOf(request), limit, afterId };
     const rows = await executor.run(FIND_JOBS(tables, request.kind, values));

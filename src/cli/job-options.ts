@@ -83,7 +83,10 @@ export function idempotencyKeyOf(
 ): (ByIdempotencyKey & { readonly idempotencyKey: string }) | undefined {
   const { key, name, queue, status, error, tag } = given;
   if (key === undefined) return undefined;
-  if (name === undefined || (queue ?? status ?? error ?? tag ?? given["ordering-key"]) !== undefined)
+  if (
+    name === undefined ||
+    (queue ?? status ?? error ?? tag ?? given["ordering-key"]) !== undefined
+  )
     throw new UsageError("--key needs --name, and takes no other filter: --name report --key 42");
   return { name, idempotencyKey: key };
 }
@@ -117,7 +120,8 @@ export async function idsOf(
   usual: readonly KeyState[],
 ): Promise<readonly number[]> {
   if ("tags" in key)
-    return (await findTaggedIds(drizzleExecutor(db), tables, byTags("findJobs()", key, {}, usual))).ids;
+    return (await findTaggedIds(drizzleExecutor(db), tables, byTags("findJobs()", key, {}, usual)))
+      .ids;
   if ("idempotencyKey" in key) {
     const job = await admin.findJob(db, key);
     return job === undefined ? [] : [job.id];

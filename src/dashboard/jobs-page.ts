@@ -38,7 +38,12 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const { admin, db, query, paths } = request;
   const selection = linkOf(query);
   const after = query.get("after") || undefined;
-  const filter = { ...selectionOf(selection), after, limit: PAGE_SIZE, fillMs: fillMsOf(selection, after) };
+  const filter = {
+    ...selectionOf(selection),
+    after,
+    limit: PAGE_SIZE,
+    fillMs: fillMsOf(selection, after),
+  };
   const { jobs, next, searched } = await fillPage(admin, db, filter);
   const failures = after === undefined ? await failuresOf(request, selection) : undefined;
   const { status, tag } = selection;
@@ -106,7 +111,10 @@ function noneText({ defined }: PageRequest, { name, queue }: JobsLink): string {
 const reachText = (searched: number, next: string | null): string =>
   `${quantity(searched)} that were searched${next === null ? " of each queue and priority: choose a queue to search all of it" : ""}`;
 
-function filterForm({ defined }: PageRequest, { status, tag, queue, name, error }: JobsLink): Markup {
+function filterForm(
+  { defined }: PageRequest,
+  { status, tag, queue, name, error }: JobsLink,
+): Markup {
   const options = (id: string, values: readonly string[]): Markup =>
     html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
   return html`<form class="filter">

@@ -171,7 +171,13 @@ export function linkOf(query: URLSearchParams): JobsLink {
  *
  * @throws {QueueError} `INVALID_OPTION` when its tag is not written as name=value.
  */
-export const selectionOf = ({ status, tag, queue, name, error }: JobsLink): JobSelection | ByTags =>
+export const selectionOf = ({
+  status,
+  tag,
+  queue,
+  name,
+  error,
+}: JobsLink): JobSelection | ByTags =>
   tag === undefined
     ? { status: status ?? "failed", queue, name, error }
     : { tags: readTags([tag]), status, queue, name, error };

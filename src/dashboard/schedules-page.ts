@@ -27,7 +27,8 @@ const scheduleTable = (
 </table>`;
 
 const pausedBadge = (pausedAt: Date | null, now: Date): Markup | null =>
-  pausedAt && html` <span class="badge paused">paused</span> <small>${moment(pausedAt, now)}</small>`;
+  pausedAt &&
+  html` <span class="badge paused">paused</span> <small>${moment(pausedAt, now)}</small>`;
 
 /** The cell with the button that pauses or resumes a schedule. A user schedule has a key. */
 function pauseCell(pausedAt: Date | null, name: string, key?: string): Markup {
@@ -79,7 +80,10 @@ const userScheduleTable = (
 <tbody>${schedules.map((schedule) => userScheduleRow(request, schedule))}</tbody>
 </table>`;
 
-function userScheduleRow({ now, paths, mayAct }: PageRequest, schedule: StoredUserSchedule): Markup {
+function userScheduleRow(
+  { now, paths, mayAct }: PageRequest,
+  schedule: StoredUserSchedule,
+): Markup {
   const { name, key, cron, timeZone, nextDueAt, lastJobId, lastError, pausedAt = null } = schedule;
   const trouble = isOverdue({ pausedAt, nextDueAt }, now)
     ? "Nothing was enqueued: no scheduler with userSchedules: true knows this job."

@@ -1,8 +1,8 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
 import { checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
-import { subscriptionsOf } from "../features/messages/define.js";
 import { type KeepKey, keepKeyMsOf } from "../features/keep-key/define.js";
+import { subscriptionsOf } from "../features/messages/define.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
 import { earlierNamesOf } from "./earlier-names.js";
 import {

@@ -46,8 +46,17 @@ const idsOf = (jobs: readonly { readonly id: number }[]) => jobs.map(({ id }) =>
 const tagsOf = async (id: number) => (await admin.getJob(db, id))?.tags;
 
 test("finds and counts the jobs that have all tags, in any state, the newest first", async () => {
-  const [done, failed, queued] = [await add("mail", "acme", 7), await add("book"), await add("sync")];
-  await Promise.all([add("mail", "beta", 7), add("plain"), end(done, "done"), end(failed, "failed")]);
+  const [done, failed, queued] = [
+    await add("mail", "acme", 7),
+    await add("book"),
+    await add("sync"),
+  ];
+  await Promise.all([
+    add("mail", "beta", 7),
+    add("plain"),
+    end(done, "done"),
+    end(failed, "failed"),
+  ]);
   await room.rows("update queue_jobs set name = 'letter' where id = $1", [done]);
   const find = async (filter: object, page = {}) =>
     idsOf(await admin.findJobs(db, { ...ACME, ...filter }, page));
@@ -59,7 +68,8 @@ test("finds and counts the jobs that have all tags, in any state, the newest fir
   expect(await find({ queue: "sync" })).toEqual([queued]);
   const [group] = (await admin.listFailures(db)).groups;
   expect(await find({ error: group?.error })).toEqual([failed]);
-  for (const order of [7, "7"]) expect(await find({ tags: { tenant: "acme", order } })).toEqual([done]);
+  for (const order of [7, "7"])
+    expect(await find({ tags: { tenant: "acme", order } })).toEqual([done]);
   expect(await tagsOf(done)).toEqual({ tenant: "acme", order: "7" });
   expect(await admin.listJobIds(db, ACME)).toEqual([done, failed, queued]);
   expect(await admin.countTaggedJobs(db, ACME)).toEqual({
@@ -80,12 +90,20 @@ test("another customer's job is not found, even if its tag has the same hash", a
   expect(await admin.listJobIds(db, ACME)).toEqual([own]);
 });
 
-test.for(["a'b\"c\\", "a=b,{c}", "%_", "ü😀\n", "$1 {jobs} --"])("the value %j stays text", async (tenant) => {
-  const [{ id } = { id: 0 }] = await db.transaction((tx) =>
-    queue.enqueueMany(tx, [tenant, "other"].map((each) => ({ name: "mail", payload: { tenant: each } }))),
-  );
-  expect(await admin.findJobs(db, { tags: { tenant } })).toMatchObject([{ id, tags: { tenant } }]);
-});
+test.for(["a'b\"c\\", "a=b,{c}", "%_", "ü😀\n", "$1 {jobs} --"])(
+  "the value %j stays text",
+  async (tenant) => {
+    const [{ id } = { id: 0 }] = await db.transaction((tx) =>
+      queue.enqueueMany(
+        tx,
+        [tenant, "other"].map((each) => ({ name: "mail", payload: { tenant: each } })),
+      ),
+    );
+    expect(await admin.findJobs(db, { tags: { tenant } })).toMatchObject([
+      { id, tags: { tenant } },
+    ]);
+  },
+);
 
 test("cancels in the app's transaction, and requeues, only the jobs of the tags", async () => {
   const [waiting, holder, failed] = [await add("mail"), await add("book"), await add("mail")];
@@ -101,7 +119,10 @@ test("cancels in the app's transaction, and requeues, only the jobs of the tags"
   expect(await db.transaction((tx) => admin.cancelMany(tx, ACME))).toEqual(cancelled);
   expect(await room.job(other)).toMatchObject({ status: "queued" });
   expect(await admin.requeueMany(db, ACME)).toEqual([{ id: failed, answer: "requeued" }]);
-  expect(idsOf(await admin.requeueMany(db, { ...ACME, status: "cancelled" }))).toEqual([waiting, holder]);
+  expect(idsOf(await admin.requeueMany(db, { ...ACME, status: "cancelled" }))).toEqual([
+    waiting,
+    holder,
+  ]);
 });
 
 test.for([
@@ -135,9 +156,13 @@ const many = (count: number) =>
 
 test("a job has up to 16 tags, and wrong ones are refused at its enqueue", async () => {
   const enqueue = (tags: () => unknown) =>
-    createQueue({ jobs: { note: defineJob({ payload, tags: tags as () => null }) } }).enqueueNow(db, "note", {
-      tenant: "acme",
-    });
+    createQueue({ jobs: { note: defineJob({ payload, tags: tags as () => null }) } }).enqueueNow(
+      db,
+      "note",
+      {
+        tenant: "acme",
+      },
+    );
   expect(await tagsOf((await enqueue(() => many(16))).id)).toEqual(many(16));
   for (const none of [null, { a: null, b: undefined, c: "" }])
     expect(await tagsOf((await enqueue(() => none)).id)).toEqual({});
@@ -167,8 +192,13 @@ test("a debounced enqueue replaces the tags with the payload", async () => {
 
 test("a restart replaces the tags with the payload", async () => {
   const id = await add("mail", "acme", 1);
-  const mail = ({ payload: { order }, step }: { payload: Payload; step: { restart(next: Payload): Promise<never> } }) =>
-    order === 1 ? step.restart({ tenant: "acme", order: 2 }) : undefined;
+  const mail = ({
+    payload: { order },
+    step,
+  }: {
+    payload: Payload;
+    step: { restart(next: Payload): Promise<never> };
+  }) => (order === 1 ? step.restart({ tenant: "acme", order: 2 }) : undefined);
   await drainJobs({ queue, db, only: ["mail"], handlers: { mail } });
   expect(await admin.findJobs(db, { tags: { order: 1 } })).toEqual([]);
   expect(await admin.findJobs(db, { tags: { order: 2 } })).toMatchObject([{ id, status: "done" }]);
@@ -183,14 +213,21 @@ test("the test kit refuses the tags that an enqueue would", async () => {
 test("a follow-up whose tags are wrong is enqueued without them", async () => {
   await add("charge");
   const charge = () => Promise.reject(new FailJob("No money."));
-  await using worker = createWorker({ queue, db, only: ["charge"], handlers: { charge }, instrumentation: room.spy.listener });
+  await using worker = createWorker({
+    queue,
+    db,
+    only: ["charge"],
+    handlers: { charge },
+    instrumentation: room.spy.listener,
+  });
   await worker.start();
   await room.spy.next("job.failed");
   expect((await admin.listJobs(db, { status: "queued" })).jobs).toMatchObject([{ name: "alert" }]);
 });
 
 test("each queued job tells in one word what it waits for", async () => {
-  const words = async () => (await admin.findJobs(db, ACME)).map(({ waitsFor }) => waitsFor).toReversed();
+  const words = async () =>
+    (await admin.findJobs(db, ACME)).map(({ waitsFor }) => waitsFor).toReversed();
   const [retried] = [await add("mail"), await add("sync"), await add("sync"), await add("index")];
   await add("book", "beta");
   await add("book");
@@ -205,10 +242,14 @@ test("each queued job tells in one word what it waits for", async () => {
   });
   await worker.start();
   try {
-    await waitUntil("one waits for its retry, and one runs", async () => {
-      const { running } = await admin.countTaggedJobs(db, { ...ACME, name: "sync" });
-      return running === 1 && (await admin.getJob(db, retried))?.waitsFor === "retry";
-    }, { timeoutMs: 25_000 });
+    await waitUntil(
+      "one waits for its retry, and one runs",
+      async () => {
+        const { running } = await admin.countTaggedJobs(db, { ...ACME, name: "sync" });
+        return running === 1 && (await admin.getJob(db, retried))?.waitsFor === "retry";
+      },
+      { timeoutMs: 25_000 },
+    );
     expect(await words()).toEqual(["retry", null, "limit", "time", "order", "worker"]);
     await admin.pauseQueue(db, "default");
     expect((await words()).at(-1)).toBe("pause");
@@ -229,16 +270,23 @@ test("the journal keeps the tags, and lists by them from both tables", async () 
     retention: { done: "journal" },
   });
   await worker.start();
-  await waitUntil("all have moved", async () => (await room.rows("select from queue_journal")).length === 3, {
-    timeoutMs: 25_000,
-  });
+  await waitUntil(
+    "all have moved",
+    async () => (await room.rows("select from queue_journal")).length === 3,
+    {
+      timeoutMs: 25_000,
+    },
+  );
   const page = await admin.listJournal(db, { ...ACME, limit: 2 });
   expect(page.entries).toMatchObject([{ id: failed }, { id: second, ...ACME }]);
   expect(await admin.listJournal(db, { ...ACME, after: page.next })).toMatchObject({
     entries: [{ id: first }],
     next: null,
   });
-  expect(idsOf((await admin.listJournal(db, { ...ACME, name: "mail" })).entries)).toEqual([second, first]);
+  expect(idsOf((await admin.listJournal(db, { ...ACME, name: "mail" })).entries)).toEqual([
+    second,
+    first,
+  ]);
 });
 
 test("the SQL function tags a job as the library does, and locks none that has these tags", async () => {

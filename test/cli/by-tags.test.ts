@@ -17,8 +17,13 @@ test("jobs are found and changed by their tags", { timeout: 120_000 }, async () 
   const queue = createQueue({ jobs: { pay: defineJob({ payload, tags: (all) => all }) } });
   for (const [order, tenant] of ["acme", "acme", "beta"].entries())
     await queue.enqueueNow(room.db, "pay", { tenant, order });
-  const [listed, empty] = await Promise.all([run("jobs --tag tenant=acme"), run("cancel --tag tenant=")]);
-  expect(listed.output).toMatch(/\n2 +queued .* order=1 tenant=acme .* worker\n1 +queued [^\n]*\n$/);
+  const [listed, empty] = await Promise.all([
+    run("jobs --tag tenant=acme"),
+    run("cancel --tag tenant="),
+  ]);
+  expect(listed.output).toMatch(
+    /\n2 +queued .* order=1 tenant=acme .* worker\n1 +queued [^\n]*\n$/,
+  );
   expect(empty).toMatchObject({ code: 2, errors: expect.stringContaining("tags.tenant") });
   expect(await json("cancel --tag tenant=acme")).toEqual({
     jobs: [1, 2].map((id) => ({ id, answer: "cancelled" })),

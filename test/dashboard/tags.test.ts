@@ -16,8 +16,12 @@ const add = async (tenants: readonly string[]): Promise<readonly number[]> => {
   return (await room.db.transaction((tx) => queue.enqueueMany(tx, items))).map(({ id }) => id);
 };
 const fail = (ids: readonly unknown[]) =>
-  room.rows("update queue_jobs set status = 'failed', outcome = 'failed', finished_at = now() where id = any($1)", [ids]);
-const shownIds = (text: string): number[] => [...text.matchAll(/report #(\d+)/g)].map(([, id]) => Number(id));
+  room.rows(
+    "update queue_jobs set status = 'failed', outcome = 'failed', finished_at = now() where id = any($1)",
+    [ids],
+  );
+const shownIds = (text: string): number[] =>
+  [...text.matchAll(/report #(\d+)/g)].map(([, id]) => Number(id));
 
 test("lists and a job's page link to the jobs of each tag, whatever its text is", async () => {
   const [first, , last] = await add(['<b a="=">& ', "beta", '<b a="=">& ']);
@@ -43,6 +47,8 @@ test("the list of a tag has pages, and its buttons change no other customer's jo
   expect(shownIds((await browse(room).get(`${path}&after=${own[1]}`)).text)).toEqual([own[0]]);
   expect((await browse(room).post(path, { action: "requeue:all" })).text).toMatch(/^51 /);
   for (const tag of ["acme", "tenant%3D", "%3Dacme"])
-    expect(await browse(room).post(`/jobs?status=failed&tag=${tag}`, { action: "requeue:all" })).toMatchObject({ status: 400 });
+    expect(
+      await browse(room).post(`/jobs?status=failed&tag=${tag}`, { action: "requeue:all" }),
+    ).toMatchObject({ status: 400 });
   expect(await room.job(other)).toMatchObject({ status: "failed" });
 });

@@ -143,20 +143,26 @@ test.each(DATABASES)(
   },
 );
 
-test.each(DATABASES)("on $driver jobs are found and changed by their tags", { timeout: 60_000 }, async ({ open }) => {
-  const { db, close } = await open();
-  const note = defineJob({ payload: z.string(), tags: (tenant) => ({ tenant_id: tenant }) });
-  const tagged = createQueue({ jobs: { note } });
-  const own = createAdmin({ queue: tagged });
-  const { id } = await tagged.enqueueNow(db, "note", "10.5");
-  await tagged.enqueueNow(db, "note", "other");
-  const filter = { tags: { tenant_id: "10.5" } };
-  expect(await own.findJobs(db, filter)).toMatchObject([{ id, ...filter, waitsFor: "worker" }]);
-  expect(await db.transaction((tx) => own.cancelMany(tx, filter))).toEqual([{ id, answer: "cancelled" }]);
-  expect(await own.countTaggedJobs(db, filter)).toMatchObject({ queued: 0, cancelled: 1 });
-  expect(await own.listJournal(db, filter)).toMatchObject({ entries: [{ id, ...filter }] });
-  await close();
-});
+test.each(DATABASES)(
+  "on $driver jobs are found and changed by their tags",
+  { timeout: 60_000 },
+  async ({ open }) => {
+    const { db, close } = await open();
+    const note = defineJob({ payload: z.string(), tags: (tenant) => ({ tenant_id: tenant }) });
+    const tagged = createQueue({ jobs: { note } });
+    const own = createAdmin({ queue: tagged });
+    const { id } = await tagged.enqueueNow(db, "note", "10.5");
+    await tagged.enqueueNow(db, "note", "other");
+    const filter = { tags: { tenant_id: "10.5" } };
+    expect(await own.findJobs(db, filter)).toMatchObject([{ id, ...filter, waitsFor: "worker" }]);
+    expect(await db.transaction((tx) => own.cancelMany(tx, filter))).toEqual([
+      { id, answer: "cancelled" },
+    ]);
+    expect(await own.countTaggedJobs(db, filter)).toMatchObject({ queued: 0, cancelled: 1 });
+    expect(await own.listJournal(db, filter)).toMatchObject({ entries: [{ id, ...filter }] });
+    await close();
+  },
+);
 
 test("speaks of the tables of its queue, whatever the session's search path", async () => {
   const database = await createDatabase();

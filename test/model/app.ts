@@ -60,7 +60,12 @@ export const askedFor = <T>(ref: string, call: () => T): T => requests.run(conte
 export type Order = z.infer<typeof order>;
 
 /** An app that uses the features together, on this release. */
-export function createApp(release: Release, db: NodePgDatabase, ledger: Ledger, wantsContext: boolean) {
+export function createApp(
+  release: Release,
+  db: NodePgDatabase,
+  ledger: Ledger,
+  wantsContext: boolean,
+) {
   const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = release.queue;
   const { FailJob, JobFailedError } = release.queue;
   /** 0.2.0 knows no tags. A follow-up has the ref of its job. */

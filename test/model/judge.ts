@@ -103,7 +103,11 @@ export function createJudge({ db, queue, admin, ledger, hasTags }: App, retentio
         const idle = open.filter(({ job }) =>
           jobs.some(({ id, waitsFor }) => id === job.id && waitsFor === "worker"),
         );
-        ledger.check("a job says what it waits for", idle.length <= workIn(open).length, describe(idle));
+        ledger.check(
+          "a job says what it waits for",
+          idle.length <= workIn(open).length,
+          describe(idle),
+        );
       },
       { isolationLevel: "repeatable read" },
     );
@@ -122,7 +126,8 @@ export function createJudge({ db, queue, admin, ledger, hasTags }: App, retentio
 
   const checkEnd = async ({ id, name, ref }: Enqueued, effects: Effects): Promise<void> => {
     const isDone = effects.has(`${ref}: done`);
-    const hasEndedBadly = ledger.failures.has(id) || ledger.givenUp.has(id) || ledger.outdated.has(ref);
+    const hasEndedBadly =
+      ledger.failures.has(id) || ledger.givenUp.has(id) || ledger.outdated.has(ref);
     ledger.check("no job is lost", isDone || hasEndedBadly, `${name} ${id}`);
     const told = await queue
       .waitForJob(db, { id, name: name as "order" }, { timeoutMs: 20_000 })

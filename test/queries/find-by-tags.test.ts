@@ -32,12 +32,22 @@ test("pages have each job once and in order, wherever their ids lie in the ring"
   const id = fc
     .tuple(fc.nat(2), fc.constantFrom(0, 1, 2, 1_022, 1_023), fc.constantFrom(0, 1, 2, SECTION - 1))
     .map(([round, section, rest]) => round * RING + section * SECTION + rest || 3);
-  const job = fc.record({ id, tenant: fc.constantFrom("a", "a", "b"), outcome: fc.constantFrom(null, "done", "failed") });
+  const job = fc.record({
+    id,
+    tenant: fc.constantFrom("a", "a", "b"),
+    outcome: fc.constantFrom(null, "done", "failed"),
+  });
   const jobs = fc.uniqueArray(job, { selector: (each) => each.id, maxLength: 25, size: "max" });
   const property = fc.asyncProperty(jobs, fc.integer({ min: 2, max: 6 }), async (all, limit) => {
     await room.rows("delete from queue_jobs");
-    await insert("select * from json_to_recordset($1) as job (id bigint, tenant text, outcome text)", [JSON.stringify(all)]);
-    const own = all.filter(({ tenant }) => tenant === "a").map((each) => each.id).toSorted((a, b) => b - a);
+    await insert(
+      "select * from json_to_recordset($1) as job (id bigint, tenant text, outcome text)",
+      [JSON.stringify(all)],
+    );
+    const own = all
+      .filter(({ tenant }) => tenant === "a")
+      .map((each) => each.id)
+      .toSorted((a, b) => b - a);
     const filter = { tags: { tenant: "a" } };
     for (let first = 0; first <= own.length; first += limit) {
       const page = await admin.findJobs(room.db, filter, { limit, afterId: own[first - 1] });
@@ -78,7 +88,9 @@ test("a page reads few rows of a large, a past and a rare customer, with any sta
         nodes.length = 0;
         expect(await find()).toHaveLength(count);
         // The most are the four outcomes of each of 306 sections.
-        expect(Math.max(...nodes.map(rowsSeenBy)), `${statistics}, ${mode}, ${find}`).toBeLessThan(1_500);
+        expect(Math.max(...nodes.map(rowsSeenBy)), `${statistics}, ${mode}, ${find}`).toBeLessThan(
+          1_500,
+        );
         expect(nodes.length).toBeGreaterThan(0);
       }
     }
@@ -87,7 +99,11 @@ test("a page reads few rows of a large, a past and a rare customer, with any sta
 test("the index has no pending list, and no job without tags", async () => {
   const definition = "select pg_get_indexdef('queue_jobs_tags_idx'::regclass) as text";
   expect(await room.rows(definition)).toEqual([
-    { text: expect.stringMatching(/USING gin .* WITH \(fastupdate='?off'?\) WHERE \(tag_hashes IS NOT NULL\)$/) },
+    {
+      text: expect.stringMatching(
+        /USING gin .* WITH \(fastupdate='?off'?\) WHERE \(tag_hashes IS NOT NULL\)$/,
+      ),
+    },
   ]);
   const { tag_hashes: ofNone } = tagColumns("'{}'");
   expect(await room.rows(`select ${ofNone} as hashes`)).toEqual([{ hashes: null }]);

@@ -42,7 +42,9 @@ test("at least 95 % of claims and renewals touch no index, also of jobs with tag
   for (const statement of queueExtrasSql().split("--> statement-breakpoint")) {
     await database.pool.query(statement);
   }
-  const tags = tagColumns("case when n > 1000 then jsonb_build_object('tenant', 't' || n % 7, 'order', n::text) end");
+  const tags = tagColumns(
+    "case when n > 1000 then jsonb_build_object('tenant', 't' || n % 7, 'order', n::text) end",
+  );
   await database.pool.query(
     `insert into queue_jobs (queue, name, payload, idempotency_key, input_hash, tags, tag_hashes)
        select 'default', 'note', jsonb_build_object('id', gen_random_uuid()), 'key ' || n, sha256(n::text::bytea),

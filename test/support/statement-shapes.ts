@@ -39,7 +39,11 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LOOK_AT_JOBS: BOTH.map((reads) => ({ journal: reads, createdAt: reads, errors: reads })),
   OF_KIND: [CLAIM_IN_TURNS],
   READ_FAMILIES: BOTH,
-  READ_JOURNAL: [ALL_ENTRIES, { id: 1, names: ["a"], key: "a", tags: null, beforeMs: 0, after: "0_0" }, { ...ALL_ENTRIES, names: ["a"], tags: "{}" }],
+  READ_JOURNAL: [
+    ALL_ENTRIES,
+    { id: 1, names: ["a"], key: "a", tags: null, beforeMs: 0, after: "0_0" },
+    { ...ALL_ENTRIES, names: ["a"], tags: "{}" },
+  ],
   READ_PAYLOADS: PAGES,
   REQUEUE_JOBS: BOTH,
   SEARCH_HEADS: BOTH,

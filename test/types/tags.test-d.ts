@@ -9,7 +9,11 @@ declare const maybe: string | undefined;
 const payload = z.object({ tenant: z.string(), orderId: z.int().optional(), at: z.object({}) });
 const jobs = defineJobs({
   invoice: defineJob({ payload, tags: ({ tenant, orderId }) => ({ tenant, order: orderId }) }),
-  answer: defineJob({ payload, result: z.string(), tags: ({ tenant }) => (tenant ? { user: tenant } : null) }),
+  answer: defineJob({
+    payload,
+    result: z.string(),
+    tags: ({ tenant }) => (tenant ? { user: tenant } : null),
+  }),
   plain: defineJob({ payload }),
 });
 const admin = createAdmin({ queue: createQueue({ jobs }) });
@@ -48,6 +52,8 @@ test("a tag is a text or a number from the payload", () => {
 test("each admin fits the plain type, which takes any tag", async () => {
   const all: readonly Admin[] = [admin, untagged];
   const named: Admin<"plain"> = untagged;
-  expectTypeOf(await all[0]?.listJobIds(db, { tags: { any: 1 } })).toExtend<readonly number[] | undefined>();
+  expectTypeOf(await all[0]?.listJobIds(db, { tags: { any: 1 } })).toExtend<
+    readonly number[] | undefined
+  >();
   expectTypeOf(named).toExtend<Admin>();
 });

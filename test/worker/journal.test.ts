@@ -109,7 +109,12 @@ test("a done job moves to the journal, however its handler ends it", async () =>
     await room.rows("select result from queue_processed_keys where name = 'measured'"),
   ).toEqual([{ result: 3 }]);
   expect((await admin.listJournal(room.db)).entries.toSorted((a, b) => a.id - b.id)).toEqual(
-    found.map((entry) => ({ ...entry, reusedId: undefined, tags: undefined, tagHashes: undefined })),
+    found.map((entry) => ({
+      ...entry,
+      reusedId: undefined,
+      tags: undefined,
+      tagHashes: undefined,
+    })),
   );
 });
 

@@ -61,7 +61,8 @@ const LIMITED = { queue: "limited", limitKey: () => "tenant" };
 const SQL_LIMITED = "queue => 'limited', limit_key => 'tenant'";
 const LIMITED_ROW = { queue: "limited", fair_key: "tenant", is_in_line: true };
 
-const tags = ({ at }: z.output<typeof payload>) => (at === "old" ? { old: 1 } : { tenant: "acme", order: 7 });
+const tags = ({ at }: z.output<typeof payload>) =>
+  at === "old" ? { old: 1 } : { tenant: "acme", order: 7 };
 const TAGGED_ROW = { tags: { tenant: "acme", order: "7" } };
 
 const CASES: Readonly<Record<string, Case>> = {
@@ -325,7 +326,9 @@ const WAYS: Readonly<Record<string, Way>> = {
           : `queue_enqueue${name.startsWith("unique") ? "_unique" : ""}`;
         await room.rows(`select ${called}($1, $2, ${CASES[name]?.sql})`, [name, PAYLOAD]);
       }
-      await room.rows("select queue_tag(id, $1) from queue_jobs where name ilike '%tags'", [tags(PAYLOAD)]);
+      await room.rows("select queue_tag(id, $1) from queue_jobs where name ilike '%tags'", [
+        tags(PAYLOAD),
+      ]);
     },
   },
 };
@@ -349,7 +352,9 @@ describe.for(Object.keys(WAYS))("%s", (way) => {
 
   test("lets the index find the tags", async () => {
     const found = await createAdmin({ queue }).findJobs(room.db, TAGGED_ROW);
-    expect(new Set(found.map(({ name }) => name))).toEqual(new Set(names.filter((name) => /tags$/i.test(name))));
+    expect(new Set(found.map(({ name }) => name))).toEqual(
+      new Set(names.filter((name) => /tags$/i.test(name))),
+    );
   });
 
   test("stores the hash that an enqueue makes of the same payload", async () => {

@@ -18,7 +18,12 @@ const ERROR = `case n % 7
  * The customers, whose names are the tag "tenant". Of all jobs, "rare" has the three oldest, "past" the next tenth, and
  * "large" a tenth that is spread over the rest. A thousand others share what is left.
  */
-const TENANTS = ["rare", "past", "large", ...Array.from({ length: 1_000 }, (_, nth) => `usual ${nth}`)];
+const TENANTS = [
+  "rare",
+  "past",
+  "large",
+  ...Array.from({ length: 1_000 }, (_, nth) => `usual ${nth}`),
+];
 
 /** The two columns of the tags of a customer, by SQL for its number from 1 on. */
 const tagsOf = (nth: string): string =>

@@ -33,7 +33,10 @@ export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
 ];
 
 /** A run with a smaller table says nothing about the goal. */
-const slowestPage = (outcomes: readonly Outcome[], fits: (label: string) => boolean): Figure | undefined =>
+const slowestPage = (
+  outcomes: readonly Outcome[],
+  fits: (label: string) => boolean,
+): Figure | undefined =>
   outcomes
     .find(({ name, run }) => name === "dashboard" && run.jobs * ROWS_PER_JOB >= 10_000_000)
     ?.result.rows.filter(({ label }) => fits(label))

@@ -120,8 +120,11 @@ function hasMoreOpen(counts: readonly JobCounts[]): boolean {
  * Whether there is more after a page. If the page continues an earlier one, the counted jobs may
  * have been on that one.
  */
-const isCutShort = ({ jobs, next }: FilledPage, wanted: number, from: string | undefined): boolean =>
-  next !== null && jobs.length < wanted && (from === undefined || jobs.length > 0);
+const isCutShort = (
+  { jobs, next }: FilledPage,
+  wanted: number,
+  from: string | undefined,
+): boolean => next !== null && jobs.length < wanted && (from === undefined || jobs.length > 0);
 
 /** The queue in which an earlier page ended. Its `next` begins with its filter. */
 function queueOf(next: string): string | undefined {

@@ -255,7 +255,11 @@ export const cancel = defineChange({
   about: `Cancels jobs that wait, and asks the workers of running ones to end them.
 --ordering-key and --tag mean both, and failed jobs that hold their ordering key, unless --status
 says otherwise.`,
-  examples: ["cancel 4711 4712", "cancel --name report --queue default", "cancel --tag tenant=acme"],
+  examples: [
+    "cancel 4711 4712",
+    "cancel --name report --queue default",
+    "cancel --tag tenant=acme",
+  ],
   states: ["queued", "running"],
   statesOfKey: USUAL_STATES.cancel,
   flags: [{ name: WITH_CHILDREN, about: "also the jobs that their steps have enqueued" }],

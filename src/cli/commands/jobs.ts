@@ -33,7 +33,15 @@ import {
   timeOf,
   UsageError,
 } from "../command.js";
-import { errorOption, filterOptions, keyOf, keyOptions, stateOf, tagOption, tagsOf } from "../job-options.js";
+import {
+  errorOption,
+  filterOptions,
+  keyOf,
+  keyOptions,
+  stateOf,
+  tagOption,
+  tagsOf,
+} from "../job-options.js";
 import { type Column, type Output, paragraphs, table } from "../output.js";
 
 /** How many jobs of each state are shown if no state is asked for. */
@@ -68,7 +76,8 @@ one of their ordering key stand behind the others, as "blocked".
     const key = keyOf(options, status);
     if (key !== undefined) return jobsOfKey(await open(), key, options);
     const tags = tagsOf(options);
-    if (tags !== undefined) return jobsOfKey(await open(), { ...tags, status, name, queue, error }, options);
+    if (tags !== undefined)
+      return jobsOfKey(await open(), { ...tags, status, name, queue, error }, options);
     if (status === undefined && options.after !== undefined)
       throw new UsageError("--after needs the --status, --name and --queue of the earlier page.");
     const limit = limitOf(options);

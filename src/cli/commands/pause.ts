@@ -18,7 +18,12 @@ interface NameCommand extends Pick<Command, "about" | "examples"> {
   readonly kind: string;
   readonly options?: Command["options"];
   /** @param key The value of `--key`, if the command has that option. */
-  readonly change: (admin: Admin, tx: PgExecutor, name: string, key?: string) => Promise<NameAnswer>;
+  readonly change: (
+    admin: Admin,
+    tx: PgExecutor,
+    name: string,
+    key?: string,
+  ) => Promise<NameAnswer>;
 }
 
 /** Defines a command that changes all named queues or schedules, or none of them. */

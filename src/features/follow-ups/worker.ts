@@ -122,7 +122,12 @@ function prepared(
   }
 }
 
-const NO_KEYS = { idempotencyKey: undefined, orderingKey: undefined, limitKey: undefined, tags: undefined };
+const NO_KEYS = {
+  idempotencyKey: undefined,
+  orderingKey: undefined,
+  limitKey: undefined,
+  tags: undefined,
+};
 
 type Followed = AwaitingJob & { readonly followUp: NewJob };
 

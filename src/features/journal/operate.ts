@@ -70,7 +70,15 @@ export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
 });
 
 function checkFilter(filter: TaggedFilter, jobs: JobNames): JournalRequest {
-  refuseUnknownOptions(WHO, filter, ["id", "name", "idempotencyKey", "tags", "before", "after", "limit"]);
+  refuseUnknownOptions(WHO, filter, [
+    "id",
+    "name",
+    "idempotencyKey",
+    "tags",
+    "before",
+    "after",
+    "limit",
+  ]);
   const { id, name, before, after = null, limit = 50 } = filter;
   if (id !== undefined) checkId(`${WHO}: id`, id);
   if (name !== undefined) checkText(`${WHO}: name`, name);
@@ -185,7 +193,10 @@ const latestOf = (table: keyof typeof OWN, conditions: readonly string[]): strin
   rowsOf(table, `${[hasEnded(), ...conditions].join(" and ")} ${LATEST}`);
 
 const taggedOf = (table: keyof typeof OWN, conditions: readonly string[]): string =>
-  rowsOf(table, `id = any(array(${newestTagged(table, ["true", ...conditions].join(" and "), ROWS)}))`);
+  rowsOf(
+    table,
+    `id = any(array(${newestTagged(table, ["true", ...conditions].join(" and "), ROWS)}))`,
+  );
 
 /** One statement reads both tables, so a job that moves meanwhile is seen once. */
 const entriesOf = (parts: readonly string[], order: string): string => `
@@ -211,7 +222,8 @@ function byTime(names: JournalRequest["names"], conditions: readonly string[]): 
 
 /** The index of tags has the order of ids, so only the id of a cursor counts. */
 function byTags(names: JournalRequest["names"], conditions: readonly string[]): string {
-  const ofNames = names === null ? [] : [`name in (${names.map((_, index) => `$name${index}::text`).join()})`];
+  const ofNames =
+    names === null ? [] : [`name in (${names.map((_, index) => `$name${index}::text`).join()})`];
   const all = [...ofNames, ...conditions];
   const parts = [taggedOf("{journal}", all.map(inJournal)), taggedOf("{jobs}", all)];
   return withoutJit(entriesOf(parts, `order by id desc limit ${ROWS}`), "place", "entry");
@@ -261,8 +273,11 @@ async function readJournal(
   const { names, ...values } = request;
   const byName = Object.fromEntries((names ?? []).map((name, index) => [`name${index}`, name]));
   const { tags, after } = request;
-  const ofTags = tags === null ? {} : tagValues(tags, JOB_OUTCOMES, Number(after?.split("_")[1] ?? 0));
-  const rows = await executor.run(READ_JOURNAL(tables, request, { ...values, ...byName, ...ofTags }));
+  const ofTags =
+    tags === null ? {} : tagValues(tags, JOB_OUTCOMES, Number(after?.split("_")[1] ?? 0));
+  const rows = await executor.run(
+    READ_JOURNAL(tables, request, { ...values, ...byName, ...ofTags }),
+  );
   const page = rows.slice(0, request.limit);
   return {
     entries: page.map((row) => entryOf(JSON.parse(String(row["entry"])))),

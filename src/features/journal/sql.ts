@@ -33,6 +33,7 @@ function writeJournal(deleted: string, worker: string): string {
 
 /** The journal's part of the statements that delete jobs. */
 export const JOURNAL_SQL: JournalSql = {
-  columns: "queue, ordering_key, freed_key, attempts, created_at, started_at, finished_at, outcome, locked_by, tags, tag_hashes",
+  columns:
+    "queue, ordering_key, freed_key, attempts, created_at, started_at, finished_at, outcome, locked_by, tags, tag_hashes",
   parts: writeJournal,
 };

@@ -2,7 +2,12 @@
 import { type AdminQueue, executorOf } from "../../admin/arguments.js";
 import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
 import { timeText, utcText } from "../../admin/report/texts.js";
-import { checkInteger, checkText, invalidOption, refuseUnknownOptions } from "../../base/options.js";
+import {
+  checkInteger,
+  checkText,
+  invalidOption,
+  refuseUnknownOptions,
+} from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import type { JobKey } from "../../define/job-definition.js";
 import { type LimitOverride, limitsClaims } from "../../define/queue-limits.js";

@@ -41,11 +41,7 @@ const changeText = (isPaused: boolean, change: string, answer: string): string =
 /** The last error stays, since it may be the reason for the pause. */
 const PAUSE = statement(
   "pause_user_schedule",
-  changeText(
-    false,
-    "paused_at = statement_timestamp(), next_due_at = null, errors = 0",
-    "paused",
-  ),
+  changeText(false, "paused_at = statement_timestamp(), next_due_at = null, errors = 0", "paused"),
 );
 
 /** Occurrences during the pause are skipped. A time that is ahead of the clock stays, so that no occurrence is enqueued twice. */

@@ -22,7 +22,8 @@ export const whole = (column: string): string =>
   `date_trunc('milliseconds', least(greatest(${column}, 'epoch'), '9999-01-01 00:00:00+00'))`;
 
 /** SQL for a time in milliseconds since 1970, as a text. */
-export const inMs = (time: string): string => `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
+export const inMs = (time: string): string =>
+  `round(date_part('epoch', ${time}) * 1000)::bigint::text`;
 
 /** SQL for the time that is so many milliseconds after 1970. */
 export const instantOf = (ms: string): string =>

@@ -162,7 +162,9 @@ const forNextRound = (column: string, value: string): string =>
 export const SETTLE_RESTART: WayOfFeature = (item) => ({
   set: `${TO_QUEUED}, ${dueAt("statement_timestamp()")},
     ${forNextRound("payload", item.json("payload"))}, ${forNextRound("payload_version", "1")},
-    ${Object.entries(tagColumns(`coalesce(${item.text("tags")}::jsonb, tags)`)).map(([column, value]) => forNextRound(column, value)).join(", ")},
+    ${Object.entries(tagColumns(`coalesce(${item.text("tags")}::jsonb, tags)`))
+      .map(([column, value]) => forNextRound(column, value))
+      .join(", ")},
     ${forNextRound("attempts", "0")}, ${forNextRound("expired_leases", "0")}`,
   returns: `, created_at, started_at, ${item.json("received")} as received`,
   parts: restartParts,

@@ -22,7 +22,11 @@ export const tagValues = (
   tags: string,
   outcomes: readonly (JobOutcome | null)[],
   beforeId: number,
-): Values => ({ tags, outcomes: textList(outcomes), beforeId: beforeId || Number.MAX_SAFE_INTEGER });
+): Values => ({
+  tags,
+  outcomes: textList(outcomes),
+  beforeId: beforeId || Number.MAX_SAFE_INTEGER,
+});
 
 /** As a subquery, it is parsed once and not for each row. */
 const TAGS = "(select $tags::text::jsonb)";
