@@ -16,7 +16,9 @@ test.each(DATABASES)("on $driver a message is sent once", async ({ open }) => {
   for (const name of ["said", "unheard"] as const) {
     const answers = await db.transaction((tx) =>
       Promise.all(
-        texts.map((text) => queue.send(tx, name, "a", { the_text: text }, { idempotencyKey: text })),
+        texts.map((text) =>
+          queue.send(tx, name, "a", { the_text: text }, { idempotencyKey: text }),
+        ),
       ),
     );
     expect(answers.map(({ created }) => created)).toEqual([true, true, false]);

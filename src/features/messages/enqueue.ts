@@ -186,7 +186,10 @@ async function sendOnce(
         ? await drizzleExecutor(tx).run(sendMessage(parts.tables, message))
         : [await insertWithSubscribers(parts, tx, message, jobs)];
     if (answer?.earlier === "other")
-      throw conflict(message, "Its idempotency key belongs to another key or value. Use another one");
+      throw conflict(
+        message,
+        "Its idempotency key belongs to another key or value. Use another one",
+      );
     if (answer?.earlier !== "unseen") return answer?.earlier !== "same";
   }
   throw keyContended();
