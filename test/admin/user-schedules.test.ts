@@ -73,7 +73,9 @@ test("operators pause and resume them, and see the pause", async () => {
     { key: "bob<i>", lastError: null, pausedAt: null, nextDueAt: FAR_AT },
   ]);
   expect(await run("resume-schedule", "digest", "--key", "ada")).toContain("digest: resumed");
-  await expect(admin.pauseUserSchedule(room.db, { name: "digest" } as never)).rejects.toMatchObject({
-    code: "INVALID_OPTION",
-  });
+  await expect(admin.pauseUserSchedule(room.db, { name: "digest" } as never)).rejects.toMatchObject(
+    {
+      code: "INVALID_OPTION",
+    },
+  );
 });

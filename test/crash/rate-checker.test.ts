@@ -8,7 +8,11 @@ import { QUEUE_RATE, TENANT_LIMIT, TENANT_PER_MS } from "../../tools/crash/plan/
 function ledgerOf(claims: readonly Partial<RatedClaim>[]): Ledger {
   const usual = { version: 1, limitKey: "a", statementMs: 0, limit: null, heldUntilMs: null };
   const ratedClaims = claims.map((claim, seq) => ({ ...usual, seq, jobId: seq, ...claim }));
-  const attempts = ratedClaims.map((claim) => ({ ...claim, what: "start", atMs: claim.statementMs }));
+  const attempts = ratedClaims.map((claim) => ({
+    ...claim,
+    what: "start",
+    atMs: claim.statementMs,
+  }));
   return { ratedClaims, attempts } as unknown as Ledger;
 }
 

@@ -50,7 +50,11 @@ test.each([
   ["is paused", "insert into queue_controls (queue, paused_at) values ('mails', now())", 2],
   ["is held", hold("now() + interval '1 hour'"), 2],
   ["was held", hold("now()"), 12],
-  ["has a rate", "insert into queue_limits (queue, max_starts, per_ms) values ('mails', 2, 999)", 2],
+  [
+    "has a rate",
+    "insert into queue_limits (queue, max_starts, per_ms) values ('mails', 2, 999)",
+    2,
+  ],
 ])("if a queue %s, it counts what workers could run", async (_, statement, count) => {
   await insert(2, RUNNING);
   await insert(10);

@@ -44,7 +44,8 @@ export function goalsOf(outcomes: readonly Outcome[]): readonly Goal[] {
 }
 
 function tenantGoals(outcomes: readonly Outcome[]): readonly Goal[] {
-  const rate = (row: string) => cellOf(outcomes, "tenants", `${OURS}, 1,000 tenants${row}`, "jobs/s");
+  const rate = (row: string) =>
+    cellOf(outcomes, "tenants", `${OURS}, 1,000 tenants${row}`, "jobs/s");
   return [
     {
       what: "drain with a limit for each of 1,000 tenants",

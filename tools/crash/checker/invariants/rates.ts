@@ -30,7 +30,12 @@ export function ratesAreKept({ attempts, ratedClaims }: Ledger): Verdict {
     .toSorted((a, b) => a.atMs - b.atMs);
   lookAtWindows(inquiry, calls, QUEUE_RATE.perMs, () => QUEUE_RATE.count);
   for (const ofKey of groupBy(calls, ({ limitKey }) => limitKey).values())
-    lookAtWindows(inquiry, ofKey, TENANT_PER_MS, ({ limit }) => (limit ?? TENANT_LIMIT).starts.count);
+    lookAtWindows(
+      inquiry,
+      ofKey,
+      TENANT_PER_MS,
+      ({ limit }) => (limit ?? TENANT_LIMIT).starts.count,
+    );
   return inquiry.verdict();
 }
 
