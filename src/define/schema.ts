@@ -28,10 +28,11 @@ export type AnySchema = any;
 
 /**
  * Picks the library. It is an index, since the compiler resolves that by the constraint of a type parameter: in a
- * function that is generic over zod's schemas, `SchemaInput<S>` and `z.input<S>` fit each other.
+ * function that is generic over zod's schemas, `SchemaInput<S>` and `z.input<S>` fit each other. `any` is no
+ * schema of zod, so that its types are unknown.
  */
 type LibraryOf<S> = S extends { readonly _zod: object }
-  ? unknown extends S
+  ? 0 extends 1 & S
     ? "other"
     : "zod"
   : "other";
