@@ -101,15 +101,14 @@ export function createSend<S extends MessageMap, C>(
     tx: PgExecutor,
     name: string,
     givenKey: JobKey,
-    given: unknown,
-    ...rest: readonly [options?: SendOptions<unknown> | undefined]
+    ...rest: readonly [value: unknown, options?: SendOptions<unknown> | undefined]
   ): Promise<Sent | undefined> {
     if (!isTransaction(tx))
       throw new QueueError(
         "NOT_A_TRANSACTION",
         "send() needs the `tx` of db.transaction(async (tx) => …).",
       );
-    const [options = {}] = rest;
+    const [given, options = {}] = rest;
     refuseUnknownOptions("send options", options, ["idempotencyKey", "context"]);
     const schema = messageSchema(messages, name);
     const what = `Message "${name}"`;
@@ -126,10 +125,12 @@ export function createSend<S extends MessageMap, C>(
       }),
     };
     const names = subscribers.get(name) ?? [];
-    const jobs = names.map((job) => prepareSubscriber(parts, job, given, value, options.context));
+    const jobs = names.map((job) =>
+      prepareSubscriber(parts, job, { ...value, given }, options.context),
+    );
     refuseTooLarge(what, jobs);
     const created = await sendOnce(parts, tx, message, jobs);
-    return rest.length > 0 ? { created } : undefined;
+    return rest.length > 1 ? { created } : undefined;
   }
   return send as unknown as SendMessage<S, C>["send"];
 }
@@ -138,8 +139,7 @@ export function createSend<S extends MessageMap, C>(
 function prepareSubscriber(
   parts: EnqueueParts,
   name: string,
-  given: unknown,
-  { input, stored }: ParsedPayload,
+  { given, input, stored }: ParsedPayload & { readonly given: unknown },
   context: unknown,
 ): NewJob {
   const definition = definitionOf(parts.jobs, name);
