@@ -117,3 +117,31 @@ export const blockersOf = (queue: string, key: string): string => `
     when ${countedHeadLock(queue, key)} then 0
     else ${BLOCKED}
   end`;
+
+/** An ordering key of a queue. */
+export interface OrderingKey {
+  readonly queue: string;
+  readonly key: string;
+}
+
+/** Up to `limit` ordering keys that have blocked jobs, after the key `after`. Null begins at the first key. */
+export interface KeyRange {
+  readonly after: OrderingKey | null;
+  readonly limit: number;
+}
+
+const waitingAfter = (queue: string, key: string): string => `
+  select queue, ordering_key as key from {jobs}
+  where ${isBlocked()} and (queue, ordering_key) > (${queue}, ${key})
+  order by queue, ordering_key limit 1`;
+
+/**
+ * SQL for the next `limit` ordering keys with blocked jobs, found by one index lookup for each. A scan would read every
+ * blocked job.
+ */
+export const keysWithBlockedJobs = (limit: string, afterQueue = "''", afterKey = "''"): string => `
+  with recursive found as (
+    (${waitingAfter(afterQueue, afterKey)})
+    union all
+    select next.queue, next.key from found cross join lateral (${waitingAfter("found.queue", "found.key")}) as next
+  ) select queue, key from found limit ${limit}`;

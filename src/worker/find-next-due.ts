@@ -12,7 +12,7 @@ import { limitsDue } from "../features/limits/due-sql.js";
 import { type ClaimLimit, claimLimits } from "../features/limits/sql.js";
 import { OLD_ROWS_DUE } from "../features/old-rows/sql.js";
 import { hasOrderRules } from "../features/ordering/define.js";
-import { orderingDue } from "../features/ordering/sql.js";
+import { orderingDue, UNBLOCK_DUTY } from "../features/ordering/sql.js";
 import type { RestQuestions } from "../features/rest/worker.js";
 import { nextOccurrence, schedulesDue } from "../features/schedules/sql.js";
 import { startWithinDue } from "../features/start-within/sql.js";
@@ -74,7 +74,7 @@ export const duePieces = (options: NextDueOptions): readonly DuePiece[] => [
   limitsDue(options.limits),
   unreadableDue(options.staysAwayMs),
   orderingDue(options.hasOrderRules),
-  outdatedDue(options.cancellingNames ?? {}),
+  outdatedDue(options.cancellingNames ?? {}, UNBLOCK_DUTY),
   stepsDue(options.hasMessages),
   followUpsDue(options.cancelNames ?? []),
   startWithinDue(options.expiringNames ?? []),

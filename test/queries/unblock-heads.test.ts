@@ -2,7 +2,8 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor, type Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
-import { type Claims, type OrderingKey, unblockHeads } from "../../src/features/ordering/sql.js";
+import { type Claims, unblockHeads } from "../../src/features/ordering/sql.js";
+import type { OrderingKey } from "../../src/row/heads.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const unblock = unblockHeads(tableNames());

@@ -2,8 +2,8 @@
 import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { tellOfCancels } from "../../engine/listen/sql.js";
 import { IS_ALIVE, wakeFor } from "../../enqueue/wake.js";
-import { tellOfCancels } from "../../features/follow-ups/cancelled-sql.js";
 import { wakeForKeysOf } from "../../features/ordering/sql.js";
 import { CHILD_CANCELLED, wakeParents } from "../../features/steps/wake-sql.js";
 import { isUnreadable } from "../../features/unreadable/sql.js";

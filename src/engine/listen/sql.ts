@@ -9,6 +9,15 @@ export const CONTROLS_CHANGED = "controls";
 /** SQL that sends this notification, unless no worker is there. Workers then claim, and give back the prefetched jobs of paused queues. */
 export const NOTIFY_ALL = `(select count(pg_notify('{channel}', '${CONTROLS_CHANGED}')) from (select from {workers} where ${IS_ALIVE} limit 1) as worker)`;
 
+/** The payload of a notification for all workers: a job was cancelled. */
+export const CANCELLED = "cancelled";
+
+/** SQL that notifies the workers, if one of them follows up the cancels of one of these names. `names` is a query. */
+export const tellOfCancels = (names: string): string => `(
+  select count(pg_notify('{channel}', '${CANCELLED}'))
+  from (select from {workers} where ${IS_ALIVE} and cancel_names && array(${names}) limit 1) as worker
+)`;
+
 /** What an enqueue has to know about a worker to wake it. */
 export interface WorkerRegistration {
   readonly workerId: string;

@@ -8,18 +8,18 @@ import type { Executor } from "../../db/executor.js";
 import { readIntegers, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { ClaimedJob } from "../../engine/claim/answer.js";
+import { tellOfCancels } from "../../engine/listen/sql.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
-import { firstOf, openOf } from "../../row/heads.js";
-import { BLOCKED, hasStatus, isOpen } from "../../row/states.js";
-import { TO_CANCELLED } from "../../row/transitions.js";
-import { tellOfCancels } from "../follow-ups/cancelled-sql.js";
 import {
+  firstOf,
   type KeyRange,
   keysWithBlockedJobs,
   type OrderingKey,
-  UNBLOCK_DUTY,
-} from "../ordering/sql.js";
+  openOf,
+} from "../../row/heads.js";
+import { BLOCKED, hasStatus, isOpen } from "../../row/states.js";
+import { TO_CANCELLED } from "../../row/transitions.js";
 import { OWN_IDS } from "./sql.js";
 
 /** The present name of each job that has `cancelsRunning`, by all its names. */
@@ -128,12 +128,12 @@ export async function isOutdated(
 }
 
 /** An outdated job is work for the duty that unblocks jobs. The part `ordering_key` is that of `orderingDue`. */
-export const outdatedDue = (names: CancellingNames): DuePiece =>
+export const outdatedDue = (names: CancellingNames, unblockDuty: string): DuePiece =>
   Object.keys(names).length === 0
     ? {}
     : {
         duty: {
-          name: UNBLOCK_DUTY,
+          name: unblockDuty,
           hasWork: `exists (${outdatedOf("ordering_key")} and head.cancel_requested_at is null)`,
         },
         values: { cancelling: JSON.stringify(names) },

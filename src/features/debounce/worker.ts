@@ -16,8 +16,7 @@ import type {
 import type { ClaimedJob } from "../../engine/claim/answer.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import { HeldJob } from "../../engine/hold/held-job.js";
-import type { OrderingKey } from "../ordering/sql.js";
-import type { EndHeads } from "../ordering/worker.js";
+import type { KeyRange, OrderingKey } from "../../row/heads.js";
 import { type CancellingNames, cancelOutdated, isOutdated, lockAlone } from "./outdated-sql.js";
 
 /** Those of the names, earlier ones included, whose definitions have `cancelsRunning`. */
@@ -31,7 +30,12 @@ export const cancellingNames = (jobs: JobMap, names: readonly string[]): Cancell
 interface DebounceWorker extends WorkerFeature {
   /** Takes the place of the worker's own. */
   readonly transact: GuardedTransaction;
-  readonly endHeads?: EndHeads;
+  /** Cancels the outdated jobs of these ordering keys, and of those in the range. */
+  readonly endHeads?: (
+    executor: Executor,
+    keys: readonly OrderingKey[],
+    range?: KeyRange,
+  ) => Promise<void>;
 }
 
 /** A commit tries so often to lock its job's row, so many milliseconds apart. A renewal or a step has the row for a moment. */

@@ -15,20 +15,10 @@ import { integerList, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wokenPart } from "../../engine/settle/sql.js";
-import { IS_ALIVE } from "../../enqueue/wake.js";
 import type { NewJob } from "../../row/insert.js";
 import { mayRead } from "../../row/installed.js";
 import { lacksFollowUp } from "../../row/states.js";
 import { type FollowUp, followUpsSql, readFollowUps } from "./sql.js";
-
-/** The payload of a notification for all workers: a job was cancelled. */
-export const CANCELLED = "cancelled";
-
-/** SQL that notifies the workers, if one of them follows up the cancels of one of these names. `names` is a query. */
-export const tellOfCancels = (names: string): string => `(
-  select count(pg_notify('{channel}', '${CANCELLED}'))
-  from (select from {workers} where ${IS_ALIVE} and cancel_names && array(${names}) limit 1) as worker
-)`;
 
 /** A registration expires so long after the last worker that had the option. Workers renew it once a day. */
 const REGISTERED_DAYS = 30;

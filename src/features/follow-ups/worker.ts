@@ -8,13 +8,13 @@ import type { JobMap } from "../../define/job-definition.js";
 import { storedError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
+import { CANCELLED } from "../../engine/listen/sql.js";
 import { type Admission, PARSED, prepareJob } from "../../enqueue/prepare-job.js";
 import type { NewJob } from "../../row/insert.js";
 import { readCancelledSteps, type StepOfCancelled } from "../steps/cancelled-sql.js";
 import type { ChildEnd } from "../steps/children-sql.js";
 import {
   type AwaitingJob,
-  CANCELLED,
   FOLLOW_UP_DUTY,
   findCancelled,
   followUpCancelled,

@@ -22,22 +22,18 @@ import { pairValues, requestedPairs } from "../../engine/claim/sql.js";
 import type { DuePiece } from "../../engine/next-due.js";
 import { wakeFor } from "../../enqueue/wake.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
-import { firstOf, headLock, holderOf, openOf } from "../../row/heads.js";
+import {
+  firstOf,
+  headLock,
+  holderOf,
+  type KeyRange,
+  keysWithBlockedJobs,
+  type OrderingKey,
+  openOf,
+} from "../../row/heads.js";
 import { BLOCKED, hasNoLease, hasStatus, isBlocked, isDue, isReady } from "../../row/states.js";
 import { isOwnStep } from "../../row/steps.js";
 import { block, TO_QUEUED, unblock } from "../../row/transitions.js";
-
-/** An ordering key of a queue. */
-export interface OrderingKey {
-  readonly queue: string;
-  readonly key: string;
-}
-
-/** Up to `limit` ordering keys that have blocked jobs, after the key `after`. Null begins at the first key. */
-export interface KeyRange {
-  readonly after: OrderingKey | null;
-  readonly limit: number;
-}
 
 /** The claims of the worker that unblocks jobs. The jobs are placed where these claims find them. */
 export interface Claims {
@@ -197,22 +193,6 @@ const UNBLOCK_HEADS = statementByShape(
   ) as again, (select workers from woken) as woken
   from freed`,
 );
-
-const waitingAfter = (queue: string, key: string): string => `
-  select queue, ordering_key as key from {jobs}
-  where ${isBlocked()} and (queue, ordering_key) > (${queue}, ${key})
-  order by queue, ordering_key limit 1`;
-
-/**
- * SQL for the next `limit` ordering keys with blocked jobs, found by one index lookup for each. A scan would read every
- * blocked job.
- */
-export const keysWithBlockedJobs = (limit: string, afterQueue = "''", afterKey = "''"): string => `
-  with recursive found as (
-    (${waitingAfter(afterQueue, afterKey)})
-    union all
-    select next.queue, next.key from found cross join lateral (${waitingAfter("found.queue", "found.key")}) as next
-  ) select queue, key from found limit ${limit}`;
 
 const SEARCH_HEADS = statementByShape(
   named("search_heads"),

@@ -10,16 +10,9 @@ import { jittered, monotonicMs } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
 import { UncheckedClaimError } from "../../engine/claim/request.js";
 import type { RefusedJobs, WorkerContext, WorkerFeature } from "../../engine/context.js";
-import { HEAD_OUTDATED } from "../../row/heads.js";
+import { HEAD_OUTDATED, type KeyRange, type OrderingKey } from "../../row/heads.js";
 import { hasOrderRules } from "./define.js";
-import {
-  type Claims,
-  checkOrder,
-  type KeyRange,
-  type OrderingKey,
-  UNBLOCK_DUTY,
-  unblockHeads,
-} from "./sql.js";
+import { type Claims, checkOrder, UNBLOCK_DUTY, unblockHeads } from "./sql.js";
 import { type AnswerWithSuccessors, successorHooks } from "./successors.js";
 
 interface OrderingWorker extends WorkerFeature {
@@ -28,7 +21,7 @@ interface OrderingWorker extends WorkerFeature {
 }
 
 /** Ends the heads that must not go on, among these ordering keys and those of the range. */
-export type EndHeads = (
+type EndHeads = (
   executor: Executor,
   keys: readonly OrderingKey[],
   range?: KeyRange,

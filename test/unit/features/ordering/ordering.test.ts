@@ -1,8 +1,9 @@
 import { defineJob, defineJobs } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import type { KeySearch, OrderingKey } from "../../../../src/features/ordering/sql.js";
+import type { KeySearch } from "../../../../src/features/ordering/sql.js";
 import { orderingWorker } from "../../../../src/features/ordering/worker.js";
+import type { OrderingKey } from "../../../../src/row/heads.js";
 import { contextInTest } from "../../../support/worker-context.js";
 
 const keyOf = (key: string): OrderingKey => ({ queue: "default", key });
