@@ -50,6 +50,8 @@ export async function startPgBouncer(
       `auth_file = ${files.users}`,
       `pool_mode = ${mode}`,
       `default_pool_size = ${poolSize}`,
+      // drizzle-orm/postgres sends it unless it knows of the pooler.
+      "ignore_startup_parameters = IntervalStyle",
       "max_client_conn = 200",
       "server_round_robin = 1",
     ].join("\n"),
