@@ -45,8 +45,11 @@ export function checkJobContext(given: JobContext | undefined): JobContext | und
   return { schema, current };
 }
 
-/** The job in whose run something is enqueued. Its `current` gives only what that run has set. */
-export interface RunningJob extends JobContext {
+/** The job in whose run something is enqueued. */
+export interface RunningJob {
+  readonly schema: Schema;
+  /** Gives the context that the run has made current, if that is another one. */
+  readonly current: () => unknown;
   /** Its context as JSON text. */
   readonly stored: string;
 }
@@ -74,12 +77,16 @@ export function contextToStore(
     throw invalidOption("context", "left out, since createQueue() has no context", given);
   }
   const { schema } = jobContext;
-  const running = runningJob.get();
-  const job = running?.schema === schema ? running : undefined;
-  const value = given === undefined ? (job ?? jobContext).current?.() : given;
+  if (given !== undefined) return textOf(schema, name, given);
+  const job = runningJob.get();
+  if (job?.schema !== schema) return textOf(schema, name, jobContext.current?.());
+  const value = job.current();
+  return value == null ? job.stored : textOf(schema, name, value);
+}
+
+function textOf(schema: Schema, name: string, value: unknown): string {
   const what = `Context of job "${name}"`;
   if (value != null) return parseValue(what, schema, value, MAX_CONTEXT_BYTES, LIMIT).stored;
-  if (job !== undefined && given === undefined) return job.stored;
   if (readStored(schema, null).ok) return "null";
   throw new QueueError(
     "INVALID_PAYLOAD",

@@ -51,7 +51,7 @@ describe("run", () => {
   const snooze = new SnoozeJob({ delayMs: 1 });
   const code = (given: string) => expect.objectContaining({ code: given });
 
-  test.each<[string, Handler, string, unknown, Parameters<typeof inTest>[2]?]>([
+  test.for<[string, Handler, string, unknown, Parameters<typeof inTest>[2]?]>([
     ["a return", returns, "done", { isDone: true }],
     ["a commit", commits, "done", { isDone: true }],
     ["a wait", sleeps, "wait", { isDone: false }],
@@ -61,7 +61,7 @@ describe("run", () => {
     ["a snooze", () => Promise.reject(snooze), "snooze", snooze],
     ["a lost lease", aborted, "lost", code("LEASE_LOST"), "LEASE_LOST"],
     ["a cancel", aborted, "cancel", code("JOB_CANCELLED"), "JOB_CANCELLED"],
-  ])("settles at %s, after the deferred functions", async (_, body, kind, settled, abort) => {
+  ])("settles at %s, after the deferred functions", async ([, body, kind, settled, abort]) => {
     const seen: unknown[] = [];
     const end = await inTest(
       // To catch the error does not change how the attempt ends.
@@ -73,7 +73,7 @@ describe("run", () => {
       abort,
     );
     expect([end.kind, ...seen]).toEqual([kind, "deferred", settled]);
-    if (settled instanceof Error) expect(seen[1]).toBe(settled);
+    expect(seen[1] === settled).toBe(settled instanceof Error);
   });
 
   test("settles at a time-out, and for a handler that ignores a stop", async () => {
@@ -134,7 +134,7 @@ describe("an around", () => {
     error: { code: "INVALID_OPTION", message: expect.stringContaining(text) },
   });
 
-  test.each<[string, Around, Handler, object, number]>([
+  test.for<[string, Around, Handler, object, number]>([
     ["throws FailJob first", () => Promise.reject(gone), returns, { kind: "fail", error: gone }, 0],
     [
       "turns an error into FailJob",
@@ -163,7 +163,7 @@ describe("an around", () => {
     ["calls run twice", (_, run) => run().catch(() => run()), throws, misuse("twice"), 1],
     ["replaces commit", (_, run) => run({ commit: 1 } as never), returns, misuse('"commit"'), 0],
     ["gives an instance", (_, run) => run(new Map() as never), returns, misuse("plain object"), 0],
-  ])("that %s", async (_, around, body, expected, calls) => {
+  ])("that %s", async ([, around, body, expected, calls]) => {
     let called = 0;
     const end = await inTest(around, (context) => {
       called += 1;

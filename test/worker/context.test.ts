@@ -173,7 +173,7 @@ describe("a job's context", () => {
       jobs: { plain: jobs.plain },
       context: {
         schema: z.string().transform((tenant) => `${tenant}!`),
-        current: () => store.getStore() ?? expect.unreachable(),
+        current: () => z.string().parse(store.getStore()),
       },
     });
     const enqueue = async () => void (await marking.enqueueNow(room.db, "plain", {}));

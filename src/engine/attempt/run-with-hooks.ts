@@ -4,7 +4,7 @@ import { invalidOption, isObject } from "../../base/options.js";
 import { sendingAsFirstRole } from "../../db/transaction-settings.js";
 import { type JobContext, type RunningJob, runningJob } from "../../define/job-context.js";
 import { readStored } from "../../define/parse-payload.js";
-import { QueueError } from "../../errors.js";
+import { type AttemptError, QueueError } from "../../errors.js";
 import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
 import { describeJob, type HeldJob } from "../hold/held-job.js";
 import type { RunJob } from "../hold/holdings.js";
@@ -38,36 +38,46 @@ const endsOf = async (jobs: Jobs, endOf: (held: HeldJob) => Promise<Outcome>): P
 
 const MISSING = [{ path: [], message: "the job has none" }];
 
+/** Parses the context of a job for its handler. @returns The error, if the schema refuses it. */
+function addContext({ schema }: JobContext, held: HeldJob): AttemptError | undefined {
+  const { context } = held.job;
+  const read = readStored(schema, context);
+  if (!read.ok) return unreadable(held, "context", context === null ? MISSING : read.issues);
+  held.added = { context: read.output };
+  return undefined;
+}
+
+/** Has each commit of these jobs begin with the hook. */
+function addBeforeCommit({ beforeCommit }: CheckedHooks, jobs: Jobs, hooked: HookedRun): void {
+  if (beforeCommit === undefined) return;
+  for (const held of jobs)
+    held.aroundEffect = (tx, effect) =>
+      sendingAsFirstRole(async () => {
+        await beforeCommit(tx as never, hooked);
+        return await effect();
+      });
+}
+
 /** Never rejects. */
 async function runHooked(
   options: HookOptions,
   claimed: readonly HeldJob[],
   callHandler: (jobs: Jobs) => Promise<Ends>,
 ): Promise<Ends> {
-  const { jobContext, around, beforeCommit } = options;
+  const { jobContext, around } = options;
   // The time of `around` is part of the attempt, so a time-out or a cancel reaches it.
   for (const held of claimed) startAttempt(options, held);
   const refused = new Map<HeldJob, Outcome>();
   for (const held of claimed) {
-    const read = jobContext && readStored(jobContext.schema, held.job.context);
-    if (read?.ok) held.added = { context: read.output };
-    else if (read !== undefined) {
-      const issues = held.job.context === null ? MISSING : read.issues;
-      refused.set(held, await endOfThrown(options, held, unreadable(held, "context", issues)));
-    }
+    const error = jobContext && addContext(jobContext, held);
+    if (error !== undefined) refused.set(held, await endOfThrown(options, held, error));
   }
   const [first, ...others] = claimed.filter((held) => !refused.has(held));
   if (first === undefined) return refused;
   const jobs: Jobs = [first, ...others];
   const context = first.added?.context;
   const hooked: HookedRun = { context, job: describeJob(first), jobs: jobs.map(describeJob) };
-  if (beforeCommit !== undefined)
-    for (const held of jobs)
-      held.aroundEffect = (tx, effect) =>
-        sendingAsFirstRole(async () => {
-          await beforeCommit(tx as never, hooked);
-          return await effect();
-        });
+  addBeforeCommit(options, jobs, hooked);
   const run = (): Promise<Ends> =>
     around === undefined
       ? callHandler(jobs)
@@ -181,11 +191,14 @@ const isDone = (outcome: Outcome | undefined): boolean =>
 const isOpenToErrors = (outcome: Outcome | undefined): boolean =>
   ["done", "committed", "retry", "fail", "snooze"].includes(outcome?.kind ?? "");
 
+/** Whether the run has ended as its handler meant it to. An abort that came too late for that is no error. */
+const isInOrder = (outcome: Outcome | undefined): boolean =>
+  isDone(outcome) || outcome?.kind === "wait" || outcome?.kind === "restart";
+
 /** @param outcome Undefined if the handler was given up. */
 function errorOf({ thrown, abortReason }: HeldJob, outcome?: Outcome): Thrown | undefined {
   if (outcome?.kind === "retry" || outcome?.kind === "fail") return outcome;
-  const isInOrder = isDone(outcome) || outcome?.kind === "wait" || outcome?.kind === "restart";
-  const error = thrown ?? (isInOrder ? undefined : abortReason);
+  const error = thrown ?? (isInOrder(outcome) ? undefined : abortReason);
   return error === undefined ? undefined : { error };
 }
 
