@@ -46,9 +46,9 @@ export function prepareJob(
   const parsed = options[PARSED] ?? parsePayload(name, definition, payload, maxPayloadBytes);
   const { output } = parsed;
   const idempotencyKey = idempotencyKeyOf(name, definition, output, options);
-  const { debounce } = definition;
   const orderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
   const rules = orderingKey ? rulesOfJob(name, definition, output) : NO_RULES;
+  const { maxDelayMs, cancelsRunning } = debounceOf(definition, orderingKey);
   // In any other queue no claim would look for a limit key.
   const isPerKey = hasPerKey(limits, queue);
   const limitKey = isPerKey ? keyOf(`Job "${name}": limitKey`, definition.limitKey, output) : null;
@@ -70,16 +70,31 @@ export function prepareJob(
     sequenceNumber: rules.sequenceNumber,
     isPerKey,
     limitKey,
-    maxDelayMs: orderingKey && debounce ? debounce.maxDelayMs : null,
-    cancelsRunning: orderingKey && debounce?.cancelsRunning ? true : null,
+    maxDelayMs,
+    cancelsRunning,
     startWithinMs: definition.startWithinMs,
     tags: tagsOf(name, definition, output),
     payload: parsed.stored,
     input,
-    context: options[PARSED]?.context ?? contextToStore(jobContext, name, options.context),
+    context: contextOf(jobContext, name, options),
     traceContext: null,
   };
 }
+
+type Debounced = Pick<NewJob, "maxDelayMs" | "cancelsRunning">;
+
+const NOT_DEBOUNCED: Debounced = { maxDelayMs: null, cancelsRunning: null };
+
+const debounceOf = ({ debounce }: JobDefinition, orderingKey: string | null): Debounced =>
+  orderingKey && debounce
+    ? { maxDelayMs: debounce.maxDelayMs, cancelsRunning: debounce.cancelsRunning ? true : null }
+    : NOT_DEBOUNCED;
+
+const contextOf = (
+  of: JobContext | undefined,
+  name: string,
+  options: ParsedOptions,
+): string | null => options[PARSED]?.context ?? contextToStore(of, name, options.context);
 
 function idempotencyKeyOf(
   name: string,

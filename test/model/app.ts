@@ -64,7 +64,7 @@ export function createApp(
   release: Release,
   db: NodePgDatabase,
   ledger: Ledger,
-  wantsContext: boolean,
+  hasContext: boolean,
 ) {
   const { createQueue, defineJob, defineJobs, failedJob, fixed, keepLatest } = release.queue;
   const { FailJob, JobFailedError } = release.queue;
@@ -88,7 +88,6 @@ export function createApp(
   };
   /** 0.2.0 knows no rates of limit keys, no overrides and no holds. */
   const hasRates = release !== second;
-  const hasContext = wantsContext && release !== second;
 
   const queue = createQueue({
     jobs: defineJobs({

@@ -7,7 +7,7 @@ import { createJudge } from "./judge.js";
 import { Ledger } from "./ledger.js";
 import { describe, type OpenJob, workIn } from "./open-jobs.js";
 import { type ActionName, createOperator, type Operator } from "./operator.js";
-import type { Release } from "./releases.js";
+import { type Release, second } from "./releases.js";
 import { createRequests, REQUESTS, type RequestName } from "./requests.js";
 import { RUNNERS, type Runner } from "./runners.js";
 
@@ -42,7 +42,9 @@ export async function play({ release, runner: way, seed }: Story): Promise<Ledge
   ledger.note(`seed ${seed} on ${way}, retention ${JSON.stringify(retention)}`);
   try {
     await database.pool.query(EFFECTS);
-    const app = createApp(release, drizzle(database.pool), ledger, seed % 3 !== 0);
+    // 0.2.0 knows no contexts, and every third story does without them.
+    const hasContext = release !== second && seed % 3 !== 0;
+    const app = createApp(release, drizzle(database.pool), ledger, hasContext);
     const runner = await RUNNERS[way](app, retention);
     try {
       await playOn(app, runner, retention, createRandom(seed));
