@@ -67,4 +67,4 @@ export const HIGHEST_LIMIT = 1_000;
 
 /** Whether workers have to hold this limit when they claim. */
 export const limitsClaims = (limit: QueueLimit | undefined): boolean =>
-  (limit?.running ?? limit?.starts) !== undefined;
+  (limit?.running ?? limit?.starts ?? limit?.perKey) !== undefined;

@@ -88,10 +88,15 @@ describe("the rate of a limit key", () => {
     await start({}, queueOf(1, HOUR_MS));
     await untilDone(30);
     await enqueue("ask", ["new"]);
-    await waitUntil("lines are set aside", async () => (await count("line_checked_at = 'infinity'")) > 20);
+    await waitUntil(
+      "lines are set aside",
+      async () => (await count("line_checked_at = 'infinity'")) > 20,
+    );
     expect(await reasonsOf(ids[37])).toEqual(["limited"]);
     const starts = { count: 2, perMs: HOUR_MS };
-    await room.db.transaction((tx) => admin.setLimit(tx, { queue: "llm", limitKey: "t7" }, { starts }));
+    await room.db.transaction((tx) =>
+      admin.setLimit(tx, { queue: "llm", limitKey: "t7" }, { starts }),
+    );
     await untilDone(32);
     expect(await room.job(Number(ids[37]))).toMatchObject({ status: "done" });
   });
@@ -103,7 +108,11 @@ describe("the rate of a limit key", () => {
     const { nextDueAt } = await drain.now();
     expect(Math.round((Number(nextDueAt) - Date.now()) / 60_000)).toBe(60);
     expect(await count("status = 'done'")).toBe(30);
-    await admin.setLimit(room.db, { queue: "llm" }, { perKey: { starts: { count: 2, perMs: HOUR_MS } } });
+    await admin.setLimit(
+      room.db,
+      { queue: "llm" },
+      { perKey: { starts: { count: 2, perMs: HOUR_MS } } },
+    );
     expect(await drain.now()).toMatchObject({ nextDueAt: null });
     expect(await count("status = 'done'")).toBe(60);
   });
@@ -145,7 +154,7 @@ describe("setLimit", () => {
     await admin.setLimit(room.db, { queue: "calls" }, { running: 1 });
     await start({}, createQueue({ jobs, limits: { llm: { perKey: { running: 1 } } } }));
     const { error } = await room.spy.next("statement.errored");
-    expect(error.message).toContain('gives that queue no limit');
+    expect(error.message).toContain("gives that queue no limit");
   });
 
   test("is ignored by drainJobs, like every limit", async () => {
@@ -178,7 +187,11 @@ describe("a hold", () => {
 
   test("and a pause end each by itself", async () => {
     const [, second] = await enqueue("note", ["first", "second"]);
-    await start({ note: ({ payload: one }) => (one === "first" ? tooMany("queue") : undefined) }, queue, 1);
+    await start(
+      { note: ({ payload: one }) => (one === "first" ? tooMany("queue") : undefined) },
+      queue,
+      1,
+    );
     await room.spy.next("job.snoozed");
     await admin.pauseQueue(room.db, "default");
     await admin.resumeQueue(room.db, "default");
@@ -193,7 +206,12 @@ describe("a hold", () => {
 
   test.each<[string, (mayThrow: () => void) => Handlers["ask"]]>([
     ["a handler", (mayThrow) => mayThrow],
-    ["a step", (mayThrow) => async ({ step }) => void (await step("ask", mayThrow, { maxAttempts: 3 }))],
+    [
+      "a step",
+      (mayThrow) =>
+        async ({ step }) =>
+          void (await step("ask", mayThrow, { maxAttempts: 3 })),
+    ],
     ["a batch", (mayThrow) => ({ batch: { max: 1 }, run: mayThrow })],
   ])("of a key comes from %s, and drainJobs lets its time pass", async (_, handlerOf) => {
     let calls = 0;

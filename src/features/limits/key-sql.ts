@@ -23,8 +23,7 @@ export const instantOf = (us: string): string =>
 export const WHOLE_QUEUE = "''";
 
 /** The name of an override's row. The primary key of the controls table has only one column, on which 0.2.0 relies. */
-export const overrideName = (queue: string, key: string): string =>
-  `array[${queue}, ${key}]::text`;
+export const overrideName = (queue: string, key: string): string => `array[${queue}, ${key}]::text`;
 
 /** An override as jsonb, in the form in which `setLimit` takes it. Null if there is none. */
 export const overrideOf = (queue: string, key = WHOLE_QUEUE): string =>

@@ -34,7 +34,9 @@ export const LIMIT_ORDER_MUTANTS: readonly OrderMutant[] = [
   },
   {
     name: "a job with a limit key that is due later never gets into line",
-    changes: [["set ${CHECK_LINE}", "set line_checked_at = line_checked_at"]],
+    changes: [
+      ["lined as ( update {jobs} set «${CHECK_LINE}»", "line_checked_at = line_checked_at"],
+    ],
     expects: ["I12"],
     scenario: PRIORITIES,
   },
