@@ -158,7 +158,7 @@ test("a scheduler of the previous release keeps the pause of a user schedule", a
   await scheduler.start();
   await scheduler.stop();
   const { rows } = await pool.query("select payload from queue_jobs");
-  expect(rows).toEqual([{ payload: { key: "other" } }]);
+  expect(rows).toEqual([{ payload: { key: "other", n: 0 } }]);
 });
 
 describe("roles with the grants of the previous manual", () => {
