@@ -58,7 +58,7 @@ export const runningJob = sharedStore<RunningJob>("running-job");
 
 /** How large a context may be as JSON. */
 export const MAX_CONTEXT_BYTES = 8_192;
-const LIMIT = { option: "the most for a context" };
+const LIMIT = { maxBytes: MAX_CONTEXT_BYTES, option: "the most for a context" };
 
 /**
  * Finds the context of a new job: the given one, otherwise the current one, otherwise that of the running job.
@@ -86,7 +86,7 @@ export function contextToStore(
 
 function textOf(schema: Schema, name: string, value: unknown): string {
   const what = `Context of job "${name}"`;
-  if (value != null) return parseValue(what, schema, value, MAX_CONTEXT_BYTES, LIMIT).stored;
+  if (value != null) return parseValue(what, schema, value, LIMIT).stored;
   if (readStored(schema, null).ok) return "null";
   throw new QueueError(
     "INVALID_PAYLOAD",

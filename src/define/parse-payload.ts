@@ -36,9 +36,9 @@ export const parseValue = (
   what: string,
   schema: Schema,
   value: unknown,
-  maxBytes: number,
-  rules?: JsonRules,
-): ParsedPayload => toStored(what, schema, jsonOf(what, value, maxBytes, rules), maxBytes);
+  limit: JsonRules & { readonly maxBytes: number },
+): ParsedPayload =>
+  toStored(what, schema, jsonOf(what, value, limit.maxBytes, limit), limit.maxBytes);
 
 /**
  * Checks a payload before it is enqueued.
@@ -50,7 +50,8 @@ export const parsePayload = (
   definition: JobSchemas,
   payload: unknown,
   maxBytes: number,
-): ParsedPayload => parseValue(`Payload of job "${name}"`, definition.payload, payload, maxBytes);
+): ParsedPayload =>
+  parseValue(`Payload of job "${name}"`, definition.payload, payload, { maxBytes });
 
 /**
  * Checks the result of a handler, and gives the JSON text that is stored, or null if the job has no
@@ -88,7 +89,7 @@ export const parseMessage = (
   schema: Schema,
   value: unknown,
   maxBytes: number,
-): ParsedPayload => parseValue(`Value of message "${name}"`, schema, value, maxBytes);
+): ParsedPayload => parseValue(`Value of message "${name}"`, schema, value, { maxBytes });
 
 /**
  * Reads a stored payload for its handler. Never throws. The issues hold only paths and kinds, no
@@ -137,7 +138,7 @@ function toStored(what: string, schema: Schema, json: Json, maxBytes: number): P
 }
 
 /** Compares two values part by part. Two instances of one unknown class differ, unless `ifUnknown` is true. */
-function isAlike(a: unknown, b: unknown, ifUnknown = false): boolean {
+function isAlike(a: unknown, b: unknown, ifUnknown?: boolean): boolean {
   if (a === b) return true;
   if (!isObject(a) || !isObject(b)) return false;
   const kind = classOf(a);
@@ -152,11 +153,11 @@ function isAlike(a: unknown, b: unknown, ifUnknown = false): boolean {
     case Date:
       return Number(a) === Number(b);
     default:
-      return ifUnknown;
+      return ifUnknown === true;
   }
 }
 
-function haveAlikeParts(a: Properties, b: Properties, ifUnknown: boolean): boolean {
+function haveAlikeParts(a: Properties, b: Properties, ifUnknown?: boolean): boolean {
   const keys = Object.keys(a);
   return (
     keys.length === Object.keys(b).length &&

@@ -51,7 +51,9 @@ describe("on drizzle-orm/postgres", () => {
     await worker.start();
     for (const text of ["first", "second"]) {
       await waitUntil("it asks to be woken", async () => {
-        return (await database.pool.query("select from queue_workers where waiting")).rowCount === 1;
+        return (
+          (await database.pool.query("select from queue_workers where waiting")).rowCount === 1
+        );
       });
       const job = await app.db.transaction((tx) => queue.enqueue(tx, "note", text));
       expect(await queue.waitForJob(app.db, job)).toMatchObject({ status: "done", result: text });

@@ -17,7 +17,7 @@ import {
 import { defineHandlers } from "drizzle-queue/worker";
 import * as v from "valibot";
 import { expectTypeOf, test } from "vitest";
-import { z } from "zod";
+import type { z } from "zod";
 
 const date = v.pipe(
   v.string(),
@@ -90,7 +90,8 @@ test("code that is written for any schema of zod compiles", () => {
   ];
   const there = <S extends z.ZodType>(given: z.input<S>): SchemaInput<S> => given;
   const back = <S extends z.ZodType>(given: SchemaOutput<S>): z.output<S> => given;
-  const enqueued = <S extends z.ZodType>(given: z.input<S>): PayloadInput<JobDefinition<S>> => given;
+  const enqueued = <S extends z.ZodType>(given: z.input<S>): PayloadInput<JobDefinition<S>> =>
+    given;
   expectTypeOf([all, there, back, enqueued]).toBeArray();
   expectTypeOf<PayloadOutput<JobDefinition>>().toBeUnknown();
   expectTypeOf<ResultOutput<JobDefinition>>().toBeUnknown();

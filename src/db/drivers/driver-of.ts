@@ -37,12 +37,16 @@ function describe(client: unknown): string {
     return `"drizzle-orm/postgres/pglite". Make this db with drizzle() of "drizzle-orm/pglite"`;
   if (client === undefined || client === null) return "nothing: was its connection string empty?";
   const name = (client as { readonly constructor?: { readonly name?: string } }).constructor?.name;
+  return describeClass(name);
+}
+
+function describeClass(name = "client"): string {
   if (name === "Client") return "a single Client: give drizzle() a Pool";
   if (name === "Pool" || name === "Connection")
     return `a ${name} that it does not know. With "drizzle-orm/postgres" it takes a pool, and drizzle-orm 1.0.0-rc.6 or later`;
   return name === "Function"
     ? "an HTTP driver, which has no sessions"
-    : `a ${name ?? "client"} that it does not know`;
+    : `a ${name} that it does not know`;
 }
 
 /** The parts of an instance of Bun's `SQL` that are used. */

@@ -48,9 +48,11 @@ export const isOnPGlite = ({ cfg }: DrizzlePool): boolean =>
   cfg.socket !== undefined && cfg.transport !== undefined && cfg.transport.cancel === undefined;
 
 /** The client's own class of a pool. A subclass of the app may take other arguments. */
-const classOf = (pool: object): new (options: object) => DrizzlePool =>
+const classOf = (pool: object): (new (options: object) => DrizzlePool) =>
   Object.hasOwn(pool, POOL)
-    ? (pool.constructor as new (options: object) => DrizzlePool)
+    ? (pool.constructor as new (
+        options: object,
+      ) => DrizzlePool)
     : classOf(Object.getPrototypeOf(pool));
 
 /** Opens connections with the options of the app's pool. Each is the only one of a pool that is made for it. */

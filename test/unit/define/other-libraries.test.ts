@@ -15,7 +15,8 @@ import { z } from "zod";
 import { fieldNamesOf } from "../../../src/define/field-names.js";
 import { parseValue, readStored } from "../../../src/define/parse-payload.js";
 
-const parse = (schema: Schema, value: unknown) => parseValue("Payload", schema, value, 65_536);
+const parse = (schema: Schema, value: unknown) =>
+  parseValue("Payload", schema, value, { maxBytes: 65_536 });
 
 function refusal(schema: Schema, value: unknown): QueueError {
   try {
@@ -58,7 +59,10 @@ const LIBRARIES = [
     order: type({
       "+": "delete",
       at: "string.date.iso.parse",
-      items: type({ id: type("string").default(draw), price: type("number").pipe(toCents) }).array(),
+      items: type({
+        id: type("string").default(draw),
+        price: type("number").pipe(toCents),
+      }).array(),
     }),
     mail: type({ to: type({ email: "string.email" }).array() }),
     kind: "pattern",
@@ -106,7 +110,11 @@ describe.each(LIBRARIES)("with $library", (schemas) => {
 
   test("fields are told from keys that are data", () => {
     expect(fieldNamesOf(schemas.scores)).toEqual(new Set(["scores", "points"]));
-    const changed = changedShape({ from: schemas.mail, to: schemas.first, lift: () => ({ id: "" }) });
+    const changed = changedShape({
+      from: schemas.mail,
+      to: schemas.first,
+      lift: () => ({ id: "" }),
+    });
     expect(fieldNamesOf(changed)).toEqual(new Set(["id", "to", "email"]));
   });
 
@@ -116,9 +124,9 @@ describe.each(LIBRARIES)("with $library", (schemas) => {
     const changed = changedShape({ from: first, to: second, lift });
     const output = { id: "a", format: "text" };
     expect(readStored(changed, { id: "a" })).toMatchObject({ output });
-    expect(readStored(failedJob(changed), { id: 1, error: {}, payload: { id: "a" } })).toMatchObject(
-      { output: { payload: output } },
-    );
+    expect(
+      readStored(failedJob(changed), { id: 1, error: {}, payload: { id: "a" } }),
+    ).toMatchObject({ output: { payload: output } });
     expect(readStored(changed, { id: "a", format: "markdown" }).ok).toBe(false);
     expect(readStored(second, { id: "a" }).ok).toBe(false);
     expect(refusal(changed, { id: "a" }).code).toBe("INVALID_PAYLOAD");
