@@ -53,22 +53,26 @@ export const factsWithoutRun = (status: "new" | "stopped"): HealthFacts => ({
 export function createHealthJudge(concurrency: number): (facts: HealthFacts) => WorkerHealth {
   const [claimLasts, settleLasts, stuckLasts] = [createWatch(), createWatch(), createWatch()];
   return ({ pendingClaim, pendingSettle, ...facts }) => {
-    const { status, isConnected, stuckHandlers } = facts;
+    const { status } = facts;
     const isRunning = status === "running";
-    // In an outage handlers hang in the app's own queries, which take no signal.
-    const isFullOfStuck =
-      (isRunning || status === "resting") && isConnected && stuckHandlers >= concurrency;
     const fatal = [
       status === "stopped" && "The worker has stopped, or could not start.",
       settleLasts(isRunning ? pendingSettle : undefined) && "The worker no longer writes outcomes.",
       claimLasts(isRunning ? pendingClaim : undefined) && "The worker no longer claims jobs.",
-      stuckLasts(isFullOfStuck ? 0 : undefined) &&
+      stuckLasts(isFullOfStuck(facts, concurrency) ? 0 : undefined) &&
         "As many handlers ignore their signal as the worker has slots. The event handler.stuck names their jobs.",
     ].find((text) => text !== false);
     const problem = fatal ?? whyNotReady(facts);
     return { isAlive: fatal === undefined, isReady: problem === null, problem, ...facts };
   };
 }
+
+/** An outage excuses stuck handlers: they hang in the app's own queries, which take no signal. */
+const isFullOfStuck = (
+  { status, isConnected, stuckHandlers }: HealthFacts,
+  slots: number,
+): boolean =>
+  (status === "running" || status === "resting") && isConnected && stuckHandlers >= slots;
 
 function whyNotReady({ status, isConnected, lastClaimAt }: HealthFacts): string | null {
   if (status === "new") return "The worker has not been started.";

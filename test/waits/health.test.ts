@@ -100,6 +100,9 @@ test("a worker that is fully busy, at its rate, paused or resting owes no statem
   await room.spy.next("job.done", ({ jobName }) => jobName === "rare");
   await becomes(worker, { ...FINE, runningHandlers: 0 });
   await becomes(worker, { ...FINE, status: "resting", isConnected: true });
+  expect(await room.rows("select from queue_jobs where name = 'rare' and attempts = 0")).toEqual([
+    {},
+  ]);
 });
 
 test("a worker whose database is away stays alive, also if it has never seen it", async () => {

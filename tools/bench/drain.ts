@@ -61,9 +61,7 @@ export async function drainOnce(
   const database = "drain";
   const store = bench.storeOf(entry);
   await bench.seed(entry, database, jobs + warmUp);
-  if (fill !== undefined)
-    for (const statement of [fill, "vacuum analyze", "checkpoint"])
-      await bench.server.query(database, statement);
+  await fillFurther(bench, database, fill);
   if (countsStatements) await countStatements(bench, database);
   const { concurrency } = bench;
   const url = store.urlOf(database);
@@ -97,6 +95,12 @@ export async function drainOnce(
     await child.kill();
     await store.drop(database);
   }
+}
+
+async function fillFurther({ server }: Bench, database: string, fill?: string): Promise<void> {
+  if (fill === undefined) return;
+  for (const statement of [fill, "vacuum analyze", "checkpoint"])
+    await server.query(database, statement);
 }
 
 /** Opens a transaction that holds a snapshot. Gives the function that ends it. */

@@ -32,7 +32,7 @@ export function placesAreKept(ledger: Ledger): Verdict {
       const { jobId, new: now, statementMs } = entry;
       if (counts(entry)) leases.set(jobId, now?.leaseMs ?? 0);
       else leases.delete(jobId);
-      if (!isClaim(entry) || now?.status !== "running") continue;
+      if (!isStart(entry)) continue;
       const places = changed.get(attemptOf(entry)) ?? PLACES;
       const running = [...leases].filter(([, leaseMs]) => leaseMs > statementMs);
       const ids = running.map(([id]) => id).join(", ");
@@ -43,5 +43,8 @@ export function placesAreKept(ledger: Ledger): Verdict {
   }
   return inquiry.verdict();
 }
+
+/** A claim that only ends a lost job starts nothing. */
+const isStart = (entry: AuditEntry): boolean => isClaim(entry) && entry.new?.status === "running";
 
 const attemptOf = ({ jobId, new: now }: AuditEntry): string => `${jobId} ${now?.version}`;
