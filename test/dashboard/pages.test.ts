@@ -232,7 +232,7 @@ test("a job that is gone is told as such", async () => {
 });
 
 test.each<[path: string, statements: number]>([
-  ["", 7],
+  ["", 9],
   ["/jobs?status=failed", 2],
   ["/jobs/1", 2],
   ["/schedules", 3],
