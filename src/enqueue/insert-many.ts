@@ -247,7 +247,13 @@ const namesOf = (inEnqueueBatch: Field["inEnqueueBatch"]): readonly (keyof NewJo
   FIELDS.filter((field) => field.inEnqueueBatch === inEnqueueBatch).map(({ name }) => name);
 
 /** The options that each job says for itself, unless they are null. */
-const OWN_OPTIONS = [...namesOf(undefined), "runAt", "maxDelayMs", "cancelsRunning", "input"] as const;
+const OWN_OPTIONS = [
+  ...namesOf(undefined),
+  "runAt",
+  "maxDelayMs",
+  "cancelsRunning",
+  "input",
+] as const;
 const NO_OWN_OPTIONS = Object.fromEntries(OWN_OPTIONS.map((name) => [name, null]));
 
 /** The options in which a job may differ from the first one. */

@@ -133,7 +133,11 @@ export function createDrainLog(
     "job.snoozed": (event) =>
       end({
         as: "snoozed",
-        job: { ...jobOf(event), delayMs: event.delayMs, ...(event.holds && { holds: event.holds }) },
+        job: {
+          ...jobOf(event),
+          delayMs: event.delayMs,
+          ...(event.holds && { holds: event.holds }),
+        },
       }),
     "job.waits": (event) =>
       end({ as: "waiting", job: { ...jobOf(event), dueInMs: event.dueInMs } }),

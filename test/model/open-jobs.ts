@@ -73,7 +73,9 @@ function hindrance(
     ({ orderingKey, isBlocked }) => orderingKey === job.orderingKey && !isBlocked,
   );
   // An outdated head is to be cancelled.
-  return head === undefined || head.name === "answer" ? { waitsFor: "nothing" } : { waitsFor: "other jobs", ids: [head.id] };
+  return head === undefined || head.name === "answer"
+    ? { waitsFor: "nothing" }
+    : { waitsFor: "other jobs", ids: [head.id] };
 }
 
 function wait(job: StoredJobDetails, waits: StoredStep[], approved: Set<string>): Wait {

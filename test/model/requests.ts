@@ -120,7 +120,9 @@ function createAnnouncer({ db, queue, ledger }: App, { next }: Dice): () => Prom
       });
     await Promise.all([send(), send(), sendEarlier()]);
     sendEarlier = send;
-    const names = ledger.enqueued.filter((job) => job.ref.startsWith(`${ref}/`)).map((job) => job.name);
+    const names = ledger.enqueued
+      .filter((job) => job.ref.startsWith(`${ref}/`))
+      .map((job) => job.name);
     ledger.check("a message reaches each subscriber once", names.join() === "notice,audit", ref);
   };
 }

@@ -202,7 +202,9 @@ test("the SQL of the manual enqueues, and its trigger for a role without any gra
       `begin; set local role ${role}; insert into users default values; commit`,
     );
   });
-  expect(await room.rows("select name, payload, context from queue_jobs order by id")).toMatchObject([
+  expect(
+    await room.rows("select name, payload, context from queue_jobs order by id"),
+  ).toMatchObject([
     { name: "report", context: null },
     { name: "report", context: { tenant: "acme" } },
     { name: "syncNow", context: null },

@@ -28,7 +28,10 @@ Payload, context, result and the values of steps may hold secrets: they are show
   options: {
     name: { type: "string", value: "name", about: "the name of the job that --key means" },
     key: keyOptions.key,
-    payload: { type: "boolean", about: "also its payload, context and result, and the values of its steps" },
+    payload: {
+      type: "boolean",
+      about: "also its payload, context and result, and the values of its steps",
+    },
   },
   examples: ["job 4711", "job 4711 --payload --json", "job --name report --key 42"],
   async run({ args, options, open }) {
