@@ -10,7 +10,7 @@ import { PAUSED } from "../engine/claim/request.js";
 import { isHeldBack } from "../features/limits/state-sql.js";
 import { wantedTags } from "../features/tags/define.js";
 import { allTagged, newestTagged, tagValues } from "../features/tags/sql.js";
-import { ERROR_KIND } from "../row/how-it-ended.js";
+import { ERROR_KIND } from "../row/error-kind.js";
 import type { StoredJob } from "../row/read.js";
 import { hasStatus, isHolder, shownLimitKey, shownWait } from "../row/states.js";
 import { JOB_STATES, type JobOutcome, type JobState, type WaitsFor } from "../row/types.js";

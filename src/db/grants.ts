@@ -1,39 +1,10 @@
-/** The grants that each use of the queue needs. docs/schema.md lists them for users. */
+/** The grants that the statements of an app need. Those of workers and operators are in `uses.ts`. */
 
 /** A table, by its name without the prefix, and privileges on it as GRANT takes them. */
 export type Grant = readonly [table: string, privileges: string];
 
-const ALL = "select, insert, update, delete";
-
-/** What a role does with the queue. Each name completes the sentence "This role may not …". */
-export const GRANTS = {
-  "run jobs": [
-    ["jobs", ALL],
-    ["processed_keys", ALL],
-    ["workers", ALL],
-    ["controls", "select"],
-    ["limits", "select, insert, update"],
-    ["steps", ALL],
-    ["messages", ALL],
-    ["activity", ALL],
-  ],
-  "write the journal": [["journal", ALL]],
-  "read the journal": [["journal", "select"]],
-  "read the activity": [["activity", "select"]],
-  "run schedules": [
-    ["schedules", "select, insert, update"],
-    ["jobs", "select (id, finished_at)"],
-  ],
-  "run user schedules": [["user_schedules", "select, update"]],
-  "read user schedules": [["user_schedules", "select"]],
-  "examine the queue": [
-    ["jobs", "select"],
-    ["workers", "select"],
-    ["controls", "select"],
-    ["schedules", "select"],
-    ["limits", "select"],
-    ["steps", "select"],
-  ],
+/** What an app does with the queue. Each name completes the sentence "This role may not …". */
+export const APP_GRANTS = {
   enqueue: [
     [
       "jobs",
@@ -66,9 +37,6 @@ export const GRANTS = {
     ["processed_keys", "select (name, idempotency_key, job_id, expires_at, result)"],
   ],
 } as const satisfies Readonly<Record<string, readonly Grant[]>>;
-
-/** A use of the queue that needs grants of its own. */
-export type Use = keyof typeof GRANTS;
 
 /**
  * The sentence that ends with the GRANT statements for a role.

@@ -1,7 +1,7 @@
 /** Turns the error of one of our statements into one that says what to do, and shows no values. */
 import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
 import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
-import { GRANTS, type Grant, grantRemedy, type Use } from "./grants.js";
+import { APP_GRANTS, type Grant, grantRemedy } from "./grants.js";
 import { reasonOfRefusal } from "./refusal.js";
 import { sqlState } from "./sql-errors.js";
 
@@ -122,7 +122,7 @@ export const DRIZZLE_ERROR_CLASSES = { DrizzleError, DrizzleQueryError, Transact
 type SentStatement = Readonly<Record<"name" | "text", string>>;
 
 /** The statements of an app whose role may read only some columns, by their names. */
-const NARROW_USES: readonly (readonly [statement: RegExp, use: Use])[] = [
+const NARROW_USES: readonly (readonly [statement: RegExp, use: keyof typeof APP_GRANTS])[] = [
   [/_insert_\w*job|_wake_for_job$/, "enqueue"],
   [/_debounced_/, "debounce"],
   [/_insert_\w*freeing_/, "free idempotency keys"],
@@ -157,7 +157,7 @@ function privilegesFor({ name, text }: SentStatement, refusal: string): readonly
   const sequence = `usage on sequence "${refused.schema}"."${named("jobs")?.name}_id_seq"`;
   if (refusal.includes("jobs_id_seq")) return [sequence];
   const narrow = NARROW_USES.filter(([statement]) => statement.test(name))
-    .flatMap(([, use]): readonly Grant[] => GRANTS[use])
+    .flatMap(([, use]): readonly Grant[] => APP_GRANTS[use])
     .flatMap(([suffix, privileges]) => {
       const table = named(suffix);
       return table === undefined ? [] : [`${privileges} on ${table.quoted}`];

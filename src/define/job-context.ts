@@ -3,7 +3,7 @@ import { sharedStore } from "../base/async-context.js";
 import { checkFunction, invalidOption, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { MustBeJson } from "./define-job.js";
-import { parseValue, readStored } from "./parse-payload.js";
+import { parseValue, readAnyShape } from "./parse-payload.js";
 import { checkSchema, type Schema, type SchemaInput } from "./schema.js";
 
 /** The option `context` of `createQueue`. */
@@ -87,7 +87,7 @@ export function contextToStore(
 function textOf(schema: Schema, name: string, value: unknown): string {
   const what = `Context of job "${name}"`;
   if (value != null) return parseValue(what, schema, value, LIMIT).stored;
-  if (readStored(schema, null).ok) return "null";
+  if (readAnyShape(schema, null).ok) return "null";
   throw new QueueError(
     "INVALID_PAYLOAD",
     `${what} is missing. Outside of a request, pass the option context, or make its schema optional.`,

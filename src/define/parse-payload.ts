@@ -109,7 +109,8 @@ export function readStored(schema: Schema, stored: unknown): StoredPayload {
   return inUtc === stored ? read : readAnyShape(schema, inUtc);
 }
 
-function readAnyShape(schema: Schema, stored: unknown): StoredPayload {
+/** Reads a stored value of the present or an earlier shape, with its times as they are. */
+export function readAnyShape(schema: Schema, stored: unknown): StoredPayload {
   const read = readPresent(schema, stored);
   return read.ok ? read : (earlierShapeOf(schema)?.read(schema, stored, read.issues) ?? read);
 }

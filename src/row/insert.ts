@@ -3,7 +3,6 @@
  * from the SQL function. So an option that has an entry in {@link FIELDS} is stored on each of these ways.
  */
 import { BLOCKED } from "./states.js";
-import { lineCheckedAt } from "./transitions.js";
 import { SHIFTED_YEARS, unshiftedAt } from "./true-times.js";
 import type { JobState } from "./types.js";
 
@@ -292,6 +291,10 @@ const AFTER_MESSAGE = "statement_timestamp() + interval '1 microsecond'";
 
 /** SQL that notes the time of a message for {@link CREATED_AT}. JSON writes a time in one way, whatever `DateStyle` is. */
 export const NOTE_FIRST_SENT = `set_config('${FIRST_SENT}', to_json(${CREATED_AT}) #>> '{}', true)`;
+
+/** The value of `line_checked_at` for a job that is enqueued. Only the jobs of a queue with `perKey` have one. */
+const lineCheckedAt = (isPerKey: string): string =>
+  `case when ${isPerKey} then statement_timestamp() end`;
 
 /** SQL that inserts jobs of a shape. The table is called `job` in `returning`. */
 export function insertSql(shape: Shape, source: Source, returning: string): string {

@@ -1,10 +1,11 @@
 /** The one place that asks whether the migration has run, and whether a role has its grants. */
 import { getTableConfig } from "drizzle-orm/pg-core";
 import type { Executor } from "../db/executor.js";
-import { GRANTS, type Grant, grantRemedy, type Use } from "../db/grants.js";
+import { type Grant, grantRemedy } from "../db/grants.js";
 import { statement, textList } from "../db/statement.js";
 import { tablesMissing } from "../db/statement-error.js";
 import type { TableNames } from "../db/table-names.js";
+import { GRANTS, type Use } from "../db/uses.js";
 import { QueueError } from "../errors.js";
 import { createQueueTables } from "../schema/create-queue-tables.js";
 

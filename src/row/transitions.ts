@@ -150,10 +150,6 @@ export const CHECK_LINE = "line_checked_at = statement_timestamp()";
 /** Takes a job out of its line until {@link CHECK_LINE}. It keeps its due time, and so its place. */
 export const SET_ASIDE = "line_checked_at = 'infinity'";
 
-/** The value of `line_checked_at` for a job that is enqueued. Only the jobs of a queue with `perKey` have one. */
-export const lineCheckedAt = (isPerKey: string): string =>
-  `case when ${isPerKey} then statement_timestamp() end`;
-
 /**
  * A job's errors with room for one more: the last ten are kept. What is not a
  * list, as somebody may have written it, is dropped: no attempt could end.

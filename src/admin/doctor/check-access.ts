@@ -1,10 +1,11 @@
 /** What `doctor` checks of roles: rows that are hidden, strangers who reach the queue, and grants that are missing. */
 
 import type { Executor } from "../../db/executor.js";
-import type { Grant, Use } from "../../db/grants.js";
+import type { Grant } from "../../db/grants.js";
 import { allTables, findHiddenRows, letsAllRowsThrough } from "../../db/row-security.js";
 import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { Use } from "../../db/uses.js";
 import { enqueueFunctionNames } from "../../enqueue/sql-function.js";
 import { findMissing, grantsOf, type Missing, refusalOf } from "../../row/installed.js";
 import { type Examined, type Finding, listText } from "./finding.js";

@@ -1,6 +1,6 @@
 /** What `doctor` checks of failed jobs. */
 import { statement } from "../../db/statement.js";
-import { ERROR_KIND } from "../../row/how-it-ended.js";
+import { ERROR_KIND } from "../../row/error-kind.js";
 import { hasEnded, hasOutcome } from "../../row/states.js";
 import { shellWord } from "../report/texts.js";
 import type { Examined, Finding } from "./finding.js";

@@ -9,7 +9,7 @@ import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { ERROR_KIND } from "../../row/how-it-ended.js";
+import { ERROR_KIND } from "../../row/error-kind.js";
 import { instant } from "../../row/read.js";
 import { hasEnded, hasOutcome } from "../../row/states.js";
 

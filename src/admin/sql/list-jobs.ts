@@ -3,7 +3,7 @@ import type { Executor, Row } from "../../db/executor.js";
 import { readIntegers, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { ERROR_KIND } from "../../row/how-it-ended.js";
+import { ERROR_KIND } from "../../row/error-kind.js";
 import type { StoredJob } from "../../row/read.js";
 import { hasEnded, hasOutcome, isBlocked, isReady } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";

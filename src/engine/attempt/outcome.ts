@@ -13,7 +13,7 @@ import {
   type SnoozeHold,
   type SnoozeJob,
 } from "../../errors.js";
-import { IN_STEP } from "../../row/how-it-ended.js";
+import { IN_STEP } from "../../row/error-kind.js";
 import { isSuspectedCrasher } from "../claim/answer.js";
 import type { HeldJob } from "../hold/held-job.js";
 import type { Restart } from "../settle/sql.js";
