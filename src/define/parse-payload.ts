@@ -28,7 +28,7 @@ export interface ParsedPayload {
  * the worker would read another value from it, the JSON text of the given value is stored.
  *
  * @param what How an error names the value.
- * @param rules Names the limit in an error, if that is not `maxPayloadBytes`.
+ * @param limit Its `option` names the limit in an error, if that is not `maxPayloadBytes`.
  * @throws {QueueError} `INVALID_PAYLOAD` with the paths of the issues, `INVALID_OPTION` for an
  * asynchronous schema.
  */
