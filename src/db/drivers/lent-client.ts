@@ -65,7 +65,7 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
     throw explained(new DrizzleQueryError(failed.name, [], answer.error), failed);
   };
 
-  const query = (config: unknown, ...values: readonly unknown[]): Promise<unknown> => {
+  const query = (config: unknown, ...values: readonly unknown[]): unknown => {
     const text = String((config as { readonly text?: unknown } | undefined)?.text);
     const mayBegin = isFirst && /^begin\b/i.test(text);
     isFirst = false;
@@ -75,6 +75,11 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
         // The server's refusal is thrown later: if BEGIN throws, Drizzle 0.45 keeps the client for ever.
         if (!isAnswered(error)) throw error;
       });
+    }
+    if (typeof (config as { readonly submit?: unknown } | undefined)?.submit === "function") {
+      // node-postgres gives back a cursor or a COPY stream itself, which tells of its own end.
+      void inOrder(async () => void client.query(config, ...values));
+      return config;
     }
     return inOrder(() => {
       if (committed === undefined || !/^commit\b/i.test(text))

@@ -66,6 +66,22 @@ test("an opening whose connection is lost rejects, so that the pool replaces the
   await expect((lent.client as Lent).query({ text: "begin" })).rejects.toBe(loss);
 });
 
+test("a query that submits itself, such as a COPY stream, is given back and keeps its place", async () => {
+  const sent: string[] = [];
+  const client = {
+    query(query: { text: string }) {
+      sent.push(query.text);
+      return "submit" in query ? query : Promise.resolve();
+    },
+  };
+  const lent = lendClient(client as never, () => []).client as typeof client;
+  const copy = { text: "copy", submit() {} };
+  const before = [lent.query({ text: "first" }), lent.query({ text: "second" })];
+  expect(lent.query(copy)).toBe(copy);
+  await Promise.all([...before, lent.query({ text: "last" })]);
+  expect(sent).toEqual(["first", "second", "copy", "last"]);
+});
+
 test("its other functions are called on the client itself", () => {
   const { client, listeners } = createClient();
   const lent = lendClient(client, () => []).client as Lent;
