@@ -167,6 +167,29 @@ describe("a job's context", () => {
     ]);
   });
 
+  test("reaches beforeCommit as it is stored, though its handler has changed it", async () => {
+    const seen: unknown[] = [];
+    await runHandler({
+      // Such a schema gives back the very object that it gets.
+      queue: createQueue({
+        jobs: { plain: jobs.plain },
+        context: { schema: z.custom<typeof BEN>() },
+      }),
+      db: room.db,
+      name: "plain",
+      payload: {},
+      context: BEN,
+      beforeCommit: async (_, { context }) => void seen.push(context),
+      handlers: {
+        plain: (given) => {
+          Object.assign(given.context, { tenant: "cy" });
+          return given.commit(() => undefined);
+        },
+      },
+    });
+    expect(seen).toEqual([{ tenant: "ben" }]);
+  });
+
   test("is passed on as it is stored, though its schema transforms it and current throws", async () => {
     const store = new AsyncLocalStorage<string>();
     const marking = createQueue({

@@ -48,8 +48,15 @@ function addContext({ schema }: JobContext, held: HeldJob): AttemptError | undef
 }
 
 /** Has each commit of these jobs begin with the hook. */
-function addBeforeCommit({ beforeCommit }: CheckedHooks, jobs: Jobs, hooked: HookedRun): void {
+function addBeforeCommit(
+  { beforeCommit, jobContext }: HookOptions,
+  jobs: Jobs,
+  run: HookedRun,
+): void {
   if (beforeCommit === undefined) return;
+  // The hook gets a context of its own, so that a handler that changes its context commits as the same tenant.
+  const own = jobContext && readStored(jobContext.schema, structuredClone(jobs[0].job.context));
+  const hooked = own?.ok ? { ...run, context: own.output } : run;
   for (const held of jobs)
     held.aroundEffect = (tx, effect) =>
       sendingAsFirstRole(async () => {
