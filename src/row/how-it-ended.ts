@@ -84,7 +84,10 @@ export function deletedJob(
   const processed = `
     select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
     from (
-      select name, result, count(*) over () as fitting from {processedKeys} where job_id = ${id} and ${isItsProcessedKey}
+      select name, result, count(*) over () as fitting
+      -- The scan sees only the id. Otherwise it may go by the index of names, and read all keys of the name for each job.
+      from (select name, idempotency_key, result from {processedKeys} where job_id = ${id} offset 0) as of_id
+      where ${isItsProcessedKey}
     ) as processed
     where fitting = 1`;
   const journaled = `select name, outcome, null, false, created_at from {journal} where id = ${id} and ${isItsEntry}`;

@@ -77,9 +77,8 @@ found as materialized (
     select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
     from (
       select name, result, count(*) over () as fitting
-      from {processedKeys}
-      where job_id = gone.id
-      and (
+      from (select name, idempotency_key, result from {processedKeys} where job_id = gone.id offset 0) as of_id
+      where (
         known is null
         or (
           name = known ->> 0
@@ -186,7 +185,7 @@ found as materialized (
   from gone
   left join lateral (
     select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-    from (select name, result, count(*) over () as … 267 characters as in look_at_jobs) as processed
+    from (select name, result, count(*) over () as … 331 characters as in look_at_jobs) as processed
     where fitting = 1
     union all
     select name, outcome, null, false, created_at

@@ -452,10 +452,12 @@ seen as materialized (
               select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
               from (
                 select name, result, count(*) over () as fitting
-                from {processedKeys}
-                where job_id = case
-                when job.id is null then listed.id end
-                and name = (select wait.children ->> 'name')
+                from (
+                  select name, idempotency_key, result
+                  from {processedKeys}
+                  where job_id = case when job.id is null then listed.id end offset 0
+                ) as of_id
+                where name = (select wait.children ->> 'name')
                 and (idempotency_key = listed.key or pg_catalog.starts_with(idempotency_key, (listed.key) || ' freed '))
               ) as processed
               where fitting = 1
@@ -595,7 +597,7 @@ seen as materialized (
             left join lateral (select id, finished_at, outcome, result, … 901 characters as in end_waits) as job on true
             left join lateral (
               select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-              from (select name, result, count(*) over () as … 278 characters as in end_waits) as processed
+              from (select name, result, count(*) over () as … 342 characters as in end_waits) as processed
               where fitting = 1
               union all
               select name, outcome, null, false, created_at
@@ -1308,7 +1310,7 @@ from (
     union all
     select wait.id, job_id, kind, name, position, children, ended.value, ended.has_failed is false
     from (select * from stored where position is null and kind = 'jobs' offset 0) as wait
-    left join lateral (select to_jsonb(concat('[', string_agg(  … 4743 characters as in end_waits) as ended on true
+    left join lateral (select to_jsonb(concat('[', string_agg(  … 4807 characters as in end_waits) as ended on true
   ),
   written as materialized (
     select id,
