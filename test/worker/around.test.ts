@@ -194,6 +194,30 @@ describe("an around", () => {
   });
 });
 
+test.for([
+  { body: returns, end: { status: "queued", attempts: 0 } },
+  { body: commits, end: { status: "done" } },
+] as const)("a stop that around outlasts leaves the job $end.status", async ({ body, end }) => {
+  const { id } = await queue.enqueueNow(room.db, "plain", undefined);
+  const [returned, rest] = [createGate(), createGate()];
+  const worker = createWorker({
+    queue,
+    db: room.db,
+    only: ["plain"],
+    around: async (_, run) => {
+      await run();
+      returned.open();
+      await rest.opened;
+    },
+    handlers: { plain: body },
+  });
+  await worker.start();
+  await returned.opened;
+  await worker.stop({ gracePeriodMs: 0 });
+  rest.open();
+  expect(await room.job(id)).toMatchObject(end);
+});
+
 test("a drain takes the hooks, and its added listeners hear what the queue's hear", async () => {
   const [ofQueue, added] = [createEventSpy(), createEventSpy()];
   const heard = createQueue({ jobs: { plain: jobs.plain }, instrumentation: ofQueue.listener });

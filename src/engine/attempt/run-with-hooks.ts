@@ -145,7 +145,10 @@ function runAround(
         checkDependencies(dependencies);
         if (jobs.every(({ abortReason }) => abortReason)) throw jobs[0].abortReason;
         mayRun = false;
-        for (const held of jobs) held.added = { ...held.added, ...dependencies };
+        for (const held of jobs) {
+          held.added = { ...held.added, ...dependencies };
+          held.isInAround = true;
+        }
         const finish = async (): Promise<void> => {
           const outcomes = jobs.map((held) => ends?.get(held) ?? waitingOutcome(held));
           const errors = jobs.map((held, nth) => errorOf(held, outcomes[nth]));
@@ -154,6 +157,7 @@ function runAround(
           if (seen === undefined) resolve({ isDone: outcomes.some(isDone) });
           else reject(seen.error);
           const thrown = await ended;
+          for (const held of jobs) held.isInAround = false;
           if (thrown === undefined || thrown.error === seen?.error) return;
           const open = jobs.filter((_, nth) => isOpenToErrors(outcomes[nth]));
           // The event `defer.errored` tells of it.

@@ -79,9 +79,15 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
       job.orderingKey !== null ||
       isBounded(job.queue));
 
-  /** If its commit comes through after all, the server lets one of the two win. A deferred function that hangs changes no outcome. */
-  const endNow = (held: HeldJob): void =>
-    end(held, waitingOutcome(held) ?? outcomeOf(held.abortReason, held));
+  /**
+   * If its commit comes through after all, the server lets one of the two win. A deferred function that hangs changes
+   * no outcome. But a job is not done before `around` has ended, which may still have to save the handler's work.
+   */
+  const endNow = (held: HeldJob): void => {
+    const outcome = waitingOutcome(held);
+    const isEarly = held.isInAround && outcome?.kind === "done";
+    end(held, outcome === undefined || isEarly ? outcomeOf(held.abortReason, held) : outcome);
+  };
 
   const giveUp = (held: HeldJob): void => {
     void giveUpDeferred(held);
@@ -102,8 +108,7 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
     },
     giveUp,
     abandon(held) {
-      const outcome = waitingOutcome(held);
-      if (outcome !== undefined) end(held, outcome);
+      if (waitingOutcome(held) !== undefined) endNow(held);
       return giveUpDeferred(held);
     },
     goOn() {

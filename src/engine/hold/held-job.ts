@@ -84,6 +84,8 @@ export class HeldJob {
   added: { readonly context?: unknown } | undefined;
   /** Calls `beforeCommit`, and then the effect of a commit. Undefined without that hook. */
   aroundEffect: ((tx: unknown, effect: () => unknown) => Promise<unknown>) | undefined;
+  /** Whether `around` has called its handler, and the end of `around` is still to come. */
+  isInAround = false;
   /** What its handler has thrown, if that has decided the outcome. */
   thrown: unknown;
   /** It shares a handler batch only with jobs that have the same text here. */
