@@ -23,6 +23,7 @@ import {
   servedNames,
   type WorkerOptions,
 } from "./options.js";
+import { refuseWithoutBeforeCommit } from "./setup.js";
 import { createRun, type Run } from "./start.js";
 import type { StopReport } from "./stop.js";
 
@@ -143,6 +144,7 @@ export function createWorkerFor<
       true,
     );
   const hooks = checkHooks("createWorker()", options);
+  if (hooks.beforeCommit === undefined) refuseWithoutBeforeCommit(served, options.handlers);
   const given = options.instrumentation ?? queue.instrumentation ?? options.addInstrumentation;
   const instrumentation = listenersOf(options);
   const emit = emitter(instrumentation);

@@ -10,6 +10,7 @@ import {
   type DefinedHandlers,
 } from "../engine/attempt/handlers.js";
 import { type Added, checkHooks, HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
+import { QueueError } from "../errors.js";
 
 /** What {@link defineWorker} takes and gives. `C` is the context, and `D` has the dependencies. */
 export interface WorkerSetup<
@@ -53,6 +54,7 @@ export function defineWorker<
  * the dependencies of `setup`, and their steps may enqueue each job of the queue.
  *
  * Join the handlers of all folders with `combine`. A worker does not compile if one is missing.
+ * If `setup` has `beforeCommit`, a worker or drain without that hook refuses them.
  *
  * @returns The same handlers, as `defineHandlers` gives them.
  * @throws {QueueError} `INVALID_OPTION` when a handler is for no job of the queue, or is not valid.
@@ -76,11 +78,27 @@ export function handlersFor<
   handlers: AnyHandlers<M, TxOf<DB>, N, NoInfer<S>, NoInfer<Added<C, D>>>,
 ): Pick<DefinedHandlers<M, TxOf<DB>, S, Added<C, D>>, N>;
 export function handlersFor(
-  setup: { readonly queue: { readonly jobs: JobMap } },
+  setup: { readonly queue: { readonly jobs: JobMap }; readonly beforeCommit?: unknown },
   handlers: object,
 ): unknown {
   if (!isObject(setup?.queue?.jobs))
     throw invalidOption("handlersFor(): setup", "made by defineWorker()", setup);
   if (!isObject(handlers)) throw invalidOption("handlersFor(): handlers", "an object", handlers);
-  return checkHandlers(setup.queue.jobs, Object.keys(handlers), handlers);
+  const checked = checkHandlers(setup.queue.jobs, Object.keys(handlers), handlers);
+  if (setup.beforeCommit !== undefined)
+    for (const handler of Object.values(checked)) needBeforeCommit.add(handler);
+  return checked;
+}
+
+/** The handlers whose setup has `beforeCommit`. Without that hook they would commit with the worker's rights. */
+const needBeforeCommit = new WeakSet<object>();
+
+/** @throws {QueueError} `INVALID_OPTION` when the handler of one of `names` needs `beforeCommit`. */
+export function refuseWithoutBeforeCommit(names: readonly string[], handlers: object): void {
+  const name = names.find((each) => needBeforeCommit.has(Reflect.get(handlers, each)));
+  if (name !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `handlers: job "${name}" is written for a setup with beforeCommit, and that hook is missing. Spread the setup into the options: { ...setup, handlers }.`,
+    );
 }

@@ -1,5 +1,6 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { combine, createQueue, defineJob } from "drizzle-queue";
+import { createDrain } from "drizzle-queue/drain";
 import { runHandler } from "drizzle-queue/testing";
 import { createWorker, defineWorker, handlersFor } from "drizzle-queue/worker";
 import pg from "pg";
@@ -29,6 +30,25 @@ test("a worker needs the handlers of all folders", () => {
   );
   expect(() => createWorker({ ...setup, handlers: greetings as never })).toThrow(
     invalid('job "part" needs a function'),
+  );
+});
+
+test("handlers that are written for beforeCommit are refused by a worker or drain without it", () => {
+  const bare = {
+    queue: createQueue({ jobs: { greet: job, part: defineJob({ payload: z.void() }) } }),
+    db,
+  };
+  const guarded = defineWorker({ ...bare, beforeCommit: (tx) => tx.execute("select 1") });
+  const handlers = combine(
+    handlersFor(guarded, { greet: () => "Hello" }),
+    handlersFor(guarded, { part: { batch: { max: 2 }, run: () => {} } }),
+  );
+  expect(createWorker({ ...guarded, handlers }).id).toBeTypeOf("string");
+  expect(() => createWorker({ ...bare, handlers, only: ["part"] })).toThrow(
+    invalid('job "part" is written for a setup with beforeCommit'),
+  );
+  expect(() => createDrain({ ...bare, handlers, maxDurationMs: 20_000 })).toThrow(
+    invalid('job "greet" is written for a setup with beforeCommit'),
   );
 });
 

@@ -51,7 +51,7 @@ test("around types the handlers after it", () => {
     },
     beforeCommit: (tx, { context }) => {
       expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>();
-      return context.tenant;
+      return tx.execute(context.tenant);
     },
     handlers: { mail: (given) => void expectTypeOf(given.mailer).toEqualTypeOf<typeof mailer>() },
   });

@@ -229,7 +229,7 @@ test("a drain takes the hooks, and its added listeners hear what the queue's hea
     maxDurationMs: 20_000,
     addInstrumentation: added.listener,
     around: (_, run) => run({ mailer: "fake" }),
-    beforeCommit: (_, { job }) => seen.push(job.name),
+    beforeCommit: async (_, { job }) => seen.push(job.name),
     handlers: { plain: ({ mailer, commit }) => commit(() => seen.push(mailer)) },
   }).now();
   expect(seen).toEqual(["plain", "fake"]);

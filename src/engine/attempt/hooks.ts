@@ -70,10 +70,12 @@ export interface Hooks<Tx, C = unknown, D = unknown, N extends string = string> 
   /**
    * Called and awaited at the start of each `commit` and `step.commit`, in its transaction. Set the
    * tenant's role here. The queue's own statements in that transaction, such as those of `enqueue`,
-   * run under the role with which it began. If the hook throws, so does the commit. @default none
+   * run under the role with which it began. If the hook throws, so does the commit.
+   *
+   * Return or await each query, since Drizzle sends no other. @default none
    */
   readonly beforeCommit?:
-    | ((tx: Tx, hooked: HookedRun<NoInfer<C>, NoInfer<N>>) => unknown)
+    | ((tx: Tx, hooked: HookedRun<NoInfer<C>, NoInfer<N>>) => PromiseLike<unknown>)
     | undefined;
   /**
    * The compiler first checks a call without its inline functions. In `{ ...shared, around: … }` it
