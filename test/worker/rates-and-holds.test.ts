@@ -116,6 +116,16 @@ describe("the rate of a limit key", () => {
     expect(await drain.now()).toMatchObject({ nextDueAt: null });
     expect(await count("status = 'done'")).toBe(60);
   });
+
+  test("goes to a job that is set aside, not to a newer one, if the key has opened between two drains", async () => {
+    const [older] = await enqueue("ask", ["acme"]);
+    await room.rows("update queue_jobs set line_checked_at = 'infinity'");
+    await enqueue("ask", ["acme"]);
+    const options = { queue: queueOf(1, HOUR_MS), db: room.db, handlers: idle };
+    await createDrain({ ...options, maxDurationMs: 25_000 }).now();
+    expect(await count("status = 'done'")).toBe(1);
+    expect(await room.job(Number(older))).toMatchObject({ status: "done" });
+  });
 });
 
 describe("setLimit", () => {

@@ -126,6 +126,15 @@ export function createAsideLines(pollIntervalMs: number): AsideLines {
   };
 }
 
+/**
+ * Makes a whole pass before a worker's first claim. A limit key may have opened while no worker ran, as between two drains. The
+ * claim would give its starts to newer jobs, and do so each time.
+ */
+export async function firstPass({ tables, over }: WorkerContext, limit: ClaimLimit): Promise<void> {
+  for (let page: NamedLine | null = BEFORE_ALL_LINES; page !== null; )
+    page = (await moveLines(over("aside"), tables, limit, { lines: [], page })).nextPage;
+}
+
 /** Adds the duty that moves the lines. @returns The function to call after each claim in turns. */
 export function asideDuty(
   { tables, duties, over }: WorkerContext,

@@ -6,12 +6,14 @@ import type { ClaimPlanOptions, ClaimPlans } from "../../engine/claim/plan.js";
 import type { AnsweredClaim, WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import { QueueError } from "../../errors.js";
-import { asideDuty } from "./aside-plan.js";
+import { asideDuty, firstPass } from "./aside-plan.js";
 import { holdHooks } from "./holds.js";
 import { CALL_WITHIN_MS, pruneLimits } from "./key-starts-sql.js";
 import { confirmsAfterMs, inheritedPlans } from "./limited-plan.js";
 import {
+  type ClaimLimit,
   type Confirmation,
+  claimLimits,
   confirming,
   confirmStarts,
   type LimitedAnswer,
@@ -70,6 +72,11 @@ function confirmationDelayMs({ request, answer }: AnsweredClaim): number {
   return Math.min(ofQueue, confirmsAfterMs(isFull ? Infinity : told.keyPerMs));
 }
 
+/** Whether the code or an override may give a limit key of the queue a rate. */
+const mayHaveKeyRates = (limit: ClaimLimit, { overridden }: StoredLimits): boolean =>
+  limit.keyStarts !== undefined ||
+  overridden.some(({ queue, hasKeys }) => hasKeys && queue === limit.queue);
+
 /** Reports the overrides that do nothing, since the code has given up the limit that they change. */
 function reportUnused(
   { limits, settings, isAlone, report }: WorkerContext,
@@ -110,6 +117,8 @@ export function limitsWorker(
     isStored = true;
     for (const inherited of inheritedPlans(planOptions, limits, stored.perKey)) plan.add(inherited);
     reportUnused(context, stored);
+    for (const limit of claimLimits(limits, context.settings.queues))
+      if (mayHaveKeyRates(limit, stored)) await firstPass(context, limit);
   };
 
   // If the server was away at the start, this duty tries until the server answers.
