@@ -160,6 +160,26 @@ describe("setLimit", () => {
     });
   });
 
+  test("refuses running for a queue whose code has only starts, since nobody has counted its jobs", async () => {
+    const rated = createQueue({
+      jobs,
+      limits: { llm: { perKey: { running: 1 } }, calls: { starts: { count: 9, perMs: 1 } } },
+    });
+    await enqueue("call", ["a"]);
+    await start({}, rated);
+    await untilDone(1);
+    const withoutLimits = { jobs, tables: rated.tables };
+    for (const of of [rated, withoutLimits]) {
+      const { setLimit } = createAdmin({ queue: of });
+      await expect(setLimit(room.db, { queue: "calls" }, { running: 1 })).rejects.toThrow(
+        /has no running to change/,
+      );
+      await setLimit(room.db, { queue: "calls" }, { starts: { count: 1, perMs: 1 } });
+      await setLimit(room.db, { queue: "llm" }, { running: 1 });
+    }
+    expect(await admin.listOverrides(room.db)).toHaveLength(2);
+  });
+
   test("is reported by a worker whose code has given up the limit", async () => {
     await admin.setLimit(room.db, { queue: "calls" }, { running: 1 });
     await start({}, createQueue({ jobs, limits: { llm: { perKey: { running: 1 } } } }));

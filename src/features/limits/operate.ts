@@ -10,12 +10,13 @@ import {
 } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import type { JobKey } from "../../define/job-definition.js";
-import { type LimitOverride, limitsClaims } from "../../define/queue-limits.js";
+import { type LimitOverride, limitsClaims, type QueueLimit } from "../../define/queue-limits.js";
 import { messageKeyOf as requiredKeyOf } from "../../enqueue/options.js";
 import { QueueError } from "../../errors.js";
 import { checkKeyLimit, checkParts } from "./define.js";
 import {
   endHold,
+  type KnownLimit,
   knownLimit,
   listHolds,
   listOverrides,
@@ -64,7 +65,7 @@ export interface LimitsAdmin {
    *
    * @returns Whether anything has changed.
    * @throws {QueueError} `INVALID_OPTION` when the limit is not valid, or when `createQueue` gives the queue no limit to change:
-   * `running`, `starts` or `perKey` for a queue, and `perKey` for a limit key.
+   * `running`, `starts` or `perKey` for a queue, and `perKey` for a limit key. `starts` alone is not enough to change `running`.
    * @example
    * await db.transaction(async (tx) => {
    *   await admin.setLimit(tx, { queue: "sync", limitKey: "acme" }, { running: 20 });
@@ -190,20 +191,27 @@ function checkOverride({ limitKey }: Subject, limit: LimitOverride): void {
   if (perKey !== undefined) checkKeyLimit(`${option}.perKey`, perKey);
 }
 
-/** Only the claims of a limited queue read overrides. An admin without the app's limits, as the command line's, goes by what workers have stored. */
+const partsOf = (limit: QueueLimit | undefined): KnownLimit | undefined =>
+  limitsClaims(limit)
+    ? { hasKeys: !!limit?.perKey, hasOnlyStarts: (limit?.running ?? limit?.perKey) === undefined }
+    : undefined;
+
+/**
+ * Only the claims of a limited queue read overrides, and they count the jobs that run only if the code limits those. An admin
+ * without the app's limits, as the command line's, goes by what workers have stored.
+ */
 async function refuseWithoutLimit(
   executor: Executor,
   { tables, limits }: AdminQueue,
   { queue, limitKey }: Subject,
-  { perKey }: LimitOverride,
+  { running, perKey }: LimitOverride,
 ): Promise<void> {
   const needsKeys = limitKey !== null || perKey !== undefined;
-  const inCode = limitsClaims(limits?.[queue]) && { hasKeys: !!limits?.[queue]?.perKey };
-  const known = limits === undefined ? await knownLimit(executor, tables, queue) : inCode;
-  if (known && (known.hasKeys || !needsKeys)) return;
+  const known = limits ? partsOf(limits[queue]) : await knownLimit(executor, tables, queue);
+  if (known && (needsKeys ? known.hasKeys : running === undefined || !known.hasOnlyStarts)) return;
   const [what, example] = needsKeys
     ? ["perKey", "{ perKey: { running: 1000 } } }, and a limitKey to its jobs"]
-    : ["limit", "{ running: 1000 } }"];
+    : [known ? "running" : "limit", "{ running: 1000 } }"];
   throw new QueueError(
     "INVALID_OPTION",
     `setLimit(): queue "${queue}" has no ${what} to change${limits === undefined ? ", as far as workers have told" : ""}. Add one to createQueue(), and deploy it: limits: { "${queue}": ${example}.`,

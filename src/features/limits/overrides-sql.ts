@@ -72,17 +72,28 @@ export async function setOverride(
 
 const KNOWN_LIMIT = statement(
   "known_limit",
-  "select max_per_key is not null as has_keys from {limits} where queue = $queue::text",
+  `
+  select max_per_key is not null as has_keys,
+    max_starts is not null and max_running is null and max_per_key is null as has_only_starts
+  from {limits} where queue = $queue::text`,
 );
+
+/** Which parts the limit of a queue has. */
+export interface KnownLimit {
+  readonly hasKeys: boolean;
+  readonly hasOnlyStarts: boolean;
+}
 
 /** What workers have known of a queue's limit. Undefined if none has claimed within one. */
 export async function knownLimit(
   executor: Executor,
   tables: TableNames,
   queue: string,
-): Promise<{ readonly hasKeys: boolean } | undefined> {
+): Promise<KnownLimit | undefined> {
   const [row] = await executor.run(KNOWN_LIMIT(tables, { queue }));
-  return row && { hasKeys: row["has_keys"] === true };
+  return (
+    row && { hasKeys: row["has_keys"] === true, hasOnlyStarts: row["has_only_starts"] === true }
+  );
 }
 
 const IS_ASKED = `($queue::text is null or of_queue = $queue::text) and ($key::text is null or limit_key = $key::text)`;

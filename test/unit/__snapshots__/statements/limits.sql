@@ -347,7 +347,10 @@ from (
 limit 1000000
 
 -- known_limit
-select max_per_key is not null as has_keys
+select max_per_key is not null as has_keys,
+max_starts is not null
+and max_running is null
+and max_per_key is null as has_only_starts
 from {limits}
 where queue = $queue::text
 
