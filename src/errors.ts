@@ -158,9 +158,10 @@ export type SnoozeHold = "limitKey" | "queue";
  * Throw it in a handler to run the job again after `delayMs`. The attempt does not count.
  *
  * With `holds`, no other job of its limit key or of its queue starts before then either, in any worker. Jobs that run go on.
+ * `"queue"` stops jobs of every name, so give such a job a queue of its own.
  *
  * @example
- * throw new SnoozeJob({ delayMs: 60_000, holds: "queue" });
+ * throw new SnoozeJob({ delayMs: 60_000 });
  */
 export class SnoozeJob extends Error {
   override readonly name: string = "SnoozeJob";
