@@ -32,6 +32,17 @@ test("an operator changes a limit, sees it and the holds, and undoes both", asyn
   expect(await room.rows("select from queue_controls")).toEqual([]);
 });
 
+test("a command says which change it has replaced, so that it can be made again", async () => {
+  const acme = ["llm", "--limit-key", "acme"];
+  expect((await run("set-limit", ...acme, "--starts", "9/1000")).output).not.toContain("Before");
+  await run("set-limit", "llm", "--limit-key", "other", "--running", "5");
+  expect((await run("set-limit", "llm", "--running", "2")).output).not.toContain("Before");
+  const { output } = await run("set-limit", ...acme, "--running", "1");
+  expect(output).toContain('Before: "acme" in queue llm: 9 starts in 1000 ms');
+  expect((await run("reset-limit", ...acme)).output).toContain("llm: 1 at once");
+  await room.rows("delete from queue_controls");
+});
+
 test("the dashboard does the same, and shows a limit key as text", async () => {
   await run("set-limit", "llm", "--per-key-running", "7");
   await hold("<i>");

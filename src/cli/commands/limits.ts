@@ -1,8 +1,15 @@
 /** The commands that show and change limits, and end holds. */
 import type { LimitTarget } from "../../admin/index.js";
 import { holdText, overrideText, subjectText } from "../../admin/report/features.js";
-import type { StartLimit } from "../../define/queue-limits.js";
-import { type Answer, defineCommand, integerOf, limitOf, UsageError } from "../command.js";
+import type { LimitOverride, StartLimit } from "../../define/queue-limits.js";
+import {
+  type Answer,
+  defineCommand,
+  integerOf,
+  limitOf,
+  type OpenQueue,
+  UsageError,
+} from "../command.js";
 import { paragraphs, printable } from "../output.js";
 
 const ofLimitKey = {
@@ -36,6 +43,20 @@ function answerOf(target: LimitTarget, isChanged: boolean, text: string): Answer
     text: () => printable(`${subjectText(subject)}: ${text}`),
   };
 }
+
+/** Sets a limit, and words the override that it replaces. That may be the app's, for a customer's plan. */
+const replaceOverride = (
+  { admin, change }: OpenQueue,
+  target: LimitTarget,
+  limit: LimitOverride | null,
+): Promise<{ readonly isChanged: boolean; readonly before: string }> =>
+  change(async (tx) => {
+    // The override of a whole queue is listed first.
+    const [first] = await admin.listOverrides(tx, { ...target, limit: 1 });
+    const isReplaced = first !== undefined && first.limitKey === (target.limitKey ?? null);
+    const isChanged = await admin.setLimit(tx, target, limit);
+    return { isChanged, before: isReplaced ? `. Before: ${overrideText(first)}` : "" };
+  });
 
 const section = (head: string, lines: readonly string[]): string =>
   [head, ...lines.map((line) => `  ${printable(line)}`)].join("\n");
@@ -98,9 +119,8 @@ It replaces the last change. What you leave out is as in the code.`,
     };
     if (Object.values(limit).every((part) => part === undefined))
       throw new UsageError("Which limit? Give --running or --starts, or see reset-limit.");
-    const { admin, change } = await open();
-    const isChanged = await change((tx) => admin.setLimit(tx, target, limit));
-    return answerOf(target, isChanged, isChanged ? "changed" : "it was so before");
+    const { isChanged, before } = await replaceOverride(await open(), target, limit);
+    return answerOf(target, isChanged, isChanged ? `changed${before}` : "it was so before");
   },
 });
 
@@ -112,9 +132,8 @@ Without --limit-key, the changes of single limit keys stay.`,
   examples: ["reset-limit llm", "reset-limit llm --limit-key acme"],
   async run({ args, options, open }) {
     const target = targetOf(args, options["limit-key"]);
-    const { admin, change } = await open();
-    const isChanged = await change((tx) => admin.setLimit(tx, target, null));
-    return answerOf(target, isChanged, isChanged ? "reset" : "it was not changed");
+    const { isChanged, before } = await replaceOverride(await open(), target, null);
+    return answerOf(target, isChanged, isChanged ? `reset${before}` : "it was not changed");
   },
 });
 
