@@ -18,7 +18,8 @@ export interface ContextOptions<C extends Schema> {
   readonly schema: C & MustBeJson<C>;
   /**
    * Gives the context of the present request, such as `() => requests.getStore()`. Each enqueue
-   * calls it, and gives its value to the schema as input. @default only the option `context` of an enqueue gives one
+   * outside of a handler calls it, and gives its value to the schema as input.
+   * @default only the option `context` of an enqueue gives one
    */
   readonly current?: (() => NoInfer<SchemaInput<C>> | null | undefined) | undefined;
 }
@@ -46,10 +47,8 @@ export function checkJobContext(given: JobContext | undefined): JobContext | und
 }
 
 /** The job in whose run something is enqueued. */
-export interface RunningJob {
+interface RunningJob {
   readonly schema: Schema;
-  /** Gives the context that the run has made current, if that is another one. */
-  readonly current: () => unknown;
   /** Its context as JSON text. */
   readonly stored: string;
 }
@@ -61,7 +60,9 @@ export const MAX_CONTEXT_BYTES = 8_192;
 const LIMIT = { maxBytes: MAX_CONTEXT_BYTES, option: "the most for a context" };
 
 /**
- * Finds the context of a new job: the given one, otherwise the current one, otherwise that of the running job.
+ * Finds the context of a new job: the given one, otherwise that of the running job, otherwise the current one.
+ *
+ * In a run `current` is not asked. It may tell of another tenant's request, in which the worker was created.
  *
  * @param given Null for no context.
  * @returns JSON text, which is `null` for no context. Null if the queue has no such option.
@@ -79,9 +80,8 @@ export function contextToStore(
   const { schema } = jobContext;
   if (given !== undefined) return textOf(schema, name, given);
   const job = runningJob.get();
-  if (job?.schema !== schema) return textOf(schema, name, jobContext.current?.());
-  const value = job.current();
-  return value == null ? job.stored : textOf(schema, name, value);
+  if (job === undefined) return textOf(schema, name, jobContext.current?.());
+  return job.schema === schema ? job.stored : textOf(schema, name, JSON.parse(job.stored));
 }
 
 function textOf(schema: Schema, name: string, value: unknown): string {

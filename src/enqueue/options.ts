@@ -45,8 +45,8 @@ export interface EnqueueOptions<C = never> {
    */
   readonly queue?: string | undefined;
   /**
-   * The job's context, or null for none. @default what the queue's `context.current` gives,
-   * otherwise the context of the job whose handler enqueues
+   * The job's context, or null for none. @default in a handler the context of its job,
+   * elsewhere what the queue's `context.current` gives
    */
   readonly context?: C | null | undefined;
 }

@@ -154,17 +154,24 @@ describe("a job's context", () => {
     expect(await drain()).toEqual([["cancelled", ADA]]);
   });
 
-  test("gives way to one that its handler makes current", async () => {
+  test("gives way to the option, and never to what is current", async () => {
     await queue.enqueueNow(room.db, "parent", {}, { context: ADA });
-    const seen = await drain(async ({ context, step }) => {
-      await requests.run(BEN, () => step.job("plain", {}));
-      const changed = Object.assign(context ?? ADA, { tenant: "cy" });
-      await requests.run(changed, () => step.job("keyed", {}));
+    const seen = await drain(async ({ step }) => {
+      await step.job("plain", {}, { context: BEN });
+      await requests.run(BEN, () => step.job("keyed", {}));
     });
     expect(seen).toEqual([
       ["plain", BEN],
-      ["keyed", { ...ADA, tenant: "cy" }],
+      ["keyed", ADA],
     ]);
+  });
+
+  test("reaches a queue object with another schema, and that of the worker's creator does not", async () => {
+    await queue.enqueueNow(room.db, "parent", {}, { context: ADA });
+    const seen = await requests.run(BEN, drain, async () => {
+      await strict.enqueueNow(room.db, "plain", {});
+    });
+    expect(seen).toEqual([["plain", ADA]]);
   });
 
   test("reaches beforeCommit as it is stored, though its handler has changed it", async () => {

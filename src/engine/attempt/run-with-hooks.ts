@@ -1,8 +1,7 @@
 /** Gives a run its job's context, and calls the app's hooks (ADR 0051). */
-import { isDeepStrictEqual } from "node:util";
 import { invalidOption, isObject } from "../../base/options.js";
 import { sendingAsFirstRole } from "../../db/transaction-settings.js";
-import { type JobContext, type RunningJob, runningJob } from "../../define/job-context.js";
+import { type JobContext, runningJob } from "../../define/job-context.js";
 import { readStored } from "../../define/parse-payload.js";
 import { type AttemptError, QueueError } from "../../errors.js";
 import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
@@ -89,36 +88,12 @@ async function runHooked(
     around === undefined
       ? callHandler(jobs)
       : runAround(options, jobs, (given) => around(hooked, given), callHandler);
-  const ends = jobContext ? runningJob.run(asRunning(jobContext, first), run) : run();
+  const running = jobContext && {
+    schema: jobContext.schema,
+    stored: JSON.stringify(first.job.context),
+  };
+  const ends = running ? runningJob.run(running, run) : run();
   return new Map([...refused, ...(await ends)]);
-}
-
-/**
- * What the enqueues of a run go by. They pass on the job's stored context, unless the run has made another one current.
- * What was current before the run belongs to whoever has created the worker, which may be another tenant's request.
- */
-function asRunning({ schema, current }: JobContext, { job }: HeldJob): RunningJob {
-  const ask = (): unknown => {
-    try {
-      return current?.();
-    } catch {
-      // Frameworks throw when they are asked outside of a request.
-      return undefined;
-    }
-  };
-  const before = ask();
-  const stored = JSON.stringify(job.context);
-  return {
-    schema,
-    stored,
-    current() {
-      const now = ask();
-      if (isDeepStrictEqual(now, before)) return undefined;
-      // Parsed anew, since the handler may have changed its own copy to enqueue for another tenant.
-      const own = readStored(schema, JSON.parse(stored));
-      return own.ok && isDeepStrictEqual(now, own.output) ? undefined : now;
-    },
-  };
 }
 
 type Thrown = { readonly error: unknown };

@@ -23,7 +23,7 @@ import { misused, resend } from "./step-rules.js";
 export interface NewChildren {
   readonly name: string;
   readonly payloads: readonly unknown[];
-  readonly options: Omit<ChildOptions, "as">;
+  readonly options: Omit<ChildOptions<unknown>, "as">;
 }
 
 /** A step that waits for the jobs that it has enqueued. */

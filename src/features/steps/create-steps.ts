@@ -144,7 +144,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     interest: Interest,
     name: string,
     payloads: readonly unknown[],
-    { as = firstNameOf(jobs[name], name), ...options }: ChildOptions = {},
+    { as = firstNameOf(jobs[name], name), ...options }: ChildOptions<unknown> = {},
   ): Promise<readonly ChildEnd[]> => {
     const wait: NewStep = { kind: "jobs", name: as, position: null };
     const write: WriteStep = {
@@ -173,7 +173,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     interest: Interest,
     name: string,
     payload: unknown,
-    options?: ChildOptions,
+    options?: ChildOptions<unknown>,
   ): Promise<unknown> => {
     const definition = definitionOf(jobs, name);
     return resultOfOne(name, definition, await children(interest, name, [payload], options));
@@ -183,7 +183,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     interest: Interest,
     name: string,
     payloads: readonly unknown[],
-    options?: ChildOptions,
+    options?: ChildOptions<unknown>,
   ): Promise<unknown> => {
     const definition = definitionOf(jobs, name);
     const ends = await children(interest, name, payloads, options);

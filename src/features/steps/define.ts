@@ -28,7 +28,7 @@ export interface WaitTime extends Duration {
 }
 
 /** What can be said of a job that a step enqueues, beside another name for the step. */
-export interface ChildOptions extends EnqueueOptions, StepName {}
+export interface ChildOptions<C = never> extends EnqueueOptions<C>, StepName {}
 
 /** How a job ended that `step.jobs` has enqueued; `deleted`: its row is gone, and nothing says that it was done. */
 export type ChildResult<D> =
@@ -177,7 +177,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   job<N extends keyof M & string>(
     name: N,
     payload: PayloadOf<M, N>,
-    options?: ChildOptions,
+    options?: ChildOptions<unknown>,
   ): Promise<ResultOutput<M[N]>>;
 
   /**
@@ -190,7 +190,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   jobs<N extends keyof M & string>(
     name: N,
     payloads: readonly PayloadOf<M, N>[],
-    options?: ChildOptions,
+    options?: ChildOptions<unknown>,
   ): Promise<readonly ChildResult<M[N]>[]>;
 
   /**
