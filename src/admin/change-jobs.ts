@@ -18,7 +18,7 @@ import {
 import { findIds } from "./key-lookup.js";
 import type { ChangeAnswer, JobChange, Remark } from "./sql/change-jobs.js";
 import { findKeyMates } from "./sql/change-jobs.js";
-import { type ByTags, byTags, findTaggedIds, isByTags } from "./tag-lookup.js";
+import { type ByTags, byTags, findTaggedIds, isByTags, type TagsRequest } from "./tag-lookup.js";
 
 /** The answer for one job. */
 export interface JobAnswer<A> extends Remark<A> {
@@ -78,14 +78,7 @@ export function changesOf<A>(
     async many(db, jobs) {
       if (isByTags(jobs)) {
         const request = byTags(`${who}Many()`, jobs, names, USUAL_STATES[who]);
-        const call = callOf(`${who}Many`, db);
-        const { ids, transaction } = await findTaggedIds(
-          call.executor,
-          tables,
-          request,
-          call.isInTransaction,
-        );
-        return changeJobs(change, { ...call, transaction }, ids);
+        return changeTagged(change, callOf(`${who}Many`, db), request, who === "cancel" ? 3 : 1);
       }
       if (isByKey(jobs)) {
         const key = byOrderingKey(`${who}Many()`, jobs, USUAL_STATES[who]);
@@ -95,6 +88,33 @@ export function changesOf<A>(
       return changeJobs(change, callOf(`${who}Many`, db), jobs);
     },
   };
+}
+
+/**
+ * Changes the jobs that have some tags.
+ *
+ * A job that has ended since the search may have enqueued a successor. So the search is repeated then.
+ *
+ * @param searches How often to search at most.
+ */
+async function changeTagged<A>(
+  change: JobChange<A>,
+  call: Call,
+  request: TagsRequest,
+  searches: number,
+): Promise<readonly JobAnswer<A | "busy">[]> {
+  const { executor, tables, isInTransaction } = call;
+  const answers = new Map<number, JobAnswer<A | "busy">>();
+  let transaction: string | null = null;
+  for (let search = 0; search < searches; search += 1) {
+    const found = await findTaggedIds(executor, tables, request, isInTransaction);
+    transaction ??= found.transaction;
+    const ids = found.ids.filter((id) => !answers.has(id));
+    const changed = await changeJobs(change, { ...call, transaction }, ids);
+    for (const job of changed) answers.set(job.id, job);
+    if (!changed.some(({ answer }) => answer === "ended" || answer === "missing")) break;
+  }
+  return [...answers.values()].toSorted((a, b) => a.id - b.id);
 }
 
 /**

@@ -44,7 +44,7 @@ export interface TaggedJob extends Omit<StoredJob, "waitsFor"> {
 }
 
 /** A filter by tags that was checked. */
-interface TagsRequest {
+export interface TagsRequest {
   readonly tags: string;
   readonly states: readonly KeyState[];
   readonly names: readonly string[] | null;

@@ -1,9 +1,10 @@
 import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, FailJob, failedJob, fixed, keepLatest } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, expect, test } from "vitest";
+import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { waitUntil } from "../support/wait-until.js";
@@ -122,6 +123,23 @@ test("cancels in the app's transaction, and requeues, only the jobs of the tags"
   expect(idsOf(await admin.requeueMany(db, { ...ACME, status: "cancelled" }))).toEqual([
     waiting,
     holder,
+  ]);
+});
+
+test("a cancel also finds the successor of a job that has ended since the search", async () => {
+  const first = await add("mail");
+  let successor = 0;
+  const client = await room.pool.connect();
+  onTestFinished(() => client.release(true));
+  vi.spyOn(client, "query").mockImplementationOnce(async (...search) => {
+    const found = await client.query(...search);
+    await end(first, "done");
+    successor = await add("mail");
+    return found;
+  });
+  expect(await admin.cancelMany(drizzle(client), ACME)).toEqual([
+    { id: first, answer: "ended" },
+    { id: successor, answer: "cancelled" },
   ]);
 });
 
