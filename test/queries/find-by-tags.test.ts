@@ -96,6 +96,40 @@ test("a page reads few rows of a large, a past and a rare customer, with any sta
     }
 });
 
+test.for([
+  ["without the index", "drop index queue_jobs_tags_idx"],
+  [
+    "under a policy",
+    `alter table queue_jobs enable row level security;
+     create policy own on queue_jobs using (tags ->> 'tenant' = 'a');
+     set local role pg_read_all_data`,
+  ],
+] as const)("%s, a search reads the table once", async ([, change]) => {
+  await insert(
+    `select n * ${SECTION} as id, 'a' as tenant, case when n > 2 then 'done' end as outcome from generate_series(1, 50) as n`,
+  );
+  const client = await room.pool.connect();
+  onTestFinished(() => client.release(true));
+  const db = drizzle(client);
+  const scans = async (): Promise<number> => {
+    const { rows } = await client.query(
+      "select pg_stat_get_xact_numscans('queue_jobs'::regclass)::int as scans",
+    );
+    return rows[0].scans;
+  };
+  await client.query(`begin; set local enable_seqscan = off; ${change}`);
+  const before = await scans();
+  const open = { tags: { tenant: "a" }, status: "queued" } as const;
+  expect((await admin.findJobs(db, open)).map(({ id }) => id)).toEqual([2 * SECTION, SECTION]);
+  expect(await admin.countTaggedJobs(db, { tags: open.tags })).toMatchObject({
+    queued: 2,
+    done: 48,
+  });
+  const read = (await scans()) - before;
+  await client.query("rollback");
+  expect(read).toBe(2);
+});
+
 test("the index has no pending list, and no job without tags", async () => {
   const definition = "select pg_get_indexdef('queue_jobs_tags_idx'::regclass) as text";
   expect(await room.rows(definition)).toEqual([

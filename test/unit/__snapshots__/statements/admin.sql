@@ -302,8 +302,52 @@ from (
     from (
       select job.*
       from (
-        select newest, greatest((select min(id) from {jobs}) >> 15, newest - 1023) as oldest
-        from (select max(id) >> 15 as newest from {jobs} where id < $beforeId::bigint) as latest
+        select is_indexed,
+        newest,
+        case
+        when is_indexed then greatest((select min(id) from {jobs}) >> 15, newest - 1023)
+        else newest end as oldest
+        from (
+          select exists (
+            select
+            from pg_class as tagged
+            join pg_index on indrelid = tagged.oid
+            where tagged.oid = (select typrelid from pg_type where oid = pg_typeof(null::{jobs}))
+            and indisvalid
+            and pg_get_indexdef(indexrelid, 1, false) = 'tag_hashes'
+            and (
+              not row_security_active(tagged.oid)
+              or (
+                exists (
+                  select
+                  from pg_policy
+                  where polrelid = tagged.oid
+                  and polcmd::text in ('*', 'r')
+                  and exists (
+                    select
+                    from unnest(polroles) as holder
+                    where holder = 0
+                    or pg_has_role((select oid from pg_roles where rolname = current_user), nullif(holder, 0), 'usage')
+                  )
+                  and polpermissive
+                  and pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+                )
+                and not exists (
+                  select
+                  from pg_policy
+                  where polrelid = tagged.oid
+                  and polcmd::text in ('*', 'r')
+                  and exists (select from unnest(polroles) as holder w … 155 characters as in count_tagged_jobs)
+                  and not polpermissive
+                  and not pg_get_expr(coalesce(polqual, polwithcheck), polrelid) = 'true'
+                )
+              )
+            )
+          ) as is_indexed,
+          max(id) >> 15 as newest
+          from {jobs}
+          where id < $beforeId::bigint offset 0
+        ) as latest
       ) as sections,
       generate_series(oldest, newest) as section,
       lateral (
@@ -311,7 +355,8 @@ from (
         from (
           select *
           from {jobs}
-          where tag_hashes operator(pg_catalog.@>) (
+          where is_indexed
+          and tag_hashes operator(pg_catalog.@>) (
             select array_agg(
               ('x' || encode(pg_catalog.sha256(pg_catalog.convert_to((key || '=' || value)::text, 'UTF8')), 'hex'))::bit(20)::int
             )
@@ -320,7 +365,13 @@ from (
           and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
             select (section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
             from unnest($outcomes::text::text[]) as wanted (outcome)
-          ) offset 0
+          )
+          union all
+          select *
+          from {jobs}
+          where not is_indexed
+          and tags @> (select $tags::text::jsonb)
+          and array_position((select $outcomes::text::text[]), outcome) is not null offset 0
         ) as job
         where job.tags @> (select $tags::text::jsonb)
         and job.id < $beforeId::bigint
@@ -743,7 +794,7 @@ from (
   select string_agg(id::text, ',' order by id) as ids,
   case
   when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
-  from (select job.* from ( select newest, great … 1576 characters as in count_tagged_jobs) as found
+  from (select job.* from ( select is_indexed, n … 2832 characters as in count_tagged_jobs) as found
 ) as uncompiled
 limit 1000000
 
@@ -759,10 +810,10 @@ from (
     where id = any(
       array(
         with recursive walk as (
-          select newest as section, oldest, '{}'::bigint[] as ids, 0::bigint as sure
-          from (select newest, greatest((select min(id)  … 173 characters as in count_tagged_jobs) as sections
+          select is_indexed, newest as section, oldest, '{}'::bigint[] as ids, 0::bigint as sure
+          from (select is_indexed, newest, case when is_ … 1248 characters as in count_tagged_jobs) as sections
           union all
-          select walk.section - 1, walk.oldest, found.ids, walk.sure + found.sure
+          select walk.is_indexed, walk.section - 1, walk.oldest, found.ids, walk.sure + found.sure
           from walk
           cross join lateral (
             select array_agg(id) as ids, count(*) filter (where id >> 15 = walk.section) as sure
@@ -773,11 +824,18 @@ from (
                 from (
                   select *
                   from {jobs}
-                  where tag_hashes operator(pg_catalog.@>) (select array_agg(('x' || encode(pg_catal … 192 characters as in count_tagged_jobs)
+                  where is_indexed
+                  and tag_hashes operator(pg_catalog.@>) (select array_agg(('x' || encode(pg_catal … 192 characters as in count_tagged_jobs)
                   and array[(id >> 15 & 1023) * 256 + coalesce(ascii(outcome), 0)] && array(
                     select (walk.section & 1023) * 256 + coalesce(ascii(wanted.outcome), 0)
                     from unnest($outcomes::text::text[]) as wanted (outcome)
-                  ) offset 0
+                  )
+                  union all
+                  select *
+                  from {jobs}
+                  where not is_indexed
+                  and tags @> (select $tags::text::jsonb)
+                  and array_position((select $outcomes::text::text[]), outcome) is not null offset 0
                 ) as job
                 where job.tags @> (select $tags::text::jsonb)
                 and job.id < $beforeId::bigint
