@@ -21,6 +21,8 @@ export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHe
     readonly lastClaimMs: number | undefined;
     readonly pendingClaim: number | undefined;
     readonly pendingSettle: number | undefined;
+    /** The names of the statements whose last try has errored. */
+    readonly errored: ReadonlySet<string>;
   };
   /** Learns which queues are paused. Gives back their jobs that have not started, and claims from the queues that go on. */
   learnPauses(...told: Parameters<PausedQueues["learn"]>): void;
@@ -50,8 +52,10 @@ export function createJobLoops(
   let running: Promise<unknown> = Promise.resolve();
   let isOver = false;
   let lastClaimMs: number | undefined;
+  const errored = new Set<string>();
   // After the end nobody waits for an outcome, and `worker.stopped` is to be the last event.
   const onError = (statement: string, error: unknown, retryInMs: number): void => {
+    errored.add(statement);
     if (!isOver) context.connections.report(statement, error, retryInMs);
   };
 
@@ -67,6 +71,7 @@ export function createJobLoops(
     outcomes: holdings.outcomes,
     send: (items) => settle(over("short"), items),
     onSettled(items, settled) {
+      errored.delete("settle");
       for (const feature of features) feature.afterSettle?.(settled);
       const settlements = items.map(({ settlement }) => settlement);
       if (settlements.some(isGivenBack)) plan.scanFully();
@@ -113,6 +118,7 @@ export function createJobLoops(
     reserve: context.capacity.reserve,
     onClaimed(whole, sentAtMs, request) {
       lastClaimMs = Date.now();
+      errored.delete("claim");
       const refused = refusedIn.get(whole);
       const answer = refused ? holdings.leaveOut(whole, refused) : whole;
       const claim = { request, answer, sentAtMs };
@@ -157,6 +163,7 @@ export function createJobLoops(
       lastClaimMs,
       pendingClaim: claiming.pending(),
       pendingSettle: settling.pending(),
+      errored,
     }),
     learnPauses,
     wake: claiming.wake,

@@ -13,7 +13,10 @@ export interface WorkerHealth {
    * An outage of the database leaves it true, since a restart would not help.
    */
   readonly isAlive: boolean;
-  /** For a readiness probe: the worker is alive and connected, has claimed since its start, and is not stopping. */
+  /**
+   * For a readiness probe: the worker is alive and connected, has claimed since its start, and is not stopping.
+   * It is false while the worker has to repeat a claim or an outcome that has errored.
+   */
   readonly isReady: boolean;
   /** Why the worker is not alive or not ready. It quotes no error and no payload. Null if the worker is ready. */
   readonly problem: string | null;
@@ -38,6 +41,8 @@ export interface HealthFacts extends Omit<WorkerHealth, "isAlive" | "isReady" | 
   readonly pendingClaim?: number | undefined;
   /** The same for the statement that writes outcomes. */
   readonly pendingSettle?: number | undefined;
+  /** The names of the statements whose last try has errored. */
+  readonly errored?: ReadonlySet<string>;
 }
 
 /** The facts of a worker before its start or after its stop. */
@@ -52,7 +57,8 @@ export const factsWithoutRun = (status: "new" | "stopped"): HealthFacts => ({
 /** Creates the function that judges the facts of a worker. It compares them with those of earlier calls, so it needs no timer. */
 export function createHealthJudge(concurrency: number): (facts: HealthFacts) => WorkerHealth {
   const [claimLasts, settleLasts, stuckLasts] = [createWatch(), createWatch(), createWatch()];
-  return ({ pendingClaim, pendingSettle, ...facts }) => {
+  return (all) => {
+    const { pendingClaim, pendingSettle, errored: _, ...facts } = all;
     const { status } = facts;
     const isRunning = status === "running";
     const fatal = [
@@ -62,7 +68,7 @@ export function createHealthJudge(concurrency: number): (facts: HealthFacts) => 
       stuckLasts(isFullOfStuck(facts, concurrency) ? 0 : undefined) &&
         "As many handlers ignore their signal as the worker has slots. The event handler.stuck names their jobs.",
     ].find((text) => text !== false);
-    const problem = fatal ?? whyNotReady(facts);
+    const problem = fatal ?? whyNotReady(all);
     return { isAlive: fatal === undefined, isReady: problem === null, problem, ...facts };
   };
 }
@@ -74,10 +80,16 @@ const isFullOfStuck = (
 ): boolean =>
   (status === "running" || status === "resting") && isConnected && stuckHandlers >= slots;
 
-function whyNotReady({ status, isConnected, lastClaimAt }: HealthFacts): string | null {
+function whyNotReady(facts: HealthFacts): string | null {
+  const { status, isConnected, lastClaimAt, pendingClaim, pendingSettle, errored } = facts;
   if (status === "new") return "The worker has not been started.";
   if (status === "starting" || status === "stopping") return `The worker is ${status}.`;
   if (!isConnected) return "The database is away, or takes no writes. The worker keeps trying.";
+  // An error counts only while its statement is owed. A worker that is fully busy would not get rid of it.
+  if (pendingSettle !== undefined && errored?.has("settle"))
+    return "The worker could not write an outcome. The event statement.errored tells why.";
+  if (pendingClaim !== undefined && errored?.has("claim"))
+    return "The worker's last claim has errored. The event statement.errored tells why.";
   return lastClaimAt === null ? "No claim of the worker has succeeded yet." : null;
 }
 

@@ -154,3 +154,22 @@ test("as many stuck handlers as slots kill a worker, unless its database is away
   gate.open();
   await becomes(worker, { ...FINE, stuckHandlers: 0 });
 });
+
+test.each([
+  ["claim", 0],
+  ["outcome", 1],
+])("a worker is not ready while each %s errors", async (what, jobs) => {
+  if (jobs > 0) await queue.enqueueNow(room.db, "long", {});
+  await using worker = workerWith();
+  await worker.start();
+  await becomes(worker, { ...FINE, runningHandlers: jobs });
+  await room.rows("alter table queue_jobs rename lease_version to renamed");
+  try {
+    gate.open();
+    const problem = expect.stringContaining(what);
+    await becomes(worker, { isAlive: true, isReady: false, isConnected: true, problem });
+  } finally {
+    await room.rows("alter table queue_jobs rename renamed to lease_version");
+  }
+  await becomes(worker, FINE);
+});
