@@ -24,7 +24,7 @@ import { type Output, printable, table, wrapped } from "../output.js";
 export const job = defineCommand({
   takes: "<id> | --name <name> --key <key>",
   about: `Shows all that is stored of a job, and says why it is running, is not, or will not.
-Payload, context, result and the values of steps may hold secrets: they are shown with --payload only.`,
+Payload, context, result and the values of steps may hold secrets: only --payload shows them.`,
   options: {
     name: { type: "string", value: "name", about: "the name of the job that --key means" },
     key: keyOptions.key,

@@ -40,7 +40,7 @@ export const storeKeyStartsParts = (condition: string): string => `
   ),
   decided as materialized (
     select key, max(per_ms) as per_ms, array_agg(counts_from order by counts_from) as starts
-    from pending cross join generate_series(1, number - coalesce((unused ->> key)::int, 0))
+    from pending cross join pg_catalog.generate_series(1, number - coalesce((unused ->> key)::int, 0))
     where is_decided and ${condition}
     group by key
   ),

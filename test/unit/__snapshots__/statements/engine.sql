@@ -1990,7 +1990,7 @@ key_limit as materialized (
       select key,
       array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
       from jsonb_to_recordset((select pending_key_starts from present)) as start (key text, call_by bigint, number int)
-      cross join generate_series(1, number)
+      cross join pg_catalog.generate_series(1, number)
       group by key
     ) as of_key
   ) as pending
@@ -2375,7 +2375,7 @@ pending as materialized (
 decided as materialized (
   select key, max(per_ms) as per_ms, array_agg(counts_from order by counts_from) as starts
   from pending
-  cross join generate_series(1, number - coalesce((unused ->> key)::int, 0))
+  cross join pg_catalog.generate_series(1, number - coalesce((unused ->> key)::int, 0))
   where is_decided and exists (select from started)
   group by key
 ),

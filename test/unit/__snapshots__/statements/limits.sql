@@ -26,7 +26,7 @@ pending as materialized (
 decided as materialized (
   select key, max(per_ms) as per_ms, array_agg(counts_from order by counts_from) as starts
   from pending
-  cross join generate_series(1, number - coalesce((unused ->> key)::int, 0))
+  cross join pg_catalog.generate_series(1, number - coalesce((unused ->> key)::int, 0))
   where is_decided and true
   group by key
 ),
@@ -176,7 +176,7 @@ from (
             select key,
             array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
             from jsonb_to_recordset(limited.pending_key_starts) as start (key text, call_by bigint, number int)
-            cross join generate_series(1, number)
+            cross join pg_catalog.generate_series(1, number)
             group by key
           ) as of_key
         ) as pending
@@ -307,7 +307,7 @@ from (
     from {jobs} as job
     cross join lateral (select coalesce(job.fair_key, job.limit_key) as key) as shown
     left join {limits} as limited on limited.queue = job.queue
-    cross join lateral (select limited.queue as queue, limited.q … 925 characters as in full_keys) as key_limit
+    cross join lateral (select limited.queue as queue, limited.q … 936 characters as in full_keys) as key_limit
     cross join lateral (
       select max_running,
       max_starts,
@@ -414,7 +414,7 @@ key_limit as materialized (
           where ctid = (select ctid from {limits} where queue >= … 111 characters as in confirm_starts)
         )
       ) as start (key text, call_by bigint, number int)
-      cross join generate_series(1, number)
+      cross join pg_catalog.generate_series(1, number)
       group by key
     ) as of_key
   ) as pending
