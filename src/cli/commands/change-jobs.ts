@@ -86,7 +86,7 @@ interface ChangeCommand<A extends string> extends Pick<Command, "about" | "examp
 /** Defines a command that changes jobs, and reports what became of each. */
 const defineChange = <A extends string>(command: ChangeCommand<A>): Command =>
   defineCommand({
-    takes: "<id> … | --name <name> | --queue <queue> | --status <state> | --tag <name=value>",
+    takes: "<id> … | --name … | --queue … | --status … | --tag …",
     about: `${command.about}
 
 Takes ids, or a filter: then it is for all jobs that "drizzle-queue jobs" lists with the same

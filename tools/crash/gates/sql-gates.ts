@@ -30,7 +30,7 @@ function ours(sent: SentStatements): { readonly application: string; readonly sq
 export const countOurs = (sent: SentStatements): number => ours(sent).length;
 
 /** Names that stand in the place of a table and need no schema: PostgreSQL's own functions, and aliases in `for update of`. */
-const FREE = /^(\(|lateral\b|unnest\(|rows\b|jsonb?_\w+\(|pg_\w+\(|only\b)/;
+const FREE = /^(\(|lateral\b|unnest\(|rows\b|jsonb?_\w+\(|pg_\w+\(|pg_catalog\.|only\b)/;
 
 /** Every table is named with its schema: whoever can create objects in the search path could else put theirs before ours. */
 export function unqualifiedNames(sent: SentStatements): string[] {
