@@ -61,6 +61,7 @@ export type {
   StartLimit,
 } from "./define/queue-limits.js";
 export type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
+export type { JobOwner } from "./define/tenant.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
   BatchDatabase,

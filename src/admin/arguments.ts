@@ -9,10 +9,13 @@ import {
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { writingExecutor } from "../db/read-only.js";
 import type { TableNames } from "../db/table-names.js";
-import { allNamesOf, type JobNames } from "../define/earlier-names.js";
+import { allNamesOf, presentNameOf } from "../define/earlier-names.js";
+import type { JobContext } from "../define/job-context.js";
 import type { JobKey } from "../define/job-definition.js";
 import type { QueueLimits } from "../define/queue-limits.js";
+import { checkTenant, isKeyOfTenant, keyOfTenant } from "../define/tenant.js";
 import { messageKeyOf as requiredKeyOf } from "../enqueue/options.js";
+import { QueueError } from "../errors.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 
 /** The parts of a job definition that the admin uses. */
@@ -22,6 +25,7 @@ export type AnyJobs = Readonly<
     {
       readonly queue: string;
       readonly debounce?: unknown;
+      readonly sharedKeys?: boolean;
       readonly earlierNames?: readonly string[];
       readonly "~tagNames"?: string;
     }
@@ -34,6 +38,7 @@ export interface AdminQueue {
   readonly jobs: AnyJobs;
   /** Left out if the app's code is not at hand. */
   readonly limits?: QueueLimits | undefined;
+  readonly jobContext?: JobContext | undefined;
 }
 
 /**
@@ -64,15 +69,48 @@ export function checkIds(option: string, ids: readonly unknown[]): void {
   for (const [index, id] of ids.entries()) checkId(`${option}[${index}]`, id);
 }
 
+/** Says whose key is meant. */
+export interface OfTenant {
+  /**
+   * The tenant of the key, or null for none. It is needed if the queue's context names tenants, unless the key is
+   * given as it is stored, or its job has `sharedKeys`.
+   */
+  readonly tenant?: string | number | null | undefined;
+}
+
+/** What a key is looked up in. */
+export type KeyedQueue = Pick<AdminQueue, "jobs" | "jobContext">;
+
+/**
+ * Gives a key as it is stored.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when the tenant is needed and left out, since nothing would be found.
+ */
+export function storedKeyOf(
+  who: string,
+  { jobs, jobContext }: KeyedQueue,
+  { name, tenant: given }: OfTenant & { readonly name?: string | undefined },
+  key: string,
+): string {
+  const tenant = checkTenant(`${who}: tenant`, given);
+  if (name !== undefined && jobs[presentNameOf(jobs, name)]?.sharedKeys) return key;
+  if (tenant !== null) return keyOfTenant(tenant, key);
+  if (given === null || !jobContext?.tenant || isKeyOfTenant(key)) return key;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${who}: each tenant has keys of its own. Give the tenant too, or tenant: null for a key of none.`,
+  );
+}
+
 /** Names one job by its idempotency key. */
-export interface ByIdempotencyKey {
+export interface ByIdempotencyKey extends OfTenant {
   /** The job's name. Its `earlierNames` are searched too. */
   readonly name: string;
   readonly idempotencyKey: JobKey;
 }
 
 /** Names the jobs of an ordering key, whatever they are called. */
-export interface ByOrderingKey {
+export interface ByOrderingKey extends OfTenant {
   /** Their queue: "default", unless their definition names another. */
   readonly queue: string;
   readonly orderingKey: JobKey;
@@ -100,11 +138,11 @@ export const isByKey = (given: unknown): given is ByIdempotencyKey | ByOrderingK
   isObject(given) && ("idempotencyKey" in given || "orderingKey" in given);
 
 /** @throws {QueueError} `INVALID_OPTION` when name or key is missing, or an option is unknown. */
-export function byIdempotencyKey(who: string, given: ByIdempotencyKey, jobs: JobNames): KeyRequest {
-  refuseUnknownOptions(who, given, ["name", "idempotencyKey"]);
+export function byIdempotencyKey(who: string, given: ByIdempotencyKey, of: KeyedQueue): KeyRequest {
+  refuseUnknownOptions(who, given, ["name", "idempotencyKey", "tenant"]);
   checkText(`${who}: name`, given.name);
-  const key = requiredKeyOf(`${who}: idempotencyKey`, given.idempotencyKey);
-  return { kind: "idempotency", key, within: allNamesOf(jobs, given.name), states: JOB_STATES };
+  const key = storedKeyOf(who, of, given, requiredKeyOf(`${who}: idempotencyKey`, given.idempotencyKey));
+  return { kind: "idempotency", key, within: allNamesOf(of.jobs, given.name), states: JOB_STATES };
 }
 
 /**
@@ -114,14 +152,15 @@ export function byIdempotencyKey(who: string, given: ByIdempotencyKey, jobs: Job
 export function byOrderingKey(
   who: string,
   given: ByOrderingKey,
+  of: KeyedQueue,
   usual: readonly KeyState[],
 ): KeyRequest {
-  refuseUnknownOptions(who, given, ["queue", "orderingKey", "status"]);
+  refuseUnknownOptions(who, given, ["queue", "orderingKey", "tenant", "status"]);
   const { queue, orderingKey, status } = given;
   checkText(`${who}: queue`, queue);
   if (status !== undefined && !JOB_STATES.includes(status))
     throw invalidOption(`${who}: status`, `one of ${JOB_STATES.join(", ")}`, status);
-  const key = requiredKeyOf(`${who}: orderingKey`, orderingKey);
+  const key = storedKeyOf(who, of, given, requiredKeyOf(`${who}: orderingKey`, orderingKey));
   return {
     kind: "ordering",
     key,

@@ -47,7 +47,7 @@ interface Call {
 
 /** Makes the two functions of a change, such as `cancel` and `cancelMany`. */
 export function changesOf<A>(
-  { tables, jobs: names }: AdminQueue,
+  { tables, jobs: names, jobContext }: AdminQueue,
   who: keyof typeof USUAL_STATES,
   change: JobChange<A>,
 ): Changes<A | "busy" | "missing"> {
@@ -66,7 +66,7 @@ export function changesOf<A>(
   return {
     async one(db, job) {
       if (isByKey(job)) {
-        const key = byIdempotencyKey(`${who}()`, job, names);
+        const key = byIdempotencyKey(`${who}()`, job, { jobs: names, jobContext });
         const [found] = await changeByKey(callOf(who, db), key);
         return found?.answer ?? "missing";
       }
@@ -81,7 +81,7 @@ export function changesOf<A>(
         return changeTagged(change, callOf(`${who}Many`, db), request, who === "cancel" ? 3 : 1);
       }
       if (isByKey(jobs)) {
-        const key = byOrderingKey(`${who}Many()`, jobs, USUAL_STATES[who]);
+        const key = byOrderingKey(`${who}Many()`, jobs, { jobs: names, jobContext }, USUAL_STATES[who]);
         return changeByKey(callOf(`${who}Many`, db), key);
       }
       checkIds(`${who}Many(): ids`, jobs);

@@ -71,9 +71,9 @@ export interface FoundPage {
   readonly afterId?: number | undefined;
 }
 
-export const keyLookup = ({ tables, jobs }: AdminQueue): KeyLookup<string> => ({
+export const keyLookup = ({ tables, jobs, jobContext }: AdminQueue): KeyLookup<string> => ({
   async findJob(db, key) {
-    const request = byIdempotencyKey("findJob()", key, jobs);
+    const request = byIdempotencyKey("findJob()", key, { jobs, jobContext });
     const executor = executorOf("findJob", db);
     const [id] = (await findIds(executor, tables, request)).ids;
     return id === undefined ? undefined : getJob(executor, tables, id);
@@ -89,7 +89,7 @@ export const keyLookup = ({ tables, jobs }: AdminQueue): KeyLookup<string> => ({
         limit,
         afterId,
       });
-    const request = byOrderingKey("findJobs()", given, USUAL_STATES.findJobs);
+    const request = byOrderingKey("findJobs()", given, { jobs, jobContext }, USUAL_STATES.findJobs);
     const values = { ...valuesOf(request), limit, afterId };
     const rows = await executor.run(FIND_JOBS(tables, request.kind, values));
     return (await withChildrenCounted(executor, tables, rows)).map(readStoredJob);

@@ -126,6 +126,6 @@ export async function idsOf(
     const job = await admin.findJob(db, key);
     return job === undefined ? [] : [job.id];
   }
-  const request = byOrderingKey("findJobs()", key, usual);
+  const request = byOrderingKey("findJobs()", key, { jobs: {} }, usual);
   return (await findIds(drizzleExecutor(db), tables, request)).ids;
 }

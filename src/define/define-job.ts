@@ -1,5 +1,5 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
-import { checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
+import { checkBoolean, checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import { type KeepKey, keepKeyMsOf } from "../features/keep-key/define.js";
 import { subscriptionsOf } from "../features/messages/define.js";
@@ -16,6 +16,7 @@ import {
   type Tags,
 } from "./job-definition.js";
 import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
+import type { JobOwner } from "./tenant.js";
 
 type JsonLeaf = string | number | boolean | null | undefined;
 
@@ -111,22 +112,29 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    */
   readonly orderingKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
+   * Whether all tenants share this job's idempotency keys, its ordering keys and the keys of its user
+   * schedules. Then one tenant may get the job and the result of another. @default false: if the queue's
+   * context names tenants, each has its own
+   */
+  readonly sharedKeys?: boolean | undefined;
+  /**
    * Derives the limit key from the parsed payload, 1 to 512 bytes, or null for no key: mostly the
-   * customer. Of each key only so many jobs run at once as `perKey` of the queue's limit says, and
-   * the keys take turns.
+   * customer. If the queue's context names tenants, that is `(_, { tenant }) => tenant`.
+   * Of each key only so many jobs run at once as `perKey` of the queue's limit says, and the keys take
+   * turns.
    *
    * Needs `createQueue({ limits: { [queue]: { perKey: { running: 3 } } } })`. @default no key
    */
-  readonly limitKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
+  readonly limitKey?: ((payload: SchemaOutput<S>, owner: JobOwner) => JobKey | null) | undefined;
   /**
-   * Derives tags from the parsed payload, by which the admin finds, counts and cancels jobs: mostly the
-   * customer. At most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes.
+   * Derives tags from the parsed payload and the tenant, by which the admin finds, counts and cancels
+   * jobs. At most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes.
    *
    * A job gets no tags from the job that enqueues it. @default no tags
    * @example
-   * defineJob({ payload: z.object({ tenant: z.uuid() }), tags: ({ tenant }) => ({ tenant }) });
+   * defineJob({ payload: z.object({ order: z.int() }), tags: ({ order }, { tenant }) => ({ tenant, order }) });
    */
-  readonly tags?: ((payload: SchemaOutput<S>) => Tags<T> | null) | undefined;
+  readonly tags?: ((payload: SchemaOutput<S>, owner: JobOwner) => Tags<T> | null) | undefined;
   /**
    * Debounces the job with `keepLatest({ delayMs, maxDelayMs })`: an enqueue updates the job that
    * is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
@@ -179,6 +187,7 @@ const OPTIONS = [
   "orderingKey",
   "holdKeyWhenFailed",
   "sequenceNumber",
+  "sharedKeys",
   "limitKey",
   "tags",
   "debounce",
@@ -240,6 +249,8 @@ export function defineJob<
 export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
   const { payload, result, idempotencyKey, orderingKey, limitKey, tags, debounce } = spec;
+  const { sharedKeys = false } = spec;
+  checkBoolean("defineJob(): sharedKeys", sharedKeys);
   checkSchema("defineJob(): payload", payload);
   if (result !== undefined) checkSchema("defineJob(): result", result);
   for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey, tags }))
@@ -257,6 +268,7 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     keepKeyMs: keepKeyMsOf(spec),
     orderingKey: orderingKey as JobDefinition["orderingKey"],
     ...orderRulesOf(spec),
+    sharedKeys,
     limitKey: limitKey as JobDefinition["limitKey"],
     tags: tags as JobDefinition["tags"],
     debounce,

@@ -49,7 +49,7 @@ export const firstNameOf = (
 ): string => definition?.earlierNames?.[0] ?? name;
 
 /** What the job of a row is called today. A name that no job has had stays as it is. */
-export const presentNameOf = (jobs: JobMap, name: string): string =>
+export const presentNameOf = (jobs: JobNames, name: string): string =>
   Object.hasOwn(jobs, name)
     ? name
     : (Object.keys(jobs).find((each) => jobs[each]?.earlierNames?.includes(name)) ?? name);

@@ -4,7 +4,8 @@ import { checkFunction, invalidOption, refuseUnknownOptions } from "../base/opti
 import { QueueError } from "../errors.js";
 import type { MustBeJson } from "./define-job.js";
 import { parseValue, readAnyShape } from "./parse-payload.js";
-import { checkSchema, type Schema, type SchemaInput } from "./schema.js";
+import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
+import { type JobOwner, ownerOf } from "./tenant.js";
 
 /** The option `context` of `createQueue`. */
 export interface ContextOptions<C extends Schema> {
@@ -17,6 +18,16 @@ export interface ContextOptions<C extends Schema> {
    */
   readonly schema: C & MustBeJson<C>;
   /**
+   * Gives the tenant of a context, such as `({ tenant }) => tenant`: 1 to 128 bytes, or null for none.
+   * Write `false` if your app has no tenants.
+   *
+   * Each tenant has its own idempotency keys, ordering keys and keys of user schedules, so that none gets
+   * or replaces the job of another. A job with `sharedKeys` is the exception.
+   */
+  readonly tenant:
+    | ((context: NoInfer<NonNullable<SchemaOutput<C>>>) => string | number | null | undefined)
+    | false;
+  /**
    * Gives the context of the present request, such as `() => requests.getStore()`. Each enqueue
    * outside of a handler calls it, and gives its value to the schema as input.
    * @default only the option `context` of an enqueue gives one
@@ -27,6 +38,7 @@ export interface ContextOptions<C extends Schema> {
 /** The same as a queue keeps it. Handlers get a `C`. */
 export interface JobContext<C = unknown> {
   readonly schema: Schema<unknown, C>;
+  readonly tenant: ((context: never) => unknown) | false;
   readonly current?: (() => unknown) | undefined;
 }
 
@@ -39,21 +51,72 @@ export type ContextOf<Q> = Q extends { readonly jobContext?: JobContext<infer C>
 export function checkJobContext(given: JobContext | undefined): JobContext | undefined {
   if (given === undefined) return undefined;
   const of = "createQueue(): context";
-  refuseUnknownOptions(of, given, ["schema", "current"]);
-  const { schema, current } = given;
+  refuseUnknownOptions(of, given, ["schema", "tenant", "current"]);
+  const { schema, tenant, current } = given;
   checkSchema(`${of}.schema`, schema);
+  if (tenant !== false && typeof tenant !== "function")
+    throw invalidOption(
+      `${of}.tenant`,
+      "a function such as ({ tenant }) => tenant, or false if the app has no tenants",
+      tenant,
+    );
   if (current !== undefined) checkFunction(`${of}.current`, current);
-  return { schema, current };
+  return { schema, tenant, current };
 }
 
 /** The job in whose run something is enqueued. */
 interface RunningJob {
-  readonly schema: Schema;
+  readonly jobContext: JobContext;
   /** Its context as JSON text. */
   readonly stored: string;
+  /** The tenants that `current` may name in the run: that of the job, and the one that it named when the run began. */
+  readonly expected: readonly (string | null)[];
 }
 
-export const runningJob = sharedStore<RunningJob>("running-job");
+const runningJob = sharedStore<RunningJob>("running-job");
+
+/** Calls a function as the run of a job that has this stored context. */
+export function asRunningJob<T>(jobContext: JobContext, context: unknown, run: () => T): T {
+  const expected = [() => context, jobContext.current].map((read) => tenantIn(jobContext, read));
+  return runningJob.run({ jobContext, stored: JSON.stringify(context), expected }, run);
+}
+
+/** Null if the tenant cannot be found. Outside of a request, `current` may throw. */
+function tenantIn(jobContext: JobContext, read: JobContext["current"]): string | null {
+  try {
+    return jobContext.tenant ? ownerOf(jobContext, read?.()).tenant : null;
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Gives the running job, if there is one, for what inherits its context.
+ *
+ * `current` cannot replace that context, since it may tell of a request in which the worker was created.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when the handler has made another tenant current, and so means that one.
+ */
+function inheritedFrom(): RunningJob | undefined {
+  const job = runningJob.get();
+  const tenant = job === undefined ? null : tenantIn(job.jobContext, job.jobContext.current);
+  if (tenant === null || job?.expected.includes(tenant)) return job;
+  throw new QueueError(
+    "INVALID_OPTION",
+    "The current context has another tenant than the running job. In a handler, pass the option context to act for another tenant.",
+  );
+}
+
+/**
+ * Finds whom a call belongs to that stores no context, by the rule of {@link contextToStore}.
+ *
+ * @throws {QueueError} as {@link ownerOf} does.
+ */
+export function ownerOfCall(jobContext: JobContext | undefined, given: unknown): JobOwner {
+  if (given !== undefined || !jobContext?.tenant) return ownerOf(jobContext, given);
+  const job = inheritedFrom();
+  return ownerOf(jobContext, job === undefined ? jobContext.current?.() : JSON.parse(job.stored));
+}
 
 /** How large a context may be as JSON. */
 export const MAX_CONTEXT_BYTES = 8_192;
@@ -61,8 +124,6 @@ const LIMIT = { maxBytes: MAX_CONTEXT_BYTES, option: "the most for a context" };
 
 /**
  * Finds the context of a new job: the given one, otherwise that of the running job, otherwise the current one.
- *
- * In a run `current` is not asked. It may tell of another tenant's request, in which the worker was created.
  *
  * @param given Null for no context.
  * @returns JSON text, which is `null` for no context. Null if the queue has no such option.
@@ -79,9 +140,9 @@ export function contextToStore(
   }
   const { schema } = jobContext;
   if (given !== undefined) return textOf(schema, name, given);
-  const job = runningJob.get();
+  const job = inheritedFrom();
   if (job === undefined) return textOf(schema, name, jobContext.current?.());
-  return job.schema === schema ? job.stored : textOf(schema, name, JSON.parse(job.stored));
+  return job.jobContext.schema === schema ? job.stored : textOf(schema, name, JSON.parse(job.stored));
 }
 
 function textOf(schema: Schema, name: string, value: unknown): string {

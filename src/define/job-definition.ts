@@ -11,6 +11,7 @@ import {
   MAX_INT32,
 } from "../base/options.js";
 import type { AnySchema, Schema, SchemaInput, SchemaOutput } from "./schema.js";
+import type { JobOwner } from "./tenant.js";
 
 /**
  * Gives the delay before the next attempt, in milliseconds. `attempt` is the number of the attempt
@@ -191,10 +192,12 @@ export interface JobDefinition<
   readonly holdKeyWhenFailed: boolean;
   /** Derives the sequence number from the parsed payload. */
   readonly sequenceNumber: ((payload: never) => number | null) | undefined;
+  /** Whether all tenants share its idempotency keys, its ordering keys and the keys of its user schedules. */
+  readonly sharedKeys: boolean;
   /** Derives the limit key from the parsed payload. */
-  readonly limitKey: ((payload: never) => JobKey | null) | undefined;
+  readonly limitKey: ((payload: never, owner?: JobOwner) => JobKey | null) | undefined;
   /** Derives the tags from the parsed payload. */
-  readonly tags: ((payload: never) => Tags | null) | undefined;
+  readonly tags: ((payload: never, owner: JobOwner) => Tags | null) | undefined;
   /** The names of its tags. Only the compiler knows them. */
   readonly "~tagNames"?: T;
   readonly debounce: Debounce | undefined;

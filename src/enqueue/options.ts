@@ -9,10 +9,8 @@ import {
   refuseUnknownOptions,
 } from "../base/options.js";
 import type { JobDefinition, JobKey } from "../define/job-definition.js";
+import { MAX_KEY_BYTES } from "../define/tenant.js";
 import { MAX_DELAY_MS, QueueError } from "../errors.js";
-
-/** The longest key of a job, in bytes of UTF-8. An index entry cannot hold much more. */
-const MAX_KEY_BYTES = 512;
 
 /** Options for one job. Every option that is left out comes from the job's definition. `C` is the queue's context. */
 export interface EnqueueOptions<C = never> {

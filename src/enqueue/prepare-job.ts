@@ -6,6 +6,7 @@ import { contextToStore, type JobContext } from "../define/job-context.js";
 import type { JobDefinition, JobMap } from "../define/job-definition.js";
 import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
+import { type JobOwner, NOBODY, ownerOf, ownKey } from "../define/tenant.js";
 import { QueueError } from "../errors.js";
 import { NO_RULES, rulesOfJob } from "../features/ordering/define.js";
 import { tagsOf } from "../features/tags/define.js";
@@ -45,13 +46,22 @@ export function prepareJob(
   const { queue, priority, maxAttempts, runAt, delayMs } = checkOptions(definition, options);
   const parsed = options[PARSED] ?? parsePayload(name, definition, payload, maxPayloadBytes);
   const { output } = parsed;
-  const idempotencyKey = idempotencyKeyOf(name, definition, output, options);
-  const orderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
+  const context = options[PARSED]?.context ?? contextToStore(jobContext, name, options.context);
+  let idempotencyKey = idempotencyKeyOf(name, definition, output, options);
+  let orderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
+  let owner = NOBODY;
+  if (jobContext?.tenant) {
+    owner = ownerOf(jobContext, JSON.parse(context ?? "null"));
+    const own = (option: string, key: string | null): string | null =>
+      ownKey(`Job "${name}": ${option}`, key, jobContext, owner, definition.sharedKeys);
+    idempotencyKey = own("idempotencyKey", idempotencyKey);
+    orderingKey = own("orderingKey", orderingKey);
+  }
   const rules = orderingKey ? rulesOfJob(name, definition, output) : NO_RULES;
   const { maxDelayMs, cancelsRunning } = debounceOf(definition, orderingKey);
   // In any other queue no claim would look for a limit key.
   const isPerKey = hasPerKey(limits, queue);
-  const limitKey = isPerKey ? keyOf(`Job "${name}": limitKey`, definition.limitKey, output) : null;
+  const limitKey = isPerKey ? limitKeyOf(name, definition, output, jobContext && owner) : null;
   // The input's hash is needed only with an idempotency key.
   const input = idempotencyKey === null || parsed.input === parsed.stored ? null : parsed.input;
   // Written out one by one: with a spread, a batch took a third more of the client's time.
@@ -73,10 +83,10 @@ export function prepareJob(
     maxDelayMs,
     cancelsRunning,
     startWithinMs: definition.startWithinMs,
-    tags: tagsOf(name, definition, output),
+    tags: tagsOf(name, definition, output, owner),
     payload: parsed.stored,
     input,
-    context: contextOf(jobContext, name, options),
+    context,
     traceContext: null,
   };
 }
@@ -90,11 +100,14 @@ const debounceOf = ({ debounce }: JobDefinition, orderingKey: string | null): De
     ? { maxDelayMs: debounce.maxDelayMs, cancelsRunning: debounce.cancelsRunning ? true : null }
     : NOT_DEBOUNCED;
 
-const contextOf = (
-  of: JobContext | undefined,
+/** @param owner Undefined if the queue has no context: a function of 0.2.0 may have an optional parameter of its own. */
+const limitKeyOf = (
   name: string,
-  options: ParsedOptions,
-): string | null => options[PARSED]?.context ?? contextToStore(of, name, options.context);
+  { limitKey }: JobDefinition,
+  payload: unknown,
+  owner: JobOwner | undefined,
+): string | null =>
+  keyOf(`Job "${name}": limitKey`, limitKey && ((given) => limitKey(given, owner)), payload);
 
 function idempotencyKeyOf(
   name: string,

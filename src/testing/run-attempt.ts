@@ -105,6 +105,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   /** The worker's own steps, on what stands for the tables. */
   const stepsParts: StepsParts = {
     jobs: queue.jobs,
+    jobContext: queue.jobContext,
     messages: queue.messages,
     maxStepBytes: queue.maxStepBytes,
     maxResultBytes,

@@ -25,7 +25,7 @@ const queue = createQueue({
     next: defineJob({ payload, on: "seen" }),
   },
   messages: { seen: payload },
-  context: { schema: z.object({ tenant: z.string() }) },
+  context: { schema: z.object({ tenant: z.string() }), tenant: ({ tenant }) => tenant },
 });
 
 const createNotes = (db: Db) =>

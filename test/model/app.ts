@@ -70,7 +70,11 @@ export function createApp(
   const { FailJob, JobFailedError } = release.queue;
   /** 0.2.0 knows no tags. A follow-up has the ref of its job. */
   const hasTags = release !== second;
-  const tagged = hasTags ? { tags: tagsOf } : {};
+  const tagged = {
+    ...(hasTags && { tags: tagsOf }),
+    // Requests of both tenants meet at the same accounts and products.
+    ...(hasContext && { sharedKeys: true }),
+  };
   const usual = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SOON_MS }) };
   /** 0.2.0 knows only zod. */
   const schemas: { payload: Schema<Named, Named>; result: Schema<string, string> } =
@@ -135,14 +139,14 @@ export function createApp(
       mail: defineJob({ ...usual, payload: ofTenant }),
       call: defineJob({ ...usual, payload: named, queue: "calls" }),
       notice: defineJob({ ...ofAccount, ...subscriber }),
-      audit: defineJob({ ...fair, ...subscriber, idempotencyKey: ({ ref }) => ref }),
+      audit: defineJob({ ...fair, ...subscriber, ...(hasContext && { sharedKeys: false }), idempotencyKey: ({ ref }) => ref }),
     }),
     messages: { approved: z.object({}), announced: announcement },
     limits: {
       sync: { running: 2, perKey: { running: 1, ...(hasRates && { starts: TENANT_RATE }) } },
       calls: { running: 1, starts: RATE },
     },
-    ...(hasContext && { context: { schema: context, current: () => requests.getStore() } }),
+    ...(hasContext && { context: { schema: context, tenant: ({ tenant }: Context) => tenant, current: () => requests.getStore() } }),
     instrumentation: { event: ledger.onEvent },
   });
 
@@ -336,6 +340,7 @@ export function createApp(
     audit: async ({ job, payload: { ref, tenant }, commit }) => {
       witness.starts(job, ref);
       await within({ sync: 2, [`tenant ${tenant}`]: 1 });
+      if (hasContext) checkTenant(ref, /^tenant:"(.*?)":/.exec(job.idempotencyKey ?? "")?.[1]);
       mayFail(`${ref}/audit`, job);
       await commit(effect(`${ref}/audit`));
     },

@@ -151,7 +151,7 @@ test("subscribers get the sender's context or the given one, and their own tags"
   const queue = createQueue({
     messages: { joined: user },
     jobs: { greet: defineJob({ on: "joined", payload: user, tags: (payload) => payload }) },
-    context: { schema: z.string(), current: () => current },
+    context: { schema: z.string(), tenant: false, current: () => current },
   });
   await room.db.transaction(async (tx) => {
     await expect(queue.send(tx, "joined", "a", { user: "nobody" })).rejects.toThrow("is missing");

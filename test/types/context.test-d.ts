@@ -16,7 +16,7 @@ import { z } from "zod";
 const jobs = { mail: defineJob({ payload: z.object({ to: z.string() }) }) };
 const schema = z.object({ tenant: z.string(), plan: z.string().default("free") });
 type Tenant = z.output<typeof schema>;
-const queue = createQueue({ jobs, context: { schema, current: () => ({ tenant: "ada" }) } });
+const queue = createQueue({ jobs, context: { schema, tenant: ({ tenant }) => tenant, current: () => ({ tenant: "ada" }) } });
 const db = drizzle(new pg.Pool());
 const payload = { to: "ada" };
 const mailer = { send: (to: string) => to.length };
@@ -29,13 +29,18 @@ test("the schema says what enqueues take and what handlers get", () => {
   // @ts-expect-error This queue has no context.
   void createQueue({ jobs }).enqueueNow(db, "mail", payload, { context: { tenant: "ada" } });
   // @ts-expect-error `current` gives something else.
-  createQueue({ jobs, context: { schema, current: () => ({ tenant: 1 }) } });
+  createQueue({ jobs, context: { schema, tenant: false, current: () => ({ tenant: 1 }) } });
   // @ts-expect-error A Date does not survive JSON.
-  createQueue({ jobs, context: { schema: z.object({ at: z.date() }) } });
+  createQueue({ jobs, context: { schema: z.object({ at: z.date() }), tenant: false } });
+  // @ts-expect-error It must say whether there are tenants.
+  createQueue({ jobs, context: { schema } });
+  // @ts-expect-error The context has no such field.
+  createQueue({ jobs, context: { schema, tenant: ({ org }) => org } });
+  defineJob({ payload: schema, limitKey: (_, { tenant }) => tenant, tags: (_, owner) => ({ of: owner.tenant }) });
   defineHandlers(queue, db, {
     mail: ({ context }) => void expectTypeOf(context).toEqualTypeOf<Tenant>(),
   });
-  const _optional = createQueue({ jobs, context: { schema: schema.optional() } });
+  const _optional = createQueue({ jobs, context: { schema: schema.optional(), tenant: ({ tenant }) => tenant } });
   expectTypeOf<ContextOf<typeof _optional>>().toEqualTypeOf<Tenant | undefined>();
   expectTypeOf(queue).toExtend<Queue<typeof jobs>>();
 });

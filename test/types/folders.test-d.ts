@@ -19,7 +19,7 @@ const shopJobs = {
 const queue = createQueue({
   jobs: combine(billingJobs, shopJobs),
   messages: combine({ paid: order }, { returned: z.number() }),
-  context: { schema: z.object({ tenant: z.string() }) },
+  context: { schema: z.object({ tenant: z.string() }), tenant: ({ tenant }) => tenant },
 });
 const db = drizzle(new pg.Pool());
 const mailer = { send: (to: string) => to.length };

@@ -37,8 +37,8 @@ const jobs = {
   }),
 };
 const messages = { happened: payload };
-const queue = createQueue({ jobs, messages, context: { schema: schema.optional(), current } });
-const strict = createQueue({ jobs, messages, context: { schema, current } });
+const queue = createQueue({ jobs, messages, context: { schema: schema.optional(), tenant: false, current } });
+const strict = createQueue({ jobs, messages, context: { schema, tenant: false, current } });
 const admin = createAdmin({ queue });
 const [ADA, BEN] = [{ tenant: "ada", request: "1" }, { tenant: "ben" }];
 
@@ -80,7 +80,7 @@ describe("an enqueue", () => {
       event() {},
       around: (work) => void (work.type === "enqueue" && work.run({ traceparent: "00" })),
     };
-    const traced = createQueue({ jobs, messages, context: { schema }, instrumentation: tracer });
+    const traced = createQueue({ jobs, messages, context: { schema, tenant: false }, instrumentation: tracer });
     await traced.enqueueNow(room.db, "plain", {}, { context: ADA });
     expect(await room.rows("select context, trace_context from queue_jobs")).toEqual([
       { context: ADA, trace_context: { traceparent: "00" } },
@@ -180,7 +180,7 @@ describe("a job's context", () => {
       // Such a schema gives back the very object that it gets.
       queue: createQueue({
         jobs: { plain: jobs.plain },
-        context: { schema: z.custom<typeof BEN>() },
+        context: { schema: z.custom<typeof BEN>(), tenant: false },
       }),
       db: room.db,
       name: "plain",
@@ -203,6 +203,7 @@ describe("a job's context", () => {
       jobs: { plain: jobs.plain },
       context: {
         schema: z.string().transform((tenant) => `${tenant}!`),
+        tenant: false,
         current: () => z.string().parse(store.getStore()),
       },
     });

@@ -265,8 +265,8 @@ function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): C
   const { batch = {} as CheckedBatch["batch"], run } = given;
   refuseUnknownOptions(`${what}: batch`, batch, ["max", "per"]);
   checkInteger(`${what}: batch.max`, batch.max, 1, MOST_TOGETHER);
-  if (batch.per !== undefined && !Array.isArray(batch.per))
-    throw invalidOption(`${what}: batch.per`, 'a list of fields, such as ["tenant"]', batch.per);
+  if (batch.per !== undefined && !(Array.isArray(batch.per) && batch.per.length > 0))
+    throw invalidOption(`${what}: batch.per`, 'one or more fields, such as ["tenant"]', batch.per);
   checkFunction(`${what}: run`, run);
   if (jobs[name]?.debounce?.cancelsRunning)
     throw new QueueError(

@@ -1,7 +1,7 @@
 /** Gives a run its job's context, and calls the app's hooks (ADR 0051). */
 import { invalidOption, isObject } from "../../base/options.js";
 import { sendingAsFirstRole } from "../../db/transaction-settings.js";
-import { type JobContext, runningJob } from "../../define/job-context.js";
+import { asRunningJob, type JobContext } from "../../define/job-context.js";
 import { readStored } from "../../define/parse-payload.js";
 import { type AttemptError, QueueError } from "../../errors.js";
 import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
@@ -88,11 +88,7 @@ async function runHooked(
     around === undefined
       ? callHandler(jobs)
       : runAround(options, jobs, (given) => around(hooked, given), callHandler);
-  const running = jobContext && {
-    schema: jobContext.schema,
-    stored: JSON.stringify(first.job.context),
-  };
-  const ends = running ? runningJob.run(running, run) : run();
+  const ends = jobContext ? asRunningJob(jobContext, first.job.context, run) : run();
   return new Map([...refused, ...(await ends)]);
 }
 

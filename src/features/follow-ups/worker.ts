@@ -5,6 +5,7 @@ import { isDataError } from "../../db/sql-errors.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { presentNameOf } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
+import { parsePayload } from "../../define/parse-payload.js";
 import { storedError } from "../../engine/attempt/outcome.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
@@ -52,7 +53,7 @@ export function followUpOf(
     error: { name: errorName, message, code, ...(step !== undefined && { step }) },
   };
   const traceContext = job.traceContext && JSON.stringify(job.traceContext);
-  return { ...prepared(admission, name, failed), ...contextOf(admission, job), traceContext };
+  return { ...prepared(admission, name, failed, job.context), traceContext };
 }
 
 /** Those of the names, earlier ones included, whose definitions have `whenCancelled`. */
@@ -77,17 +78,8 @@ export function cancelFollowUpOf(
     otherChildren: steps.flatMap(({ children }) => children ?? []),
   };
   const { traceContext } = job;
-  const followUp = prepared(admission, definition.whenCancelled, cancelled);
-  return { ...followUp, ...contextOf(admission, job), traceContext };
+  return { ...prepared(admission, definition.whenCancelled, cancelled, job.context), traceContext };
 }
-
-/** A follow-up gets the context of its job as it is stored, also from a worker that cannot read it. */
-const contextOf = (
-  { jobContext }: FollowUpAdmission,
-  { context }: { readonly context: unknown },
-): Pick<NewJob, "context"> => ({
-  context: jobContext === undefined && context === null ? null : JSON.stringify(context),
-});
 
 function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
   if (text === null) return hasValue ? { name, isTooLarge: true } : { name };
@@ -101,24 +93,31 @@ function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
  * If its schema or one of its key functions throws, the job is enqueued all the same: with the
  * payload as it is, and without keys or tags. A strict schema that does not know `error.step` gets the
  * payload without that.
+ *
+ * It gets the context of its job as it is stored. If this worker cannot read that, the tenant is unknown. Then
+ * it has no keys either, so that it never stands for the follow-up of another tenant.
  */
 function prepared(
   admission: FollowUpAdmission,
   name: string,
   ended: FailedJob | CancelledJob,
+  stored: unknown,
 ): NewJob {
-  const unchecked = { ...admission, maxPayloadBytes: ANY_SIZE, jobContext: undefined };
+  const unchecked = { ...admission, maxPayloadBytes: ANY_SIZE };
+  const definition = definitionOf(admission.jobs, name);
+  const context = (admission.jobContext ?? stored) === null ? undefined : JSON.stringify(stored);
   try {
-    return prepareJob(unchecked, name, ended);
+    const parsed = parsePayload(name, definition, ended, ANY_SIZE);
+    return prepareJob(unchecked, name, ended, { [PARSED]: { ...parsed, context } });
   } catch {
     if ("error" in ended) {
       const { step, ...error } = ended.error;
-      if (step !== undefined) return prepared(admission, name, { ...ended, error });
+      if (step !== undefined) return prepared(admission, name, { ...ended, error }, stored);
     }
-    const definition = { ...definitionOf(admission.jobs, name), ...NO_KEYS };
+    const jobs = { [name]: { ...definition, ...NO_KEYS } };
     const text = JSON.stringify(ended);
-    const options = { [PARSED]: { output: ended, stored: text, input: text } };
-    return prepareJob({ ...unchecked, jobs: { [name]: definition } }, name, ended, options);
+    const options = { [PARSED]: { output: ended, stored: text, input: text, context } };
+    return prepareJob({ ...unchecked, jobs, jobContext: undefined }, name, ended, options);
   }
 }
 

@@ -1,5 +1,5 @@
 /** `admin.listJournal`: lists the jobs that have ended, from the journal and the jobs table. */
-import { type AdminQueue, checkId, executorOf } from "../../admin/arguments.js";
+import { type AdminQueue, type KeyedQueue, type OfTenant, storedKeyOf, checkId, executorOf } from "../../admin/arguments.js";
 import { utcText } from "../../admin/report/texts.js";
 import {
   checkInteger,
@@ -12,7 +12,7 @@ import type { Executor, PgExecutor } from "../../db/executor.js";
 import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
+import { allNamesOf } from "../../define/earlier-names.js";
 import type { TagFilter } from "../../define/job-definition.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
@@ -23,12 +23,12 @@ import { wantedTags } from "../tags/define.js";
 import { newestTagged, tagValues } from "../tags/sql.js";
 
 /** Which entries of the journal to list. */
-export interface JournalFilter {
+export interface JournalFilter extends OfTenant {
   /** Only the job with this id. */
   readonly id?: number | undefined;
   /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. */
   readonly name?: string | undefined;
-  /** Only jobs with this idempotency key, as it is stored. Needs `name`. */
+  /** Only jobs with this idempotency key. A key of several parts is their JSON text. Needs `name`. */
   readonly idempotencyKey?: string | undefined;
   /** Only jobs that ended before this time. */
   readonly before?: Date | undefined;
@@ -60,20 +60,21 @@ export interface JournalAdmin<T = TagFilter> {
   listJournal(db: PgExecutor, filter?: TaggedFilter<T>): Promise<JournalPage>;
 }
 
-export const journalAdmin = ({ tables, jobs }: AdminQueue): JournalAdmin => ({
+export const journalAdmin = ({ tables, ...queue }: AdminQueue): JournalAdmin => ({
   async listJournal(db, filter = {}) {
-    const request = checkFilter(filter, jobs);
+    const request = checkFilter(filter, queue);
     const executor = executorOf("listJournal", db);
     await requireInstalled(executor, tables, ["read the journal"]);
     return readJournal(executor, tables, request);
   },
 });
 
-function checkFilter(filter: TaggedFilter, jobs: JobNames): JournalRequest {
+function checkFilter(filter: TaggedFilter, queue: KeyedQueue): JournalRequest {
   refuseUnknownOptions(WHO, filter, [
     "id",
     "name",
     "idempotencyKey",
+    "tenant",
     "tags",
     "before",
     "after",
@@ -85,8 +86,8 @@ function checkFilter(filter: TaggedFilter, jobs: JobNames): JournalRequest {
   checkInteger(`${WHO}: limit`, limit, 1, 1_000);
   return {
     id: id ?? null,
-    names: name === undefined ? null : allNamesOf(jobs, name),
-    key: keyOf(filter),
+    names: name === undefined ? null : allNamesOf(queue.jobs, name),
+    key: keyOf(filter, queue),
     tags: "tags" in filter ? wantedTags(`${WHO}: tags`, filter.tags) : null,
     beforeMs: timeOf(before),
     after: cursorOf(after),
@@ -94,10 +95,11 @@ function checkFilter(filter: TaggedFilter, jobs: JobNames): JournalRequest {
   };
 }
 
-function keyOf({ name, idempotencyKey }: JournalFilter): string | null {
-  if (idempotencyKey === undefined) return null;
+function keyOf(filter: JournalFilter, queue: KeyedQueue): string | null {
+  const { name, idempotencyKey, tenant } = filter;
+  if (idempotencyKey === undefined && tenant === undefined) return null;
   checkText(`${WHO}: idempotencyKey`, idempotencyKey, MAX_INT32);
-  if (name !== undefined) return idempotencyKey;
+  if (name !== undefined) return storedKeyOf(WHO, queue, filter, idempotencyKey as string);
   throw new QueueError(
     "INVALID_OPTION",
     `${WHO}: an idempotency key belongs to a job name. Give the name too.`,

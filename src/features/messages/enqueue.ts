@@ -7,9 +7,11 @@ import {
   type RequireTx,
 } from "../../db/executor.js";
 import { definitionOf } from "../../define/define-jobs.js";
+import { ownerOfCall } from "../../define/job-context.js";
 import type { JobKey } from "../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
 import { type ParsedPayload, parseMessage, parsePayload } from "../../define/parse-payload.js";
+import { ownKey } from "../../define/tenant.js";
 import { type EnqueueParts, insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { keyContended, MAX_ROUNDS } from "../../enqueue/insert-many.js";
 import { keyOf, messageKeyOf } from "../../enqueue/options.js";
@@ -34,7 +36,7 @@ import {
 export interface SendOptions<C = never> {
   /**
    * 1 to 512 bytes, such as the id of a webhook, or null for no key. For 30 days, another message of
-   * this name with the same idempotency key does nothing.
+   * this name and tenant with the same idempotency key does nothing.
    *
    * It must have the same key and value, apart from fields that the schema drops or fills in.
    * Otherwise it is an `IDEMPOTENCY_CONFLICT`. A duplicate waits while the first one's transaction
@@ -42,7 +44,7 @@ export interface SendOptions<C = never> {
    * @default no key
    */
   readonly idempotencyKey?: JobKey | null | undefined;
-  /** The context of the subscribers, or null for none. @default as for `enqueue` */
+  /** The context of the subscribers and of `idempotencyKey`, or null for none. @default as for `enqueue` */
   readonly context?: C | null | undefined;
 }
 
@@ -60,7 +62,7 @@ export interface SendMessage<S extends MessageMap, C = never> {
    * - Every job that subscribes to it with `on` is enqueued, with the value as its payload. `key` does
    *   not order these jobs: their `orderingKey` does.
    * - Every job that waits for this name and key with `step.waitFor` hears it. So does a job that
-   *   waits later, if it was enqueued before, or in the same transaction.
+   *   waits later, if it was enqueued before, or in the same transaction. All tenants share `key`.
    *
    * All of that happens or none, in one statement, even if you catch an error and commit.
    *
@@ -113,7 +115,7 @@ export function createSend<S extends MessageMap, C>(
     const schema = messageSchema(messages, name);
     const what = `Message "${name}"`;
     const key = messageKeyOf(`${what}: key`, givenKey);
-    const once = keyOf(`${what}: idempotencyKey`, undefined, undefined, options.idempotencyKey);
+    const once = idempotencyKeyOf(`${what}: idempotencyKey`, parts, options);
     const value = parseMessage(name, schema, given, parts.maxPayloadBytes);
     const message: NewMessage = {
       message: name,
@@ -133,6 +135,16 @@ export function createSend<S extends MessageMap, C>(
     return rest.length > 1 ? { created } : undefined;
   }
   return send as unknown as SendMessage<S, C>["send"];
+}
+
+/** The idempotency key of a message belongs to the sender's tenant. A sender without a context has none. */
+function idempotencyKeyOf(
+  what: string,
+  { jobContext }: EnqueueParts,
+  { idempotencyKey, context }: SendOptions<unknown>,
+): string | null {
+  const key = keyOf(what, undefined, undefined, idempotencyKey);
+  return key && ownKey(what, key, jobContext, ownerOfCall(jobContext, context));
 }
 
 /** Each subscriber parses the value as it is stored, so that all get the same defaults. */

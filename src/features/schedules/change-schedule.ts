@@ -5,6 +5,8 @@ import { findHiddenRows } from "../../db/row-security.js";
 import { statement, textList } from "../../db/statement.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { allNamesOf, firstNameOf } from "../../define/earlier-names.js";
+import { contextToStore } from "../../define/job-context.js";
+import { ownerOf, ownKey } from "../../define/tenant.js";
 import { messageKeyOf } from "../../enqueue/options.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
@@ -46,15 +48,16 @@ export async function schedule(
   const nextDueMs = occurrences.nextAfter(mark.nowMs) ?? null;
   const triedMs = nextDueMs ?? mark.nowMs;
   const { payload, context } = storedJob(call, { name, payload: given, settings }, triedMs);
-  tryOccurrence(call, { name, payload: JSON.parse(payload), settings }, occurrences, triedMs);
+  const stored = { ...settings, context: JSON.parse(context ?? "null") ?? undefined };
+  tryOccurrence(call, { name, payload: JSON.parse(payload), settings: stored }, occurrences, triedMs);
   const values = {
     ...mark,
     names: textList(allNamesOf(jobs, name)),
     firstName: firstNameOf(jobs[name], name),
-    key: messageKeyOf("schedule().key", key),
+    key: storedKey("schedule()", call, name, key, context),
     cron,
     timeZone,
-    settings: JSON.stringify({ ...settings, context: JSON.parse(context ?? "null") ?? undefined }),
+    settings: JSON.stringify(stored),
     payload,
     nextDueMs,
   };
@@ -64,7 +67,20 @@ export async function schedule(
   return { id: Number(row["id"]), nextDueAt };
 }
 
-type KeyOption = Pick<UserScheduleOptions, "key">;
+/** The key of a user schedule belongs to the tenant of its context, which is JSON text. */
+function storedKey(
+  who: string,
+  { jobs, jobContext }: ScheduleCall,
+  name: string,
+  given: unknown,
+  context: string | null,
+): string {
+  const what = `${who}.key`;
+  const owner = ownerOf(jobContext, JSON.parse(context ?? "null"));
+  return ownKey(what, messageKeyOf(what, given), jobContext, owner, jobs[name]?.sharedKeys);
+}
+
+type KeyOption = Pick<UserScheduleOptions, "key" | "context">;
 
 /** Removes a user schedule: `queue.unschedule`. */
 export async function unschedule(
@@ -101,14 +117,17 @@ export async function resumeSchedule(
 
 function targetOf(
   who: string,
-  { jobs, executor, tables, mark }: ScheduleCall,
+  call: ScheduleCall,
   name: string,
   options: KeyOption,
 ): UserScheduleTarget {
+  const { jobs, jobContext, executor, tables, mark } = call;
   // A misspelt name would change nothing, and the schedule would go on.
-  definitionOf(jobs, name);
-  refuseUnknownOptions(who, options, ["key"]);
-  const key = messageKeyOf(`${who}.key`, options.key);
+  const { sharedKeys } = definitionOf(jobs, name);
+  refuseUnknownOptions(who, options, ["key", "context"]);
+  const isOfTenant = jobContext?.tenant && !sharedKeys;
+  const context = isOfTenant ? contextToStore(jobContext, name, options.context) : null;
+  const key = storedKey(who, call, name, options.key, context);
   const { transactionId } = mark;
   return { executor, tables, names: allNamesOf(jobs, name), key, transactionId };
 }

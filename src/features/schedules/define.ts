@@ -308,7 +308,7 @@ function tryOut(admission: Admission, schedule: CheckedSchedule): void {
 /** The options of {@link UserSchedules.schedule}. */
 export interface UserScheduleOptions<Field extends string = never>
   extends Omit<ScheduleSettings<string>, "job" | "cron"> {
-  /** Tells this schedule from the others of its job, such as a user's id: 1 to 512 bytes. */
+  /** Tells this schedule from the others of its job and tenant, such as a user's id: 1 to 512 bytes. */
   readonly key: JobKey;
   /**
    * A cron pattern, such as `"0 8 * * 1"`, as for schedules in code. It may be due every second, so
@@ -364,7 +364,7 @@ export interface UserSchedules<M extends JobMap> {
    * Stores a schedule as part of the caller's transaction. A scheduler or drain with
    * `userSchedules: true` enqueues its jobs.
    *
-   * It replaces the schedule that has the same job and key. With the same `cron` and `timeZone`, an
+   * It replaces the schedule that has the same job, tenant and key. With the same `cron` and `timeZone`, an
    * occurrence that is due stays due. Otherwise the schedule begins now. A paused schedule stays paused.
    *
    * @throws {QueueError} `UNKNOWN_JOB`, `INVALID_PAYLOAD` or `INVALID_OPTION`, after which the
@@ -397,7 +397,7 @@ export interface UserSchedules<M extends JobMap> {
   readonly unschedule: <T extends PgExecutor, N extends keyof M & string>(
     tx: T & RequireTx<T>,
     name: N,
-    options: Pick<UserScheduleOptions, "key">,
+    options: Pick<UserScheduleOptions, "key" | "context">,
   ) => Promise<boolean>;
   /**
    * Pauses a schedule as part of the caller's transaction. Once that is committed, no jobs are
@@ -410,7 +410,7 @@ export interface UserSchedules<M extends JobMap> {
   readonly pauseSchedule: <T extends PgExecutor, N extends keyof M & string>(
     tx: T & RequireTx<T>,
     name: N,
-    options: Pick<UserScheduleOptions, "key">,
+    options: Pick<UserScheduleOptions, "key" | "context">,
   ) => Promise<PauseScheduleAnswer>;
   /**
    * Resumes a schedule as part of the caller's transaction. Occurrences during the pause are not
@@ -423,7 +423,7 @@ export interface UserSchedules<M extends JobMap> {
   readonly resumeSchedule: <T extends PgExecutor, N extends keyof M & string>(
     tx: T & RequireTx<T>,
     name: N,
-    options: Pick<UserScheduleOptions, "key">,
+    options: Pick<UserScheduleOptions, "key" | "context">,
   ) => Promise<ResumeScheduleAnswer>;
 }
 

@@ -1,10 +1,11 @@
 /** What operators see of schedules and user schedules, and how they pause them. */
-import { type AdminQueue, executorOf } from "../../admin/arguments.js";
+import { type AdminQueue, type KeyedQueue, type OfTenant, storedKeyOf, executorOf } from "../../admin/arguments.js";
 import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
 import { checkBoolean, checkInteger, checkText, refuseUnknownOptions } from "../../base/options.js";
 import type { PgExecutor, Row } from "../../db/executor.js";
 import { statement, textList, type Values } from "../../db/statement.js";
-import { allNamesOf, type JobNames } from "../../define/earlier-names.js";
+import { allNamesOf } from "../../define/earlier-names.js";
+import { MAX_KEY_BYTES } from "../../define/tenant.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
@@ -84,7 +85,7 @@ function targetOf(
   return { executor: executorOf(who, db), tables, names, key: schedule.key, transactionId: null };
 }
 
-export const schedulesAdmin = ({ tables, jobs }: AdminQueue): SchedulesAdmin => ({
+export const schedulesAdmin = ({ tables, jobs, jobContext }: AdminQueue): SchedulesAdmin => ({
   async pauseSchedule(db, name) {
     checkText("pauseSchedule(): name", name);
     const [row] = await executorOf("pauseSchedule", db).run(PAUSE(tables, { name }));
@@ -101,7 +102,7 @@ export const schedulesAdmin = ({ tables, jobs }: AdminQueue): SchedulesAdmin => 
     (await executorOf("listSchedules", db).run(LIST(tables))).map(readSchedule),
   async listUserSchedules(db, filter = {}) {
     const executor = executorOf("listUserSchedules", db);
-    const values = checkFilter(filter, jobs);
+    const values = checkFilter(filter, { jobs, jobContext });
     await requireInstalled(executor, tables, ["read user schedules"]);
     const list = filter.stuck ? LIST_STUCK_OF_USERS : LIST_OF_USERS;
     return (await executor.run(list(tables, values))).map(readUserSchedule);
@@ -210,7 +211,7 @@ export const isOverdue = (
   pausedAt === null && nextDueAt !== null && Number(now) - Number(nextDueAt) > OVERDUE_MS;
 
 /** Which user schedules to list. */
-export interface UserScheduleFilter {
+export interface UserScheduleFilter extends OfTenant {
   /** Only those of this job, also under its `earlierNames`. */
   readonly name?: string | undefined;
   /** Only those with this key. A key of several parts is their JSON text. */
@@ -224,7 +225,6 @@ export interface UserScheduleFilter {
 }
 
 const WHO = "listUserSchedules()";
-const MAX_KEY_BYTES = 512;
 
 /** For pages and checks: only an app with user schedules grants their table to its roles. @throws any other error. */
 export function noneWithoutGrant(error: unknown): readonly StoredUserSchedule[] {
@@ -241,16 +241,16 @@ function checkAfter({ after, stuck }: UserScheduleFilter): Values {
 }
 
 /** @returns The values of the list's statement. Null stands for any. */
-function checkFilter(filter: UserScheduleFilter, jobs: JobNames): Values {
-  refuseUnknownOptions(WHO, filter, ["name", "key", "stuck", "after", "limit"]);
-  const { name, key, stuck = false, limit = 50 } = filter;
+function checkFilter(filter: UserScheduleFilter, queue: KeyedQueue): Values {
+  refuseUnknownOptions(WHO, filter, ["name", "key", "tenant", "stuck", "after", "limit"]);
+  const { name, key, tenant, stuck = false, limit = 50 } = filter;
   if (name !== undefined) checkText(`${WHO}: name`, name);
-  if (key !== undefined) checkText(`${WHO}: key`, key, MAX_KEY_BYTES);
+  if (key !== undefined || tenant !== undefined) checkText(`${WHO}: key`, key, MAX_KEY_BYTES);
   checkBoolean(`${WHO}: stuck`, stuck);
   checkInteger(`${WHO}: limit`, limit, 1, 1_000);
   return {
-    names: name === undefined ? null : textList(allNamesOf(jobs, name)),
-    key: key ?? null,
+    names: name === undefined ? null : textList(allNamesOf(queue.jobs, name)),
+    key: key === undefined ? null : storedKeyOf(WHO, queue, filter, key),
     overdueMs: OVERDUE_MS,
     ...checkAfter(filter),
     limit,

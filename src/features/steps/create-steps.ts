@@ -6,6 +6,7 @@ import { firstNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.js";
 import { hasNoValue, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parsePayload, readResult, readStored } from "../../define/parse-payload.js";
+import { ownerOf } from "../../define/tenant.js";
 import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
 import { callEffect, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
@@ -194,7 +195,8 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     const { definition } = held;
     const name = definition.presentName ?? held.job.name;
     const { stored, output } = parsePayload(name, definition, payload, parts.maxResultBytes);
-    await run.restart(stored, tagsOf(name, definition, output), interest);
+    const owner = ownerOf(parts.jobContext, held.job.context);
+    await run.restart(stored, tagsOf(name, definition, output, owner), interest);
   };
 
   const track =

@@ -19,6 +19,7 @@ export interface StepsParts
   extends Pick<
     WorkerContext,
     | "jobs"
+    | "jobContext"
     | "messages"
     | "errorClasses"
     | "maxStepBytes"

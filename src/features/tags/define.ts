@@ -1,6 +1,7 @@
 /** Derives the tags of a job, and checks them and the tags of a filter. */
 import { checkText, invalidOption, isObject, refusePromise } from "../../base/options.js";
 import type { JobDefinition } from "../../define/job-definition.js";
+import type { JobOwner } from "../../define/tenant.js";
 import { QueueError } from "../../errors.js";
 
 /** How many tags a job or a filter may have. */
@@ -16,10 +17,15 @@ type Entry = readonly [name: string, value: unknown];
  *
  * @throws {QueueError} `INVALID_OPTION` when there are too many tags, or one of them is not valid.
  */
-export function tagsOf(name: string, { tags }: JobDefinition, payload: unknown): string | null {
+export function tagsOf(
+  name: string,
+  { tags }: JobDefinition,
+  payload: unknown,
+  owner: JobOwner,
+): string | null {
   if (tags === undefined) return null;
   const what = `Job "${name}": tags`;
-  const given = tags(payload as never);
+  const given = tags(payload as never, owner);
   refusePromise(what, given);
   const entries = given === null ? [] : entriesOf(what, given);
   return textOf(

@@ -10,7 +10,11 @@ export const queue = createQueue({
   jobs: combine(accounts.jobs, billing.jobs, contacts.jobs, webhooks.jobs),
   messages: combine(accounts.messages, billing.messages, contacts.messages),
   limits: webhooks.limits,
-  context: { schema: contextSchema, current: () => requests.getStore() },
+  context: {
+    schema: contextSchema,
+    tenant: ({ tenant }) => tenant,
+    current: () => requests.getStore(),
+  },
 });
 
 export const admin = createAdmin({ queue });

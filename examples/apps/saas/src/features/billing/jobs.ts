@@ -13,7 +13,7 @@ export const jobs = {
   applyPlan: defineJob({
     payload: planChanged,
     on: "planChanged",
-    orderingKey: ({ tenant }) => ["plan", tenant], // an upgrade and a downgrade keep their order
-    tags: ({ tenant }) => ({ tenant }),
+    orderingKey: () => "plan", // a tenant's upgrade and downgrade keep their order
+    tags: (_, { tenant }) => ({ tenant }),
   }),
 };

@@ -9,8 +9,8 @@ export const jobs = {
   syncContacts: defineJob({
     payload: z.object({ tenant: z.uuid(), user: z.email() }),
     result: z.object({ count: z.int() }),
-    idempotencyKey: ({ tenant, user }) => [tenant, user],
+    idempotencyKey: ({ user }) => user,
     keepKey: "while open", // a second click on "Sync now" gets the job of the first
-    tags: ({ tenant, user }) => ({ tenant, user }),
+    tags: ({ user }, { tenant }) => ({ tenant, user }),
   }),
 };

@@ -8,8 +8,8 @@ export const jobs = {
     payload: z.union([billing.messages.planChanged, contacts.messages.contactsSynced]),
     on: ["planChanged", "contactsSynced"],
     queue: "webhooks",
-    limitKey: ({ tenant }) => tenant,
-    tags: ({ tenant }) => ({ tenant }),
+    limitKey: (_, { tenant }) => tenant,
+    tags: (_, { tenant }) => ({ tenant }),
     timeoutMs: 10_000,
   }),
 };

@@ -1,0 +1,74 @@
+/** The tenant of a job, and the keys that belong to it (ADR 0051). */
+import { checkText, invalidOption } from "../base/options.js";
+import { QueueError } from "../errors.js";
+import type { JobContext } from "./job-context.js";
+import { readStored } from "./parse-payload.js";
+
+/** Whose job it is. `limitKey` and `tags` get this beside the payload. */
+export interface JobOwner {
+  /** What `context.tenant` of the queue gives for the job's context, as text. Null if the job has no tenant. */
+  readonly tenant: string | null;
+}
+
+export const NOBODY: JobOwner = Object.freeze({ tenant: null });
+
+/** Checks a tenant. A number becomes text, so that 7 and "7" are one tenant. */
+export function checkTenant(what: string, given: unknown): string | null {
+  if (given == null) return null;
+  const tenant = Number.isFinite(given) ? String(given) : given;
+  checkText(what, tenant);
+  return tenant as string;
+}
+
+/**
+ * Finds whom a context belongs to.
+ *
+ * @param context As the schema takes it. Null or undefined for none.
+ * @throws {QueueError} `INVALID_PAYLOAD` when the schema refuses a context that is there, `INVALID_OPTION` when its
+ * tenant is not valid.
+ */
+export function ownerOf(jobContext: JobContext | undefined, context: unknown): JobOwner {
+  if (!jobContext?.tenant) return NOBODY;
+  const read = readStored(jobContext.schema, context ?? null);
+  if (!read.ok && context != null)
+    throw new QueueError(
+      "INVALID_PAYLOAD",
+      "The context does not fit its schema, so its tenant is unknown.",
+      { issues: read.issues },
+    );
+  if (!read.ok || read.output == null) return NOBODY;
+  return { tenant: checkTenant("context.tenant", jobContext.tenant(read.output as never)) };
+}
+
+/** Whether a key has the form in which that of a tenant is stored. */
+export const isKeyOfTenant = (key: string): boolean => key.startsWith('tenant:"');
+
+/** The key of a tenant as it is stored. The quotes of JSON tell where the tenant ends. */
+export const keyOfTenant = (tenant: string, key: string): string =>
+  `tenant:${JSON.stringify(tenant)}:${key}`;
+
+/** The longest key as it is stored, in bytes of UTF-8. An index entry cannot hold much more. */
+export const MAX_KEY_BYTES = 512;
+
+/**
+ * Makes a key that says "the same job" the key of its owner.
+ *
+ * @param isShared Whether the job's definition has `sharedKeys`.
+ * @throws {QueueError} `INVALID_OPTION` when it gets too long, or would pass for the key of a tenant.
+ */
+export function ownKey<Key extends string | null>(
+  what: string,
+  key: Key,
+  jobContext: JobContext | undefined,
+  { tenant }: JobOwner,
+  isShared = false,
+): Key | string {
+  if (key === null || !jobContext?.tenant) return key;
+  if (tenant === null || isShared) {
+    if (isKeyOfTenant(key)) throw invalidOption(what, "a key without the prefix of a tenant", key);
+    return key;
+  }
+  const own = keyOfTenant(tenant, key);
+  checkText(`${what}, with its tenant,`, own, MAX_KEY_BYTES);
+  return own;
+}
