@@ -49,7 +49,7 @@ const column = async (name: string, where = "true"): Promise<unknown[]> =>
 async function enqueueForBoth(name: "keyed" | "shared" | "latest" | "fair" | "parent") {
   const created: boolean[] = [];
   for (const each of [ADA, BEN])
-    created.push((await requests.run(each, () => queue.enqueueNow(room.db, name, {}))).created);
+    created.push((await requests.run(each, () => queue.enqueueNow(room.db, name as "keyed", {}))).created);
   return created;
 }
 
