@@ -51,12 +51,31 @@ export interface PoolSettings {
   readonly queryTimeoutMs: number;
 }
 
+const clients = new Set<Client>();
+
+/** The clients of the pools, and of the worker's own connections, which it makes from a pool's class. */
+class Client extends pg.Client {
+  /** False from the sending of a statement to its answer. */
+  declare readonly readyForQuery: boolean | undefined;
+
+  constructor(options?: pg.ClientConfig) {
+    super(options);
+    clients.add(this);
+    this.once("end", () => clients.delete(this));
+  }
+}
+
+/** Whether this process waits for the answer to a statement. */
+export const isStatementUnderWay = (): boolean =>
+  [...clients].some(({ readyForQuery }) => readyForQuery === false);
+
 /** A pool as an app would make it, whose sessions say which process they belong to. */
 export function openPool(
   { url, who }: Surroundings,
   { name, max, queryTimeoutMs }: PoolSettings,
 ): { readonly pool: pg.Pool; readonly db: NodePgDatabase & { readonly $client: pg.Pool } } {
   const pool = new pg.Pool({
+    Client,
     connectionString: url,
     application_name: name,
     options: `-c crash.who=${who}`,

@@ -9,7 +9,7 @@ import { doneRetentionOf } from "../plan/retention.js";
 import { createHandlers } from "./handlers.js";
 import { createCrashQueue } from "./jobs.js";
 import { runNaiveQueue } from "./naive-queue.js";
-import { openPool, type Surroundings } from "./surroundings.js";
+import { isStatementUnderWay, openPool, type Surroundings } from "./surroundings.js";
 import { heapBytes, whatIsLeft } from "./what-is-left.js";
 
 /** Told too often to be kept. */
@@ -39,9 +39,11 @@ export async function runWorker(surroundings: Surroundings): Promise<void> {
   });
   const firstHeapBytes = heapBytes();
   // What is asked for at the end of an idle while.
-  process.on("SIGUSR2", () =>
-    journal.write({ what: "rest", who, starts, firstHeapBytes, ...whatIsLeft() }),
-  );
+  process.on("SIGUSR2", function tellWhatIsLeft(): void {
+    // A statement under way holds 20 to 40 promises, which are left of nothing.
+    if (isStatementUnderWay()) setTimeout(tellWhatIsLeft, 5);
+    else journal.write({ what: "rest", who, starts, firstHeapBytes, ...whatIsLeft() });
+  });
   if (contender === "naive") {
     // Nothing of it is worth a stop in good order.
     process.on("SIGTERM", () => process.exit(0));

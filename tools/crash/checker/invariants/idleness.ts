@@ -21,7 +21,7 @@ const SLACK = 6;
 
 /**
  * A worker at rest has 3 sockets, 3 or 4 timers, 7 timer objects with Node's own, about
- * 50 promises, and a signal for each handler that never ended, after 300 attempts as after 4,500.
+ * 95 promises, and a signal for each handler that never ended, after 300 attempts as after 4,500.
  * The bounds leave room for a connection that is being made, and for what a later Node
  * keeps; one object per job is beyond them after a hundred jobs.
  */
