@@ -98,7 +98,8 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * enqueue returns the job that has the key, whatever its payload. A failed or cancelled job that is
    * pruned earlier frees its key earlier.
    *
-   * Needs an `idempotencyKey`, and excludes `holdKeyWhenFailed`. @default the key stays taken
+   * Needs an `idempotencyKey`, and excludes `on` and `holdKeyWhenFailed`. A handler that enqueues the
+   * key of its own job gets an `IDEMPOTENCY_CONFLICT`. @default the key stays taken
    */
   readonly keepKey?: KeepKey | undefined;
   /**

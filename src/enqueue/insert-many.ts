@@ -3,6 +3,7 @@ import type { Executor, Row, Statement } from "../db/executor.js";
 import { integerList, statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
+import { refuseOwnKey } from "../features/keep-key/enqueue.js";
 import {
   FIELDS,
   type Field,
@@ -42,6 +43,7 @@ export const keyContended = (): QueueError =>
  *
  * @param gates Part of the first statement. If one of them stops the enqueue, the answer is empty.
  * @throws {QueueError} `KEY_CONTENDED` when a key is taken and freed again over and over. Then no job is inserted.
+ * `IDEMPOTENCY_CONFLICT` before any SQL, when a job with `keepKey` enqueues its own key.
  */
 export async function insertOrFindMany(
   executor: Executor,
@@ -49,6 +51,7 @@ export async function insertOrFindMany(
   jobs: readonly NewJob[],
   gates?: readonly Gate[],
 ): Promise<readonly (InsertedJob | undefined)[]> {
+  for (const job of jobs) refuseOwnKey(job);
   let answers: readonly (InsertedJob | undefined)[] = [];
   let missing = jobs;
   for (let round = 0; round < MAX_ROUNDS; round += 1) {

@@ -28,6 +28,7 @@ import {
   type RunBatchOptions,
 } from "../features/batches/worker.js";
 import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
+import { withOwnKeys } from "../features/keep-key/worker.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps } from "../features/steps/create-steps.js";
 import type { StepsParts } from "../features/steps/known-steps.js";
@@ -134,10 +135,11 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     emit,
     hearsEachJob: true,
   };
-  const runJob = withHooks(
+  const hooked = withHooks(
     { ...options, ...attempt.hooks, jobContext: queue.jobContext },
     createRunJob(options, createRunBatch(options)),
   );
+  const runJob = withOwnKeys(queue.jobs, hooked);
   const context = contextOf(attempt, emit);
   const followUps: WorkerFeature = {
     settleRules: {

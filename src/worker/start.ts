@@ -36,6 +36,7 @@ import { batchesByContext, batchesWorker } from "../features/batches/worker.js";
 import { debounceWorker } from "../features/debounce/worker.js";
 import { followUpsWorker } from "../features/follow-ups/worker.js";
 import { journalWorker } from "../features/journal/worker.js";
+import { withOwnKeys } from "../features/keep-key/worker.js";
 import { limitedPlans, limitsWorker } from "../features/limits/worker.js";
 import { oldRowsWorker } from "../features/old-rows/worker.js";
 import { orderingWorker } from "../features/ordering/worker.js";
@@ -247,7 +248,8 @@ function createJobRunner(
     guard: guardJob(tables, context.settings.retention.processedKeysMs),
     resultText: (held, result) => resultText(held, result, maxResultBytes),
   });
-  return withHooks(options, createRunJob({ ...options, commit }, batchesWorker(options)));
+  const runJob = createRunJob({ ...options, commit }, batchesWorker(options));
+  return withOwnKeys(context.jobs, withHooks(options, runJob));
 }
 
 /**

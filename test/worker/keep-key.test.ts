@@ -100,6 +100,72 @@ test.for(["return", "commit", "fail", "cancel"])("the key is free after a %s", a
   expect(found?.id).toBe(second.id);
 });
 
+describe("a handler that enqueues its own key", () => {
+  const OWN_KEY = {
+    code: "IDEMPOTENCY_CONFLICT",
+    message: expect.stringContaining("step.restart"),
+  };
+  const next = { user: "ada", does: "next" };
+
+  test("is refused until it has committed, and may enqueue other keys and jobs", async () => {
+    const seen: unknown[] = [];
+    const note = (enqueued: Promise<{ created: boolean }>) =>
+      enqueued.then(
+        ({ created }) => seen.push(created),
+        (error: unknown) => seen.push(error),
+      );
+    const chain = defineHandlers(queue, {
+      ...handlers,
+      async sync({ payload: { does }, commit }) {
+        if (does !== "first") return 0;
+        await note(queue.enqueueNow(room.db, "sync", next));
+        await commit(async (tx) => {
+          const both = [{ user: "bob" }, next].map(
+            (payload) => ({ name: "sync", payload }) as const,
+          );
+          await expect(queue.enqueueMany(tx, both)).rejects.toMatchObject(OWN_KEY);
+          await note(queue.enqueue(tx, "sync", next));
+          await note(queue.enqueue(tx, "sync", { user: "bob" }));
+          await note(queue.enqueue(tx, "timed", next));
+          return 0;
+        });
+        return await note(queue.enqueueNow(room.db, "sync", next));
+      },
+    });
+    await enqueue("first");
+    await drainJobs({ queue, db: room.db, handlers: chain });
+    expect(seen).toMatchObject([OWN_KEY, OWN_KEY, true, true, true]);
+  });
+
+  test("is refused in the test kit too", async () => {
+    const end = await runHandler({
+      queue,
+      db: room.db,
+      name: "sync",
+      payload: { user: "ada" },
+      handlers: {
+        sync: ({ commit }) => commit(async (tx) => (await queue.enqueue(tx, "sync", next)).id),
+      },
+    });
+    expect(end).toMatchObject({ kind: "retry", error: OWN_KEY });
+  });
+
+  test("gets its next round by step.restart", async () => {
+    const rounds: unknown[] = [];
+    const chain = defineHandlers(queue, {
+      ...handlers,
+      sync({ payload: { does }, step }) {
+        rounds.push(does);
+        return does === "first" ? step.restart(next) : 0;
+      },
+    });
+    await enqueue("first");
+    await drainJobs({ queue, db: room.db, handlers: chain });
+    expect(rounds).toEqual(["first", "next"]);
+    expect((await enqueue()).created).toBe(true);
+  });
+});
+
 test("a definition that gains the option frees a key that was recorded for good", async () => {
   const before = createQueue({ jobs: defineJobs({ sync: defineJob(sync) }) });
   await before.enqueueNow(room.db, "sync", { user: "ada" });
@@ -280,6 +346,7 @@ test("refuses another word, and a number", () => {
 test.for([
   [{ idempotencyKey, keepKey: { minutes: -1 } }, "minutes"],
   [{ keepKey: "while open" }, "with an idempotencyKey"],
+  [{ idempotencyKey, keepKey: "while open", on: "changed" }, "messages would be lost"],
   [
     { idempotencyKey, orderingKey: idempotencyKey, holdKeyWhenFailed: true, keepKey: "while open" },
     "no holdKeyWhenFailed",

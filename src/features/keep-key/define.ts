@@ -1,12 +1,13 @@
 /** The option `keepKey` of a job. */
 import { type Duration, durationMs, invalidOption, isObject } from "../../base/options.js";
+import { QueueError } from "../../errors.js";
 
 /** How long a job keeps its idempotency key: until it has ended, or for this time after its end. */
 export type KeepKey = "while open" | Duration;
 
 /** The option, and the options that it depends on. */
 type Given = { readonly keepKey?: KeepKey | undefined } & {
-  readonly [Other in "idempotencyKey" | "holdKeyWhenFailed"]?: unknown;
+  readonly [Other in "idempotencyKey" | "holdKeyWhenFailed" | "on"]?: unknown;
 };
 
 /**
@@ -14,12 +15,18 @@ type Given = { readonly keepKey?: KeepKey | undefined } & {
  *
  * @throws {QueueError} `INVALID_OPTION` when `keepKey` is wrong, or does not go with the other options.
  */
-export function keepKeyMsOf({ keepKey, idempotencyKey, holdKeyWhenFailed }: Given): number | null {
+export function keepKeyMsOf(given: Given): number | null {
+  const { keepKey, idempotencyKey, holdKeyWhenFailed, on } = given;
   if (keepKey === undefined) return null;
   const option = "defineJob(): keepKey";
   // A failed job that has lost its idempotency key is never requeued, and a holder waits for just that.
   if (idempotencyKey === undefined || holdKeyWhenFailed)
     throw invalidOption(option, "given with an idempotencyKey and no holdKeyWhenFailed", keepKey);
+  if (on !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce: keepLatest({ … }).`,
+    );
   if (keepKey === "while open") return 0;
   const ms = isObject(keepKey) ? durationMs(option, keepKey) : undefined;
   if (ms === undefined)
