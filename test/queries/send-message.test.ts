@@ -1,5 +1,7 @@
+import { type } from "arktype";
 import { sql } from "drizzle-orm";
 import { atMost, createQueue, defineJob, keepLatest, type QueueLimits } from "drizzle-queue";
+import * as v from "valibot";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { createRandom } from "../../tools/crash/plan/random.js";
@@ -222,6 +224,69 @@ describe.for(["paid", "unheard"] as const)("the idempotency key of %s", (name) =
     await other[end]();
     expect(await second).toMatchObject(answer);
     expect(await stored()).toEqual(all);
+  });
+});
+
+describe("a schema with a transform", () => {
+  const at = z.string().transform((text) => new Date(text));
+  const item = z.object({ sku: z.string() });
+  const plain = z.object({ order: z.string(), at: z.string(), items: z.array(item) });
+  const renamed = ({ order, items }: z.output<typeof plain>) => ({ id: order, lines: items });
+  const SCHEMAS = {
+    "of a field": plain.extend({ at }),
+    "to an instance": plain.extend({ at: z.string().transform((text) => new URL(`a:${text}`)) }),
+    "beside a random default": plain.extend({ at, nonce: z.number().default(Math.random) }),
+    "that renames fields": plain.transform(renamed),
+    "in a union": z.union([z.object({ other: z.string() }), plain.transform(renamed)]),
+    "of valibot": v.pipe(
+      v.object({
+        order: v.string(),
+        at: v.string(),
+        items: v.array(v.object({ sku: v.string() })),
+      }),
+      v.transform(renamed),
+    ),
+  };
+  const delivery = (attempt: number, sku = "tea") => ({
+    order: "a",
+    at: "2030-01-01",
+    attempt,
+    items: [{ sku, attempt }],
+  });
+  /** Sends with the idempotency key of the message, or with that of a subscriber. */
+  const senders = (schema: unknown) => {
+    const payload = schema as typeof plain;
+    const first = defineJob({ on: "all", payload, idempotencyKey: () => "order" });
+    const { send } = createQueue({ jobs: { first }, messages: { own: payload, all: z.any() } });
+    return (["own", "all"] as const).map((name) => (value: z.input<typeof plain>) => {
+      const idempotencyKey = name === "own" ? "event" : null;
+      return fixture.db.transaction((tx) => send(tx, name, "a", value, { idempotencyKey }));
+    });
+  };
+
+  test.for(Object.entries(SCHEMAS))(
+    "%s counts only the fields that it takes",
+    async ([, schema]) => {
+      for (const send of senders(schema)) {
+        await send(delivery(1));
+        await send(delivery(2));
+        await expect(send(delivery(1, "coffee"))).rejects.toMatchObject(CONFLICT);
+      }
+      expect(await stored()).toEqual(["own a", "all a", "all a", "first a"]);
+    },
+  );
+
+  test.for([
+    ["under another name", z.object({ items: z.any() }).transform(({ items }) => ({ all: items }))],
+    ["after a look at another", z.any().refine(({ order }) => order === "a")],
+    ["as arktype does", type({ order: "string" })],
+    ["in a copy", z.any().transform((value) => structuredClone(value))],
+  ] as const)("counts a field that it passes on %s", async ([, schema]) => {
+    for (const send of senders(schema)) {
+      await send(delivery(1));
+      await send(delivery(1));
+      await expect(send(delivery(2))).rejects.toMatchObject(CONFLICT);
+    }
   });
 });
 

@@ -1,5 +1,5 @@
 /** `queue.send`, which enqueues the subscribers of a message, and stores it for the jobs that wait (ADR 0055). */
-import { isObject, refuseUnknownOptions } from "../../base/options.js";
+import { refuseUnknownOptions } from "../../base/options.js";
 import {
   drizzleExecutor,
   isTransaction,
@@ -24,6 +24,7 @@ import {
 import { isQueueError, QueueError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import { subscribersOf } from "./define.js";
+import { keptInput } from "./kept-input.js";
 import {
   messageGate,
   type NewMessage,
@@ -62,7 +63,8 @@ export interface SendMessage<S extends MessageMap, C = never> {
    * - Every job that subscribes to it with `on` is enqueued, with the value as its payload. `key` does
    *   not order these jobs: their `orderingKey` does.
    * - Every job that waits for this name and key with `step.waitFor` hears it. So does a job that
-   *   waits later, if it was enqueued before, or in the same transaction. All tenants share `key`.
+   *   waits later, if it was enqueued before, or in the same transaction. A subscriber hears only
+   *   the messages that are sent after its own. All tenants share `key`.
    *
    * All of that happens or none, in one statement, even if you catch an error and commit.
    *
@@ -123,7 +125,7 @@ export function createSend<S extends MessageMap, C>(
       messageValue: value.stored,
       ...(once !== null && {
         messageIdempotencyKey: once,
-        messageInput: `[${JSON.stringify(key)},${keptInput(value.input, value.stored)}]`,
+        messageInput: `[${JSON.stringify(key)},${keptInput(schema, value)}]`,
       }),
     };
     const names = subscribers.get(name) ?? [];
@@ -158,7 +160,9 @@ function prepareSubscriber(
   // JSON would turn undefined into null.
   const value: unknown = stored === input ? given : JSON.parse(stored);
   const own = parsePayload(name, definition, value, parts.maxPayloadBytes);
-  const parsed = definition.idempotencyKey ? { ...own, input: keptInput(input, own.stored) } : own;
+  const parsed = definition.idempotencyKey
+    ? { ...own, input: keptInput(definition.payload, { input, stored: own.stored }) }
+    : own;
   return { ...prepareJob(parts, name, value, { context, [PARSED]: parsed }), isSubscriber: true };
 }
 
@@ -168,21 +172,6 @@ function refuseTooLarge(what: string, jobs: readonly NewJob[]): void {
     "INVALID_PAYLOAD",
     `${what}: the payloads of its subscribers have more than ${MAX_ENQUEUE_BATCH_LENGTH} characters. Send a reference.`,
   );
-}
-
-/**
- * What an idempotency key compares, as JSON text: the input without the fields that a schema has dropped. A webhook
- * may differ in those when it comes again, and a subscriber may take only a part of a message.
- */
-const keptInput = (input: string, stored: string): string =>
-  input === stored ? input : JSON.stringify(kept(JSON.parse(input), JSON.parse(stored)));
-
-function kept(input: unknown, stored: unknown): unknown {
-  if (!isObject(input) || !isObject(stored)) return input;
-  const entries = Object.entries(input)
-    .filter(([field]) => Object.hasOwn(stored, field))
-    .map(([field, part]) => [field, kept(part, stored[field])] as const);
-  return Array.isArray(input) ? entries.map(([, part]) => part) : Object.fromEntries(entries);
 }
 
 /** @returns False if an earlier message has the idempotency key. */
@@ -223,7 +212,7 @@ async function insertWithSubscribers(
     // The batch has lost a race for a subscriber's key, and has withdrawn its jobs.
     if (answer.sent && (isConflict || isQueueError(error, "KEY_CONTENDED")))
       await drizzleExecutor(tx).run(WITHDRAW_MESSAGE(parts.tables, { id: answer.sent }));
-    const remedy = "Narrow that job's payload, or give it keepKey";
+    const remedy = "Put what differs into that job's idempotencyKey, or debounce it instead";
     throw isConflict ? conflict(message, `${error.issues[0]?.message}. ${remedy}`) : error;
   }
 }
