@@ -54,13 +54,11 @@ export interface PgExecutor {
  */
 export function drizzleExecutor(target: PgExecutor, isUse = true): Executor {
   const plain = plainExecutor(target, isUse);
-  const send = isTransaction(target) ? sendInCommit.get() : undefined;
-  return send === undefined ? plain : { run: (statement) => send(plain, statement) };
+  return (isTransaction(target) && executorInCommit.get()?.(plain, target)) || plain;
 }
 
 /** How our statements are sent inside of a `commit` whose hook may have set a role. */
-export const sendInCommit =
-  sharedStore<(executor: Executor, statement: Statement) => Promise<readonly Row[]>>("in-commit");
+export const executorInCommit = sharedStore<(plain: Executor, tx: object) => Executor>("in-commit");
 
 function plainExecutor(target: PgExecutor, isUse: boolean): Executor {
   return {

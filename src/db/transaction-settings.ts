@@ -1,5 +1,5 @@
 /** What we set in a transaction on the app's connections: its role, its time limits, and that nothing is compiled. */
-import { type Executor, type Row, type Statement, sendInCommit } from "./executor.js";
+import { type Executor, executorInCommit, type Row, type Statement } from "./executor.js";
 import { type Sql, serverStatement } from "./statement.js";
 
 /**
@@ -24,18 +24,36 @@ const swapRoles = (isLocal: boolean): string => `
 export const SWAP_ROLES: Statement = serverStatement("swap_roles", swapRoles(true))();
 
 /**
- * Calls the effect of a commit. Each statement that it has the queue send, such as an enqueue, goes between two swaps of
- * the roles. In a transaction that keeps no other role, they change nothing.
+ * Calls the effect of the commit `tx`. Each statement that it has the queue send, such as an enqueue, goes between two
+ * swaps of the roles.
  *
- * The three are given to the driver at once. Otherwise a statement of the app could come between them, and would run
- * without its row-level security.
+ * In another transaction that the effect opens, the swaps change nothing. On node-postgres they are left out there: its
+ * client is not lent, and warns of statements that come at once.
  */
-export const sendingAsFirstRole = <T>(effect: () => T): T =>
-  sendInCommit.run(async (executor, statement) => {
-    const sent = [SWAP_ROLES, statement, SWAP_ROLES].map((each) => executor.run(each));
+export const sendingAsFirstRole = <T>(tx: unknown, effect: () => T): T =>
+  executorInCommit.run((plain, target) => {
+    const client = nodePostgresClientOf(target);
+    return client === undefined || client === nodePostgresClientOf(tx) ? swapping(plain) : plain;
+  }, effect);
+
+/**
+ * The three statements are given to the driver at once. Otherwise a statement of the app could come between them, and
+ * would run without its row-level security.
+ */
+const swapping = (plain: Executor): Executor => ({
+  async run(statement) {
+    const sent = [SWAP_ROLES, statement, SWAP_ROLES].map((each) => plain.run(each));
     const [, rows = []] = await Promise.all(sent);
     return rows;
-  }, effect);
+  },
+});
+
+/** The client of a transaction and its savepoints. Undefined on another driver, and for a fake. */
+export function nodePostgresClientOf(tx: unknown): object | undefined {
+  const client = (tx as { readonly session?: { readonly client?: unknown } } | undefined)?.session
+    ?.client;
+  return "connectionParameters" in Object(client) ? (client as object) : undefined;
+}
 
 /**
  * Swaps the roles for a guard.

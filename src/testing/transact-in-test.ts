@@ -9,7 +9,12 @@ import {
   type PgTransaction,
 } from "../db/executor.js";
 import { serverStatement } from "../db/statement.js";
-import { KEEP_ROLE, SWAP_ROLES, TO_FIRST_ROLE } from "../db/transaction-settings.js";
+import {
+  KEEP_ROLE,
+  nodePostgresClientOf,
+  SWAP_ROLES,
+  TO_FIRST_ROLE,
+} from "../db/transaction-settings.js";
 import type { WritingTransact } from "../db/writing-transact.js";
 import {
   createGuardedTransaction,
@@ -129,10 +134,10 @@ async function onLentClient(
   tx: PgTransaction,
   work: (tx: PgTransaction) => Promise<void>,
 ): Promise<void> {
-  const { session = {} } = tx as { readonly session?: { client?: object } };
-  const { client } = session;
-  if (client === undefined || !("connectionParameters" in client)) return work(tx);
-  session.client = lendClient(client as unknown as Client, () => []).client;
+  const client = nodePostgresClientOf(tx);
+  if (client === undefined) return work(tx);
+  const { session } = tx as unknown as { readonly session: { client: object } };
+  session.client = lendClient(client as unknown as Client).client;
   try {
     await work(tx);
   } finally {

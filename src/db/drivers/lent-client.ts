@@ -32,9 +32,10 @@ export interface LentClient {
  * has ended.
  *
  * @param opening Gives the statements that go with BEGIN, when that is about to leave. Their
- * first row tells the number of the server's process as `backend`.
+ * first row tells the number of the server's process as `backend`. Without it, Drizzle's
+ * statements are only sent one after the other, which works on every client.
  */
-export function lendClient(client: Client, opening: () => readonly Sql[]): LentClient {
+export function lendClient(client: Client, opening?: () => readonly Sql[]): LentClient {
   const queryPlans = KeptQueryPlans.begin(client);
   let isFirst = true;
   let opened: Promise<Row | undefined> | undefined;
@@ -49,8 +50,8 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
     return sent;
   };
 
-  const open = async (begin: string): Promise<Row | undefined> => {
-    const { rows, error } = await sendPipeline(client, queryPlans, [begin, ...opening()]);
+  const open = async (statements: readonly Sql[]): Promise<Row | undefined> => {
+    const { rows, error } = await sendPipeline(client, queryPlans, statements);
     if (error !== undefined) throw error;
     const row = rows.find((each) => each.length > 0)?.[0];
     queryPlans.noteSession(Number(row?.["backend"]) === client.processID);
@@ -69,8 +70,8 @@ export function lendClient(client: Client, opening: () => readonly Sql[]): LentC
     const text = String((config as { readonly text?: unknown } | undefined)?.text);
     const mayBegin = isFirst && /^begin\b/i.test(text);
     isFirst = false;
-    if (mayBegin) {
-      opened = open(text);
+    if (mayBegin && opening !== undefined) {
+      opened = open([text, ...opening()]);
       return opened.catch((error: unknown) => {
         // The server's refusal is thrown later: if BEGIN throws, Drizzle 0.45 keeps the client for ever.
         if (!isAnswered(error)) throw error;

@@ -176,6 +176,8 @@ const transactOnNodePostgres: Transact = async (db, opening, work) => {
   const onConnected = (taken: Client): object => {
     client = taken;
     if (takesPipelines(taken)) lent = lendClient(taken, opening);
+    // The native client warns too if statements come at once, as those around an enqueue do after `beforeCommit`.
+    else if (taken.pipeline !== true) lent = lendClient(taken);
     // The wait for a free connection does not count: the app's pool limits it.
     callOff = after(timing.answerMs, () => giveUp(noAnswer()));
     return lent?.client ?? taken;

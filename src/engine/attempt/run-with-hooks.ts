@@ -58,7 +58,7 @@ function addBeforeCommit(
   const hooked = own?.ok ? { ...run, context: own.output } : run;
   for (const held of jobs)
     held.aroundEffect = (tx, effect) =>
-      sendingAsFirstRole(async () => {
+      sendingAsFirstRole(tx, async () => {
         await beforeCommit(tx as never, hooked);
         return await effect();
       });
