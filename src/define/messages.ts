@@ -1,5 +1,5 @@
 /** What an app declares for its durable functions beside its jobs: messages, and the classes of errors. */
-import type { $ZodUndefined, $ZodVoid } from "zod/v4/core";
+import type { $ZodType, $ZodUndefined, $ZodVoid, input } from "zod/v4/core";
 import { checkText, invalidOption, isObject } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import {
@@ -21,7 +21,12 @@ export type Schemas = Readonly<Record<string, Schema>>;
 export type NoMessages = Readonly<Record<never, never>>;
 
 /** What `send` takes: the schema's input. */
-export type MessageInput<S> = S extends infer T extends Schema ? SchemaInput<T> : never;
+// zod comes first, so that a function which is generic over the name of a message fits as it did in 0.2.0.
+export type MessageInput<S> = S extends $ZodType
+  ? input<S>
+  : S extends infer T extends Schema
+    ? SchemaInput<T>
+    : never;
 
 /** What a job hears: the schema's output. */
 // With `infer`, handlers that hear messages also fit options whose type names no messages.

@@ -51,13 +51,16 @@ export type WithSubscribers<M extends JobMap, S, Jobs> = [SubscriberFault<M, S>]
 
 type SubscriberFault<M extends JobMap, S> = {
   [K in keyof M]: M[K]["on"] extends readonly (infer N)[] | undefined
-    ? FaultOf<M[K], S, K & string, N>
+    ? // A job without `on` must not depend on `S`, which may be a type parameter.
+      string extends N
+      ? never
+      : FaultOf<M[K], S, K & string, N>
     : never;
 }[keyof M];
 
 /** If a name is only known to be a string, the check at run time is left. */
 type FaultOf<D, S, K extends string, N> = N extends string
-  ? string extends N | keyof S
+  ? string extends keyof S
     ? never
     : N extends keyof S
       ? [MessageInput<S[N]>] extends [PayloadInput<D>]
