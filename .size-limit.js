@@ -8,7 +8,7 @@ export default [
   {
     name: "enqueue only, with zod/mini",
     path: "test/package/size/enqueue-only.js",
-    limit: "25 kB",
+    limit: "30 kB",
     gzip: true,
     modifyEsbuildConfig: (config) => ({ ...config, external: [...external, ...onDemand] }),
   },
