@@ -3,6 +3,7 @@
  *
  * Invariant: no commit of an outdated job succeeds. An enqueue shares a lock on the older job's row, and a commit takes
  * that lock for itself before it looks for a newer job. So the enqueue commits either before that look, or after the commit.
+ * An enqueue that did not see the older job has no such lock (ADR 0025).
  */
 import { pause } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
