@@ -23,6 +23,7 @@ export interface JobLoops extends Pick<ClaimLoop, "wake" | "claimed" | "claimsHe
     readonly pendingSettle: number | undefined;
     /** The names of the statements whose last try has errored. */
     readonly errored: ReadonlySet<string>;
+    readonly areOutcomesRefused: boolean;
   };
   /** Learns which queues are paused. Gives back their jobs that have not started, and claims from the queues that go on. */
   learnPauses(...told: Parameters<PausedQueues["learn"]>): void;
@@ -164,6 +165,7 @@ export function createJobLoops(
       pendingClaim: claiming.pending(),
       pendingSettle: settling.pending(),
       errored,
+      areOutcomesRefused: holdings.outcomes.areRefused(),
     }),
     learnPauses,
     wake: claiming.wake,

@@ -15,7 +15,8 @@ export interface WorkerHealth {
   readonly isAlive: boolean;
   /**
    * For a readiness probe: the worker is alive and connected, has claimed since its start, and is not stopping.
-   * It is false while the worker has to repeat a claim or an outcome that has errored.
+   * It is false while the worker has to repeat a claim or an outcome that has errored. If a trigger or a constraint has
+   * refused an outcome, it is false until another one is written, for two minutes at most after the last refusal.
    */
   readonly isReady: boolean;
   /** Why the worker is not alive or not ready. It quotes no error and no payload. Null if the worker is ready. */
@@ -43,6 +44,8 @@ export interface HealthFacts extends Omit<WorkerHealth, "isAlive" | "isReady" | 
   readonly pendingSettle?: number | undefined;
   /** The names of the statements whose last try has errored. */
   readonly errored?: ReadonlySet<string>;
+  /** Whether the server has refused an outcome lately, and has taken none since. */
+  readonly areOutcomesRefused?: boolean;
 }
 
 /** The facts of a worker before its start or after its stop. */
@@ -58,7 +61,7 @@ export const factsWithoutRun = (status: "new" | "stopped"): HealthFacts => ({
 export function createHealthJudge(concurrency: number): (facts: HealthFacts) => WorkerHealth {
   const [claimLasts, settleLasts, stuckLasts] = [createWatch(), createWatch(), createWatch()];
   return (all) => {
-    const { pendingClaim, pendingSettle, errored: _, ...facts } = all;
+    const { pendingClaim, pendingSettle, errored: _, areOutcomesRefused: __, ...facts } = all;
     const { status } = facts;
     const isRunning = status === "running";
     const fatal = [
@@ -81,16 +84,23 @@ const isFullOfStuck = (
   (status === "running" || status === "resting") && isConnected && stuckHandlers >= slots;
 
 function whyNotReady(facts: HealthFacts): string | null {
-  const { status, isConnected, lastClaimAt, pendingClaim, pendingSettle, errored } = facts;
+  const { status, isConnected, lastClaimAt } = facts;
   if (status === "new") return "The worker has not been started.";
   if (status === "starting" || status === "stopping") return `The worker is ${status}.`;
   if (!isConnected) return "The database is away, or takes no writes. The worker keeps trying.";
+  return whatErrors(facts) ?? (lastClaimAt ? null : "No claim of the worker has succeeded yet.");
+}
+
+function whatErrors(facts: HealthFacts): string | undefined {
+  const { pendingClaim, pendingSettle, errored } = facts;
+  if (facts.areOutcomesRefused)
+    return "The database has refused the worker's last outcome. Look at the triggers, constraints and grants of the jobs table.";
   // An error counts only while its statement is owed. A worker that is fully busy would not get rid of it.
   if (pendingSettle !== undefined && errored?.has("settle"))
     return "The worker could not write an outcome. The event statement.errored tells why.";
   if (pendingClaim !== undefined && errored?.has("claim"))
     return "The worker's last claim has errored. The event statement.errored tells why.";
-  return lastClaimAt === null ? "No claim of the worker has succeeded yet." : null;
+  return undefined;
 }
 
 /** Creates a function that tells whether all its calls for `timing.wedgedMs` have had the same number. */

@@ -173,3 +173,27 @@ test.each([
   }
   await becomes(worker, FINE);
 });
+
+test.each([
+  ["refuses", "raise exception 'no'"],
+  ["errors at", "perform from missing"],
+])("a worker is not ready while a trigger %s each outcome", async (_, body) => {
+  await room.rows(`
+    create or replace function refuse() returns trigger language plpgsql as $$ begin ${body}; end $$;
+    create trigger refuse before update on queue_jobs for each row when (new.status <> 'running') execute function refuse()`);
+  await using worker = workerWith();
+  try {
+    gate.open();
+    await queue.enqueueNow(room.db, "long", {});
+    await worker.start();
+    await becomes(worker, {
+      isAlive: true,
+      isReady: false,
+      problem: expect.stringContaining("refused"),
+    });
+  } finally {
+    await room.rows("drop trigger refuse on queue_jobs");
+  }
+  await queue.enqueueNow(room.db, "long", {});
+  await becomes(worker, FINE);
+});

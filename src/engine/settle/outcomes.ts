@@ -48,6 +48,8 @@ export interface Outcomes {
   fillsStatement(): boolean;
   /** Whether so many wait that no more jobs are to be claimed: each is kept in memory, and runs again after a crash. */
   isFull(): boolean;
+  /** Whether the server has refused an outcome lately, and has taken none since. An idle worker forgets it after `timing.wedgedMs`. */
+  areRefused(): boolean;
 }
 
 /** How long an outcome waits for others while handlers run, in milliseconds. */
@@ -81,6 +83,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
   let passingQueue: string | undefined;
   /** The outcomes whose rows were locked. */
   let busy: Settling[] = [];
+  let refusedUntilMs = 0;
 
   /** `add` has reported a committed job already, before the job's row is deleted. */
   const finish = ({ held, outcome }: Settling): void => {
@@ -90,7 +93,11 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     if (outcome.kind !== "committed") onLost(held);
   };
 
-  const refused = createRefusedOutcomes({ ...options, onLost: lose });
+  const refused = createRefusedOutcomes({
+    ...options,
+    onLost: lose,
+    onRefused: () => void (refusedUntilMs = monotonicMs() + timing.wedgedMs),
+  });
 
   /** The row has ended at this version: by our own commit, by an earlier sending, or by an operator. */
   const recognise = (settling: Settling): void => {
@@ -187,6 +194,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     awaitedQueue: (nowMs) => (nowMs < awaitsClaimUntilMs() ? passingQueue : undefined),
     nextMs,
     answered(group, unsettled) {
+      refusedUntilMs = 0;
       for (const settling of group) answer(settling, unsettled.get(settling.held.job.id));
       // The trigger works again, at least for this one.
       if (group.some(({ isFaulty }) => isFaulty)) gathered.push(...refused.takeFaulty());
@@ -206,6 +214,7 @@ export function createOutcomes(options: OutcomesOptions): Outcomes {
     size,
     fillsStatement: () => gathered.length >= MAX_OUTCOMES,
     isFull: () => size() >= MOST_WAITING,
+    areRefused: () => monotonicMs() < refusedUntilMs,
   };
 }
 

@@ -59,6 +59,8 @@ export interface RefusedOutcomes {
 interface RefusedOutcomesOptions extends SettleRules {
   /** Nothing can be written of this outcome. */
   readonly onLost: (settling: Settling) => void;
+  /** The server takes this outcome in no form, and no lock is to blame. */
+  readonly onRefused: () => void;
   readonly emit: ((event: QueueEvent) => void) | undefined;
 }
 
@@ -71,7 +73,7 @@ const PUT_OFF_MS = 5_000;
 const MOST_FAULTY = 20;
 
 export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedOutcomes {
-  const { emit, onLost } = options;
+  const { emit, onLost, onRefused } = options;
   /** The outcomes of refused statements, cut up until the bad one stands alone. */
   const parts: Settling[][] = [];
   /** Outcomes whose rows others hold up by locks that cannot be skipped. */
@@ -84,6 +86,7 @@ export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedO
   const putOff = (settling: Settling, error: unknown): void => {
     const retryInMs = jittered(PUT_OFF_MS);
     settling.isFaulty = !isLockTimeout(error);
+    if (settling.isFaulty) onRefused();
     (settling.isFaulty ? faulty : locked).add(settling, monotonicMs() + retryInMs);
     emit?.({
       type: "statement.errored",
@@ -99,7 +102,10 @@ export function createRefusedOutcomes(options: RefusedOutcomesOptions): RefusedO
     if (outcome.kind === "committed") return;
     // Nothing less can be said: the job and its follow-up fail and come together.
     if (item.followUp !== undefined) return putOff(settling, error);
-    if (settling.isReduced) return onLost(settling);
+    if (settling.isReduced) {
+      onRefused();
+      return onLost(settling);
+    }
     settling.isReduced = true;
     const mayStay = outcome.kind === "done" && (isForeignKeyViolation(error) || isTooLong(error));
     if (!mayStay) settling.outcome = { kind: "fail", error: refusal(error) };
