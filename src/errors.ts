@@ -157,7 +157,8 @@ export type SnoozeHold = "limitKey" | "queue";
 /**
  * Throw it in a handler to run the job again after `delayMs`. The attempt does not count.
  *
- * With `holds`, no other job of its limit key or of its queue starts before then either, in any worker. Jobs that run go on.
+ * With `holds`, no other job of its limit key or of its queue is claimed before then either. Jobs that run go on, and so do
+ * those that another worker has prefetched.
  * `"queue"` stops jobs of every name, so give such a job a queue of its own.
  *
  * @example

@@ -1,5 +1,6 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -16,6 +17,13 @@ const jobs = defineJobs({
     backoff: fixed({ delayMs: 50 }),
   }),
 });
+
+const ask = defineJob({
+  payload: z.string(),
+  limitKey: (tenant) => tenant,
+  tags: (tenant) => ({ tenant }),
+});
+const HOUR_MS = 3_600_000;
 
 const missing = hasPgBouncer() ? "" : " (skipped: PgBouncer is missing, apt-get install pgbouncer)";
 
@@ -80,6 +88,49 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
       expect(await room.rows("select n from effects order by n")).toEqual(
         Array.from({ length: 200 }, (_, n) => ({ n })),
       );
+    });
+
+    test("rates and holds keep jobs back until an app changes them, and tags count these jobs", async () => {
+      const limits = { default: { perKey: { starts: { count: 2, perMs: HOUR_MS } } } };
+      const queue = createQueue({ jobs: { ask }, limits, instrumentation: room.spy.listener });
+      const admin = createAdmin({ queue });
+      const { db, close } = open(bouncer.url, { max: 4, throughPooler: true });
+      for (const tenant of ["held", "held", "rated", "rated", "rated"])
+        await queue.enqueueNow(db, "ask", tenant);
+      let isRefusing = true;
+      const worker = createWorker({
+        queue,
+        db,
+        throughPooler: true,
+        concurrency: 1,
+        pollIntervalMs: 50,
+        handlers: {
+          ask({ payload: tenant }) {
+            if (tenant === "held" && isRefusing)
+              throw new SnoozeJob({ delayMs: HOUR_MS, holds: "limitKey" });
+          },
+        },
+      });
+      const has = (tenant: string, queued: number, done: number) =>
+        expect
+          .poll(() => admin.countTaggedJobs(db, { tags: { tenant } }))
+          .toMatchObject({ queued, done });
+      await worker.start();
+      await has("rated", 1, 2);
+      await room.spy.next("job.snoozed");
+      isRefusing = false;
+      const starts = { count: 3, perMs: HOUR_MS };
+      await db.transaction((tx) =>
+        admin.setLimit(tx, { queue: "default", limitKey: "rated" }, { starts }),
+      );
+      await has("rated", 0, 3);
+      await has("held", 2, 0);
+      expect(await admin.endHold(db, { queue: "default", limitKey: "held" })).toBe(true);
+      await has("held", 1, 1);
+      expect(await admin.findJobs(db, { tags: { tenant: "held" } })).toHaveLength(2);
+      await worker.stop();
+      await close();
+      expect(room.spy.all("statement.errored")).toEqual([]);
     });
   },
 );

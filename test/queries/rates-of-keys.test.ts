@@ -4,7 +4,6 @@ import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
 import { createScanPositions } from "../../src/engine/claim/scan-positions.js";
-import { readHoldNotice } from "../../src/engine/settle/hold-sql.js";
 import { settleJobs } from "../../src/engine/settle/sql.js";
 import { BEFORE_ALL_LINES, LONGEST_LINE, moveLines } from "../../src/features/limits/aside-sql.js";
 import { pruneLimits } from "../../src/features/limits/key-starts-sql.js";
@@ -16,7 +15,12 @@ import {
   confirmStarts,
   type LimitedAnswer,
 } from "../../src/features/limits/sql.js";
-import { FEW_CLOSED_LINES, type NamedLine } from "../../src/features/limits/turns-sql.js";
+import { surveyLines } from "../../src/features/limits/survey-sql.js";
+import {
+  FEW_CLOSED_LINES,
+  type LinePosition,
+  type NamedLine,
+} from "../../src/features/limits/turns-sql.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { findNextDue } from "../../src/worker/find-next-due.js";
 import { createRandom } from "../../tools/crash/plan/random.js";
@@ -68,6 +72,7 @@ const seed = (key: string, count: number) =>
 async function claim(
   change: Partial<ClaimLimit> = {},
   along: readonly Confirmation[] = [],
+  linePositions?: readonly LinePosition[],
 ): Promise<LimitedAnswer> {
   const request = claimRequest({
     free: 50,
@@ -75,6 +80,7 @@ async function claim(
     scan: { reachMs: null, exclusive: false, suspectedCrashers: 1 },
     limit: { ...LIMIT, ...change },
     asksAside: true,
+    linePositions,
   });
   return (await claimJobs(executor, tables, confirming(request, along)))();
 }
@@ -230,12 +236,7 @@ describe("a hold", () => {
   });
 
   test("of a key is written once, and keeps only that key back", async () => {
-    const heard: unknown[] = [];
-    client.on("notification", ({ payload = "" }) => heard.push(readHoldNotice(payload)));
-    await run(`listen "${tables.channel}";
-      insert into queue_workers (id, queues, names, poll_interval_ms) values ('other', '{}', '{}', 1)`);
     expect(await snooze("limitKey", [1, 1])).toEqual([{ limit_key: "a" }]);
-    expect(heard).toEqual([["default", "a"]]);
     await seed("'a'", 1);
     expect(await dueInMinutes()).toBe(10);
     await seed("'b'", 1);
@@ -299,6 +300,36 @@ test("10,000 closed limit keys cost a claim no page once they are set aside, and
   expect(keysOf(await claim())).toBe("key 7");
 });
 
+describe("a job that is set aside", () => {
+  const seedAside = async () => {
+    await seed("'a'", 1);
+    await run(
+      `update queue_jobs set line_checked_at = 'infinity', available_at = now() - interval '1 hour'`,
+    );
+    await seed("'a'", 2);
+  };
+  const idsOf = ({ jobs }: LimitedAnswer) => jobs.map(({ id }) => id).sort();
+
+  test.each([
+    ["keeps newer jobs of its key back", "", []],
+    ["keeps older jobs back that are less urgent", ", priority = 0, available_at = now()", []],
+    ["keeps no more urgent job back", ", priority = 9", [2, 3]],
+    ["keeps no job of another key back", ", fair_key = 'b'", [2, 3]],
+    ["keeps nothing back in a worker that does not serve it", ", name = 'other'", [2, 3]],
+  ])("%s", async (_, change, started) => {
+    await seedAside();
+    await run(`update queue_jobs set queue = queue${change} where id = 1`);
+    expect(idsOf(await claim())).toEqual(started);
+  });
+
+  test("comes back behind the positions that a survey has found meanwhile", async () => {
+    await seedAside();
+    const { positions } = await surveyLines(executor, tables, "default");
+    await visitAll();
+    expect(idsOf(await claim({}, [], positions ?? []))).toEqual([1, 2]);
+  });
+});
+
 test("a few closed lines are not set aside", async () => {
   await seed("'key ' || n", FEW_CLOSED_LINES);
   for (let n = 1; n <= FEW_CLOSED_LINES; n += 1) await hold(`key ${n}`, 5);
@@ -314,7 +345,7 @@ test("a long line is not set aside", async () => {
   expect((await claim()).limit).toMatchObject({ hasAside: false });
 });
 
-test("at random, a claim after a pass starts just the oldest jobs that rates, overrides and holds allow", async () => {
+test("at random, claims before and after a pass start just the oldest jobs that rates, overrides and holds allow", async () => {
   const random = createRandom(SEED);
   const keys = ["a", "b", "c"].map((name) => ({
     name,
@@ -345,6 +376,8 @@ test("at random, a claim after a pass starts just the oldest jobs that rates, ov
       const starts = { count: key.count, perMs: HOUR_MS };
       await setOverride(executor, tables, subject, key.count === 2 ? null : { starts });
     }
+    const early = await claim();
+    await confirm(allUsed(early));
     await visitAll();
     // A second worker brings back no further jobs.
     const again = { lines: [], page: BEFORE_ALL_LINES };
@@ -356,7 +389,8 @@ test("at random, a claim after a pass starts just the oldest jobs that rates, ov
       return started;
     });
     const answer = await claim();
-    expect(new Set(answer.jobs.map(({ id }) => id)), `round ${round}`).toEqual(new Set(expected));
+    const ids = [...early.jobs, ...answer.jobs].map(({ id }) => id);
+    expect(new Set(ids), `round ${round}`).toEqual(new Set(expected));
     await confirm(allUsed(answer));
     await endAll();
     const lines: NamedLine[] = [[5, random.pick(keys).name, "report"]];

@@ -6,7 +6,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { waitUntil } from "../support/wait-until.js";
-import { openRoom, type Room } from "./room.js";
+import { createGate, openRoom, type Room } from "./room.js";
 
 const HOUR_MS = 3_600_000;
 const payload = z.string();
@@ -185,6 +185,19 @@ describe("setLimit", () => {
     await start({}, createQueue({ jobs, limits: { llm: { perKey: { running: 1 } } } }));
     const { error } = await room.spy.next("statement.errored");
     expect(error.message).toContain("gives that queue no limit");
+  });
+
+  test("of running is reported and ignored once the code limits only starts", async () => {
+    const starts = { count: 3, perMs: HOUR_MS };
+    await admin.setLimit(room.db, { queue: "calls" }, { running: 1, starts });
+    const limits = { llm: { perKey: { running: 1 } }, calls: { starts: { count: 9, perMs: 1 } } };
+    const gate = createGate();
+    await enqueue("call", tenants(4));
+    await start({ call: () => gate.opened }, createQueue({ jobs, limits }));
+    await waitUntil("three run", async () => (await count("status = 'running'")) === 3);
+    gate.open();
+    const { error } = await room.spy.next("statement.errored");
+    expect(error.message).toContain("gives that queue no running");
   });
 
   test("is ignored by drainJobs, like every limit", async () => {

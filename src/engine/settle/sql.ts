@@ -21,7 +21,7 @@ import {
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
 import { KEY_COLUMNS, recordProcessedKeys } from "../attempt/commit-sql.js";
-import { HOLD_COLUMNS, holdParts } from "./hold-sql.js";
+import { HOLD_COLUMNS, holdPart } from "./hold-sql.js";
 
 /** How a job leaves the hands of its worker. */
 export type Settlement =
@@ -216,7 +216,6 @@ export function settlePiece(
     results: () => [
       "unsettled",
       ...(followUps ? [followUps.result] : []),
-      ...(shape.hasHolds ? ["holds"] : []),
       ...(wakesOf(shape, features).length > 0 ? ["woken"] : []),
     ],
     values: {
@@ -298,7 +297,7 @@ function settleParts(shape: SettleShape, features: FeatureSql): string {
     parts.push(`recorded as (${recordProcessedKeys(`(${done.join(" union all ")}) as job`)})`);
   }
   if (followUps) parts.push(followUps.parts(ways.filter(mayFail).map((way) => `${way}_job`)));
-  if (shape.hasHolds) parts.push(holdParts(ITEM.text("holds")));
+  if (shape.hasHolds) parts.push(holdPart(ITEM.text("holds")));
   const wakes = wakesOf(shape, features);
   if (wakes.length > 0) parts.push(wokenPart(wakes));
   return [...parts, answerPart(ways)].join(",");

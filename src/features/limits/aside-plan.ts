@@ -17,11 +17,11 @@ import {
   PAGE_SIZE,
 } from "./aside-sql.js";
 import type { ClaimLimit, LimitAnswer } from "./sql.js";
-import type { NamedLine } from "./turns-sql.js";
+import { LONG_CLOSED_MS, type NamedLine } from "./turns-sql.js";
 
 /** What one worker knows of the lines of one queue that are set aside. */
 export interface AsideLines {
-  /** Whether a claim that leaves now is to tell if any job is set aside. */
+  /** Whether a claim that leaves now is to look for jobs that are set aside, and to overtake none. */
   asks(nowMs: number): boolean;
   /** Learns from a claim. */
   claimed(told: Pick<LimitAnswer, "closedLines" | "hasAside">, nowMs: number): void;
@@ -50,8 +50,11 @@ const NEVER = Number.POSITIVE_INFINITY;
 /** The pause after a pass is so many times as long as its reading, unless it is hurried. */
 export const UNHURRIED_FACTOR = 40;
 
-/** Claims ask at most so often, in milliseconds. Behind an old snapshot the answer takes a walk over dead entries. */
-const ASK_MS = 1_000;
+/**
+ * After a claim has found no job aside, none asks for so many milliseconds. Behind an old snapshot that answer takes a walk over
+ * dead entries. A line that is set aside meanwhile stays closed for about as long, unless a change hurries the worker.
+ */
+const ASK_MS = LONG_CLOSED_MS;
 
 /** The visits of so many milliseconds share a statement. */
 const GATHER_MS = 20;
@@ -85,18 +88,15 @@ export function createAsideLines(pollIntervalMs: number): AsideLines {
     void visits.set(JSON.stringify(line), { line, atMs, isTooLong });
 
   return {
-    asks(nowMs) {
-      if (page !== undefined || pass.found > 0 || nowMs < askMs) return false;
-      askMs = nowMs + ASK_MS;
-      return true;
-    },
+    asks: (nowMs) => nowMs >= askMs,
     claimed({ closedLines, hasAside }, nowMs) {
       for (const line of closedLines ?? []) {
         if (visits.get(JSON.stringify(line))?.isTooLong) continue;
         visit(line, nowMs);
         firstVisitMs = 0;
       }
-      if (hasAside && page === undefined) beginPass();
+      if (hasAside === false) askMs = nowMs + ASK_MS;
+      if (hasAside && page === undefined && pass.found === 0) beginPass();
     },
     hurry() {
       isHurried = true;
@@ -124,15 +124,6 @@ export function createAsideLines(pollIntervalMs: number): AsideLines {
       pass = { found: pass.found + moved.found, readMs, endedMs: nowMs };
     },
   };
-}
-
-/**
- * Makes a whole pass before a worker's first claim. A limit key may have opened while no worker ran, as between two drains. The
- * claim would give its starts to newer jobs, and do so each time.
- */
-export async function firstPass({ tables, over }: WorkerContext, limit: ClaimLimit): Promise<void> {
-  for (let page: NamedLine | null = BEFORE_ALL_LINES; page !== null; )
-    page = (await moveLines(over("aside"), tables, limit, { lines: [], page })).nextPage;
 }
 
 /** Adds the duty that moves the lines. @returns The function to call after each claim in turns. */

@@ -1,11 +1,10 @@
 /**
- * Keeps a worker from starting jobs that it has claimed before it could know of their hold. The hold itself is written with
+ * Keeps a worker from starting jobs that it has claimed before one of its own jobs began their hold. The hold itself is written with
  * the outcome (`engine/settle/hold-sql.ts`), and claims obey it.
  */
 import { monotonicMs } from "../../base/time.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import { readHoldNotice } from "../../engine/settle/hold-sql.js";
 
 /** No claim is under way for so long, in milliseconds. */
 const FORGET_MS = 60_000;
@@ -13,7 +12,7 @@ const FORGET_MS = 60_000;
 /** The empty limit key stands for the whole queue. */
 const nameOf = (queue: string, limitKey: string): string => `${queue}\0${limitKey}`;
 
-type Hooks = Required<Pick<WorkerFeature, "onHold" | "onNotification" | "beforeRun">>;
+type Hooks = Required<Pick<WorkerFeature, "onHold" | "beforeRun">>;
 
 /** The hooks by which such jobs are given back in place of their start. */
 export function holdHooks({ held: heldJobs }: WorkerContext): Hooks & {
@@ -38,28 +37,20 @@ export function holdHooks({ held: heldJobs }: WorkerContext): Hooks & {
     }
   };
 
-  const begin = (name: string, untilMs: number): void => {
-    note(name, Math.max(untilMs, unseenUntil.get(name) ?? 0));
-    giveBack(heldJobs.all(), (other) => other === name);
-  };
-
   return {
     onHold(held, { holds, delayMs }) {
       const limitKey = holds === "queue" ? "" : held.job.limitKey;
       if (limitKey === null) return;
       const name = nameOf(held.job.queue, limitKey);
       holders.set(held, name);
-      begin(name, monotonicMs() + delayMs);
+      note(name, Math.max(monotonicMs() + delayMs, unseenUntil.get(name) ?? 0));
+      giveBack(heldJobs.all(), (other) => other === name);
     },
     left(held) {
       const name = holders.get(held);
       if (name === undefined) return;
       holders.delete(held);
       note(name, monotonicMs());
-    },
-    onNotification(payload) {
-      const hold = readHoldNotice(payload);
-      if (hold !== undefined) begin(nameOf(...hold), monotonicMs());
     },
     beforeRun(jobs, { sentAtMs }) {
       if (unseenUntil.size === 0) return;

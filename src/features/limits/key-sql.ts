@@ -49,9 +49,9 @@ export const limitIn = (table: string): LimitInSql => [
 const withOverride = (queue: string): string =>
   `(select ${overrideOf(queue)} as limits offset 0) as override`;
 
-/** A query for the limit of a queue, with its override. */
+/** A query for the limit of a queue, with its override. That changes `running` only if the code has it. */
 export const limitOfQueue = (overridden: string, inCode: LimitInSql): string =>
-  `select ${merged("override.limits", inCode)} from ${withOverride(overridden)}`;
+  `select ${merged(`(override.limits - case when ${inCode[0]} is null then 'running' else '' end)`, inCode)} from ${withOverride(overridden)}`;
 
 /** What all limit keys of a queue go by. */
 export interface KeyLimitInSql {

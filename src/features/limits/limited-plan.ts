@@ -84,7 +84,8 @@ const CLOSE_POLL_MS = 100;
 function overridden(inCode: ClaimLimit, override: string | null): ClaimLimit {
   const { running, starts }: QueueLimit = JSON.parse(override ?? "{}");
   const rate = starts && { starts: starts.count, perMs: starts.perMs };
-  return { ...inCode, running: running ?? inCode.running, ...rate, override };
+  // Without `running` in the code, a job that has timed out frees its room while its handler still runs.
+  return { ...inCode, running: inCode.running && (running ?? inCode.running), ...rate, override };
 }
 
 /** Creates the plan of a limited queue: it holds `plan` back while no job may start. `plan` is for this queue alone, and does not poll closely. */

@@ -104,7 +104,7 @@ export interface LimitedRequest extends ClaimRequest {
   /** For a claim in turns. */
   readonly unchecked?: UncheckedSearch | undefined;
   readonly linePositions?: readonly LinePosition[] | undefined;
-  /** Whether that claim tells if any job is set aside. */
+  /** Whether that claim looks for jobs that are set aside. */
   readonly asksAside?: boolean | undefined;
 }
 
@@ -349,7 +349,8 @@ const READ_KEY_LIMITS = statement(
     ),
     'overridden', (
       select coalesce(json_agg(override), '[]') from (
-        select of_queue as queue, bool_or(limit_key <> ${WHOLE_QUEUE} or limits -> 'perKey' is not null) as "hasKeys"
+        select of_queue as queue, bool_or(limit_key <> ${WHOLE_QUEUE} or limits -> 'perKey' is not null) as "hasKeys",
+          bool_or(limit_key = ${WHOLE_QUEUE} and limits -> 'running' is not null) as "hasRunning"
         from {controls} where limits is not null group by of_queue
       ) as override
     )
@@ -377,8 +378,8 @@ const STORE_KEY_LIMITS = statement(
 export interface StoredLimits {
   /** The `perKey` that other workers have stored before, by queue. */
   readonly perKey: Readonly<Record<string, KeyLimit>>;
-  /** The queues that have overrides, and whether one of these is about limit keys. */
-  readonly overridden: readonly { readonly queue: string; readonly hasKeys: boolean }[];
+  /** The queues that have overrides, and whether these are about limit keys, and about the queue's `running`. */
+  readonly overridden: readonly { queue: string; hasKeys: boolean; hasRunning: boolean }[];
 }
 
 /** Stores the `perKey` limits of the app's queues. Answers with what was stored before. */

@@ -3,13 +3,14 @@
  *
  * It reads each line from its start, over all dead entries. So it also finds the jobs that have come to lie before the last
  * positions: late commits, lost jobs, and jobs that were given back. It locks nothing, so claims go on beside it.
+ * A job that is set aside counts as in its line, so it never comes back before a position.
  */
 import type { Executor } from "../../db/executor.js";
 import { readJson, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
-import { hasLiveLease, isBeforeLine } from "../../row/states.js";
-import { inLine, LINE_KEY, type LinePosition } from "./turns-sql.js";
+import { hasLiveLease, isBeforeLine, isInLine, isSetAside } from "../../row/states.js";
+import { LINE_KEY, type LinePosition } from "./turns-sql.js";
 
 /** What a survey has found. */
 export interface Survey {
@@ -30,22 +31,26 @@ const MOST_LINES = 10_000;
 /** No position is later. Transactions that are open now may still commit jobs. */
 const RECENT = "statement_timestamp() - interval '1 second'";
 
-const SURVEY_LINES = statement(
-  "survey_lines",
-  `
-  with recursive level as (select unnest('{${PRIORITIES.join(",")}}'::smallint[]) as priority),
-  walk (priority, key, name, at, id) as (
+/** A part with this name: the oldest waiting job of each line and name, among those that meet the condition. */
+const oldestPart = (walk: string, condition: string): string => `
+  ${walk} (priority, key, name, at, id) as (
     select priority, '', '', null::timestamptz, null::bigint from level
     union all
-    select walk.priority, next.* from walk cross join lateral (
+    select walk.priority, next.* from ${walk} as walk cross join lateral (
       select ${LINE_KEY}, name, available_at, id from {jobs}
-      where ${inLine("$queue::text", "walk.priority")} and (${LINE_KEY}, name) > (walk.key, walk.name)
+      where ${condition} and queue = $queue::text and priority = walk.priority and (${LINE_KEY}, name) > (walk.key, walk.name)
         -- A running job holds no position back, unless it is a head: the next job of its ordering key may be just as old.
         and (${hasLiveLease()} and ordering_key is null) is not true
       order by ${LINE_KEY}, name, available_at, id limit 1
     ) as next
-  ),
-  walked as materialized (select * from walk limit ${MOST_LINES}),
+  )`;
+
+const SURVEY_LINES = statement(
+  "survey_lines",
+  `
+  with recursive level as (select unnest('{${PRIORITIES.join(",")}}'::smallint[]) as priority),
+  ${oldestPart("in_line", isInLine())}, ${oldestPart("aside", isSetAside())},
+  walked as materialized (select * from in_line union all select * from aside limit ${MOST_LINES}),
   old_line as materialized (
     select *, row_number() over (partition by priority order by at, id) <= ${OWN_POSITIONS} as has_own from (
       select distinct on (priority, key) priority, key, at, id from walked where at < ${RECENT} order by priority, key, at, id

@@ -7,6 +7,7 @@
  * - *Before the line* if the job is due later. So a statement that puts a job off takes it out of the line.
  * - *Unchecked* if the column is null, since the job's producer did not know the limit.
  * - *Set aside* if the column is infinite, since its limit key may start nothing for a while (`aside-sql.ts`).
+ *   The later jobs of that key wait until it is back, or they would take its starts each time.
  *
  * The claim brings due jobs into line, and takes jobs only from the lines. It goes through the priorities, and within a priority
  * from line to line. It begins behind the limit key that had the last turn, and takes as many jobs from each line as
@@ -42,7 +43,7 @@ const KEYLESS = "''";
  * Do not bound them by a comparison of rows, as in `(queue, priority) <= (…)`. Before PostgreSQL 18 only its first column
  * ends the scan, which would read the jobs of all further lines.
  */
-export const inLine = (queue: string, priority: string): string =>
+const inLine = (queue: string, priority: string): string =>
   `${isInLine()} and queue = ${queue} and priority = ${priority}`;
 
 /** The jobs of a queue and priority that are in the line of one limit key. */
@@ -239,6 +240,19 @@ const jobsOfKey = (shape: ClaimShape): string => `
       order by available_at, id
       limit turn.key_room`;
 
+/** The jobs aside that `job` would overtake, the oldest of each name. A name that this worker does not serve holds up nothing. */
+const OVERTAKEN = `
+      with recursive aside (priority, name, at, id) as (
+        select priority, ${BEFORE_ALL_NAMES} from aside_level
+        union all
+        select aside.priority, next.* from aside cross join lateral (
+          select name, available_at, id from {jobs}
+          where ${isSetAside()} and queue = turn.queue and priority = aside.priority and ${LINE_KEY} = turn.key and name > aside.name
+          order by name, available_at, id limit 1
+        ) as next
+      )
+      select from aside where name = any($names::text::text[]) and (priority, at, id) < (turn.priority, job.available_at, job.id)`;
+
 /** `running` and `present` are parts of the claim within the queue's limit. */
 const partsInTurns = (shape: ClaimShape): string => `
   ${unpausedPairs}, ${given}, ${positionParts}, ${joinLineParts},
@@ -270,6 +284,11 @@ const partsInTurns = (shape: ClaimShape): string => `
       left join lateral (${useOfKey("key_limit", "turn.key")}) as use on turn.key <> ${KEYLESS}
     ) as line
   ),
+  aside_level as materialized (
+    select priority from line_position as level where $asks_aside::boolean and key is null and (
+      select id from {jobs} where ${isSetAside()} and queue = $limited::text and priority = level.priority order by ${LINE_KEY} limit 1
+    ) is not null
+  ),
   found_in_line as materialized (
     select job.*, turn.key, turn.nth_line, turn.key_room, turn.max_running - turn.running as running_left,
       turn.starts_left, turn.more_us, turn.per_ms
@@ -278,7 +297,7 @@ const partsInTurns = (shape: ClaimShape): string => `
       select at, id from line_position where priority = turn.priority and (key = turn.key or key is null) order by key nulls last limit 1
     ) as start
     cross join lateral (${jobsOfKey(shape)}) as job
-    where turn.key_room > 0
+    where turn.key_room > 0 and not (exists (select from aside_level) and exists (${OVERTAKEN}))
     limit ${shape.room.seen}
   ),
   -- The lines that the walk has come to.
@@ -317,9 +336,6 @@ const CLOSED_LINES = `
   where opens_us > (select ${NOW_US}) + ${LONG_CLOSED_MS * 1_000} and running = 0 and first_name <> ''
   having count(*) > ${FEW_CLOSED_LINES}`;
 
-const FIRST_ASIDE = `
-  select id from {jobs} where ${isSetAside()} and queue = $limited::text order by priority, ${LINE_KEY} limit 1`;
-
 /** What a claim in turns tells beside the limit of its queue. */
 export interface TurnsAnswer {
   /** Whether as many jobs of some limit key run as may. Other jobs of that key may be waiting for their ends. */
@@ -332,8 +348,8 @@ export interface TurnsAnswer {
   readonly keyPerMs: number | null;
   /** The lines to set aside. Null while they are few. */
   readonly closedLines: readonly NamedLine[] | null;
-  /** Whether any job is set aside. False unless the request has asked. */
-  readonly hasAside: boolean;
+  /** Whether any job is set aside. Null unless the request has asked. */
+  readonly hasAside: boolean | null;
   readonly unchecked: UncheckedAnswer;
 }
 
@@ -379,6 +395,6 @@ export const CLAIM_IN_TURNS: KindWithinLimit = {
       ) - ${NOW_US},
       'keyPerMs', (select min(per_ms) from within_rate),
       'closedLines', (${CLOSED_LINES}),
-      'hasAside', $asks_aside::boolean and (${FIRST_ASIDE}) is not null,
+      'hasAside', case when $asks_aside::boolean then exists (select from aside_level) end,
       'unchecked', ${UNCHECKED_ANSWER}`,
 };

@@ -1,19 +1,17 @@
 /** The limits in a worker: the duties that store them, confirm starts, and survey and move the lines of limit keys. */
 import { monotonicMs, pause } from "../../base/time.js";
-import { limitsClaims } from "../../define/queue-limits.js";
+import { limitsClaims, type QueueLimit } from "../../define/queue-limits.js";
 import type { ClaimedJob } from "../../engine/claim/answer.js";
 import type { ClaimPlanOptions, ClaimPlans } from "../../engine/claim/plan.js";
 import type { AnsweredClaim, WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import { QueueError } from "../../errors.js";
-import { asideDuty, firstPass } from "./aside-plan.js";
+import { asideDuty } from "./aside-plan.js";
 import { holdHooks } from "./holds.js";
 import { CALL_WITHIN_MS, pruneLimits } from "./key-starts-sql.js";
 import { confirmsAfterMs, inheritedPlans } from "./limited-plan.js";
 import {
-  type ClaimLimit,
   type Confirmation,
-  claimLimits,
   confirming,
   confirmStarts,
   type LimitedAnswer,
@@ -72,20 +70,26 @@ function confirmationDelayMs({ request, answer }: AnsweredClaim): number {
   return Math.min(ofQueue, confirmsAfterMs(isFull ? Infinity : told.keyPerMs));
 }
 
-/** Whether the code or an override may give a limit key of the queue a rate. */
-const mayHaveKeyRates = (limit: ClaimLimit, { overridden }: StoredLimits): boolean =>
-  limit.keyStarts !== undefined ||
-  overridden.some(({ queue, hasKeys }) => hasKeys && queue === limit.queue);
+/** What an override changes that the code does not have. */
+function missingPart(
+  limit: QueueLimit | undefined,
+  { hasKeys, hasRunning }: StoredLimits["overridden"][number],
+): string | undefined {
+  if (hasKeys && limit?.perKey === undefined) return "perKey";
+  if (!limitsClaims(limit)) return "limit";
+  return hasRunning && limit?.running === undefined ? "running" : undefined;
+}
 
 /** Reports the overrides that do nothing, since the code has given up the limit that they change. */
 function reportUnused(
   { limits, settings, isAlone, report }: WorkerContext,
   { overridden }: StoredLimits,
 ): void {
-  for (const { queue, hasKeys } of overridden) {
-    const isUsed = hasKeys ? limits[queue]?.perKey !== undefined : limitsClaims(limits[queue]);
-    if (isUsed || isAlone || !settings.queues.includes(queue)) continue;
-    const message = `setLimit() has changed a limit of queue "${queue}", but createQueue() gives that queue no ${hasKeys ? "perKey" : "limit"}, so this worker may ignore the change. Add it to limits, or undo the change: npx drizzle-queue limits lists it.`;
+  for (const override of overridden) {
+    const { queue } = override;
+    const missing = missingPart(limits[queue], override);
+    if (missing === undefined || isAlone || !settings.queues.includes(queue)) continue;
+    const message = `setLimit() has changed a limit of queue "${queue}", but createQueue() gives that queue no ${missing}, so this worker may ignore the change. Add it to limits, or undo the change: npx drizzle-queue limits lists it.`;
     report("store limits", new QueueError("INVALID_OPTION", message));
   }
 }
@@ -117,8 +121,6 @@ export function limitsWorker(
     isStored = true;
     for (const inherited of inheritedPlans(planOptions, limits, stored.perKey)) plan.add(inherited);
     reportUnused(context, stored);
-    for (const limit of claimLimits(limits, context.settings.queues))
-      if (mayHaveKeyRates(limit, stored)) await firstPass(context, limit);
   };
 
   // If the server was away at the start, this duty tries until the server answers.
@@ -175,7 +177,6 @@ export function limitsWorker(
   return {
     beforeStart: store,
     onHold: holds.onHold,
-    onNotification: holds.onNotification,
     beforeClaim(request: LimitedRequest) {
       const { limit } = request;
       if (limit === undefined) return request;

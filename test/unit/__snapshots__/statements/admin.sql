@@ -875,9 +875,18 @@ from (
         select
         from {limits} as limited
         cross join lateral (
-          select coalesce((override.limits ->> 'running')::int, limited.max_running) as max_running,
-          coalesce((override.limits -> 'starts' ->> 'count')::int, limited.max_starts) as max_starts,
-          coalesce((override.limits -> 'starts' ->> 'perMs')::bigint, limited.per_ms) as per_ms
+          select coalesce(
+            ((override.limits - case when limited.max_running is null then 'running' else '' end) ->> 'running')::int,
+            limited.max_running
+          ) as max_running,
+          coalesce(
+            ((override.limits - case when limited.max_running is null then 'running' else '' end) -> 'starts' ->> 'count')::int,
+            limited.max_starts
+          ) as max_starts,
+          coalesce(
+            ((override.limits - case when limited.max_running is null then 'running' else '' end) -> 'starts' ->> 'perMs')::bigint,
+            limited.per_ms
+          ) as per_ms
           from (select (select limits from {controls} where queue = array[limited.queue, '']::text) as limits offset 0) as override
         ) as given
         cross join lateral (
@@ -1320,7 +1329,7 @@ from (
         (select counts_from + given.per_ms * 1000 … 368 characters as in find_tagged_jobs) / 1000
       )
       from {limits} as limited
-      cross join lateral (select coalesce((override.limits ->> 'ru … 390 characters as in find_tagged_jobs) as given
+      cross join lateral (select coalesce(((override.limits - case … 597 characters as in find_tagged_jobs) as given
       where limited.queue = job.queue
     ) as within,
     case

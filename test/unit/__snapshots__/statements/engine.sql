@@ -1166,19 +1166,10 @@ new_hold as (
   ) as job
   where key is not null
   group by queue, key
-  returning of_queue, limit_key
-),
-holds as (
-  select concat_ws(',', '"holds"', count(pg_notify('{channel}', 'hold ' || json_build_array(of_queue, limit_key)::text))) as said
-  from new_hold
-  where exists (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds')
 ),
 unsettled as (select concat_ws(',', '"unsettled"', id, … 973 characters as in end)
 select said
 from unsettled
-union all
-select said
-from holds
 
 -- find_old_jobs
 select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000)::bigint as at_us
@@ -2098,6 +2089,24 @@ walked as materialized (
     ) as use on turn.key <> ''
   ) as line
 ),
+aside_level as materialized (
+  select priority
+  from line_position as level
+  where $asks_aside::boolean
+  and key is null
+  and (
+    select id
+    from {jobs}
+    where available_at <= line_checked_at
+    and not isfinite(line_checked_at)
+    and finished_at is null
+    and blockers < 1
+    and queue = $limited::text
+    and priority = level.priority
+    order by coalesce(fair_key, '')
+    limit 1
+  ) is not null
+),
 found_in_line as materialized (
   select job.*,
   turn.key,
@@ -2176,6 +2185,35 @@ found_in_line as materialized (
     limit turn.key_room
   ) as job
   where turn.key_room > 0
+  and not (
+    exists (select from aside_level)
+    and exists (
+      with recursive aside (priority, name, at, id) as (
+        select priority, ''::text, null::timestamptz, null::bigint
+        from aside_level
+        union all
+        select aside.priority, next.*
+        from aside
+        cross join lateral (
+          select name, available_at, id
+          from {jobs}
+          where available_at <= line_checked_at
+          and not isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = turn.queue
+          and priority = aside.priority
+          and coalesce(fair_key, '') = turn.key
+          and name > aside.name
+          order by name, available_at, id
+          limit 1
+        ) as next
+      )
+      select
+      from aside
+      where name = any($names::text::text[]) and (priority, at, id) < (turn.priority, job.available_at, job.id)
+    )
+  )
   limit ((select room from allowed) + $seen::int - $wanted::int)
 ),
 met as materialized (
@@ -2498,18 +2536,8 @@ within as (
           having count(*) > 20
         ),
         'hasAside',
-        $asks_aside::boolean
-        and (
-          select id
-          from {jobs}
-          where available_at <= line_checked_at
-          and not isfinite(line_checked_at)
-          and finished_at is null
-          and blockers < 1
-          and queue = $limited::text
-          order by priority, coalesce(fair_key, '')
-          limit 1
-        ) is not null,
+        case
+        when $asks_aside::boolean then exists (select from aside_level) end,
         'unchecked',
         json_build_object(
           'found',

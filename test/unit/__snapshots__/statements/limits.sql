@@ -675,7 +675,9 @@ select json_build_object(
   (
     select coalesce(json_agg(override), '[]')
     from (
-      select of_queue as queue, bool_or(limit_key <> '' or limits -> 'perKey' is not null) as "hasKeys"
+      select of_queue as queue,
+      bool_or(limit_key <> '' or limits -> 'perKey' is not null) as "hasKeys",
+      bool_or(limit_key = '' and limits -> 'running' is not null) as "hasRunning"
       from {controls}
       where limits is not null
       group by of_queue
@@ -720,12 +722,12 @@ key_per_ms = excluded.key_per_ms
 
 -- survey_lines
 with recursive level as (select unnest('{0,1,2,3,4,5,6,7,8,9}'::smallint[]) as priority),
-walk (priority, key, name, at, id) as (
+in_line (priority, key, name, at, id) as (
   select priority, '', '', null::timestamptz, null::bigint
   from level
   union all
   select walk.priority, next.*
-  from walk
+  from in_line as walk
   cross join lateral (
     select coalesce(fair_key, ''), name, available_at, id
     from {jobs}
@@ -741,7 +743,28 @@ walk (priority, key, name, at, id) as (
     limit 1
   ) as next
 ),
-walked as materialized (select * from walk limit 10000),
+aside (priority, key, name, at, id) as (
+  select priority, '', '', null::timestamptz, null::bigint
+  from level
+  union all
+  select walk.priority, next.*
+  from aside as walk
+  cross join lateral (
+    select coalesce(fair_key, ''), name, available_at, id
+    from {jobs}
+    where available_at <= line_checked_at
+    and not isfinite(line_checked_at)
+    and finished_at is null
+    and blockers < 1
+    and queue = $queue::text
+    and priority = walk.priority
+    and (coalesce(fair_key, ''), name) > (walk.key, walk.name)
+    and (lease_until > statement_timestamp() and ordering_key is null) is not true
+    order by coalesce(fair_key, ''), name, available_at, id
+    limit 1
+  ) as next
+),
+walked as materialized (select * from in_line union all select * from aside limit 10000),
 old_line as materialized (
   select *, row_number() over (partition by priority order by at, id) <= 20 as has_own
   from (

@@ -70,9 +70,18 @@ from (
     ) on code.limited = served.queue
     left join {limits} as limited on limited.queue = served.queue
     cross join lateral (
-      select coalesce((override.limits ->> 'running')::int, code.max_running) as max_running,
-      coalesce((override.limits -> 'starts' ->> 'count')::int, code.max_starts) as max_starts,
-      coalesce((override.limits -> 'starts' ->> 'perMs')::bigint, code.per_ms) as per_ms
+      select coalesce(
+        ((override.limits - case when code.max_running is null then 'running' else '' end) ->> 'running')::int,
+        code.max_running
+      ) as max_running,
+      coalesce(
+        ((override.limits - case when code.max_running is null then 'running' else '' end) -> 'starts' ->> 'count')::int,
+        code.max_starts
+      ) as max_starts,
+      coalesce(
+        ((override.limits - case when code.max_running is null then 'running' else '' end) -> 'starts' ->> 'perMs')::bigint,
+        code.per_ms
+      ) as per_ms
       from (select (select limits from {controls} where queue = array[code.overridden, '']::text) as limits offset 0) as override
     ) as given
   ),

@@ -27,7 +27,7 @@ test("each line comes back when it opens, that of another worker within a poll, 
           aside.set(`${index}`, { opensMs, backMs: Math.max(opensMs, knownMs) + 100 });
           if (by === "this worker") closedLines.push(lineOf(`${index}`));
         }
-        const hasAside = plan.asks(nowMs) && aside.size > 0;
+        const hasAside = plan.asks(nowMs) ? aside.size > 0 : null;
         plan.claimed({ closedLines: closedLines.length > 0 ? closedLines : null, hasAside }, nowMs);
         if (plan.dueMs() <= nowMs) {
           const sent = plan.next(nowMs);
@@ -53,9 +53,19 @@ test("a pass is followed by a pause that grows with it, and that a change of a l
   plan.claimed({ hasAside: true }, 0);
   const moved = { visits: [], nextPage: null, found: 1, readMs: 200, hasBroughtBack: false };
   plan.learn(plan.next(0), moved, 0);
-  expect([plan.dueMs(), plan.hasWork(), plan.asks(9_000)]).toEqual([8_000, false, false]);
+  expect([plan.dueMs(), plan.hasWork(), plan.asks(9_000)]).toEqual([8_000, false, true]);
   plan.hurry();
   expect([plan.dueMs(), plan.hasWork()]).toEqual([1_800, true]);
+});
+
+test("claims look for jobs aside until one has found none, and again after a second or a change", () => {
+  const plan = createAsideLines(POLL_MS);
+  expect([plan.asks(0), plan.asks(1)]).toEqual([true, true]);
+  plan.claimed({ hasAside: false }, 0);
+  plan.claimed({ hasAside: null }, 999);
+  expect([plan.asks(999), plan.asks(1_000)]).toEqual([false, true]);
+  plan.hurry();
+  expect(plan.asks(1)).toBe(true);
 });
 
 test("a line that is too long is visited once, however often claims name it", () => {

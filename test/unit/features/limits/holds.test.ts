@@ -27,14 +27,10 @@ function createWorker() {
   };
 }
 
-test.each([
-  ['hold ["llm", "a"]', [true, false, false, false]],
-  ['hold ["llm", ""]', [true, true, true, false]],
-  ["hold on", [false, false, false, false]],
-])("the notification %s gives back the jobs that it is about", (payload, expected) => {
+test("the hold of a queue gives back all its jobs", () => {
   const { hooks, givenBack } = createWorker();
-  hooks.onNotification(payload);
-  expect(givenBack()).toEqual(expected);
+  hooks.onHold(heldOf("a"), { kind: "snooze", delayMs: 1, holds: "queue" });
+  expect(givenBack()).toEqual([true, true, true, false]);
 });
 
 test("the holder's worker starts no job of a claim that left before the hold was written", () => {
