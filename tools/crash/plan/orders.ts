@@ -58,7 +58,7 @@ export type OrderKind =
   | "upgrading"
   /** The same, and its first attempt holds its limit key or its queue. */
   | "holding"
-  /** Replaces the payload of the job of its ordering key that waits. Only in a fleet of two versions. */
+  /** Replaces the payload of the job of its ordering key that waits. Only at crash points, and in a fleet of two versions. */
   | "debounced";
 
 /** One job that a producer is to enqueue. */
@@ -162,6 +162,7 @@ function oneOfEach({ leaseMs }: Level): Order[] {
     "ordered-settle",
     "upgrading",
     "holding",
+    "debounced",
   ];
   const ways = ["transaction", "batch", "now"] as const;
   return kinds.map((kind, index) => ({

@@ -133,6 +133,23 @@ const LIMIT_POINTS: readonly CrashPoint[] = [
   { name: "rates: commit of a limit", by: "producer", statement: /^commit/, follows: NOTES_LIMIT },
 ];
 
+/** What is sent for jobs with `cancelsRunning`. Only a commit that has met an open enqueue sends the last two by their names. */
+const OUTDATED_POINTS: readonly CrashPoint[] = [
+  { name: "outdated: enqueue", by: "producer", statement: /^with listed as/ },
+  { name: "outdated: cancel", by: "worker", statement: /^cancel_outdated/ },
+  { name: "outdated: a later cancel", by: "worker", statement: /^cancel_outdated/, nth: 2 },
+  {
+    name: "outdated: lock against enqueues",
+    by: "worker",
+    statement: /^select id from \S*queue_jobs\S* as job|^lock_alone/,
+  },
+  {
+    name: "outdated: look for a newer job",
+    by: "worker",
+    statement: /^select head\.\* from|^is_outdated/,
+  },
+];
+
 /** What workers send that keep a journal. */
 export const JOURNAL_POINTS: readonly CrashPoint[] = [
   { name: "journal: move a job", statement: /^journal_.*remove/ },
@@ -162,6 +179,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "claim with scan", by: "worker", statement: /^scan/ },
   { name: "claim", by: "worker", statement: /^(?!limited)(.*_)?claim/, needsWaking: true },
   ...LIMIT_POINTS,
+  ...OUTDATED_POINTS,
   { name: "old rows: look for any", by: "worker", statement: /^look_for_old_rows/ },
   { name: "old rows: convert", by: "worker", statement: /^convert_old_rows/ },
   { name: "search for jobs of ordering keys", by: "worker", statement: /^search_heads/ },

@@ -9,7 +9,8 @@ import { startPostgresServer } from "../../../examples/support/postgres-server.j
 import { bundleFleet } from "../fleet/bundle.js";
 import { connectDirectly } from "../fleet/server-faults.js";
 import { createLedger } from "../ledger/ledger-tables.js";
-import { customerOf } from "../plan/orders.js";
+import { POINT } from "../plan/level.js";
+import { customerOf, lineOf } from "../plan/orders.js";
 import { tenantOf } from "../plan/rates.js";
 import type { CrashPoint, Deed } from "./crash-point.js";
 import { type PointResult, runPoint } from "./run-point.js";
@@ -80,6 +81,12 @@ async function templateOf(serverUrl: string): Promise<() => Promise<string>> {
     insert into queue_jobs (queue, name, payload, max_attempts, fair_key, line_checked_at)
     values ('rated', 'rated', '{"no": 1001, "kind": "rated", "workMs": 5, "fails": 0, "text": ""}', 1000,
       '${tenantOf(1_001)}', 'infinity')`);
+  // A job that works until the sweep would give up, and a newer one behind it. That has to cancel it, and to run.
+  await template.query(`
+    insert into queue_jobs (queue, name, payload, max_attempts, ordering_key, blockers, line_checked_at)
+    select 'limited', 'debounced', jsonb_build_object('no', no, 'kind', 'debounced', 'workMs', work_ms, 'fails', 0, 'text', ''),
+      1000, 'debounced ${lineOf(1_003)}', blockers, now()
+    from (values (1003, ${POINT.quietMs}, 0), (1007, 5, 1)) as job (no, work_ms, blockers)`);
   await template.end();
   await client.end();
   let count = 0;

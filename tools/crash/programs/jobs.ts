@@ -30,7 +30,7 @@ const payload = z.object({
 });
 
 /** The jobs of the fleet: one kind each, with the settings that its promise needs. */
-export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "beside">) {
+export function createCrashQueue({ name, leaseMs, beside }: Level) {
   const usual = {
     payload,
     leaseMs,
@@ -87,7 +87,12 @@ export function createCrashQueue({ leaseMs, beside }: Pick<Level, "leaseMs" | "b
       ...usual,
       ...halfWithKey,
       orderingKey: ({ no }) => `debounced ${lineOf(no)}`,
-      debounce: keepLatest({ delayMs: 700, maxDelayMs: 2_000 }),
+      // Only at crash points: 0.2.0 lacks the option, and it costs an idle worker statements.
+      debounce: keepLatest({
+        delayMs: 700,
+        maxDelayMs: 2_000,
+        ...(name === "point" && { cancelsRunning: true }),
+      }),
     }),
     poison: defineJob({ ...usual, maxAttempts: 3, whenFailed: "echo" }),
   });
