@@ -361,8 +361,8 @@ function returned(way: Way, shape: SettleShape, features: FeatureSql): string {
       ? `${KEY_COLUMNS}, ${NEW_RESULT} as result, status`
       : PROCESSED_KEY_COLUMNS;
   if (shape.keepsJournal && deletes(way)) return `id, ${columns}, ${features.journal.columns}`;
-  if (shape.hasHolds && way === "end") return `id, ${columns}, ${HOLD_COLUMNS}`;
-  return shape.recordsIdempotencyKeys || way === "end" ? `id, ${columns}` : "id";
+  if (way === "end") return shape.hasHolds ? `id, ${columns}, ${HOLD_COLUMNS}` : `id, ${columns}`;
+  return shape.recordsIdempotencyKeys ? `id, ${columns}` : "id";
 }
 
 /** The part that gives a {@link SettleAnswer} for each item that was not settled as it was told. */

@@ -124,6 +124,13 @@ function createLimitedPlan(
     if (request.batchSizes !== undefined && answer.leavesDue) plan.expect(nowMs);
   };
 
+  const learnOfOverride = ({ override = null }: LimitAnswer): void => {
+    if (override === (limit.override ?? null)) return;
+    limit = overridden(inCode, override);
+    limitedRoom = createLimitedRoom(limit);
+    heldUntilMs = 0;
+  };
+
   return {
     ...plan,
     queue: limit.queue,
@@ -147,12 +154,7 @@ function createLimitedPlan(
       if (told === undefined) return;
       heldUntilMs = nowMs + heldMs(told);
       fullUntilMs = told.isFull && !hasFreed ? nowMs + jittered(pollIntervalMs) : 0;
-      const { override = null } = told;
-      if (override !== (limit.override ?? null)) {
-        limit = overridden(inCode, override);
-        limitedRoom = createLimitedRoom(limit);
-        heldUntilMs = 0;
-      }
+      learnOfOverride(told);
       isHeld = openAtMs() > nowMs;
     },
     wake() {

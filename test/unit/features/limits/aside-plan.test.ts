@@ -1,6 +1,6 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { createAsideLines } from "../../../../src/features/limits/aside-plan.js";
+import { type AsideLines, createAsideLines } from "../../../../src/features/limits/aside-plan.js";
 import type { NamedLine } from "../../../../src/features/limits/turns-sql.js";
 
 const POLL_MS = 5_000;
@@ -11,13 +11,31 @@ const event = fc.record({
   by: fc.constantFrom("this worker", "another worker"),
 });
 
+const lineOf = (key: string): NamedLine => [5, key, "note"];
+
+/** When each line opens that is set aside, and when it has to be back. */
+type Aside = Map<string, { readonly opensMs: number; readonly backMs: number }>;
+
+/** Answers the statement that is due, as the server would. */
+function move(plan: AsideLines, aside: Aside, nowMs: number): void {
+  const sent = plan.next(nowMs);
+  const found = sent.page === undefined ? [] : [...aside.keys()];
+  const visits: [NamedLine, number][] = [];
+  for (const key of new Set([...found, ...sent.lines.map(([, name]) => name)])) {
+    const inMs = (aside.get(key)?.opensMs ?? 0) - nowMs;
+    if (inMs > 0) visits.push([lineOf(key), inMs]);
+    else aside.delete(key);
+  }
+  const moved = { visits, nextPage: null, found: found.length, readMs: 1 };
+  plan.learn(sent, { ...moved, hasBroughtBack: false }, nowMs);
+}
+
 test("each line comes back when it opens, that of another worker within a poll, and then no statement is due", () => {
   fc.assert(
     fc.property(fc.array(event, { maxLength: 8 }), (events) => {
       const plan = createAsideLines(POLL_MS);
-      /** When each line opens that is set aside, and when it has to be back. */
-      const aside = new Map<string, { opensMs: number; backMs: number }>();
-      const lineOf = (key: string): NamedLine => [5, key, "note"];
+      const aside: Aside = new Map();
+      let isLate = false;
       for (let nowMs = 0; nowMs < 60_000; nowMs += 100) {
         const closedLines: NamedLine[] = [];
         for (const [index, { atMs, closedMs, by }] of events.entries()) {
@@ -27,23 +45,11 @@ test("each line comes back when it opens, that of another worker within a poll, 
           aside.set(`${index}`, { opensMs, backMs: Math.max(opensMs, knownMs) + 100 });
           if (by === "this worker") closedLines.push(lineOf(`${index}`));
         }
-        const hasAside = plan.asks(nowMs) ? aside.size > 0 : null;
-        plan.claimed({ closedLines: closedLines.length > 0 ? closedLines : null, hasAside }, nowMs);
-        if (plan.dueMs() <= nowMs) {
-          const sent = plan.next(nowMs);
-          const found = sent.page === undefined ? [] : [...aside.keys()];
-          const visits: [NamedLine, number][] = [];
-          for (const key of new Set([...found, ...sent.lines.map(([, name]) => name)])) {
-            const inMs = (aside.get(key)?.opensMs ?? 0) - nowMs;
-            if (inMs > 0) visits.push([lineOf(key), inMs]);
-            else aside.delete(key);
-          }
-          const moved = { visits, nextPage: null, found: found.length, readMs: 1 };
-          plan.learn(sent, { ...moved, hasBroughtBack: false }, nowMs);
-        }
-        if ([...aside.values()].some(({ backMs }) => backMs < nowMs)) return false;
+        plan.claimed({ closedLines, hasAside: plan.asks(nowMs) ? aside.size > 0 : null }, nowMs);
+        if (plan.dueMs() <= nowMs) move(plan, aside, nowMs);
+        isLate ||= [...aside.values()].some(({ backMs }) => backMs < nowMs);
       }
-      return plan.dueMs() === Infinity && !plan.hasWork();
+      expect([isLate, plan.dueMs(), plan.hasWork()]).toEqual([false, Infinity, false]);
     }),
   );
 });
