@@ -30,6 +30,8 @@ const UPWARD = {
     // The test kit's steps run on its clock.
     "testing/(test-clock|claimed-in-test)",
   ],
+  // The setup of `defineWorker` gives the app its whole queue object back.
+  worker: ["create-queue"],
 };
 
 /** Who may load a package at run time. Everybody may import its types. */

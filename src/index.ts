@@ -41,6 +41,7 @@ export type {
   JobDefinition,
   JobKey,
   JobMap,
+  JobOwner,
   JobSettings,
   PayloadInput,
   PayloadOutput,
@@ -61,7 +62,6 @@ export type {
   StartLimit,
 } from "./define/queue-limits.js";
 export type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
-export type { JobOwner } from "./define/tenant.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
 export type {
   BatchDatabase,

@@ -10,13 +10,13 @@ import {
   type Debounce,
   type JobDefinition,
   type JobKey,
+  type JobOwner,
   type JobSettings,
   SETTINGS,
   settingsOf,
   type Tags,
 } from "./job-definition.js";
 import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
-import type { JobOwner } from "./tenant.js";
 
 type JsonLeaf = string | number | boolean | null | undefined;
 

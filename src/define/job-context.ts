@@ -3,9 +3,10 @@ import { sharedStore } from "../base/async-context.js";
 import { checkFunction, invalidOption, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { MustBeJson } from "./define-job.js";
+import type { JobOwner } from "./job-definition.js";
 import { parseValue, readAnyShape } from "./parse-payload.js";
 import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
-import { type JobOwner, ownerOf } from "./tenant.js";
+import { ownerOf, type Tenancy } from "./tenant.js";
 
 /** The option `context` of `createQueue`. */
 export interface ContextOptions<C extends Schema> {
@@ -36,9 +37,7 @@ export interface ContextOptions<C extends Schema> {
 }
 
 /** The same as a queue keeps it. Handlers get a `C`. */
-export interface JobContext<C = unknown> {
-  readonly schema: Schema<unknown, C>;
-  readonly tenant: ((context: never) => unknown) | false;
+export interface JobContext<C = unknown> extends Tenancy<C> {
   readonly current?: (() => unknown) | undefined;
 }
 
@@ -142,7 +141,9 @@ export function contextToStore(
   if (given !== undefined) return textOf(schema, name, given);
   const job = inheritedFrom();
   if (job === undefined) return textOf(schema, name, jobContext.current?.());
-  return job.jobContext.schema === schema ? job.stored : textOf(schema, name, JSON.parse(job.stored));
+  return job.jobContext.schema === schema
+    ? job.stored
+    : textOf(schema, name, JSON.parse(job.stored));
 }
 
 function textOf(schema: Schema, name: string, value: unknown): string {

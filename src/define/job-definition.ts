@@ -11,7 +11,6 @@ import {
   MAX_INT32,
 } from "../base/options.js";
 import type { AnySchema, Schema, SchemaInput, SchemaOutput } from "./schema.js";
-import type { JobOwner } from "./tenant.js";
 
 /**
  * Gives the delay before the next attempt, in milliseconds. `attempt` is the number of the attempt
@@ -24,6 +23,12 @@ export type Backoff = (attempt: number) => number;
 
 /** A key: a string, or a list of parts. Different parts always give different keys. */
 export type JobKey = string | readonly (string | number)[];
+
+/** Whose job it is. `limitKey` and `tags` get this beside the payload. */
+export interface JobOwner {
+  /** What `context.tenant` of the queue gives for the job's context, as text. Null if the job has no tenant. */
+  readonly tenant: string | null;
+}
 
 /** The tags of a job, by their names `T`. A tag whose value is null, undefined or empty is left out. */
 export type Tags<T extends string = string> = {

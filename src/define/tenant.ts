@@ -1,13 +1,14 @@
 /** The tenant of a job, and the keys that belong to it (ADR 0051). */
 import { checkText, invalidOption } from "../base/options.js";
 import { QueueError } from "../errors.js";
-import type { JobContext } from "./job-context.js";
+import type { JobOwner } from "./job-definition.js";
 import { readStored } from "./parse-payload.js";
+import type { Schema } from "./schema.js";
 
-/** Whose job it is. `limitKey` and `tags` get this beside the payload. */
-export interface JobOwner {
-  /** What `context.tenant` of the queue gives for the job's context, as text. Null if the job has no tenant. */
-  readonly tenant: string | null;
+/** What tells the tenant of a context. */
+export interface Tenancy<C = unknown> {
+  readonly schema: Schema<unknown, C>;
+  readonly tenant: ((context: never) => unknown) | false;
 }
 
 export const NOBODY: JobOwner = Object.freeze({ tenant: null });
@@ -27,9 +28,9 @@ export function checkTenant(what: string, given: unknown): string | null {
  * @throws {QueueError} `INVALID_PAYLOAD` when the schema refuses a context that is there, `INVALID_OPTION` when its
  * tenant is not valid.
  */
-export function ownerOf(jobContext: JobContext | undefined, context: unknown): JobOwner {
-  if (!jobContext?.tenant) return NOBODY;
-  const read = readStored(jobContext.schema, context ?? null);
+export function ownerOf(tenancy: Tenancy | undefined, context: unknown): JobOwner {
+  if (!tenancy?.tenant) return NOBODY;
+  const read = readStored(tenancy.schema, context ?? null);
   if (!read.ok && context != null)
     throw new QueueError(
       "INVALID_PAYLOAD",
@@ -37,7 +38,7 @@ export function ownerOf(jobContext: JobContext | undefined, context: unknown): J
       { issues: read.issues },
     );
   if (!read.ok || read.output == null) return NOBODY;
-  return { tenant: checkTenant("context.tenant", jobContext.tenant(read.output as never)) };
+  return { tenant: checkTenant("context.tenant", tenancy.tenant(read.output as never)) };
 }
 
 /** Whether a key has the form in which that of a tenant is stored. */
@@ -59,11 +60,11 @@ export const MAX_KEY_BYTES = 512;
 export function ownKey<Key extends string | null>(
   what: string,
   key: Key,
-  jobContext: JobContext | undefined,
+  tenancy: Tenancy | undefined,
   { tenant }: JobOwner,
   isShared = false,
 ): Key | string {
-  if (key === null || !jobContext?.tenant) return key;
+  if (key === null || !tenancy?.tenant) return key;
   if (tenant === null || isShared) {
     if (isKeyOfTenant(key)) throw invalidOption(what, "a key without the prefix of a tenant", key);
     return key;

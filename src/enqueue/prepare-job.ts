@@ -3,10 +3,10 @@ import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.j
 import { definitionOf } from "../define/define-jobs.js";
 import { firstNameOf } from "../define/earlier-names.js";
 import { contextToStore, type JobContext } from "../define/job-context.js";
-import type { JobDefinition, JobMap } from "../define/job-definition.js";
+import type { JobDefinition, JobMap, JobOwner } from "../define/job-definition.js";
 import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
-import { type JobOwner, NOBODY, ownerOf, ownKey } from "../define/tenant.js";
+import { NOBODY, ownerOf, ownKey } from "../define/tenant.js";
 import { QueueError } from "../errors.js";
 import { NO_RULES, rulesOfJob } from "../features/ordering/define.js";
 import { tagsOf } from "../features/tags/define.js";

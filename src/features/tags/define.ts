@@ -1,7 +1,6 @@
 /** Derives the tags of a job, and checks them and the tags of a filter. */
 import { checkText, invalidOption, isObject, refusePromise } from "../../base/options.js";
-import type { JobDefinition } from "../../define/job-definition.js";
-import type { JobOwner } from "../../define/tenant.js";
+import type { JobDefinition, JobOwner } from "../../define/job-definition.js";
 import { QueueError } from "../../errors.js";
 
 /** How many tags a job or a filter may have. */
