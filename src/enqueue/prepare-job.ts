@@ -46,17 +46,12 @@ export function prepareJob(
   const { queue, priority, maxAttempts, runAt, delayMs } = checkOptions(definition, options);
   const parsed = options[PARSED] ?? parsePayload(name, definition, payload, maxPayloadBytes);
   const { output } = parsed;
-  const context = options[PARSED]?.context ?? contextToStore(jobContext, name, options.context);
-  let idempotencyKey = idempotencyKeyOf(name, definition, output, options);
-  let orderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
-  let owner = NOBODY;
-  if (jobContext?.tenant) {
-    owner = ownerOf(jobContext, JSON.parse(context ?? "null"));
-    const own = (option: string, key: string | null): string | null =>
-      ownKey(`Job "${name}": ${option}`, key, jobContext, owner, definition.sharedKeys);
-    idempotencyKey = own("idempotencyKey", idempotencyKey);
-    orderingKey = own("orderingKey", orderingKey);
-  }
+  const context = contextOf(jobContext, name, options);
+  const { owner, idempotencyKey, orderingKey } = ownedKeys(jobContext, context, name, definition, {
+    owner: NOBODY,
+    idempotencyKey: idempotencyKeyOf(name, definition, output, options),
+    orderingKey: keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output),
+  });
   const rules = orderingKey ? rulesOfJob(name, definition, output) : NO_RULES;
   const { maxDelayMs, cancelsRunning } = debounceOf(definition, orderingKey);
   // In any other queue no claim would look for a limit key.
@@ -89,6 +84,31 @@ export function prepareJob(
     context,
     traceContext: null,
   };
+}
+
+const contextOf = (
+  jobContext: JobContext | undefined,
+  name: string,
+  options: ParsedOptions,
+): string | null => options[PARSED]?.context ?? contextToStore(jobContext, name, options.context);
+
+interface Keys extends Pick<NewJob, "idempotencyKey" | "orderingKey"> {
+  readonly owner: JobOwner;
+}
+
+/** Gives a job's keys to the tenant of its context, if the queue has tenants. */
+function ownedKeys(
+  jobContext: JobContext | undefined,
+  context: string | null,
+  name: string,
+  { sharedKeys }: JobDefinition,
+  keys: Keys,
+): Keys {
+  if (!jobContext?.tenant) return keys;
+  const owner = ownerOf(jobContext, JSON.parse(context ?? "null"));
+  const own = (option: "idempotencyKey" | "orderingKey"): string | null =>
+    ownKey(`Job "${name}": ${option}`, keys[option], jobContext, owner, sharedKeys);
+  return { owner, idempotencyKey: own("idempotencyKey"), orderingKey: own("orderingKey") };
 }
 
 type Debounced = Pick<NewJob, "maxDelayMs" | "cancelsRunning">;
