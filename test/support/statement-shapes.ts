@@ -9,7 +9,7 @@ import { insertInDriverBatch } from "../../src/enqueue/in-driver-batch.js";
 import { insertJobs } from "../../src/enqueue/insert-many.js";
 import { insertOrFind } from "../../src/enqueue/insert-one.js";
 import { backlogGate } from "../../src/features/backlog/sql.js";
-import { CLAIM_IN_TURNS } from "../../src/features/limits/turns-sql.js";
+import { CLAIM_IN_TURNS } from "../../src/features/limits/turns-kinds.js";
 import { messageGate } from "../../src/features/messages/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/children-sql.js";
 import type { NewJob } from "../../src/row/insert.js";

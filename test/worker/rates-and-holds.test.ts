@@ -129,6 +129,25 @@ describe("the rate of a limit key", () => {
 });
 
 describe("setLimit", () => {
+  test("gives a limit key a rate in a queue whose code has none, for a worker under way and for a drain", async () => {
+    const plain = createQueue({ jobs, limits: { llm: { perKey: { running: 5 } } } });
+    await start({}, plain);
+    await enqueue("ask", ["a"]);
+    await untilDone(1);
+    const starts = { count: 1, perMs: HOUR_MS };
+    await room.db.transaction((tx) =>
+      admin.setLimit(tx, { queue: "llm", limitKey: "a" }, { starts }),
+    );
+    await enqueue("ask", ["a", "a", "b"]);
+    await untilDone(3);
+    await stops.pop()?.();
+    await enqueue("ask", ["b"]);
+    await createDrain({ queue: plain, db: room.db, handlers: idle, maxDurationMs: 25_000 }).now();
+    expect(await room.rows("select fair_key from queue_jobs where status <> 'done'")).toEqual([
+      { fair_key: "a" },
+    ]);
+  });
+
   test("gives a queue a part of a limit that its code leaves out, until null takes it back", async () => {
     const limit = { starts: { count: 1, perMs: HOUR_MS } };
     expect(await admin.setLimit(room.db, { queue: "calls" }, limit)).toBe(true);

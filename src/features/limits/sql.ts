@@ -25,10 +25,13 @@ import { CALL_BY_US, pendingKeyStarts, storeKeyStartsParts } from "./key-starts-
 import {
   CLAIM_IN_TURNS,
   type KindWithinLimit,
+  PLAIN_CLAIM_IN_TURNS,
+  type TurnsAnswer,
+} from "./turns-kinds.js";
+import {
   LINES_FROM_START,
   type LinePosition,
   searchValues,
-  type TurnsAnswer,
   type UncheckedSearch,
 } from "./turns-sql.js";
 
@@ -106,6 +109,8 @@ export interface LimitedRequest extends ClaimRequest {
   readonly linePositions?: readonly LinePosition[] | undefined;
   /** Whether that claim looks for jobs that are set aside. */
   readonly asksAside?: boolean | undefined;
+  /** Whether that claim may be a plain one. */
+  readonly isPlain?: boolean | undefined;
 }
 
 /** The answer to such a request. */
@@ -206,9 +211,9 @@ const partsWithinLimit = (kind: KindWithinLimit, shape: ClaimShape): string => `
   ${kind.parts({ ...shape, room: allowedOf(shape.room), returns: ", id, status" })},
   ${notedParts(kind)}`;
 
-function kindOf({ scan }: ClaimRequest, { perKey }: ClaimLimit): KindWithinLimit {
-  if (perKey !== undefined) return CLAIM_IN_TURNS;
-  return scan === undefined ? PLAIN_CLAIM : SCAN;
+function kindOf({ scan, isPlain }: LimitedRequest, limit: ClaimLimit): KindWithinLimit {
+  if (limit.perKey === undefined) return scan === undefined ? PLAIN_CLAIM : SCAN;
+  return isPlain && limit.keyStarts === undefined ? PLAIN_CLAIM_IN_TURNS : CLAIM_IN_TURNS;
 }
 
 /** Turns a request for the jobs of one queue into a request within that queue's limit. */

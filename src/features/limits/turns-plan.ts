@@ -59,6 +59,8 @@ export function createTurnsPlan(
   let hasFullKeys = false;
   /** Whether a job has left the worker since the last claim was sent. That claim may have counted the job as running. */
   let hasFreed = false;
+  /** Whether no claim has found a rule yet (`turns-kinds.ts`). */
+  let isPlain = true;
   let restedMs = 0;
   /** Whether a due job waits for nothing but a free slot, and the priority of a job that has waited for long. */
   let leavesDue = false;
@@ -70,6 +72,13 @@ export function createTurnsPlan(
     // With short handlers many slots are free at once, and a rest would leave them idle.
     if (hasBacklog) return free * 2 >= options.concurrency ? 0 : restedMs;
     return Math.min(nextPollMs, expectedMs, unchecked?.dueMs() ?? NEVER);
+  };
+
+  /** A plain claim that has found a rule has started nothing, so the full one follows at once. */
+  const learnOfRules = ({ limit }: LimitedAnswer): void => {
+    if (limit?.hasRules !== true) return;
+    isPlain = false;
+    isWoken = true;
   };
 
   return {
@@ -94,6 +103,7 @@ export function createTurnsPlan(
         linePositions: surveys.positions(),
         surveys,
         asksAside: aside.asks(nowMs),
+        isPlain,
         aside,
       };
     },
@@ -104,6 +114,7 @@ export function createTurnsPlan(
       unchecked?.learn(answer, nowMs);
       surveys.claimed(answer.tookMs);
       hasFullKeys = limit?.hasFullKeys === true;
+      learnOfRules(answer);
       leavesDue = answer.leavesDue;
       passedPriority = answer.passedOver?.priority;
       hasBacklog =

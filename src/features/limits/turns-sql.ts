@@ -18,18 +18,16 @@
  * Invariant: no more jobs of a limit key run than its queue allows, whatever workers die of. The claim holds the queue's row,
  * which names the jobs that were started (`sql.ts`). Their own rows tell which of them run, and with which limit key.
  *
- * The rate, the holds and the override of a limit key are looked up for each line that the walk comes to (`key-sql.ts`).
+ * The rate, the holds and the override of a limit key are looked up for each line that the walk comes to (`turns-kinds.ts`).
  */
 
 import type { Value } from "../../db/executor.js";
-import type { ClaimKind, ClaimShape } from "../../engine/claim/request.js";
+import type { ClaimShape } from "../../engine/claim/request.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
 import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
 import { clock, given, readyIn, unpausedPairs } from "../../engine/claim/sql.js";
 import { hasNoLease, isBeforeLine, isDue, isInLine, isSetAside } from "../../row/states.js";
 import { CHECK_LINE, MAY_RUN_AGAIN } from "../../row/transitions.js";
-import { GIVEN_KEY_LIMIT, keyLimit, NOW_US, useOfKey } from "./key-sql.js";
-import { pendingKeyStarts, storeKeyStartsParts } from "./key-starts-sql.js";
 
 /** The line of the job at hand, as the index has it: its limit key, or {@link KEYLESS}. */
 export const LINE_KEY = "coalesce(fair_key, '')";
@@ -180,7 +178,7 @@ const joinLineParts = `
   )`;
 
 /** SQL for an {@link UncheckedAnswer}. */
-const UNCHECKED_ANSWER = `json_build_object(
+export const UNCHECKED_ANSWER = `json_build_object(
   'found', (select count(*) from unchecked),
   'nextPage', (select json_build_object('priority', priority, 'at', available_at, 'id', id) from page offset ${PAGE_SIZE - 1})
 )`;
@@ -241,7 +239,7 @@ const jobsOfKey = (shape: ClaimShape): string => `
       limit turn.key_room`;
 
 /** The jobs aside that `job` would overtake, the oldest of each name. A name that this worker does not serve holds up nothing. */
-const OVERTAKEN = `
+export const OVERTAKEN = `
       with recursive aside (priority, name, at, id) as (
         select priority, ${BEFORE_ALL_NAMES} from aside_level
         union all
@@ -253,14 +251,31 @@ const OVERTAKEN = `
       )
       select from aside where name = any($names::text::text[]) and (priority, at, id) < (turn.priority, job.available_at, job.id)`;
 
+/** What the two kinds of claims in turns differ in (`turns-kinds.ts`). */
+export interface KeysInSql {
+  /** One further part, which may read `aside_level`. */
+  readonly part: string;
+  /** A query for the limit of `turn.key`, with columns of `useOfKey`. */
+  readonly use: string;
+  /** Whether the claim walks over the lines at all. */
+  readonly walks: string;
+  /** Whether `job` may be taken if its limit key has room. */
+  readonly takes: string;
+}
+
 /** `running` and `present` are parts of the claim within the queue's limit. */
-const partsInTurns = (shape: ClaimShape): string => `
+export const partsInTurns = (shape: ClaimShape, keys: KeysInSql): string => `
   ${unpausedPairs}, ${given}, ${positionParts}, ${joinLineParts},
   per_key as materialized (
     select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
     from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
   ),
-  key_limit as materialized (${keyLimit({ ...GIVEN_KEY_LIMIT, pending: "(select pending_key_starts from present)" })}),
+  aside_level as materialized (
+    select priority from line_position as level where $asks_aside::boolean and key is null and (
+      select id from {jobs} where ${isSetAside()} and queue = $limited::text and priority = level.priority order by ${LINE_KEY} limit 1
+    ) is not null
+  ),
+  ${keys.part},
   -- The walk goes only as far as the next part reads.
   walked as materialized (
     select *, row_number() over (rows unbounded preceding) as nth_line,
@@ -268,8 +283,7 @@ const partsInTurns = (shape: ClaimShape): string => `
       case when key = ${KEYLESS} then ${shape.room.seen} else greatest(0, least(max_running - running, starts_left)) end as key_room
     from (
       select level.queue, level.priority, turn.*, use.*, coalesce(((select numbers from per_key) ->> turn.key)::int, 0) as running
-      from key_limit
-      cross join (select *, coalesce((select turns from present) ->> priority::text, ${KEYLESS}) as last_key from level) as level
+      from (select *, coalesce((select turns from present) ->> priority::text, ${KEYLESS}) as last_key from level) as level
       -- First the lines behind the key that had the last turn, then the lines from the beginning up to that key.
       cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
       cross join lateral (
@@ -281,13 +295,9 @@ const partsInTurns = (shape: ClaimShape): string => `
         )
         select * from walk where key > way.after or key <= way.upto
       ) as turn
-      left join lateral (${useOfKey("key_limit", "turn.key")}) as use on turn.key <> ${KEYLESS}
+      left join lateral (${keys.use}) as use on turn.key <> ${KEYLESS}
+      where ${keys.walks}
     ) as line
-  ),
-  aside_level as materialized (
-    select priority from line_position as level where $asks_aside::boolean and key is null and (
-      select id from {jobs} where ${isSetAside()} and queue = $limited::text and priority = level.priority order by ${LINE_KEY} limit 1
-    ) is not null
   ),
   found_in_line as materialized (
     select job.*, turn.key, turn.nth_line, turn.key_room, turn.max_running - turn.running as running_left,
@@ -297,7 +307,7 @@ const partsInTurns = (shape: ClaimShape): string => `
       select at, id from line_position where priority = turn.priority and (key = turn.key or key is null) order by key nulls last limit 1
     ) as start
     cross join lateral (${jobsOfKey(shape)}) as job
-    where turn.key_room > 0 and not (exists (select from aside_level) and exists (${OVERTAKEN}))
+    where turn.key_room > 0 and ${keys.takes}
     limit ${shape.room.seen}
   ),
   -- The lines that the walk has come to.
@@ -329,72 +339,3 @@ export const LONG_CLOSED_MS = 1_000;
 
 /** Claims walk over so many of these lines, which is cheaper than to write their jobs twice more. */
 export const FEW_CLOSED_LINES = 20;
-
-/** Running jobs stay in line, so their lines are left out. Of a line with a position of its own, no name is known. */
-const CLOSED_LINES = `
-  select json_agg(json_build_array(priority, key, first_name)) from met
-  where opens_us > (select ${NOW_US}) + ${LONG_CLOSED_MS * 1_000} and running = 0 and first_name <> ''
-  having count(*) > ${FEW_CLOSED_LINES}`;
-
-/** What a claim in turns tells beside the limit of its queue. */
-export interface TurnsAnswer {
-  /** Whether as many jobs of some limit key run as may. Other jobs of that key may be waiting for their ends. */
-  readonly hasFullKeys: boolean;
-  /** Whether there are due jobs that only the next claim sees. */
-  readonly hasMore: boolean;
-  /** How long until the first limit key opens that its rate or a hold has closed, in microseconds. Null if the claim has met none. */
-  readonly keyWaitUs: number | null;
-  /** The shortest window among the rates of limit keys within which the claim has started jobs. Null if there is none to confirm. */
-  readonly keyPerMs: number | null;
-  /** The lines to set aside. Null while they are few. */
-  readonly closedLines: readonly NamedLine[] | null;
-  /** Whether any job is set aside. Null unless the request has asked. */
-  readonly hasAside: boolean | null;
-  readonly unchecked: UncheckedAnswer;
-}
-
-/** A kind of claim, and what it adds to the parts that hold its queue's limit. */
-export interface KindWithinLimit extends ClaimKind {
-  /** Further columns that it reads of the queue's row, and of the jobs that run. */
-  readonly ofRow?: string;
-  readonly ofRunning?: string;
-  /** Further parts, which may read `started`. Each begins with a comma. */
-  readonly noting?: string;
-  /** Further assignments to the queue's row. */
-  readonly noted?: string;
-  /** Further fields of the `LimitAnswer`. */
-  readonly told?: string;
-}
-
-/** The claim in turns. It is always sent within the limit of its queue. */
-export const CLAIM_IN_TURNS: KindWithinLimit = {
-  name: "claim_in_turns",
-  parts: partsInTurns,
-  results: ["claimed", "recovered", "clock"],
-  startedIds:
-    "select jsonb_array_elements_text(running)::bigint from {limits} where queue = $limited::text",
-  ofRow: ", turns, pending_key_starts",
-  ofRunning: ", fair_key",
-  noting: `,
-    within_rate as materialized (select key, per_ms from candidate where per_ms is not null and id in (select id from started)),
-    ${storeKeyStartsParts("exists (select from started)")}`,
-  noted: `, max_per_key = $per_key::int, max_key_starts = $key_starts::int, key_per_ms = $key_per_ms::bigint,
-      ${pendingKeyStarts("within_rate")},
-      -- Of several keys of a priority the last one counts. A key whose job got no slot has not had its turn.
-      turns = turns || (
-        select coalesce(jsonb_object_agg(priority, key), '{}') from (
-          select priority, key, bool_and(id in (select id from chosen)) over (partition by priority order by nth_found) as had_turn
-          from candidate
-        ) as turn where had_turn
-      )`,
-  told: `,
-      'hasFullKeys', exists (select from met where running >= max_running) or exists (select from candidate where nth_of_key >= running_left),
-      'hasMore', exists (select from lined) or (select count(*) from found_in_line) > (select count(*) from candidate),
-      'keyWaitUs', least(
-        (select min(opens_us) from met), (select min(more_us) from candidate where nth_of_key >= starts_left)
-      ) - ${NOW_US},
-      'keyPerMs', (select min(per_ms) from within_rate),
-      'closedLines', (${CLOSED_LINES}),
-      'hasAside', case when $asks_aside::boolean then exists (select from aside_level) end,
-      'unchecked', ${UNCHECKED_ANSWER}`,
-};
