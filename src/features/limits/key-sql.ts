@@ -79,7 +79,7 @@ export const keyLimit = ({ atUs = NOW_US, ...given }: KeyLimitInSql): string => 
     -- A pending start counts as if it happened right now, until its handler may no longer be called.
     (
       select jsonb_object_agg(key, starts::text) from (
-        select key, array_agg(least(${atUs}, call_by) order by call_by) as starts
+        select key, array_agg(least((select ${atUs}), call_by) order by call_by) as starts
         from jsonb_to_recordset(${given.pending}) as start (key text, call_by bigint, number int) cross join pg_catalog.generate_series(1, number)
         group by key
       ) as of_key

@@ -88,7 +88,8 @@ export const CLAIM_IN_TURNS: KindWithinLimit = {
   ofRow: ", turns, pending_key_starts",
   ofRunning: ", fair_key",
   noting: `,
-    within_rate as materialized (select key, per_ms from candidate where per_ms is not null and id in (select id from started)),
+    -- Without "is true" this is a join, which reads the started jobs once for each of them.
+    within_rate as materialized (select key, per_ms from candidate where per_ms is not null and (id in (select id from started)) is true),
     ${storeKeyStartsParts("exists (select from started)")}`,
   noted: `${NOTED}, ${pendingKeyStarts("within_rate")}`,
   told: `${TOLD},

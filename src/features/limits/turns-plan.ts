@@ -74,9 +74,10 @@ export function createTurnsPlan(
     return Math.min(nextPollMs, expectedMs, unchecked?.dueMs() ?? NEVER);
   };
 
-  /** A plain claim that has found a rule has started nothing, so the full one follows at once. */
-  const learnOfRules = ({ limit }: LimitedAnswer): void => {
+  const learnOfKeys = ({ limit }: LimitedAnswer): void => {
+    hasFullKeys = limit?.hasFullKeys === true;
     if (limit?.hasRules !== true) return;
+    // The plain claim has started nothing, so the full one follows at once.
     isPlain = false;
     isWoken = true;
   };
@@ -113,8 +114,7 @@ export function createTurnsPlan(
       const { limit, isFull, jobs, ended } = answer;
       unchecked?.learn(answer, nowMs);
       surveys.claimed(answer.tookMs);
-      hasFullKeys = limit?.hasFullKeys === true;
-      learnOfRules(answer);
+      learnOfKeys(answer);
       leavesDue = answer.leavesDue;
       passedPriority = answer.passedOver?.priority;
       hasBacklog =
