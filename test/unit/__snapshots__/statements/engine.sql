@@ -1968,6 +1968,24 @@ per_key as materialized (
   select coalesce(jsonb_object_agg(fair_key, number), '{}') as numbers
   from (select fair_key, count(*) as number from running where fair_key is not null group by fair_key) as key
 ),
+aside_level as materialized (
+  select priority
+  from line_position as level
+  where $asks_aside::boolean
+  and key is null
+  and (
+    select id
+    from {jobs}
+    where available_at <= line_checked_at
+    and not isfinite(line_checked_at)
+    and finished_at is null
+    and blockers < 1
+    and queue = $limited::text
+    and priority = level.priority
+    order by coalesce(fair_key, '')
+    limit 1
+  ) is not null
+),
 key_limit as materialized (
   select $limited::text as queue,
   $overridden::text as overridden,
@@ -1979,7 +1997,7 @@ key_limit as materialized (
     select jsonb_object_agg(key, starts::text)
     from (
       select key,
-      array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+      array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
       from jsonb_to_recordset((select pending_key_starts from present)) as start (key text, call_by bigint, number int)
       cross join pg_catalog.generate_series(1, number)
       group by key
@@ -1999,8 +2017,7 @@ walked as materialized (
     turn.*,
     use.*,
     coalesce(((select numbers from per_key) ->> turn.key)::int, 0) as running
-    from key_limit
-    cross join (select *, coalesce((select turns from present) ->> priority::text, '') as last_key from level) as level
+    from (select *, coalesce((select turns from present) ->> priority::text, '') as last_key from level) as level
     cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
     cross join lateral (
       with recursive walk (key, first_name, first_at, first_id) as (
@@ -2055,57 +2072,44 @@ walked as materialized (
       where key > way.after or key <= way.upto
     ) as turn
     left join lateral (
-      select max_running,
-      max_starts,
-      per_ms,
-      held_us,
-      opens_us,
-      case
-      when opens_us is null then max_starts - cardinality(recent)
-      else 0 end as starts_left,
-      coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
-      from (
-        select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
+      select use.*
+      from key_limit
+      cross join lateral (
+        select max_running,
+        max_starts,
+        per_ms,
+        held_us,
+        opens_us,
+        case
+        when opens_us is null then max_starts - cardinality(recent)
+        else 0 end as starts_left,
+        coalesce(opens_us, coalesce(recent[1], key_limit.at_us) + per_ms * 1000) as more_us
         from (
-          select *,
-          (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
+          select *, greatest(held_us, recent[cardinality(recent) - max_starts + 1] + per_ms * 1000) as opens_us
           from (
-            select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
-            coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
-            coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
-            case
-            when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
-            coalesce(stored.starts, '{}') || (key_limit.pending ->> turn.key)::bigint[] as starts
+            select *,
+            (own.starts)[width_bucket(key_limit.at_us - own.per_ms * 1000, own.starts) + 1 : width_bucket(key_limit.at_us + own.per_ms * 1000, own.starts)] as recent
             from (
-              select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
-              max(key_starts) as starts,
-              (select limits from {controls} where queue = array[key_limit.overridden, turn.key]::text) as override
-              from {limits}
-              where limit_key = turn.key and of_queue = key_limit.queue
-            ) as stored offset 0
-          ) as own offset 0
+              select coalesce((stored.override ->> 'running')::int, key_limit.max_running) as max_running,
+              coalesce((stored.override -> 'starts' ->> 'count')::int, key_limit.max_starts) as max_starts,
+              coalesce((stored.override -> 'starts' ->> 'perMs')::bigint, key_limit.per_ms) as per_ms,
+              case
+              when stored.held_us > key_limit.at_us then stored.held_us end as held_us,
+              coalesce(stored.starts, '{}') || (key_limit.pending ->> turn.key)::bigint[] as starts
+              from (
+                select (extract(epoch from max(held_until)) * 1000000)::bigint as held_us,
+                max(key_starts) as starts,
+                (select limits from {controls} where queue = array[key_limit.overridden, turn.key]::text) as override
+                from {limits}
+                where limit_key = turn.key and of_queue = key_limit.queue
+              ) as stored offset 0
+            ) as own offset 0
+          ) as own
         ) as own
-      ) as own
+      ) as use
     ) as use on turn.key <> ''
+    where true
   ) as line
-),
-aside_level as materialized (
-  select priority
-  from line_position as level
-  where $asks_aside::boolean
-  and key is null
-  and (
-    select id
-    from {jobs}
-    where available_at <= line_checked_at
-    and not isfinite(line_checked_at)
-    and finished_at is null
-    and blockers < 1
-    and queue = $limited::text
-    and priority = level.priority
-    order by coalesce(fair_key, '')
-    limit 1
-  ) is not null
 ),
 found_in_line as materialized (
   select job.*,
@@ -2399,7 +2403,7 @@ clock as (
   ) as said
 ),
 started as materialized ( select id from claimed union all select id from recovered where status = 'running' ),
-within_rate as materialized (select key, per_ms from candidate where per_ms is not null and id in (select id from started)),
+within_rate as materialized (select key, per_ms from candidate where per_ms is not null and (id in (select id from started)) is true),
 pending as materialized (
   select *, unused is not null or counts_from = call_by as is_decided
   from (
@@ -2471,6 +2475,16 @@ noted as (
   max_per_key = $per_key::int,
   max_key_starts = $key_starts::int,
   key_per_ms = $key_per_ms::bigint,
+  turns = turns || (
+    select coalesce(jsonb_object_agg(priority, key), '{}')
+    from (
+      select priority,
+      key,
+      bool_and(id in (select id from chosen)) over (partition by priority order by nth_found) as had_turn
+      from candidate
+    ) as turn
+    where had_turn
+  ),
   pending_key_starts = (
     select coalesce(jsonb_agg(start), '[]')
     from (
@@ -2486,16 +2500,6 @@ noted as (
       from within_rate
       group by key
     ) as start
-  ),
-  turns = turns || (
-    select coalesce(jsonb_object_agg(priority, key), '{}')
-    from (
-      select priority,
-      key,
-      bool_and(id in (select id from chosen)) over (partition by priority order by nth_found) as had_turn
-      from candidate
-    ) as turn
-    where had_turn
   )
   where ctid = (select * from version) and exists (select from started)
 ),
@@ -2522,6 +2526,16 @@ within as (
         'hasMore',
         exists (select from lined)
         or (select count(*) from found_in_line) > (select count(*) from candidate),
+        'hasAside',
+        case
+        when $asks_aside::boolean then exists (select from aside_level) end,
+        'unchecked',
+        json_build_object(
+          'found',
+          (select count(*) from unchecked),
+          'nextPage',
+          (select json_build_object('priority', priority, 'at', available_at, 'id', id) from page offset 999)
+        ),
         'keyWaitUs',
         least( (select min(opens_us) from met), (select min(more_us) from candidate where nth_of_key >= starts_left) ) - (extract(epoch from statement_timestamp()) * 1000000)::bigint,
         'keyPerMs',
@@ -2534,17 +2548,167 @@ within as (
           and running = 0
           and first_name <> ''
           having count(*) > 20
-        ),
+        )
+      )
+    )
+  ) as said
+)
+select said
+from claimed
+union all
+select said
+from recovered
+union all
+select said
+from clock
+union all
+select said
+from within
+
+-- limited_claim_in_turns_plain
+with version as materialized (select ctid from {limits} where queue >= … 111 characters as in limited_claim),
+locked as materialized (
+  select ctid as row_version, running, starts, pending_starts, turns
+  from {limits}
+  where ctid = (select * from version)
+  for no key update skip locked
+),
+made as (insert into {limits} (queue) select $lim … 112 characters as in limited_claim),
+override as materialized (select (select limits from {controls} where queue = array[$overridden::text, '']::text)::text as limits),
+present as materialized (
+  select running,
+  case
+  when $unused::text = '{}' then starts
+  else (select coalesce(jsonb_agg(case when unus … 414 characters as in limited_claim) end as starts,
+  pending_starts,
+  turns
+  from locked
+  where row_version = (select * from version)
+  and (select limits from override) is not distinct from $override::text
+),
+running as materialized (select id, fair_key from {jobs} where id … 179 characters as in limited_claim_in_turns),
+recent as materialized (select at, counts_from from present cros … 427 characters as in limited_claim),
+allowed as materialized (select greatest(0, least($wanted::int, $ … 193 characters as in limited_claim),
+asked as materialized (select queue, priority, rank, position_i … 343 characters as in claim),
+paused as materialized (select queue, null::timestamptz as held_ … 239 characters as in claim),
+request as materialized (select * from asked where queue not in (select queue from paused)),
+given as materialized (select $leases::text::jsonb as leases, $words::text::jsonb as words),
+line_position as materialized (select * from json_to_recordset($line_po … 126 characters as in limited_claim_in_turns),
+level as materialized (select queue, priority, at, id from requ … 111 characters as in limited_claim_in_turns),
+first_due as materialized (select job.id from level cross join late … 398 characters as in limited_claim_in_turns),
+last_due as materialized (select job.id from level cross join late … 452 characters as in limited_claim_in_turns),
+newest as materialized (select job.* from request cross join lat … 407 characters as in limited_claim_in_turns),
+page as materialized (select job.* from ( select queue, priori … 681 characters as in limited_claim_in_turns),
+unchecked as materialized (select id from {jobs} where id = any(arr … 206 characters as in limited_claim_in_turns),
+lined as (update {jobs} set line_checked_at = stat … 179 characters as in limited_claim_in_turns),
+per_key as materialized (select coalesce(jsonb_object_agg(fair_ke … 176 characters as in limited_claim_in_turns),
+aside_level as materialized (select priority from line_position as le … 338 characters as in limited_claim_in_turns),
+rules as materialized (
+  select exists (select from aside_level)
+  or (select limit_key from {limits} where limit_key > '' order by limit_key limit 1) is not null
+  or (select queue from {controls} where limits is not null order by queue limit 1) is not null as is_found
+),
+walked as materialized (
+  select *,
+  row_number() over (rows unbounded preceding) as nth_line,
+  case
+  when key = '' then ((select room from allowed) + $seen::int - $wanted::int)
+  else greatest(0, least(max_running - running, starts_left)) end as key_room
+  from (
+    select level.queue,
+    level.priority,
+    turn.*,
+    use.*,
+    coalesce(((select numbers from per_key) ->> turn.key)::int, 0) as running
+    from (select *, coalesce((select turns from present) ->> priority::text, '') as last_key from level) as level
+    cross join lateral (values (level.last_key, null), (null, level.last_key)) as way(after, upto)
+    cross join lateral (with recursive walk (key, first_name, fi … 1391 characters as in limited_claim_in_turns) as turn
+    left join lateral (
+      select $per_key::int as max_running, null::int as starts_left, null::bigint as more_us, null::bigint as per_ms
+    ) as use on turn.key <> ''
+    where not (select is_found from rules)
+  ) as line
+),
+found_in_line as materialized (
+  select job.*,
+  turn.key,
+  turn.nth_line,
+  turn.key_room,
+  turn.max_running - turn.running as running_left,
+  turn.starts_left,
+  turn.more_us,
+  turn.per_ms
+  from walked as turn
+  cross join lateral (select at, id from line_position where p … 131 characters as in limited_claim_in_turns) as start
+  cross join lateral (with recursive named (job_name, first_at … 1748 characters as in limited_claim_in_turns) as job
+  where turn.key_room > 0 and true
+  limit ((select room from allowed) + $seen::int - $wanted::int)
+),
+met as materialized (select * from walked limit (select case  … 169 characters as in limited_claim_in_turns),
+candidate as materialized (select * from ( select *, row_number() o … 233 characters as in limited_claim_in_turns),
+due as materialized (select *, false as is_before from candidate where not is_suspected_crasher),
+suspected_crasher as materialized (select *, is_over or least($free::int, ( … 190 characters as in limited_claim_in_turns),
+ranked as materialized (select id, available_at, priority, may_w … 251 characters as in limited_claim_in_turns),
+chosen as materialized (select id, is_lost from ranked where nth … 167 characters as in limited_claim_in_turns),
+found as materialized (select count(*) as number from ranked),
+left_over as materialized (select available_at, id, priority, true  … 229 characters as in limited_claim_in_turns),
+passed as materialized (select available_at, id, priority, needs … 141 characters as in claim),
+claimed as (update {jobs} as job set status = 'runni … 2242 characters as in limited_claim_in_turns),
+recovered as (update {jobs} as job set status = case w … 3638 characters as in limited_claim_in_turns),
+clock as (select concat_ws(',', '"clock"', json_bu … 1472 characters as in limited_claim_in_turns),
+started as materialized ( select id from claimed union all select id from recovered where status = 'running' ),
+running_now as materialized (select id from running union select id from started),
+starts_now as materialized (select at, counts_from from recent union … 189 characters as in limited_claim),
+noted as (
+  update {limits}
+  set max_running = $max_running::int,
+  max_starts = $max_starts::int,
+  per_ms = $per_ms::bigint,
+  running = case
+  when $max_running::int is null then running
+  else (select jsonb_agg(id) from running_now) end,
+  starts = case
+  when $max_starts::int is null then starts
+  else (select jsonb_agg(at) from starts_now) end,
+  pending_starts = case
+  when $max_starts::int is null then pending_starts
+  else (select coalesce(jsonb_object_agg(key, va … 128 characters as in limited_claim) || jsonb_build_object((extract(epoch from statement_timestamp( … 136 characters as in limited_claim) end,
+  max_per_key = $per_key::int,
+  max_key_starts = $key_starts::int,
+  key_per_ms = $key_per_ms::bigint,
+  turns = turns || (select coalesce(jsonb_object_agg(priorit … 223 characters as in limited_claim_in_turns)
+  where ctid = (select * from version) and exists (select from started)
+),
+within as (
+  select concat_ws(
+    ',',
+    '"clock"',
+    json_build_object(
+      'limit',
+      json_build_object(
+        'room',
+        (select room from allowed),
+        'override',
+        (select limits from override),
+        'isBusy',
+        not exists (select from present),
+        'isFull',
+        coalesce((select count(*) from running_now) >= $max_running::int, false),
+        'waitUs',
+        (select counts_from + $per_ms::bigint * 1 … 185 characters as in limited_claim),
+        'hasFullKeys',
+        exists (select from met where running >= max_running)
+        or exists (select from candidate where nth_of_key >= running_left),
+        'hasMore',
+        exists (select from lined)
+        or (select count(*) from found_in_line) > (select count(*) from candidate),
         'hasAside',
         case
         when $asks_aside::boolean then exists (select from aside_level) end,
         'unchecked',
-        json_build_object(
-          'found',
-          (select count(*) from unchecked),
-          'nextPage',
-          (select json_build_object('priority', priority, 'at', available_at, 'id', id) from page offset 999)
-        )
+        json_build_object('found', (select count(*) from unchecked … 154 characters as in limited_claim_in_turns),
+        'hasRules',
+        (select is_found from rules)
       )
     )
   ) as said

@@ -174,7 +174,7 @@ from (
           select jsonb_object_agg(key, starts::text)
           from (
             select key,
-            array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+            array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
             from jsonb_to_recordset(limited.pending_key_starts) as start (key text, call_by bigint, number int)
             cross join pg_catalog.generate_series(1, number)
             group by key
@@ -307,7 +307,7 @@ from (
     from {jobs} as job
     cross join lateral (select coalesce(job.fair_key, job.limit_key) as key) as shown
     left join {limits} as limited on limited.queue = job.queue
-    cross join lateral (select limited.queue as queue, limited.q … 936 characters as in full_keys) as key_limit
+    cross join lateral (select limited.queue as queue, limited.q … 945 characters as in full_keys) as key_limit
     cross join lateral (
       select max_running,
       max_starts,
@@ -406,7 +406,10 @@ key_limit as materialized (
     select jsonb_object_agg(key, starts::text)
     from (
       select key,
-      array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint + 100000, call_by) order by call_by) as starts
+      array_agg(
+        least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint + 100000), call_by)
+        order by call_by
+      ) as starts
       from jsonb_to_recordset(
         (
           select pending_key_starts

@@ -107,7 +107,7 @@ from (
           select jsonb_object_agg(key, starts::text)
           from (
             select key,
-            array_agg(least((extract(epoch from statement_timestamp()) * 1000000)::bigint, call_by) order by call_by) as starts
+            array_agg(least((select (extract(epoch from statement_timestamp()) * 1000000)::bigint), call_by) order by call_by) as starts
             from jsonb_to_recordset(queue_limit.pending_key_starts) as start (key text, call_by bigint, number int)
             cross join pg_catalog.generate_series(1, number)
             group by key
