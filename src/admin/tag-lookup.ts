@@ -67,18 +67,22 @@ export function byTags(
 ): TagsRequest {
   refuseUnknownOptions(who, given, ["tags", "status", "name", "queue", "error"]);
   const { tags, status, name, queue, error } = given;
-  const states = status === undefined ? undefined : [status].flat();
-  if (states?.some((state) => !JOB_STATES.includes(state)))
-    throw invalidOption(`${who}: status`, `one or more of ${JOB_STATES.join(", ")}`, status);
+  const states = status === undefined ? usual : statesOf(`${who}: status`, status);
   if (name !== undefined) checkText(`${who}: name`, name);
   if (queue !== undefined) checkText(`${who}: queue`, queue);
   return {
     tags: wantedTags(`${who}: tags`, tags),
-    states: states ?? usual,
+    states,
     names: name === undefined ? null : allNamesOf(jobs, name),
     queue: queue ?? null,
     kind: error === undefined ? null : kindOf(`${who}: error`, error),
   };
+}
+
+function statesOf(what: string, given: JobState | readonly JobState[]): readonly JobState[] {
+  const states = [given].flat();
+  if (states.every((state) => JOB_STATES.includes(state))) return states;
+  throw invalidOption(what, `one or more of ${JOB_STATES.join(", ")}`, given);
 }
 
 const OUTCOMES: Readonly<Record<KeyState, JobOutcome | null>> = {

@@ -35,7 +35,7 @@ const fillMsOf = ({ status, error }: JobsLink, after: string | undefined): numbe
 
 /** The list of the jobs of one state or one tag, page by page. */
 export async function jobsPage(request: PageRequest): Promise<Page> {
-  const { admin, db, query, paths } = request;
+  const { admin, db, query } = request;
   const selection = linkOf(query);
   const after = query.get("after") || undefined;
   const filter = {
@@ -48,7 +48,6 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const failures = after === undefined ? await failuresOf(request, selection) : undefined;
   const { status, tag } = selection;
   const title = capital(selectionText({ status, tag }));
-  const further = searched > 0 ? "Search further" : "Next page";
   return {
     status: 200,
     title,
@@ -58,18 +57,29 @@ ${tag !== undefined && stateLinks(request, selection)}
 ${failures}
 ${jobs.length === 0 ? html`<p class="none">${searched === 0 ? noneText(request, selection) : `None among the ${reachText(searched, next)}.`}</p>` : jobsForm(request, selection, jobs)}
 ${jobs.length > 0 && searched > 0 && html`<p class="none">These are among the ${reachText(searched, next)}.</p>`}
-<nav class="pager" aria-label="Parts of the list">
-${after !== undefined && html`<a href="${paths.toJobs(selection)}">First page</a>`}
-${next !== null && html`<a rel="next" href="${paths.toJobs({ ...selection, after: next })}">${further}</a>`}
-</nav>`,
+${pager(request, { ...selection, after }, next, searched)}`,
   };
 }
 
+/** Links from the page that is shown to the first and the next one. */
+function pager(
+  { paths }: PageRequest,
+  { after, ...selection }: JobsLink,
+  next: string | null,
+  searched: number,
+): Markup {
+  const further = searched > 0 ? "Search further" : "Next page";
+  return html`<nav class="pager" aria-label="Parts of the list">
+${after !== undefined && html`<a href="${paths.toJobs(selection)}">First page</a>`}
+${next !== null && html`<a rel="next" href="${paths.toJobs({ ...selection, after: next })}">${further}</a>`}
+</nav>`;
+}
+
 /** Links to the jobs of the same tag in each state. */
-const stateLinks = ({ paths }: PageRequest, { error: _, ...link }: JobsLink): Markup =>
+const stateLinks = ({ paths }: PageRequest, link: JobsLink): Markup =>
   html`<nav class="states" aria-label="States">${[undefined, ...JOB_STATES].map(
     (status) =>
-      html`<a href="${paths.toJobs({ ...link, status })}"${status === link.status && html` aria-current="true"`}>${capital(status ?? "any state")}</a>`,
+      html`<a href="${paths.toJobs({ ...link, status, error: undefined })}"${status === link.status && html` aria-current="true"`}>${capital(status ?? "any state")}</a>`,
   )}</nav>`;
 
 /** So many groups are shown above the list of failed jobs. */

@@ -19,7 +19,7 @@ export function wordMarkup({ paths, now }: PageRequest, word: Word): Part {
     case "progress":
       return progressBar(word.progress);
     case "job":
-      return html`${jobAnchor(paths, word)}${word.status && html` <span class="badge ${word.status}">${word.status}</span>`}`;
+      return html`${jobAnchor(paths, word)}${badgeAfter(word.status)}`;
     case "jobs":
       return html`<a href="${paths.toJobs(word.filter)}">${word.text}</a>`;
     case "tags":
@@ -28,6 +28,9 @@ export function wordMarkup({ paths, now }: PageRequest, word: Word): Part {
       return html`<a href="${paths.to({ page: "schedules" })}">${word.text}</a>`;
   }
 }
+
+const badgeAfter = (status: JobState | undefined): Part =>
+  status && html` <span class="badge ${status}">${status}</span>`;
 
 /**
  * A button that sends its form with an action of `act`. `label` describes it for screen readers.

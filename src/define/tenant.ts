@@ -41,6 +41,10 @@ export function ownerOf(tenancy: Tenancy | undefined, context: unknown): JobOwne
   return { tenant: checkTenant("context.tenant", tenancy.tenant(read.output as never)) };
 }
 
+/** The same for a context as it is stored, which is JSON text. */
+export const ownerOfStored = (tenancy: Tenancy | undefined, context: string | null): JobOwner =>
+  tenancy?.tenant ? ownerOf(tenancy, JSON.parse(context ?? "null")) : NOBODY;
+
 /** Whether a key has the form in which that of a tenant is stored. */
 export const isKeyOfTenant = (key: string): boolean => key.startsWith('tenant:"');
 
@@ -51,25 +55,35 @@ export const keyOfTenant = (tenant: string, key: string): string =>
 /** The longest key as it is stored, in bytes of UTF-8. An index entry cannot hold much more. */
 export const MAX_KEY_BYTES = 512;
 
+/** Whom the keys of a job belong to. Undefined if the queue has no tenants. */
+export type KeyOwner = JobOwner | undefined;
+
+/** @param isShared Whether the job's definition has `sharedKeys`. Such keys belong to nobody. */
+export function keyOwnerOf(
+  tenancy: Tenancy | undefined,
+  owner: JobOwner,
+  isShared = false,
+): KeyOwner {
+  if (!tenancy?.tenant) return undefined;
+  return isShared ? NOBODY : owner;
+}
+
 /**
  * Makes a key that says "the same job" the key of its owner.
  *
- * @param isShared Whether the job's definition has `sharedKeys`.
  * @throws {QueueError} `INVALID_OPTION` when it gets too long, or would pass for the key of a tenant.
  */
 export function ownKey<Key extends string | null>(
   what: string,
   key: Key,
-  tenancy: Tenancy | undefined,
-  { tenant }: JobOwner,
-  isShared = false,
+  owner: KeyOwner,
 ): Key | string {
-  if (key === null || !tenancy?.tenant) return key;
-  if (tenant === null || isShared) {
+  if (key === null || owner === undefined) return key;
+  if (owner.tenant === null) {
     if (isKeyOfTenant(key)) throw invalidOption(what, "a key without the prefix of a tenant", key);
     return key;
   }
-  const own = keyOfTenant(tenant, key);
+  const own = keyOfTenant(owner.tenant, key);
   checkText(`${what}, with its tenant,`, own, MAX_KEY_BYTES);
   return own;
 }

@@ -6,7 +6,7 @@ import { contextToStore, type JobContext } from "../define/job-context.js";
 import type { JobDefinition, JobMap, JobOwner } from "../define/job-definition.js";
 import { type ParsedPayload, parsePayload } from "../define/parse-payload.js";
 import type { QueueLimits } from "../define/queue-limits.js";
-import { NOBODY, ownerOf, ownKey } from "../define/tenant.js";
+import { keyOwnerOf, ownerOfStored, ownKey } from "../define/tenant.js";
 import { QueueError } from "../errors.js";
 import { NO_RULES, rulesOfJob } from "../features/ordering/define.js";
 import { tagsOf } from "../features/tags/define.js";
@@ -47,11 +47,12 @@ export function prepareJob(
   const parsed = options[PARSED] ?? parsePayload(name, definition, payload, maxPayloadBytes);
   const { output } = parsed;
   const context = contextOf(jobContext, name, options);
-  const { owner, idempotencyKey, orderingKey } = ownedKeys(jobContext, context, name, definition, {
-    owner: NOBODY,
-    idempotencyKey: idempotencyKeyOf(name, definition, output, options),
-    orderingKey: keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output),
-  });
+  const givenIdempotencyKey = idempotencyKeyOf(name, definition, output, options);
+  const givenOrderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
+  const owner = ownerOfStored(jobContext, context);
+  const keyOwner = keyOwnerOf(jobContext, owner, definition.sharedKeys);
+  const idempotencyKey = ownKey(`Job "${name}": idempotencyKey`, givenIdempotencyKey, keyOwner);
+  const orderingKey = ownKey(`Job "${name}": orderingKey`, givenOrderingKey, keyOwner);
   const rules = orderingKey ? rulesOfJob(name, definition, output) : NO_RULES;
   const { maxDelayMs, cancelsRunning } = debounceOf(definition, orderingKey);
   // In any other queue no claim would look for a limit key.
@@ -91,25 +92,6 @@ const contextOf = (
   name: string,
   options: ParsedOptions,
 ): string | null => options[PARSED]?.context ?? contextToStore(jobContext, name, options.context);
-
-interface Keys extends Pick<NewJob, "idempotencyKey" | "orderingKey"> {
-  readonly owner: JobOwner;
-}
-
-/** Gives a job's keys to the tenant of its context, if the queue has tenants. */
-function ownedKeys(
-  jobContext: JobContext | undefined,
-  context: string | null,
-  name: string,
-  { sharedKeys }: JobDefinition,
-  keys: Keys,
-): Keys {
-  if (!jobContext?.tenant) return keys;
-  const owner = ownerOf(jobContext, JSON.parse(context ?? "null"));
-  const own = (option: "idempotencyKey" | "orderingKey"): string | null =>
-    ownKey(`Job "${name}": ${option}`, keys[option], jobContext, owner, sharedKeys);
-  return { owner, idempotencyKey: own("idempotencyKey"), orderingKey: own("orderingKey") };
-}
 
 type Debounced = Pick<NewJob, "maxDelayMs" | "cancelsRunning">;
 

@@ -296,16 +296,15 @@ export const NOTE_FIRST_SENT = `set_config('${FIRST_SENT}', to_json(${CREATED_AT
 const lineCheckedAt = (isPerKey: string): string =>
   `case when ${isPerKey} then statement_timestamp() end`;
 
-/** SQL that inserts jobs of a shape. The table is called `job` in `returning`. */
-export function insertSql(shape: Shape, source: Source, returning: string): string {
-  const { dueAt, hash, blockers, more, from } = source;
-  const [isKeyed, isOrdered] = [shape.includes("keyed"), shape.includes("ordered")];
+/** The SQL of each column of a new job. */
+function newRow(shape: Shape, source: Source): Readonly<Record<string, string>> {
+  const { dueAt, hash, blockers, more } = source;
   const {
     is_per_key: isPerKey,
     start_within_ms: startWithinMs,
     ...given
   } = Object.fromEntries(fieldsOf(shape).map((field) => [field.column, source.read(field)]));
-  const row: Readonly<Record<string, string>> = {
+  return {
     ...given,
     available_at: dueAt,
     created_at: shape.includes("subscriber") ? AFTER_MESSAGE : CREATED_AT,
@@ -313,12 +312,19 @@ export function insertSql(shape: Shape, source: Source, returning: string): stri
     ...(isPerKey !== undefined && { line_checked_at: lineCheckedAt(isPerKey) }),
     ...(startWithinMs !== undefined && { start_by: `${dueAt} + ${milliseconds(startWithinMs)}` }),
     ...(given["tags"] !== undefined && tagColumns(given["tags"])),
-    ...(isOrdered && {
+    ...(shape.includes("ordered") && {
       blockers: blockers ?? `case when ${given["ordering_key"]} is null then 0 else ${BLOCKED} end`,
     }),
-    ...(isKeyed && { input_hash: hash }),
+    ...(shape.includes("keyed") && { input_hash: hash }),
     ...more,
   };
+}
+
+/** SQL that inserts jobs of a shape. The table is called `job` in `returning`. */
+export function insertSql(shape: Shape, source: Source, returning: string): string {
+  const { blockers, from } = source;
+  const [isKeyed, isOrdered] = [shape.includes("keyed"), shape.includes("ordered")];
+  const row = newRow(shape, source);
   const values = Object.values(row).join(", ");
   return `
   insert into {jobs} as job (${Object.keys(row).join(", ")})${"id" in row ? " overriding system value" : ""}

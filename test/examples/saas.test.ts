@@ -1,3 +1,4 @@
+import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -29,7 +30,8 @@ afterAll(async () => {
   receiver.close();
   const ended = await server.stop();
   await app.remove();
-  expect(ended).toEqual({ code: 0, output: expect.stringMatching(/^Listening on port \d+\n$/) });
+  assert.equal(ended.code, 0, ended.output);
+  assert.match(ended.output, /^Listening on port \d+\n$/);
 });
 
 async function call<T>(route: string, token: string, body?: unknown): Promise<T> {
@@ -102,7 +104,8 @@ describe("with a worker", () => {
     worker = await app.start("worker");
   });
   afterAll(async () => {
-    expect(await worker.stop()).toMatchObject({ code: 0 });
+    const ended = await worker.stop();
+    assert.equal(ended.code, 0, ended.output);
   });
 
   test("a sign-up runs the jobs of three folders, as its tenant and with the id of its request", async () => {

@@ -59,6 +59,21 @@ export const askedFor = <T>(ref: string, call: () => T): T => requests.run(conte
 /** What an order does. */
 export type Order = z.infer<typeof order>;
 
+/** The options that every job has. */
+const commonOptions = (hasTags: boolean, hasContext: boolean) => ({
+  ...(hasTags && { tags: tagsOf }),
+  // Requests of both tenants meet at the same accounts and products.
+  ...(hasContext && { sharedKeys: true }),
+});
+
+/** 0.2.0 knows only zod. */
+const paymentSchemasOf = (
+  release: Release,
+): { payload: Schema<Named, Named>; result: Schema<string, string> } =>
+  release === second
+    ? { payload: named, result: z.string() }
+    : { payload: v.object({ ref: v.string() }), result: type("string") };
+
 /** An app that uses the features together, on this release. */
 export function createApp(
   release: Release,
@@ -70,18 +85,9 @@ export function createApp(
   const { FailJob, JobFailedError } = release.queue;
   /** 0.2.0 knows no tags. A follow-up has the ref of its job. */
   const hasTags = release !== second;
-  const tagged = {
-    ...(hasTags && { tags: tagsOf }),
-    // Requests of both tenants meet at the same accounts and products.
-    ...(hasContext && { sharedKeys: true }),
-  };
+  const tagged = commonOptions(hasTags, hasContext);
   const usual = { ...tagged, maxAttempts: 2, backoff: fixed({ delayMs: SOON_MS }) };
-  /** 0.2.0 knows only zod. */
-  const schemas: { payload: Schema<Named, Named>; result: Schema<string, string> } =
-    release === second
-      ? { payload: named, result: z.string() }
-      : { payload: v.object({ ref: v.string() }), result: type("string") };
-  const payment = { ...usual, ...schemas, queue: "payments" };
+  const payment = { ...usual, ...paymentSchemasOf(release), queue: "payments" };
   const ofAccount = { ...usual, orderingKey: ({ account }: { account: string }) => account };
   const fair = { ...usual, queue: "sync", limitKey: ({ tenant }: { tenant: string }) => tenant };
   /** 0.2.0 knows no subscribers. */
@@ -139,14 +145,25 @@ export function createApp(
       mail: defineJob({ ...usual, payload: ofTenant }),
       call: defineJob({ ...usual, payload: named, queue: "calls" }),
       notice: defineJob({ ...ofAccount, ...subscriber }),
-      audit: defineJob({ ...fair, ...subscriber, ...(hasContext && { sharedKeys: false }), idempotencyKey: ({ ref }) => ref }),
+      audit: defineJob({
+        ...fair,
+        ...subscriber,
+        ...(hasContext && { sharedKeys: false }),
+        idempotencyKey: ({ ref }) => ref,
+      }),
     }),
     messages: { approved: z.object({}), announced: announcement },
     limits: {
       sync: { running: 2, perKey: { running: 1, ...(hasRates && { starts: TENANT_RATE }) } },
       calls: { running: 1, starts: RATE },
     },
-    ...(hasContext && { context: { schema: context, tenant: ({ tenant }: Context) => tenant, current: () => requests.getStore() } }),
+    ...(hasContext && {
+      context: {
+        schema: context,
+        tenant: ({ tenant }: Context) => tenant,
+        current: () => requests.getStore(),
+      },
+    }),
     instrumentation: { event: ledger.onEvent },
   });
 

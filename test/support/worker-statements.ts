@@ -287,10 +287,15 @@ export const STATEMENTS: readonly (readonly [
   [
     "cancel outdated jobs",
     (executor) =>
-      cancelOutdated(executor, tables, { note: "note" }, [{ queue: "default", key: "key 1" }], {
-        after: null,
-        limit: 200,
-      }),
+      cancelOutdated(
+        executor,
+        tables,
+        { note: "note" },
+        {
+          keys: [{ queue: "default", key: "key 1" }],
+          range: { after: null, limit: 200 },
+        },
+      ),
   ],
   [
     "lock a job against enqueues",

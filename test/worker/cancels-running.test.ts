@@ -124,7 +124,8 @@ async function openEnqueue(enqueueIn: (tx: Tx) => Promise<unknown>, then?: typeo
     async end(how: string) {
       commits = how === "commits";
       mayEnd.open();
-      await (commits ? ended : expect(ended).rejects.toThrow("Rollback"));
+      if (commits) return ended;
+      await expect(ended).rejects.toThrow("Rollback");
     },
   };
 }

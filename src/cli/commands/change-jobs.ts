@@ -107,7 +107,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
       const tags = tagsOf(options);
       const key = keyOf(options, state) ?? (tags && { ...tags, status: state, name, queue, error });
       const isFiltered = [state, name, queue, error, tags].some((part) => part !== undefined);
-      const given = command.flags?.filter((flag) => Object.hasOwn(options, flag.name)) ?? [];
+      const given = givenFlags(options, command.flags);
       const flags = new Map(given.map((flag) => [flag.name, textOf(options, flag)]));
       const isOne = options.key !== undefined;
       const areNamed = isOne || !isFiltered;
@@ -129,6 +129,9 @@ options when it begins, those that are ${command.states[0]} unless --status says
       return change(await admin.listJobIds(db, filter), filter);
     },
   });
+
+const givenFlags = (options: object, flags: readonly Flag[] = []): readonly Flag[] =>
+  flags.filter((flag) => Object.hasOwn(options, flag.name));
 
 /** @param filter The filter by which the jobs were found, if they were. */
 async function carryOut<A extends string>(

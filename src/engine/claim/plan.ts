@@ -129,6 +129,12 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
 
   const alike = claimOf(options);
 
+  /** The jobs that were given back during a hold lie before the scan positions. */
+  const learnOfHolds = (answer: ClaimAnswer): void => {
+    if (heldQueues?.some((queue) => !answer.heldQueues?.includes(queue))) scanFully();
+    heldQueues = answer.heldQueues;
+  };
+
   return {
     next(nowMs, room) {
       if (nowMs < nextMs(room)) return undefined;
@@ -186,9 +192,7 @@ export function createClaimPlan(options: ClaimPlanOptions): ClaimPlan {
         nextPollMs = nowMs + Math.min(pollMs(answer), dueInMs(answer));
       }
       scans.learn(request, answer, nowMs, hasBacklog);
-      // The jobs that were given back during a hold lie before the scan positions.
-      if (heldQueues?.some((queue) => !answer.heldQueues?.includes(queue))) scanFully();
-      heldQueues = answer.heldQueues;
+      learnOfHolds(answer);
     },
     forget({ scan }, error) {
       if (scan !== undefined) scans.forget(scan, error);

@@ -66,6 +66,14 @@ const CANCEL_OUTDATED = statement(
   from outdated`,
 );
 
+/** The ordering keys that are searched for outdated jobs. */
+interface SearchedKeys {
+  readonly keys: readonly OrderingKey[];
+  readonly range?: KeyRange | undefined;
+}
+
+const NO_RANGE: KeyRange = { after: null, limit: 0 };
+
 /**
  * Cancels the outdated jobs of these ordering keys and of a range of others, as an operator would. Waits for no lock.
  *
@@ -75,8 +83,7 @@ export async function cancelOutdated(
   executor: Executor,
   tables: TableNames,
   names: CancellingNames,
-  keys: readonly OrderingKey[],
-  { after, limit }: KeyRange = { after: null, limit: 0 },
+  { keys, range: { after, limit } = NO_RANGE }: SearchedKeys,
 ): Promise<readonly number[]> {
   const [row] = await executor.run(
     CANCEL_OUTDATED(tables, {

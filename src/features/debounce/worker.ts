@@ -116,13 +116,14 @@ export function debounceWorker(
     async endHeads(executor, keys, range) {
       const own = [...context.held.all()].filter(({ job }) => keysOf(job).length > 0);
       const all = [...keys, ...own.flatMap(({ job }) => keysOf(job))];
-      const ids = new Set(await cancelOutdated(executor, tables, names, all, range));
+      const ids = new Set(await cancelOutdated(executor, tables, names, { keys: all, range }));
       for (const held of own) if (ids.has(held.job.id)) cancel(held);
     },
     async checkClaim({ jobs }) {
       const keys = jobs.flatMap(keysOf);
       try {
-        const ids = keys.length > 0 ? await cancelOutdated(over("short"), tables, names, keys) : [];
+        const ids =
+          keys.length > 0 ? await cancelOutdated(over("short"), tables, names, { keys }) : [];
         for (const job of jobs) if (ids.includes(job.id)) claimedTooLate.add(job);
       } catch (error) {
         // The jobs start all the same: an outdated one cannot commit, and the next search finds it.

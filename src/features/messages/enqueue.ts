@@ -11,7 +11,7 @@ import { ownerOfCall } from "../../define/job-context.js";
 import type { JobKey } from "../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
 import { type ParsedPayload, parseMessage, parsePayload } from "../../define/parse-payload.js";
-import { ownKey } from "../../define/tenant.js";
+import { keyOwnerOf, ownKey } from "../../define/tenant.js";
 import { type EnqueueParts, insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { keyContended, MAX_ROUNDS } from "../../enqueue/insert-many.js";
 import { keyOf, messageKeyOf } from "../../enqueue/options.js";
@@ -146,7 +146,7 @@ function idempotencyKeyOf(
   { idempotencyKey, context }: SendOptions<unknown>,
 ): string | null {
   const key = keyOf(what, undefined, undefined, idempotencyKey);
-  return key && ownKey(what, key, jobContext, ownerOfCall(jobContext, context));
+  return key && ownKey(what, key, keyOwnerOf(jobContext, ownerOfCall(jobContext, context)));
 }
 
 /** Each subscriber parses the value as it is stored, so that all get the same defaults. */

@@ -115,6 +115,10 @@ export function orderingWorker(
     later.push(...answer.again.filter((key) => isNew.has(key)).map((key) => ({ key, dueMs })));
   };
 
+  /** A search that frees most of what it sees does not rest, as after a large import. */
+  const restMsAfter = (seen: number, freed: number, tookMs: number): number =>
+    freed > seen / 2 || hurried !== undefined ? 0 : Math.max(MIN_REST_MS, tookMs * REST_FACTOR);
+
   const search = async (): Promise<void> => {
     const sentAtMs = monotonicMs();
     if (hurried === "asked") {
@@ -130,11 +134,7 @@ export function orderingWorker(
     cursor = next;
     if (next === null && hurried === "searching") hurried = undefined;
     if (held > 0) pauseMs = Math.min(pauseMs, jittered(intervalMs * SOON_SHARE));
-    // A search that frees most of what it sees does not rest, as after a large import.
-    restedAtMs =
-      freed > seen / 2 || hurried !== undefined
-        ? nowMs
-        : nowMs + Math.max(MIN_REST_MS, (nowMs - sentAtMs) * REST_FACTOR);
+    restedAtMs = nowMs + restMsAfter(seen, freed, nowMs - sentAtMs);
     searchAtMs = next === null ? Math.max(restedAtMs, nowMs + pauseMs) : restedAtMs;
     if (freed > 0) loops.expect(monotonicMs());
   };

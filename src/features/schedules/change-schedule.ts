@@ -6,7 +6,7 @@ import { statement, textList } from "../../db/statement.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { allNamesOf, firstNameOf } from "../../define/earlier-names.js";
 import { contextToStore } from "../../define/job-context.js";
-import { ownerOf, ownKey } from "../../define/tenant.js";
+import { type KeyOwner, keyOwnerOf, ownerOfStored, ownKey } from "../../define/tenant.js";
 import { messageKeyOf } from "../../enqueue/options.js";
 import { prepareJob } from "../../enqueue/prepare-job.js";
 import { QueueError } from "../../errors.js";
@@ -49,12 +49,17 @@ export async function schedule(
   const triedMs = nextDueMs ?? mark.nowMs;
   const { payload, context } = storedJob(call, { name, payload: given, settings }, triedMs);
   const stored = { ...settings, context: JSON.parse(context ?? "null") ?? undefined };
-  tryOccurrence(call, { name, payload: JSON.parse(payload), settings: stored }, occurrences, triedMs);
+  tryOccurrence(
+    call,
+    { name, payload: JSON.parse(payload), settings: stored },
+    occurrences,
+    triedMs,
+  );
   const values = {
     ...mark,
     names: textList(allNamesOf(jobs, name)),
     firstName: firstNameOf(jobs[name], name),
-    key: storedKey("schedule()", call, name, key, context),
+    key: storedKey("schedule()", key, ownerOfKey(call, name, context)),
     cron,
     timeZone,
     settings: JSON.stringify(stored),
@@ -68,16 +73,15 @@ export async function schedule(
 }
 
 /** The key of a user schedule belongs to the tenant of its context, which is JSON text. */
-function storedKey(
-  who: string,
+const ownerOfKey = (
   { jobs, jobContext }: ScheduleCall,
   name: string,
-  given: unknown,
   context: string | null,
-): string {
+): KeyOwner => keyOwnerOf(jobContext, ownerOfStored(jobContext, context), jobs[name]?.sharedKeys);
+
+function storedKey(who: string, given: unknown, owner: KeyOwner): string {
   const what = `${who}.key`;
-  const owner = ownerOf(jobContext, JSON.parse(context ?? "null"));
-  return ownKey(what, messageKeyOf(what, given), jobContext, owner, jobs[name]?.sharedKeys);
+  return ownKey(what, messageKeyOf(what, given), owner);
 }
 
 type KeyOption = Pick<UserScheduleOptions, "key" | "context">;
@@ -127,7 +131,7 @@ function targetOf(
   refuseUnknownOptions(who, options, ["key", "context"]);
   const isOfTenant = jobContext?.tenant && !sharedKeys;
   const context = isOfTenant ? contextToStore(jobContext, name, options.context) : null;
-  const key = storedKey(who, call, name, options.key, context);
+  const key = storedKey(who, options.key, ownerOfKey(call, name, context));
   const { transactionId } = mark;
   return { executor, tables, names: allNamesOf(jobs, name), key, transactionId };
 }
