@@ -16,7 +16,7 @@ export const NOBODY: JobOwner = Object.freeze({ tenant: null });
 /** Checks a tenant. A number becomes text, so that 7 and "7" are one tenant. */
 export function checkTenant(what: string, given: unknown): string | null {
   if (given == null) return null;
-  const tenant = Number.isFinite(given) ? String(given) : given;
+  const tenant = typeof given === "number" && Number.isFinite(given) ? String(given) : given;
   checkText(what, tenant);
   return tenant as string;
 }

@@ -4,6 +4,7 @@ import { createQueue, defineJob, FailJob, failedJob, fixed, keepLatest } from "d
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
+import type { QueryConfig } from "pg";
 import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
@@ -131,8 +132,9 @@ test("a cancel also finds the successor of a job that has ended since the search
   let successor = 0;
   const client = await room.pool.connect();
   onTestFinished(() => client.release(true));
-  vi.spyOn(client, "query").mockImplementationOnce(async (...search) => {
-    const found = await client.query(...search);
+  const promising: { query(config: QueryConfig, values?: unknown[]): Promise<unknown> } = client;
+  vi.spyOn(promising, "query").mockImplementationOnce(async (...search) => {
+    const found = await promising.query(...search);
     await end(first, "done");
     successor = await add("mail");
     return found;

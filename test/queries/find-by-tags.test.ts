@@ -88,9 +88,10 @@ test("a page reads few rows of a large, a past and a rare customer, with any sta
         nodes.length = 0;
         expect(await find()).toHaveLength(count);
         // The most are the four outcomes of each of 306 sections.
-        expect(Math.max(...nodes.map(rowsSeenBy)), `${statistics}, ${mode}, ${find}`).toBeLessThan(
-          1_500,
-        );
+        expect(
+          Math.max(...nodes.map(rowsSeenBy)),
+          `${statistics}, ${mode}, ${find.toString()}`,
+        ).toBeLessThan(1_500);
         expect(nodes.length).toBeGreaterThan(0);
       }
     }

@@ -308,7 +308,7 @@ describe("a job that is set aside", () => {
     );
     await seed("'a'", 2);
   };
-  const idsOf = ({ jobs }: LimitedAnswer) => jobs.map(({ id }) => id).sort();
+  const idsOf = ({ jobs }: LimitedAnswer) => jobs.map(({ id }) => id).sort((a, b) => a - b);
 
   test.each([
     ["keeps newer jobs of its key back", "", []],

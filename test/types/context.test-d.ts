@@ -16,7 +16,10 @@ import { z } from "zod";
 const jobs = { mail: defineJob({ payload: z.object({ to: z.string() }) }) };
 const schema = z.object({ tenant: z.string(), plan: z.string().default("free") });
 type Tenant = z.output<typeof schema>;
-const queue = createQueue({ jobs, context: { schema, tenant: ({ tenant }) => tenant, current: () => ({ tenant: "ada" }) } });
+const queue = createQueue({
+  jobs,
+  context: { schema, tenant: ({ tenant }) => tenant, current: () => ({ tenant: "ada" }) },
+});
 const db = drizzle(new pg.Pool());
 const payload = { to: "ada" };
 const mailer = { send: (to: string) => to.length };
@@ -36,11 +39,18 @@ test("the schema says what enqueues take and what handlers get", () => {
   createQueue({ jobs, context: { schema } });
   // @ts-expect-error The context has no such field.
   createQueue({ jobs, context: { schema, tenant: ({ org }) => org } });
-  defineJob({ payload: schema, limitKey: (_, { tenant }) => tenant, tags: (_, owner) => ({ of: owner.tenant }) });
+  defineJob({
+    payload: schema,
+    limitKey: (_, { tenant }) => tenant,
+    tags: (_, owner) => ({ of: owner.tenant }),
+  });
   defineHandlers(queue, db, {
     mail: ({ context }) => void expectTypeOf(context).toEqualTypeOf<Tenant>(),
   });
-  const _optional = createQueue({ jobs, context: { schema: schema.optional(), tenant: ({ tenant }) => tenant } });
+  const _optional = createQueue({
+    jobs,
+    context: { schema: schema.optional(), tenant: ({ tenant }) => tenant },
+  });
   expectTypeOf<ContextOf<typeof _optional>>().toEqualTypeOf<Tenant | undefined>();
   expectTypeOf(queue).toExtend<Queue<typeof jobs>>();
 });
@@ -52,7 +62,7 @@ test("around types the handlers after it", () => {
     around: async ({ context, job }, run) => {
       expectTypeOf(context).toEqualTypeOf<Tenant>();
       expectTypeOf(job.name).toEqualTypeOf<"mail">();
-      return await run({ mailer });
+      return run({ mailer });
     },
     beforeCommit: (tx, { context }) => {
       expectTypeOf(tx).toEqualTypeOf<TxOf<typeof db>>();

@@ -128,7 +128,10 @@ describe("run", () => {
 
 describe("an around", () => {
   const gone = new FailJob("gone");
-  const throwsAfter: Around = (_, run) => run().finally(() => Promise.reject(LATE));
+  const throwsAfter: Around = (_, run) =>
+    run().finally(() => {
+      throw LATE;
+    });
   const misuse = (text: string) => ({
     kind: "retry",
     error: { code: "INVALID_OPTION", message: expect.stringContaining(text) },

@@ -129,7 +129,7 @@ describe("a handler that enqueues its own key", () => {
           await note(queue.enqueue(tx, "timed", next));
           return 0;
         });
-        return await note(queue.enqueueNow(room.db, "sync", next));
+        return note(queue.enqueueNow(room.db, "sync", next));
       },
     });
     await enqueue("first");

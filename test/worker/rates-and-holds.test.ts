@@ -271,8 +271,9 @@ describe("a hold", () => {
     [
       "a step",
       (mayThrow) =>
-        async ({ step }) =>
-          void (await step("ask", mayThrow, { maxAttempts: 3 })),
+        async ({ step }) => {
+          await step("ask", mayThrow, { maxAttempts: 3 });
+        },
     ],
     ["a batch", (mayThrow) => ({ batch: { max: 1 }, run: mayThrow })],
   ])("of a key comes from %s, and drainJobs lets its time pass", async (_, handlerOf) => {

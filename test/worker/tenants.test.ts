@@ -19,7 +19,11 @@ const jobs = {
   shared: defineJob({ payload, idempotencyKey: key, orderingKey: key, sharedKeys: true }),
   latest: defineJob({ payload, orderingKey: key, debounce: keepLatest({ cancelsRunning: true }) }),
   fair: defineJob({ payload, queue: "fair", limitKey: (_, { tenant }) => tenant }),
-  parent: defineJob({ payload, whenFailed: "failed", tags: ({ n }, { tenant }) => ({ tenant, n }) }),
+  parent: defineJob({
+    payload,
+    whenFailed: "failed",
+    tags: ({ n }, { tenant }) => ({ tenant, n }),
+  }),
   failed: defineJob({ payload: failedJob(payload), idempotencyKey: key }),
 };
 const app = {
@@ -27,7 +31,10 @@ const app = {
   messages: { happened: payload, unheard: payload },
   limits: { fair: { perKey: { running: 1 } } },
 };
-const context = { tenant: ({ org }: z.output<typeof schema>) => org, current: () => requests.getStore() };
+const context = {
+  tenant: ({ org }: z.output<typeof schema>) => org,
+  current: () => requests.getStore(),
+};
 const queue = createQueue({ ...app, context: { ...context, schema: schema.optional() } });
 const strict = createQueue({ ...app, context: { ...context, schema } });
 const admin = createAdmin({ queue });
@@ -49,7 +56,9 @@ const column = async (name: string, where = "true"): Promise<unknown[]> =>
 async function enqueueForBoth(name: "keyed" | "shared" | "latest" | "fair" | "parent") {
   const created: boolean[] = [];
   for (const each of [ADA, BEN])
-    created.push((await requests.run(each, () => queue.enqueueNow(room.db, name as "keyed", {}))).created);
+    created.push(
+      (await requests.run(each, () => queue.enqueueNow(room.db, name as "keyed", {}))).created,
+    );
   return created;
 }
 
@@ -87,7 +96,11 @@ describe("each tenant has its own", () => {
       const options = { idempotencyKey: "event", context: given };
       return (await room.db.transaction((tx) => strict.send(tx, name, "a", {}, options))).created;
     };
-    const sent = [await send("happened", ADA), await send("happened", BEN), await send("happened", BEN)];
+    const sent = [
+      await send("happened", ADA),
+      await send("happened", BEN),
+      await send("happened", BEN),
+    ];
     expect([...sent, await send("unheard")]).toEqual([true, true, false, true]);
     expect(await column("idempotency_key")).toEqual([OF_ADA, OF_BEN]);
   });
@@ -100,7 +113,10 @@ describe("each tenant has its own", () => {
       throw new FailJob("no");
     });
     for (const name of ["keyed", "failed"])
-      expect((await column("idempotency_key", `name = '${name}'`)).toSorted()).toEqual([OF_ADA, OF_BEN]);
+      expect((await column("idempotency_key", `name = '${name}'`)).map(String).toSorted()).toEqual([
+        OF_ADA,
+        OF_BEN,
+      ]);
     expect(await column("tags", "name = 'parent'")).toEqual(
       ["ada", "ben"].map((tenant) => ({ tenant, n: "1" })),
     );
@@ -110,18 +126,21 @@ describe("each tenant has its own", () => {
     const options = { key: "k", cron: "* * * * * *", options: { idempotencyKey: null } };
     const inRequest = <T>(of: typeof ADA, call: Parameters<typeof room.db.transaction<T>>[0]) =>
       requests.run(of, () => room.db.transaction(call));
-    for (const each of [ADA, BEN]) await inRequest(each, (tx) => strict.schedule(tx, "latest", {}, options));
+    for (const each of [ADA, BEN])
+      await inRequest(each, (tx) => strict.schedule(tx, "latest", {}, options));
     const scheduler = createScheduler({ queue: strict, db: room.db, userSchedules: true });
     await scheduler.start();
     await expect.poll(() => column("ordering_key"), { timeout: 20_000 }).toHaveLength(2);
     await scheduler.stop();
-    expect((await column("ordering_key")).toSorted()).toEqual([OF_ADA, OF_BEN]);
+    expect((await column("ordering_key")).map(String).toSorted()).toEqual([OF_ADA, OF_BEN]);
     await expect(
       room.db.transaction((tx) => strict.unschedule(tx, "latest", { key: "k" })),
     ).rejects.toThrow("is missing");
     await inRequest(ADA, (tx) => strict.unschedule(tx, "latest", { key: "k" }));
     await inRequest(ADA, (tx) => strict.pauseSchedule(tx, "latest", { key: "k", context: BEN }));
-    expect(await admin.listUserSchedules(room.db)).toMatchObject([{ key: OF_BEN, nextDueAt: null }]);
+    expect(await admin.listUserSchedules(room.db)).toMatchObject([
+      { key: OF_BEN, nextDueAt: null },
+    ]);
     expect(await admin.listUserSchedules(room.db, { key: "k", tenant: "ben" })).toHaveLength(1);
   });
 });
@@ -166,7 +185,9 @@ test("the follow-up of a job whose context is unreadable keeps it, and has no ke
   await room.rows(`update queue_jobs set context = jsonb_build_object('was', context -> 'org')`);
   await drain(() => undefined);
   expect(await column("idempotency_key", "name = 'failed'")).toEqual([null, null]);
-  expect(await column("context ->> 'was'", "name = 'failed'")).toEqual(expect.arrayContaining(["ada", "ben"]));
+  expect(await column("context ->> 'was'", "name = 'failed'")).toEqual(
+    expect.arrayContaining(["ada", "ben"]),
+  );
 });
 
 describe("a handler", () => {
@@ -177,7 +198,9 @@ describe("a handler", () => {
 
   test.for([ADA, undefined])("of %o that makes another tenant current must pass it", async (of) => {
     const end = await run(of, () => requests.run(BEN, enqueue));
-    expect(end).toMatchObject({ error: { message: expect.stringContaining("pass the option context") } });
+    expect(end).toMatchObject({
+      error: { message: expect.stringContaining("pass the option context") },
+    });
     await run(of, () => requests.run(BEN, enqueue, BEN));
     expect(await column("idempotency_key")).toEqual([OF_BEN]);
   });

@@ -114,7 +114,8 @@ function runAround(
       new Promise((resolve, reject) => {
         if (!mayRun) throw misused("has called run twice, or after its own end");
         checkDependencies(dependencies);
-        if (jobs.every(({ abortReason }) => abortReason)) throw jobs[0].abortReason;
+        const { abortReason } = jobs[0];
+        if (abortReason && jobs.every((held) => held.abortReason)) throw abortReason;
         mayRun = false;
         for (const held of jobs) {
           held.added = { ...held.added, ...dependencies };

@@ -99,7 +99,7 @@ export function debounceWorker(
         mustWait = !(await lockSoon(executor, held));
         if (mustWait) throw new Error("The transaction of a newer enqueue is open.");
         // A statement of its own, whose snapshot is taken after the lock.
-        if (await cancelIfOutdated(executor, held)) throw held.abortReason;
+        if (await cancelIfOutdated(executor, held)) throw held.abortReason as Error;
       },
     });
     if (!mustWait) return end;
