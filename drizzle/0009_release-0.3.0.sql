@@ -26,9 +26,11 @@ ALTER TABLE "queue_limits" ADD COLUMN "held_until" timestamp with time zone;--> 
 ALTER TABLE "queue_limits" ADD COLUMN "key_starts" bigint[];--> statement-breakpoint
 ALTER TABLE "queue_messages" ADD COLUMN "idempotency_key" text;--> statement-breakpoint
 ALTER TABLE "queue_messages" ADD COLUMN "input_hash" "bytea";--> statement-breakpoint
+ALTER TABLE "queue_messages" ADD COLUMN "tenant" text;--> statement-breakpoint
 ALTER TABLE "queue_steps" ADD COLUMN "job_created_at" timestamp with time zone;--> statement-breakpoint
 ALTER TABLE "queue_steps" ADD COLUMN "races_lost" integer;--> statement-breakpoint
 ALTER TABLE "queue_steps" ADD COLUMN "after_position" integer;--> statement-breakpoint
+ALTER TABLE "queue_steps" ADD COLUMN "tenant" text;--> statement-breakpoint
 ALTER TABLE "queue_user_schedules" ADD COLUMN "paused_at" timestamp with time zone;--> statement-breakpoint
 ALTER TABLE "queue_workers" ADD COLUMN "cancel_names" text[];--> statement-breakpoint
 CREATE INDEX "queue_controls_paused_idx" ON "queue_controls" USING btree ("queue") WHERE paused_at is not null;--> statement-breakpoint

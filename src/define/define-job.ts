@@ -114,8 +114,8 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
   readonly orderingKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
    * Whether all tenants share this job's idempotency keys, its ordering keys and the keys of its user
-   * schedules. Then one tenant may get the job and the result of another. @default false: if the queue's
-   * context names tenants, each has its own
+   * schedules. Then one tenant may get the job and the result of another. The job hears the messages of all
+   * tenants, and all hear those that it sends. @default false: if the queue's context names tenants, each has its own
    */
   readonly sharedKeys?: boolean | undefined;
   /**

@@ -6,7 +6,7 @@ import type { MustBeJson } from "./define-job.js";
 import type { JobOwner } from "./job-definition.js";
 import { parseValue, readAnyShape } from "./parse-payload.js";
 import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
-import { ownerOf, type Tenancy } from "./tenant.js";
+import { NOBODY, ownerOf, type Tenancy } from "./tenant.js";
 
 /** The option `context` of `createQueue`. */
 export interface ContextOptions<C extends Schema> {
@@ -23,7 +23,7 @@ export interface ContextOptions<C extends Schema> {
    * Write `false` if your app has no tenants.
    *
    * Each tenant has its own idempotency keys, ordering keys and keys of user schedules, so that none gets
-   * or replaces the job of another. A job with `sharedKeys` is the exception.
+   * or replaces the job of another. No job hears a message of another tenant. A job with `sharedKeys` is the exception.
    */
   readonly tenant:
     | ((context: NoInfer<NonNullable<SchemaOutput<C>>>) => string | number | null | undefined)
@@ -68,6 +68,8 @@ interface RunningJob {
   readonly jobContext: JobContext;
   /** Its context as JSON text. */
   readonly stored: string;
+  /** Whether its definition has `sharedKeys`. */
+  readonly sharedKeys: boolean;
   /** The tenants that `current` may name in the run: that of the job, and the one that it named when the run began. */
   readonly expected: readonly (string | null)[];
 }
@@ -75,9 +77,13 @@ interface RunningJob {
 const runningJob = sharedStore<RunningJob>("running-job");
 
 /** Calls a function as the run of a job that has this stored context. */
-export function asRunningJob<T>(jobContext: JobContext, context: unknown, run: () => T): T {
+export function asRunningJob<T>(
+  jobContext: JobContext,
+  { context, sharedKeys }: { readonly context: unknown; readonly sharedKeys: boolean },
+  run: () => T,
+): T {
   const expected = [() => context, jobContext.current].map((read) => tenantIn(jobContext, read));
-  return runningJob.run({ jobContext, stored: JSON.stringify(context), expected }, run);
+  return runningJob.run({ jobContext, stored: JSON.stringify(context), sharedKeys, expected }, run);
 }
 
 /** Null if the tenant cannot be found. Outside of a request, `current` may throw. */
@@ -107,13 +113,15 @@ function inheritedFrom(): RunningJob | undefined {
 }
 
 /**
- * Finds whom a call belongs to that stores no context, by the rule of {@link contextToStore}.
+ * Finds whom a call belongs to that stores no context, by the rule of {@link contextToStore}. A job with `sharedKeys`
+ * acts for all tenants: its context is only that of whoever enqueued it first.
  *
  * @throws {QueueError} as {@link ownerOf} does.
  */
 export function ownerOfCall(jobContext: JobContext | undefined, given: unknown): JobOwner {
   if (given !== undefined || !jobContext?.tenant) return ownerOf(jobContext, given);
   const job = inheritedFrom();
+  if (job?.sharedKeys) return NOBODY;
   return ownerOf(jobContext, job === undefined ? jobContext.current?.() : JSON.parse(job.stored));
 }
 

@@ -47,6 +47,7 @@ export type QueueStepsColumns = {
   jobCreatedAt: Instant;
   racesLost: Int;
   afterPosition: Int;
+  tenant: Text;
 };
 
 /** The steps table. */
@@ -91,6 +92,8 @@ export function defineStepsTable<Name extends string>(
     racesLost: integer("races_lost"),
     // The highest position that the function had got when it took the step. Null in rows of 0.2.0.
     afterPosition: integer("after_position"),
+    // A wait for a message hears none of another tenant. Null: it hears all.
+    tenant: text("tenant"),
   };
   return table(tableName, columns, (step) => [
     uniqueIndex(`${tableName}_name_unique`).on(step.jobId, step.kind, step.name),
@@ -117,6 +120,7 @@ export type QueueMessagesColumns = {
   value: NotNull<Json>;
   idempotencyKey: Text;
   inputHash: Bytes;
+  tenant: Text;
 };
 
 /** The messages table. */
@@ -144,6 +148,8 @@ export function defineMessagesTable<Name extends string>(
     idempotencyKey: text("idempotency_key"),
     // Tells a duplicate from another message with the same idempotency key.
     inputHash: bytes("input_hash"),
+    // The sender's tenant. Null: the waits of all tenants hear it.
+    tenant: text("tenant"),
   };
   return table(tableName, columns, (message) => [
     // Finds the first one of a name and key.

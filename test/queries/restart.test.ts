@@ -47,7 +47,7 @@ const send = (value: string, key = "ada") => rows(SEND, key, value);
 const statements = () => stepStatements(executor, tables, false);
 
 /** Begins a wait, and gives its message if there is one. */
-async function hear(key = "ada"): Promise<unknown> {
+async function hear(key = "ada", tenant: string | null = null): Promise<unknown> {
   const nth = Object.keys(waits).length;
   const name = `wait ${nth}`;
   waits[name] = true;
@@ -59,6 +59,7 @@ async function hear(key = "ada"): Promise<unknown> {
       position: null,
       message: "mail",
       key,
+      tenant,
     },
   });
   return (await statements().endWaits({ attempt, position: 1 + nth * POSITIONS_OF_LOOK }))?.[0]
@@ -178,6 +179,18 @@ test("the ids of taken messages shrink to one number, whatever else was sent or 
   await send("d");
   await untilListed(0);
   expect([await hear(), await hear("ben")]).toEqual(["d", "other"]);
+});
+
+test("the ids shrink past the messages of another tenant", async () => {
+  await rows(`insert into queue_messages (name, key, value, tenant)
+    values ('mail', 'ada', '1', 'beta'), ('mail', 'ada', '2', 'acme')`);
+  expect(await hear("ada", "acme")).toBe(2);
+  const listedAfterRound = async (): Promise<number> => {
+    await nextRound();
+    expect(await hear("ada", "acme")).toBeUndefined();
+    return (await entry()).ids.length;
+  };
+  await expect.poll(listedAfterRound, { timeout: 30_000 }).toBe(0);
 });
 
 test("the ids shrink again on another server, whose transactions have lower numbers", async () => {

@@ -47,9 +47,11 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   READ_PAYLOADS: PAGES,
   REQUEUE_JOBS: BOTH,
   SEARCH_HEADS: BOTH,
-  SEND_MESSAGE: BOTH,
+  SEND_MESSAGE: BOTH.flatMap((hasTenant) => BOTH.map((isKeyed) => ({ isKeyed, hasTenant }))),
   UNBLOCK_HEADS: BOTH,
-  WRITE_STEPS: BOTH,
+  WRITE_STEPS: BOTH.flatMap((hasTenant) =>
+    BOTH.map((isBesideWaits) => ({ isBesideWaits, hasTenant })),
+  ),
 };
 
 type Call = (executor: Executor) => Promise<unknown>;

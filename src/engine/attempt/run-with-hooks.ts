@@ -88,7 +88,8 @@ async function runHooked(
     around === undefined
       ? callHandler(jobs)
       : runAround(options, jobs, (given) => around(hooked, given), callHandler);
-  const ends = jobContext ? asRunningJob(jobContext, first.job.context, run) : run();
+  const running = { context: first.job.context, sharedKeys: first.definition.sharedKeys };
+  const ends = jobContext ? asRunningJob(jobContext, running, run) : run();
   return new Map([...refused, ...(await ends)]);
 }
 

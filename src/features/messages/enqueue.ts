@@ -45,7 +45,7 @@ export interface SendOptions<C = never> {
    * @default no key
    */
   readonly idempotencyKey?: JobKey | null | undefined;
-  /** The context of the subscribers and of `idempotencyKey`, or null for none. @default as for `enqueue` */
+  /** The context of the subscribers, and so the tenant of the message, or null for none. @default as for `enqueue` */
   readonly context?: C | null | undefined;
 }
 
@@ -64,7 +64,8 @@ export interface SendMessage<S extends MessageMap, C = never> {
    *   not order these jobs: their `orderingKey` does.
    * - Every job that waits for this name and key with `step.waitFor` hears it. So does a job that
    *   waits later, if it was enqueued before, or in the same transaction. A subscriber hears only
-   *   the messages that are sent after its own. All tenants share `key`.
+   *   the messages that are sent after its own.
+   * - If the sender has a tenant, the jobs of other tenants do not hear it.
    *
    * All of that happens or none, in one statement, even if you catch an error and commit.
    *
@@ -117,12 +118,16 @@ export function createSend<S extends MessageMap, C>(
     const schema = messageSchema(messages, name);
     const what = `Message "${name}"`;
     const key = messageKeyOf(`${what}: key`, givenKey);
-    const once = idempotencyKeyOf(`${what}: idempotencyKey`, parts, options);
+    const owner = ownerOfCall(parts.jobContext, options.context);
+    const option = `${what}: idempotencyKey`;
+    const givenOnce = keyOf(option, undefined, undefined, options.idempotencyKey);
+    const once = ownKey(option, givenOnce, keyOwnerOf(parts.jobContext, owner));
     const value = parseMessage(name, schema, given, parts.maxPayloadBytes);
     const message: NewMessage = {
       message: name,
       messageKey: key,
       messageValue: value.stored,
+      ...(owner.tenant !== null && { messageTenant: owner.tenant }),
       ...(once !== null && {
         messageIdempotencyKey: once,
         messageInput: `[${JSON.stringify(key)},${keptInput(schema, value)}]`,
@@ -137,16 +142,6 @@ export function createSend<S extends MessageMap, C>(
     return rest.length > 1 ? { created } : undefined;
   }
   return send as unknown as SendMessage<S, C>["send"];
-}
-
-/** The idempotency key of a message belongs to the sender's tenant. A sender without a context has none. */
-function idempotencyKeyOf(
-  what: string,
-  { jobContext }: EnqueueParts,
-  { idempotencyKey, context }: SendOptions<unknown>,
-): string | null {
-  const key = keyOf(what, undefined, undefined, idempotencyKey);
-  return key && ownKey(what, key, keyOwnerOf(jobContext, ownerOfCall(jobContext, context)));
 }
 
 /** Each subscriber parses the value as it is stored, so that all get the same defaults. */

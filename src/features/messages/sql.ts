@@ -19,6 +19,8 @@ export type NewMessage = {
   readonly messageIdempotencyKey?: string;
   /** JSON text of what a duplicate must repeat. Only with an idempotency key. */
   readonly messageInput?: string;
+  /** Left out if the sender has no tenant. */
+  readonly messageTenant?: string;
 };
 
 /** What a statement answers of a message. Each column is one word, since postgres.js may rename columns. */
@@ -38,19 +40,28 @@ const RETURNING = `returning id::text as id, (
     select count(pg_notify('{channel}', '${MESSAGE_SENT}')) from (select from {workers} where waiting and ${IS_ALIVE} limit 1) as worker
   ) as told, ${NOTE_FIRST_SENT} as noted`;
 
-const VALUES =
-  "$message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()";
+/** Which of the optional values a message has. */
+interface MessageShape {
+  readonly isKeyed: boolean;
+  readonly hasTenant: boolean;
+}
+
+const columnsOf = ({ hasTenant }: MessageShape): string =>
+  `name, key, value, sent_at${hasTenant ? ", tenant" : ""}`;
+
+const valuesOf = ({ hasTenant }: MessageShape): string =>
+  `$message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()${hasTenant ? ", $messageTenant::text" : ""}`;
 
 /** The transaction gets its number before the message gets its id. The mark in `steps/messages-sql.ts` relies on that. */
 const HAS_NUMBER = "pg_current_xact_id() is not null";
 
 /** A plain insert, which nobody waits for. */
-const insertKeyless = (condition = ""): string => `
-  insert into {messages} (name, key, value, sent_at)
-  select ${VALUES} where ${HAS_NUMBER}${condition} ${RETURNING}`;
+const insertKeyless = (shape: MessageShape, condition = ""): string => `
+  insert into {messages} (${columnsOf(shape)})
+  select ${valuesOf(shape)} where ${HAS_NUMBER}${condition} ${RETURNING}`;
 
 /** This insert waits for an open transaction that has sent the same idempotency key. */
-const keyedParts = (mayWrite: string): string => `
+const keyedParts = (shape: MessageShape, mayWrite: string): string => `
   message as materialized (
     select hash, ${mayWrite} as may_write, (
       select input_hash is not distinct from hash from {messages}
@@ -59,8 +70,8 @@ const keyedParts = (mayWrite: string): string => `
     from (select ${hashOf("$messageInput::text::jsonb")} as hash) as input
   ),
   sent as (
-    insert into {messages} (name, key, value, sent_at, idempotency_key, input_hash)
-    select ${VALUES}, $messageIdempotencyKey::text, hash from message
+    insert into {messages} (${columnsOf(shape)}, idempotency_key, input_hash)
+    select ${valuesOf(shape)}, $messageIdempotencyKey::text, hash from message
     where may_write and is_same is null and ${HAS_NUMBER}
     on conflict (name, idempotency_key) where idempotency_key is not null do nothing
     ${RETURNING}
@@ -71,28 +82,35 @@ const EARLIER = `(
   from message
 ) as earlier`;
 
-const hasIdempotencyKey = (message: NewMessage): boolean => "messageIdempotencyKey" in message;
+const shapeOf = (message: NewMessage): MessageShape => ({
+  isKeyed: "messageIdempotencyKey" in message,
+  hasTenant: "messageTenant" in message,
+});
 
-const nameOf = (isKeyed: boolean): string => (isKeyed ? "send_keyed_message" : "send_message");
+const nameOf = ({ isKeyed, hasTenant }: MessageShape): string =>
+  `${isKeyed ? "send_keyed_message" : "send_message"}${hasTenant ? "_of_tenant" : ""}`;
 
-const SEND_MESSAGE = statementByShape<boolean>(nameOf, (isKeyed) =>
-  isKeyed ? `with ${keyedParts("true")} select ${EARLIER}` : insertKeyless(),
+const SEND_MESSAGE = statementByShape<MessageShape>(nameOf, (shape) =>
+  shape.isKeyed ? `with ${keyedParts(shape, "true")} select ${EARLIER}` : insertKeyless(shape),
 );
 
 /** Makes the statement for a message without subscribers. It answers a {@link SendAnswer}. */
 export const sendMessage = (tables: TableNames, message: NewMessage): Statement =>
-  SEND_MESSAGE(tables, hasIdempotencyKey(message), message);
+  SEND_MESSAGE(tables, shapeOf(message), message);
 
 /**
  * The gate that inserts a message with its subscribers. The message is inserted if nothing refuses the jobs, and the
  * jobs are inserted if the message is. So a sender takes the message's idempotency key before those of the jobs.
  */
 export function messageGate(message: NewMessage, onAnswer: (answer: SendAnswer) => void): Gate {
-  const isKeyed = hasIdempotencyKey(message);
+  const shape = shapeOf(message);
+  const { isKeyed } = shape;
   return {
-    name: nameOf(isKeyed),
+    name: nameOf(shape),
     parts: (_, mayWrite) =>
-      isKeyed ? keyedParts(mayWrite) : `sent as (${insertKeyless(` and ${mayWrite}`)})`,
+      isKeyed
+        ? keyedParts(shape, mayWrite)
+        : `sent as (${insertKeyless(shape, ` and ${mayWrite}`)})`,
     isOpen: "exists (select from sent)",
     answer: `(select id from sent) as sent${isKeyed ? `, ${EARLIER}` : ""}`,
     values: message,

@@ -3,10 +3,10 @@ import { createHash } from "node:crypto";
 import { type Duration, invalidOption, timeLeftMs } from "../../base/options.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { firstNameOf } from "../../define/earlier-names.js";
-import type { JobDefinition, JobKey, JobMap } from "../../define/job-definition.js";
+import type { JobDefinition, JobKey, JobMap, JobOwner } from "../../define/job-definition.js";
 import { hasNoValue, type MessageMap, messageSchema } from "../../define/messages.js";
 import { parsePayload, readResult, readStored } from "../../define/parse-payload.js";
-import { ownerOf } from "../../define/tenant.js";
+import { NOBODY, ownerOf } from "../../define/tenant.js";
 import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
 import { callEffect, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
@@ -47,6 +47,8 @@ type Call<First> = (first: First, given?: StepTry) => unknown;
 export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings): RunSteps {
   const { jobs, messages, maxStepBytes } = parts;
   const run = new StepRun(held, parts, holdings);
+
+  const owner = (): JobOwner => ownerOf(parts.jobContext, held.job.context);
 
   const textOf = (name: string, value: unknown): string | null => {
     const text = stepValueText(name, value, maxStepBytes);
@@ -124,8 +126,11 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     const schema = messageSchema(messages, message);
     const key = messageKeyOf(`step.waitFor("${message}"): key`, givenKey);
     const { name, shown } = namesOfWait(message, key, options);
-    const begin = async (): Promise<void> =>
-      open({ kind, name, position: null, message, key, ...timeoutOf(message, options) }, true);
+    const begin = async (): Promise<void> => {
+      const { tenant } = held.definition.sharedKeys ? NOBODY : owner();
+      const due = timeoutOf(message, options);
+      await open({ kind, name, position: null, message, key, tenant, ...due }, true);
+    };
     const { value } = await run.wait({ kind, name, shown }, interest, begin);
     if (value === undefined) {
       run.errors.noteFailure();
@@ -195,8 +200,7 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     const { definition } = held;
     const name = definition.presentName ?? held.job.name;
     const { stored, output } = parsePayload(name, definition, payload, parts.maxResultBytes);
-    const owner = ownerOf(parts.jobContext, held.job.context);
-    await run.restart(stored, tagsOf(name, definition, output, owner), interest);
+    await run.restart(stored, tagsOf(name, definition, output, owner()), interest);
   };
 
   const track =

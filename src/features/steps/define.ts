@@ -149,6 +149,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * earlier wait of this job has taken. The step is named after the message and the key, so only a second wait for the
    * same key needs `as`.
    *
+   * A job with a tenant hears no message that another tenant has sent.
+   *
    * Its time is read when the wait first begins. If that is 0 or past, the wait takes a message that is there, or is over at once.
    *
    * @returns Its value; with a time, undefined once that is over. Then a message of `z.void()` gives `true`. With zod,

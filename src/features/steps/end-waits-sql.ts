@@ -29,8 +29,9 @@ const heard = `
   heard as materialized (
     select wait.id, wait.kind, wait.name, message.id as message_id, message.value, message.sent_at as at
     from (
-      select id, job_id, kind, name, message, key, row_number() over (partition by message, key order by id) as nth
-      from open where message is not null
+      -- Waits of 0.2.0 have no tenant. If two waits counted in different lists, they could take the same message.
+      select id, job_id, kind, name, message, key, row_number() over alike as nth, first_value(tenant) over alike as tenant
+      from open where message is not null window alike as (partition by message, key order by id)
     ) as wait
     cross join lateral (${UNHEARD_MESSAGES} order by message.id offset wait.nth - 1 limit 1) as message
   )`;

@@ -29,6 +29,10 @@ const takenUpTo = (entry: string): string => `coalesce((${entry} ->> 'upTo')::bi
 /** SQL for the later ids of an entry, as a set. */
 const takenIds = (entry: string): string => `jsonb_array_elements_text(${entry} -> 'ids')::bigint`;
 
+/** SQL for whether the tenants of a wait and a message let the one hear the other: they are equal, or one has none. */
+export const mayHear = (wait: string, message: string): string =>
+  `(${wait}.tenant = ${message}.tenant) is not false`;
+
 /** SQL for the time since when messages count for a job. */
 export const messagesSince = (jobId: string): string => `greatest(
   (select created_at from {jobs} where id = ${jobId}),
@@ -64,6 +68,7 @@ const earlier = `
   restart_earlier as materialized (
     select job.id as job_id, job.created_at, job.received, start.started_at, start.value,
       (select max(started_at) from {steps} where job_id = job.id and started_at < job.started_at) as went_on_at,
+      (select max(tenant) from {steps} where job_id = job.id) as tenant,
       case when (start.value #>> '{mark,xid}')::xid8 < pg_snapshot_xmin(pg_current_snapshot())
         then (start.value #>> '{mark,lastId}')::bigint end as final_id
     from restart_job as job
@@ -76,7 +81,7 @@ const earlier = `
 /** The entries that have ids, from earlier rounds or from this one. */
 const listed = `
   restart_listed as materialized (
-    select job.job_id, job.final_id, listed.*, ${takenUpTo("job.value -> 'taken' -> listed.name")} as up_to
+    select job.job_id, job.final_id, job.tenant, listed.*, ${takenUpTo("job.value -> 'taken' -> listed.name")} as up_to
     from restart_earlier as job cross join lateral (
       select name, array_agg(id order by id) as ids, max(id) as last_id from (
         select key as name, ${takenIds("value")} as id from jsonb_each(job.value -> 'taken')
@@ -96,7 +101,7 @@ const raised = `
       select min(id) - 1 from (
         select id from {messages} as message
         where message.name = listed.name::jsonb ->> 0 and message.key = listed.name::jsonb ->> 1
-          and id > up_to and id < last_id and sent_at >= ${messagesSince("listed.job_id")}
+          and id > up_to and id < last_id and sent_at >= ${messagesSince("listed.job_id")} and ${mayHear("listed", "message")}
         except select unnest(ids)
       ) as unheard
     ))) end as up_to
@@ -142,12 +147,13 @@ const restartParts = `
   )`;
 
 /**
- * SQL for the messages that the step `wait` may take: those of its name and key that were sent in time, and that
+ * SQL for the messages that the step `wait` may take: those of its name, key and tenant that were sent in time, and that
  * no other wait of the job has taken, in this round or in an earlier one.
  */
 export const UNHEARD_MESSAGES = `
   select id, value, sent_at from {messages} as message
   where message.name = wait.message and message.key = wait.key and message.sent_at >= (select ${messagesSince("wait.job_id")})
+    and ${mayHear("wait", "message")}
     and message.id > ${takenUpTo(takenEntry("wait.job_id", "wait"))}
     and message.id not in (
       select message_id from {steps} where job_id = wait.job_id and kind = 'message' and message_id is not null

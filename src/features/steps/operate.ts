@@ -69,6 +69,8 @@ export interface StoredStep {
   readonly hasLost?: boolean;
   /** True if the wait was closed because the function no longer reaches it. */
   readonly isUnreached?: boolean;
+  /** The tenant of an open wait for a message. It hears no message of another one. */
+  readonly tenant?: string;
   /** The message that a step of kind `message` waits for. */
   readonly message: string | null;
   readonly key: string | null;
@@ -184,6 +186,7 @@ const extras = `json_strip_nulls(case
   ), 'hasLost', nullif(${HAS_LOST}, false))
   when ${HAS_LOST} and races_lost is null then json_build_object('isUnreached', true)
   when ${HAS_LOST} then json_build_object('hasLost', true)
+  when tenant is not null and ended_at is null then json_build_object('tenant', tenant)
 end)`;
 
 const HAS_VALUE = "kind in ('step', 'message')";
@@ -234,7 +237,10 @@ type StepJson = Omit<StoredStep, "startedAt" | "dueAt" | "endedAt" | "value"> & 
   readonly endedAt: number | null;
   /** The value in an array: JSON has no undefined. */
   readonly given: readonly [value: unknown] | null;
-  readonly extras: Pick<StoredStep, "error" | "attempts" | "hasLost" | "isUnreached"> | null;
+  readonly extras: Pick<
+    StoredStep,
+    "error" | "attempts" | "hasLost" | "isUnreached" | "tenant"
+  > | null;
 };
 
 /** What a job without steps has, for those who know that without asking. */
@@ -337,14 +343,19 @@ const NAMED = 5;
 
 /** Says what a step waits for. */
 export function waitText(step: StoredStep, now: Date): string {
-  const { kind, name, dueAt, message, key, children, error, attempts = 0 } = step;
+  const { kind, name, dueAt, children, error, attempts = 0 } = step;
   const until = dueAt === null ? "" : timeText(dueAt, now);
   if (error !== undefined)
     return `It waits for try ${attempts + 1} of step "${name}" at ${until}. The last one threw ${stepErrorText(error)}`;
   if (kind === "sleep") return `It sleeps in step "${name}" until ${until}.`;
   const atMost = until && `, until ${until} at the latest`;
   if (children !== null) return `It waits for ${childrenText(children)}${atMost}.`;
-  return `It waits for message "${message}" with key "${key}"${atMost}.`;
+  return `It waits for ${messageText(step)}${atMost}.`;
+}
+
+function messageText({ message, key, tenant }: StoredStep): string {
+  const from = tenant === undefined ? "" : `, sent by tenant "${tenant}" or without a tenant`;
+  return `message "${message}" with key "${key}"${from}`;
 }
 
 /** Says in a few words how a step has ended, or that it waits. */

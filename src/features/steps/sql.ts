@@ -43,6 +43,8 @@ export interface NewStep {
   readonly dueAt?: string | null;
   readonly message?: string | null;
   readonly key?: string | null;
+  /** The tenant of a wait for a message. Without one, it hears all. Only {@link writeSteps} writes it. */
+  readonly tenant?: string | null;
   /** The jobs that are inserted with it, and that it waits for (`new-children-sql.ts`). */
   readonly children?: readonly NewJob[];
 }
@@ -106,14 +108,14 @@ const valuesOf = ({ step, afterPosition }: StepWrite): Record<Column, string | n
 const ofPause = (column: string): string =>
   `${column} = case when step.kind = 'retry' then excluded.${column} else step.${column} end`;
 
-/** Inserts a step for each row of `held`. `of` gives the SQL for each of the {@link COLUMNS}. */
-const insertSteps = (of: (column: Column) => string): string => `
-  insert into {steps} as step (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at, due_at, message, key)
+/** Inserts a step for each row of `held`. `of` gives the SQL for each of the {@link COLUMNS}. `more` names further columns of `held`. */
+const insertSteps = (of: (column: Column) => string, more = ""): string => `
+  insert into {steps} as step (job_id, job_created_at, kind, name, position, after_position, value, started_at, ended_at, due_at, message, key${more})
   select job_id, created_at, ${of("kind")}, ${of("name")}, ${of("position")}, ${of("after_position")}, ${of("value")}::jsonb,
     statement_timestamp() - ${of("took_ms")} * interval '1 millisecond',
     case when ${of("position")} is not null then statement_timestamp() end,
     coalesce(${of("due_at")}::timestamptz, statement_timestamp() + ${of("due_in_ms")} * interval '1 millisecond'),
-    ${of("message")}, ${of("key")}
+    ${of("message")}, ${of("key")}${more}
   from held
   -- Any row but a pause was written by this statement, whose answer was lost: nobody else writes under this claim.
   on conflict (job_id, kind, name) do update set ${["value", "position", "started_at", "ended_at", "due_at"].map(ofPause).join(", ")}
@@ -137,11 +139,18 @@ const readWritten = ({ id, value, due, cancelled, news }: Row): WrittenStep => (
   hasNews: news === true,
 });
 
-const WRITE_STEPS = statementByShape(
-  (isBesideWaits: boolean) => (isBesideWaits ? "write_steps_beside_waits" : "write_steps"),
-  (isBesideWaits) => `
-  with ${items({ ...COLUMNS, ...(isBesideWaits && { is_beside_waits: "boolean" }) })}, ${HELD}, ${progressed()},
-  written as (${insertSteps((column) => column)}, job_id)
+/** What at least one of the steps in a statement needs. */
+interface WritesShape {
+  readonly isBesideWaits: boolean;
+  readonly hasTenant: boolean;
+}
+
+const WRITE_STEPS = statementByShape<WritesShape>(
+  ({ isBesideWaits, hasTenant }) =>
+    `write_steps${isBesideWaits ? "_beside_waits" : ""}${hasTenant ? "_of_tenants" : ""}`,
+  ({ isBesideWaits, hasTenant }) => `
+  with ${items({ ...COLUMNS, ...(isBesideWaits && { is_beside_waits: "boolean" }), ...(hasTenant && { tenant: "text" }) })}, ${HELD}, ${progressed()},
+  written as (${insertSteps((column) => column, hasTenant ? ", tenant" : "")}, job_id)
   select nth::int, answer, written.id, written.value, due, is_cancelled as cancelled
     ${isBesideWaits ? `, case when is_beside_waits then ${hasNews("written.job_id")} end as news` : ""}
   -- A full join cannot be a nested loop, which would compare each item with each step.
@@ -164,11 +173,14 @@ export async function writeSteps(
     return [column, type === "text" ? textList(list as string[]) : integerList(list as number[])];
   });
   const beside = writes.map(({ isBesideWaits }) => (isBesideWaits ? 1 : 0));
+  const hasTenant = writes.some(({ step }) => step.tenant != null);
+  const shape = { isBesideWaits: beside.includes(1), hasTenant };
   const rows = await executor.run(
-    WRITE_STEPS(tables, beside.includes(1), {
+    WRITE_STEPS(tables, shape, {
       ...itemValues(writes),
       ...Object.fromEntries(lists),
       is_beside_waits: integerList(beside),
+      ...(hasTenant && { tenant: textList(writes.map(({ step }) => step.tenant ?? null)) }),
     }),
   );
   return readAnswers(writes.length, rows, ([row]) => readWritten(row));

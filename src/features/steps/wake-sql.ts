@@ -17,6 +17,7 @@ import {
   openJobsOf,
 } from "../../row/steps.js";
 import { WAKE } from "../../row/transitions.js";
+import { mayHear } from "./messages-sql.js";
 
 /** The payload of a notification that is for every worker: a job was cancelled that a step may wait for. */
 export const CHILD_CANCELLED = "children";
@@ -171,7 +172,7 @@ export const stepsDue = (hasMessages: boolean): DuePiece => ({
       select job_id from wait as step where ${IS_FORGOTTEN}
       union all
       select job_id from {steps} as step join {messages} as sent on sent.name = step.message and sent.key = step.key
-      where step.ended_at is null and sent.delivered_at is null and ${isOwnStep("step")}`,
+      where step.ended_at is null and sent.delivered_at is null and ${mayHear("step", "sent")} and ${isOwnStep("step")}`,
   },
 });
 
@@ -182,13 +183,14 @@ const DELIVER_MESSAGES = statement(
   "deliver_messages",
   `
   with fresh as materialized (
-    select id, name, key from {messages} where delivered_at is null and id > $after::bigint
+    select id, name, key, tenant from {messages} where delivered_at is null and id > $after::bigint
     order by id limit ${MOST_MESSAGES} for no key update skip locked
   ),
   heard as materialized (
     select fresh.id as message_id, wait.job_id from fresh cross join lateral (
       select job_id from {steps} as step
-      where message is not null and ended_at is null and message = fresh.name and key = fresh.key and ${isOwnStep("step")}
+      where message is not null and ended_at is null and message = fresh.name and key = fresh.key
+        and ${mayHear("step", "fresh")} and ${isOwnStep("step")}
       -- As a join, under a query plan that was made for few waits, this compared each message with each wait.
       offset 0
     ) as wait

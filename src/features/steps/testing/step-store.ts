@@ -31,6 +31,7 @@ interface StoredMessage {
   readonly id: number;
   readonly name: string;
   readonly key: string;
+  readonly tenant: string | null;
   readonly value: string;
   readonly atMs: number;
 }
@@ -71,7 +72,7 @@ export interface StepStore {
   /** If the child is due later, time passes until then. */
   endChild(id: number, end: Omit<ChildEnd, "id">): void;
   /** @param value As JSON text. */
-  send(name: string, key: string, value: string): void;
+  send(name: string, key: string, value: string, tenant: string | null): void;
 }
 
 /** When a job is due that is enqueued at this time. */
@@ -115,12 +116,13 @@ export function createStepStore(admission: Admission): StepStore {
     return step.dueInMs == null ? null : nowMs() + step.dueInMs;
   };
 
-  const heard = ({ message, key, openedAtMs, dueAtMs }: StoredStep): End | undefined => {
+  const heard = ({ message, key, tenant, openedAtMs, dueAtMs }: StoredStep): End | undefined => {
     const taken = new Set(steps.map(({ messageId }) => messageId));
     const first = messages.find(
       (sent) =>
         sent.name === message &&
         sent.key === key &&
+        (sent.tenant === tenant || sent.tenant === null || tenant === null) &&
         !taken.has(sent.id) &&
         !takenBefore.has(sent.id),
     );
@@ -175,6 +177,7 @@ export function createStepStore(admission: Admission): StepStore {
       tookMs: step.tookMs ?? 0,
       message: step.message ?? null,
       key: step.key ?? null,
+      tenant: step.tenant ?? null,
       messageId: null,
       jobs: null,
       executor,
@@ -329,12 +332,13 @@ export function createStepStore(admission: Admission): StepStore {
           : child,
       );
     },
-    send(name, key, value) {
+    send(name, key, value, tenant) {
       lastEvent += 1;
       const sent = {
         id: lastEvent,
         name,
         key,
+        tenant,
         value: inJsonbOrder(value),
         atMs: nowMs(),
       };

@@ -22,6 +22,7 @@ export interface StoredStep {
   readonly tookMs: number;
   readonly message: string | null;
   readonly key: string | null;
+  readonly tenant: string | null;
   /** The message that ended it. */
   readonly messageId: number | null;
   /** The ids of the jobs that it waits for. */

@@ -10,6 +10,7 @@ import { definitionOf } from "../../../define/define-jobs.js";
 import type { JobKey, JobMap, PayloadInput, ResultInput } from "../../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../../define/messages.js";
 import { parseMessage, parseResult } from "../../../define/parse-payload.js";
+import { checkTenant } from "../../../define/tenant.js";
 import { errorLine, storedError } from "../../../engine/attempt/outcome.js";
 import { messageKeyOf } from "../../../enqueue/options.js";
 import { QueueError } from "../../../errors.js";
@@ -75,7 +76,15 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
    */
   record(name: string, value?: unknown): void;
   /** Sends a message, as `queue.send` does. */
-  send<N extends keyof S & string>(message: N, key: JobKey, value: MessageInput<S[N]>): void;
+  send<N extends keyof S & string>(
+    message: N,
+    key: JobKey,
+    value: MessageInput<S[N]>,
+    options?: {
+      /** The sender's tenant. A job of another tenant does not hear the message. @default none */
+      readonly tenant?: string | number | null | undefined;
+    },
+  ): void;
   /**
    * Ends a job that a step has enqueued: the first one of this name that is open. If it is due later, time passes
    * until then.
@@ -205,10 +214,17 @@ export function createTestSteps<M extends JobMap, S extends MessageMap>(
         );
       store.record(name, stepValueText(name, value, queue.maxStepBytes));
     },
-    send(message, givenKey, value) {
+    send(message, givenKey, value, given = {}) {
+      refuseUnknownOptions("steps.send()", given, ["tenant"]);
+      const tenant = checkTenant("steps.send(): tenant", given.tenant);
       const schema = messageSchema(messages, message);
       const key = messageKeyOf(`Message "${message}": key`, givenKey);
-      store.send(message, key, parseMessage(message, schema, value, maxPayloadBytes).stored);
+      store.send(
+        message,
+        key,
+        parseMessage(message, schema, value, maxPayloadBytes).stored,
+        tenant,
+      );
     },
     endJob(name, ...[result]) {
       const definition = definitionOf(jobs, name);

@@ -3181,6 +3181,7 @@ restart_earlier as materialized (
   start.started_at,
   start.value,
   (select max(started_at) from {steps} where job_id = job.id and started_at < job.started_at) as went_on_at,
+  (select max(tenant) from {steps} where job_id = job.id) as tenant,
   case
   when (start.value #>> '{mark,xid}')::xid8 < pg_snapshot_xmin(pg_current_snapshot()) then (start.value #>> '{mark,lastId}')::bigint end as final_id
   from restart_job as job
@@ -3190,6 +3191,7 @@ restart_earlier as materialized (
 restart_listed as materialized (
   select job.job_id,
   job.final_id,
+  job.tenant,
   listed.*,
   coalesce((job.value -> 'taken' -> listed.name ->> 'upTo')::bigint, 0) as up_to
   from restart_earlier as job
@@ -3231,7 +3233,8 @@ restart_raised as materialized (
           and sent_at >= greatest(
             (select created_at from {jobs} where id = listed.job_id),
             (select started_at from {steps} where job_id = listed.job_id and kind = 'start')
-          ) except
+          )
+          and (listed.tenant = message.tenant) is not false except
           select unnest(ids)
         ) as unheard
       )

@@ -43,9 +43,42 @@ select (
   from message
 ) as earlier
 
+-- send_keyed_message_of_tenant
+with message as materialized (select hash, true as may_write, ( select … 301 characters as in send_keyed_message),
+sent as (
+  insert into {messages} (name, key, value, sent_at, tenant, idempotency_key, input_hash)
+  select $message::text,
+  $messageKey::text,
+  $messageValue::text::jsonb,
+  statement_timestamp(),
+  $messageTenant::text,
+  $messageIdempotencyKey::text,
+  hash
+  from message
+  where may_write and is_same is null and pg_current_xact_id() is not null
+  on conflict (name, idempotency_key)
+  where idempotency_key is not null do nothing
+  returning id::text as id,
+  (select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as told,
+  set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in send_keyed_message) as noted
+)
+select (select case when is_same then 'same' whe … 146 characters as in send_keyed_message) as earlier
+
 -- send_message
 insert into {messages} (name, key, value, sent_at)
 select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()
+where pg_current_xact_id() is not null
+returning id::text as id,
+(select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as told,
+set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in send_keyed_message) as noted
+
+-- send_message_of_tenant
+insert into {messages} (name, key, value, sent_at, tenant)
+select $message::text,
+$messageKey::text,
+$messageValue::text::jsonb,
+statement_timestamp(),
+$messageTenant::text
 where pg_current_xact_id() is not null
 returning id::text as id,
 (select count(pg_notify('{channel}', 'mes … 168 characters as in send_keyed_message) as told,

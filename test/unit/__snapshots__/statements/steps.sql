@@ -161,7 +161,7 @@ from tried
 
 -- deliver_messages
 with fresh as materialized (
-  select id, name, key
+  select id, name, key, tenant
   from {messages}
   where delivered_at is null and id > $after::bigint
   order by id
@@ -178,6 +178,7 @@ heard as materialized (
     and ended_at is null
     and message = fresh.name
     and key = fresh.key
+    and (step.tenant = fresh.tenant) is not false
     and not (
       (
         coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = step.job_id limit 1)
@@ -272,9 +273,16 @@ seen as materialized (
     heard as materialized (
       select wait.id, wait.kind, wait.name, message.id as message_id, message.value, message.sent_at as at
       from (
-        select id, job_id, kind, name, message, key, row_number() over (partition by message, key order by id) as nth
+        select id,
+        job_id,
+        kind,
+        name,
+        message,
+        key,
+        row_number() over alike as nth,
+        first_value(tenant) over alike as tenant
         from open
-        where message is not null
+        where message is not null window alike as (partition by message, key order by id)
       ) as wait
       cross join lateral (
         select id, value, sent_at
@@ -287,6 +295,7 @@ seen as materialized (
             (select started_at from {steps} where job_id = wait.job_id and kind = 'start')
           )
         )
+        and (wait.tenant = message.tenant) is not false
         and message.id > coalesce(
           (
             (
@@ -557,7 +566,7 @@ seen as materialized (
   from held
   cross join lateral (
     with open as materialized (select * from {steps} where job_id = hel … 119 characters as in end_waits),
-    heard as materialized (select wait.id, wait.kind, wait.name, me … 1211 characters as in end_waits),
+    heard as materialized (select wait.id, wait.kind, wait.name, me … 1323 characters as in end_waits),
     ready as materialized (select id, kind, name, children, value,  … 260 characters as in end_waits),
     large as materialized ( select min(id) as id, count(*) > 1 as has_more from ready where is_large and id > held.after ),
     answered as materialized (
@@ -1043,7 +1052,9 @@ select json_build_object(
             )
             when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)
             and races_lost is null then json_build_object('isUnreached', true)
-            when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then json_build_object('hasLost', true) end
+            when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then json_build_object('hasLost', true)
+            when tenant is not null
+            and ended_at is null then json_build_object('tenant', tenant) end
           ),
           'startedAt',
           date_part('epoch', started_at) * 1000,
@@ -1609,6 +1620,7 @@ written as (
         where message.name = wait.message
         and message.key = wait.key
         and message.sent_at >= (select greatest( (select created_at from … 153 characters as in end_waits)
+        and (wait.tenant = message.tenant) is not false
         and message.id > coalesce((( select start.value -> 'taken' -> json … 188 characters as in end_waits)
         and message.id not in (select message_id from {steps} where job … 331 characters as in end_waits)
       ) as message
@@ -1761,9 +1773,157 @@ when is_beside_waits then (
   and kind in ('sleep', 'message', 'jobs', 'retry')
   and ended_at is null
   and case
-  when message is not null then (select id from ( select id, value, sent_ … 903 characters as in write_step_beside_waits) is not null
+  when message is not null then (select id from ( select id, value, sent_ … 951 characters as in write_step_beside_waits) is not null
   when children is not null then (select id from {jobs} as child where chi … 117 characters as in write_step_beside_waits) is null end
   limit 1
 ) is not null end as news
+from tried full
+join written on written.job_id = case when answer is null then tried.job_id end
+
+-- write_steps_beside_waits_of_tenants
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $kind::text::text[],
+    $name::text::text[],
+    $position::text::int[],
+    $after_position::text::int[],
+    $value::text::text[],
+    $took_ms::text::float8[],
+    $due_in_ms::text::float8[],
+    $due_at::text::text[],
+    $message::text::text[],
+    $key::text::text[],
+    $is_beside_waits::text::boolean[],
+    $tenant::text::text[]
+  ) with ordinality as item(
+    job_id,
+    version,
+    claimed_us,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    took_ms,
+    due_in_ms,
+    due_at,
+    message,
+    key,
+    is_beside_waits,
+    tenant,
+    nth
+  )
+),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step),
+written as (
+  insert into {steps} as step (
+    job_id,
+    job_created_at,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    started_at,
+    ended_at,
+    due_at,
+    message,
+    key,
+    tenant
+  )
+  select job_id,
+  created_at,
+  kind,
+  name,
+  position,
+  after_position,
+  value::jsonb,
+  statement_timestamp() - took_ms * interval '1 millisecond',
+  case
+  when position is not null then statement_timestamp() end,
+  coalesce(due_at::timestamptz, statement_timestamp() + due_in_ms * interval '1 millisecond'),
+  message,
+  key,
+  tenant
+  from held
+  on conflict (job_id, kind, name) do update
+  set value = case
+  when step.kind = 'retry' then excluded.value
+  else step.value end,
+  position = case
+  when step.kind = 'retry' then excluded.position
+  else step.position end,
+  started_at = case
+  when step.kind = 'retry' then excluded.started_at
+  else step.started_at end,
+  ended_at = case
+  when step.kind = 'retry' then excluded.ended_at
+  else step.ended_at end,
+  due_at = case
+  when step.kind = 'retry' then excluded.due_at
+  else step.due_at end
+  returning step.id::text as id,
+  step.value::text as value,
+  (date_part('epoch', step.due_at - statement_timestamp()) * 1000)::text as due,
+  job_id
+)
+select nth::int,
+answer,
+written.id,
+written.value,
+due,
+is_cancelled as cancelled ,
+case
+when is_beside_waits then (select id from {steps} as wait where job … 1308 characters as in write_steps_beside_waits) is not null end as news
+from tried full
+join written on written.job_id = case when answer is null then tried.job_id end
+
+-- write_steps_of_tenants
+with item as materialized (
+  select *
+  from unnest(
+    $job_id::text::bigint[],
+    $version::text::int[],
+    $claimed_us::text::float8[],
+    $kind::text::text[],
+    $name::text::text[],
+    $position::text::int[],
+    $after_position::text::int[],
+    $value::text::text[],
+    $took_ms::text::float8[],
+    $due_in_ms::text::float8[],
+    $due_at::text::text[],
+    $message::text::text[],
+    $key::text::text[],
+    $tenant::text::text[]
+  ) with ordinality as item(
+    job_id,
+    version,
+    claimed_us,
+    kind,
+    name,
+    position,
+    after_position,
+    value,
+    took_ms,
+    due_in_ms,
+    due_at,
+    message,
+    key,
+    tenant,
+    nth
+  )
+),
+tried as materialized (select item.*, job.*, case when job.crea … 741 characters as in change_steps),
+held as not materialized (select * from tried where answer is null),
+progressed as (update {jobs} as job set attempts = 1, e … 132 characters as in write_step),
+written as (insert into {steps} as step (job_id, job … 1096 characters as in write_steps_beside_waits_of_tenants)
+select nth::int, answer, written.id, written.value, due, is_cancelled as cancelled
 from tried full
 join written on written.job_id = case when answer is null then tried.job_id end

@@ -181,6 +181,7 @@ from (
       join {messages} as sent on sent.name = step.message and sent.key = step.key
       where step.ended_at is null
       and sent.delivered_at is null
+      and (step.tenant = sent.tenant) is not false
       and not (( coalesce(step.job_created_at, step.end … 138 characters as in find_jobs_left_to_duties)
     )
   )
