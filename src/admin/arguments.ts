@@ -10,12 +10,13 @@ import type { Executor, PgExecutor } from "../db/executor.js";
 import { writingExecutor } from "../db/read-only.js";
 import type { TableNames } from "../db/table-names.js";
 import { allNamesOf, presentNameOf } from "../define/earlier-names.js";
-import type { JobContext } from "../define/job-context.js";
+import { currentTenant, type JobContext } from "../define/job-context.js";
 import type { JobKey } from "../define/job-definition.js";
 import type { QueueLimits } from "../define/queue-limits.js";
-import { checkTenant, isKeyOfTenant, keyOfTenant } from "../define/tenant.js";
+import { checkTenant, isKeyOfTenant, storedForm } from "../define/tenant.js";
 import { messageKeyOf as requiredKeyOf } from "../enqueue/options.js";
 import { QueueError } from "../errors.js";
+import { wantedTags } from "../features/tags/define.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 
 /** The parts of a job definition that the admin uses. */
@@ -73,13 +74,35 @@ export function checkIds(option: string, ids: readonly unknown[]): void {
 export interface OfTenant {
   /**
    * The tenant of the key, or null for none. It is needed if the queue's context names tenants, unless the key is
-   * given as it is stored, or its job has `sharedKeys`.
+   * given as it is stored, or its job has `sharedKeys`. An ordering key names no job: for a shared one, write null.
    */
   readonly tenant?: string | number | null | undefined;
 }
 
 /** What a key is looked up in. */
 export type KeyedQueue = Pick<AdminQueue, "jobs" | "jobContext">;
+
+const hasSharedKeys = (jobs: AnyJobs, name: string | undefined): boolean =>
+  name !== undefined && jobs[presentNameOf(jobs, name)]?.sharedKeys === true;
+
+/**
+ * Checks the tags of a filter, and gives them as JSON text.
+ *
+ * @throws {QueueError} `INVALID_OPTION` as {@link wantedTags} does, and when a tenant is current and the tags name none.
+ */
+export function tagsOfFilter(
+  who: string,
+  { jobs, jobContext }: KeyedQueue,
+  { name, tags }: { readonly name?: string | undefined; readonly tags?: unknown },
+): string {
+  const wanted = wantedTags(`${who}: tags`, tags);
+  if (Object.hasOwn(tags as object, "tenant") || hasSharedKeys(jobs, name)) return wanted;
+  if (jobContext === undefined || currentTenant(jobContext) === null) return wanted;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${who}: a tenant is current, and these tags would mean the jobs of all tenants. Add the tag tenant.`,
+  );
+}
 
 /**
  * Gives a key as it is stored.
@@ -93,12 +116,12 @@ export function storedKeyOf(
   key: string,
 ): string {
   const tenant = checkTenant(`${who}: tenant`, given);
-  if (name !== undefined && jobs[presentNameOf(jobs, name)]?.sharedKeys) return key;
-  if (tenant !== null) return keyOfTenant(tenant, key);
+  if (hasSharedKeys(jobs, name)) return key;
+  if (tenant !== null) return storedForm(`${who}: the key`, tenant, key);
   if (given === null || !jobContext?.tenant || isKeyOfTenant(key)) return key;
   throw new QueueError(
     "INVALID_OPTION",
-    `${who}: each tenant has keys of its own. Give the tenant too, or tenant: null for a key of none.`,
+    `${who}: each tenant has keys of its own. Give the tenant too, or tenant: null for a key that is shared or of none.`,
   );
 }
 
@@ -141,7 +164,12 @@ export const isByKey = (given: unknown): given is ByIdempotencyKey | ByOrderingK
 export function byIdempotencyKey(who: string, given: ByIdempotencyKey, of: KeyedQueue): KeyRequest {
   refuseUnknownOptions(who, given, ["name", "idempotencyKey", "tenant"]);
   checkText(`${who}: name`, given.name);
-  const key = storedKeyOf(who, of, given, requiredKeyOf(`${who}: idempotencyKey`, given.idempotencyKey));
+  const key = storedKeyOf(
+    who,
+    of,
+    given,
+    requiredKeyOf(`${who}: idempotencyKey`, given.idempotencyKey),
+  );
   return { kind: "idempotency", key, within: allNamesOf(of.jobs, given.name), states: JOB_STATES };
 }
 

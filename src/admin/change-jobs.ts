@@ -77,11 +77,21 @@ export function changesOf<A>(
     },
     async many(db, jobs) {
       if (isByTags(jobs)) {
-        const request = byTags(`${who}Many()`, jobs, names, USUAL_STATES[who]);
+        const request = byTags(
+          `${who}Many()`,
+          jobs,
+          { jobs: names, jobContext },
+          USUAL_STATES[who],
+        );
         return changeTagged(change, callOf(`${who}Many`, db), request, who === "cancel" ? 3 : 1);
       }
       if (isByKey(jobs)) {
-        const key = byOrderingKey(`${who}Many()`, jobs, { jobs: names, jobContext }, USUAL_STATES[who]);
+        const key = byOrderingKey(
+          `${who}Many()`,
+          jobs,
+          { jobs: names, jobContext },
+          USUAL_STATES[who],
+        );
         return changeByKey(callOf(`${who}Many`, db), key);
       }
       checkIds(`${who}Many(): ids`, jobs);

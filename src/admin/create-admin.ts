@@ -8,6 +8,7 @@ import {
 } from "../base/options.js";
 import type { TableNames } from "../db/table-names.js";
 import { allNamesOf } from "../define/earlier-names.js";
+import type { JobContext } from "../define/job-context.js";
 import type { TagFilter } from "../define/job-definition.js";
 import type { Admin } from "./admin.js";
 import { type AnyJobs, checkId, executorOf } from "./arguments.js";
@@ -32,6 +33,13 @@ import { listPausedQueues, listWorkers, pauseQueue, resumeQueue } from "./sql/qu
 import { getJob } from "./sql/stored-job.js";
 import { byTags, countTaggedJobs, findTaggedIds, isByTags } from "./tag-lookup.js";
 
+/** The names of tags. In a queue with a context `C`, a job that has tags also has the tag `tenant`. */
+type WithTenant<T extends string, C> = unknown extends C
+  ? T
+  : T extends string
+    ? T | "tenant"
+    : never;
+
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
 
 /**
@@ -48,9 +56,13 @@ const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin(
  *   await admin.cancel(tx, jobId);
  * });
  */
-export function createAdmin<const M extends AnyJobs>(options: {
-  readonly queue: { readonly jobs: M; readonly tables: TableNames };
-}): Admin<keyof M & string, TagFilter<NonNullable<M[keyof M]["~tagNames"]>>> {
+export function createAdmin<const M extends AnyJobs, C = unknown>(options: {
+  readonly queue: {
+    readonly jobs: M;
+    readonly tables: TableNames;
+    readonly jobContext?: JobContext<C> | undefined;
+  };
+}): Admin<keyof M & string, TagFilter<WithTenant<NonNullable<M[keyof M]["~tagNames"]>, C>>> {
   refuseUnknownOptions("createAdmin()", options, ["queue"], QUEUE_ITSELF);
   const { queue } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))
@@ -82,10 +94,10 @@ export function createAdmin<const M extends AnyJobs>(options: {
     async listJobIds(db, selection) {
       const executor = executorOf("listJobIds", db);
       if (!isByTags(selection)) return listJobIds(executor, tables, checkSelection(selection));
-      return (await findTaggedIds(executor, tables, byTags("listJobIds()", selection, jobs))).ids;
+      return (await findTaggedIds(executor, tables, byTags("listJobIds()", selection, queue))).ids;
     },
     async countTaggedJobs(db, filter) {
-      const request = byTags("countTaggedJobs()", filter, jobs);
+      const request = byTags("countTaggedJobs()", filter, queue);
       return countTaggedJobs(executorOf("countTaggedJobs", db), tables, request);
     },
     async countJobs(db, options = {}) {

@@ -85,7 +85,7 @@ export const keyLookup = ({ tables, jobs, jobContext }: AdminQueue): KeyLookup<s
     checkInteger("findJobs(): afterId", afterId, 0, Number.MAX_SAFE_INTEGER);
     const executor = executorOf("findJobs", db);
     if (isByTags(given))
-      return findTaggedJobs(executor, tables, byTags("findJobs()", given, jobs), {
+      return findTaggedJobs(executor, tables, byTags("findJobs()", given, { jobs, jobContext }), {
         limit,
         afterId,
       });

@@ -4,17 +4,16 @@ import type { Executor } from "../db/executor.js";
 import { readIntegers, readJson, statement, textList, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { withoutJit } from "../db/transaction-settings.js";
-import { allNamesOf, type JobNames } from "../define/earlier-names.js";
+import { allNamesOf } from "../define/earlier-names.js";
 import type { TagFilter } from "../define/job-definition.js";
 import { PAUSED } from "../engine/claim/request.js";
 import { isHeldBack } from "../features/limits/state-sql.js";
-import { wantedTags } from "../features/tags/define.js";
 import { allTagged, newestTagged, tagValues } from "../features/tags/sql.js";
 import { ERROR_KIND } from "../row/error-kind.js";
 import type { StoredJob } from "../row/read.js";
 import { hasStatus, isHolder, shownLimitKey, shownWait } from "../row/states.js";
 import { JOB_STATES, type JobOutcome, type JobState, type WaitsFor } from "../row/types.js";
-import type { KeyState } from "./arguments.js";
+import { type KeyedQueue, type KeyState, tagsOfFilter } from "./arguments.js";
 import { type JobSelection, kindOf } from "./job-pages.js";
 import { ownTransaction } from "./sql/change-jobs.js";
 import { readStoredJob, storedJobColumns, withChildrenCounted } from "./sql/stored-job.js";
@@ -62,18 +61,18 @@ export const isByTags = (given: unknown): given is ByTags => isObject(given) && 
 export function byTags(
   who: string,
   given: ByTags,
-  jobs: JobNames,
+  of: KeyedQueue,
   usual: readonly KeyState[] = JOB_STATES,
 ): TagsRequest {
   refuseUnknownOptions(who, given, ["tags", "status", "name", "queue", "error"]);
-  const { tags, status, name, queue, error } = given;
+  const { status, name, queue, error } = given;
   const states = status === undefined ? usual : statesOf(`${who}: status`, status);
   if (name !== undefined) checkText(`${who}: name`, name);
   if (queue !== undefined) checkText(`${who}: queue`, queue);
   return {
-    tags: wantedTags(`${who}: tags`, tags),
+    tags: tagsOfFilter(who, of, given),
     states,
-    names: name === undefined ? null : allNamesOf(jobs, name),
+    names: name === undefined ? null : allNamesOf(of.jobs, name),
     queue: queue ?? null,
     kind: error === undefined ? null : kindOf(`${who}: error`, error),
   };

@@ -3,12 +3,20 @@
 import { byOrderingKey, type KeyState } from "../admin/arguments.js";
 import type { ByIdempotencyKey, ByOrderingKey, ByTags } from "../admin/index.js";
 import { findIds } from "../admin/key-lookup.js";
-import { readTags } from "../admin/report/texts.js";
+import { readTags, shellWord } from "../admin/report/texts.js";
 import { byTags, findTaggedIds } from "../admin/tag-lookup.js";
 import { drizzleExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
+import { isKeyOfTenant, keyOfTenant } from "../define/tenant.js";
 import type { JobState } from "../row/types.js";
-import { type CommandOptions, type OpenQueue, type OptionValues, UsageError } from "./command.js";
+import {
+  type Answer,
+  type CommandOptions,
+  type OpenQueue,
+  type OptionValues,
+  UsageError,
+} from "./command.js";
+import { printable } from "./output.js";
 
 /** The options that select jobs, the same for all commands. */
 export const filterOptions = (states: readonly JobState[]) =>
@@ -70,6 +78,18 @@ export const keyOptions = {
   },
 } as const satisfies CommandOptions;
 
+/** What to add to an answer that a key has found nothing. The command line cannot know whether the app has tenants. */
+export const keyHint = (key: string | undefined): string =>
+  key === undefined || isKeyOfTenant(key)
+    ? ""
+    : ` If it is a tenant's key, give it as it is stored: ${printable(shellWord(keyOfTenant("<tenant>", key)))}`;
+
+/** Adds that hint to an answer, if `--key` or `--ordering-key` is given. */
+export const withKeyHint = (answer: Answer, given: OptionValues<typeof keyOptions>): Answer => ({
+  ...answer,
+  text: (output) => answer.text(output) + keyHint(given.key ?? given["ordering-key"]),
+});
+
 type Filter = keyof typeof keyOptions | "name" | "queue" | "status" | "error";
 type Given = { readonly [K in Filter]?: string | undefined } & OptionValues<typeof tagOption>;
 
@@ -120,8 +140,13 @@ export async function idsOf(
   usual: readonly KeyState[],
 ): Promise<readonly number[]> {
   if ("tags" in key)
-    return (await findTaggedIds(drizzleExecutor(db), tables, byTags("findJobs()", key, {}, usual)))
-      .ids;
+    return (
+      await findTaggedIds(
+        drizzleExecutor(db),
+        tables,
+        byTags("findJobs()", key, { jobs: {} }, usual),
+      )
+    ).ids;
   if ("idempotencyKey" in key) {
     const job = await admin.findJob(db, key);
     return job === undefined ? [] : [job.id];

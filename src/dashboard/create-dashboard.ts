@@ -86,7 +86,8 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     "showPayloads",
   ]);
   const { queue, db, basePath, authorize, showPayloads = false } = options;
-  const admin = createAdmin({ queue });
+  // Operators see all tenants and give keys as they are stored, so their admin knows no context.
+  const admin = createAdmin({ queue: queue && { ...queue, jobContext: undefined } });
   checkFunction("createDashboard(): authorize", authorize);
   checkFunction("createDashboard(): db.execute", (db as Partial<PgExecutor> | undefined)?.execute);
   checkBoolean("createDashboard(): showPayloads", showPayloads);

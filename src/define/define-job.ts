@@ -128,12 +128,12 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    */
   readonly limitKey?: ((payload: SchemaOutput<S>, owner: JobOwner) => JobKey | null) | undefined;
   /**
-   * Derives tags from the parsed payload and the tenant, by which the admin finds, counts and cancels
+   * Derives tags from the parsed payload, beside the tag `tenant` for its tenant, by which the admin finds, counts and cancels
    * jobs. At most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes.
    *
    * A job gets no tags from the job that enqueues it. @default no tags
    * @example
-   * defineJob({ payload: z.object({ order: z.int() }), tags: ({ order }, { tenant }) => ({ tenant, order }) });
+   * defineJob({ payload: z.object({ order: z.int() }), tags: ({ order }) => ({ order }) });
    */
   readonly tags?: ((payload: SchemaOutput<S>, owner: JobOwner) => Tags<T> | null) | undefined;
   /**

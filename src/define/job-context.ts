@@ -87,12 +87,32 @@ export function asRunningJob<T>(
 }
 
 /** Null if the tenant cannot be found. Outside of a request, `current` may throw. */
-function tenantIn(jobContext: JobContext, read: JobContext["current"]): string | null {
+export function tenantIn(jobContext: JobContext, read: JobContext["current"]): string | null {
   try {
     return jobContext.tenant ? ownerOf(jobContext, read?.()).tenant : null;
   } catch {
     return null;
   }
+}
+
+/** The tenant that `current` names, otherwise that of the running job. Null if there is none. */
+export const currentTenant = (jobContext: JobContext): string | null =>
+  tenantIn(jobContext, jobContext.current) ?? runningJob.get()?.expected[0] ?? null;
+
+/**
+ * Refuses a call that would act for the running job's tenant, while the handler has made another one current.
+ *
+ * @param remedy A sentence that says what to do.
+ * @throws {QueueError} `INVALID_OPTION`
+ */
+export function refuseOtherTenant(remedy: string): void {
+  const job = runningJob.get();
+  const tenant = job === undefined ? null : tenantIn(job.jobContext, job.jobContext.current);
+  if (tenant === null || job?.expected.includes(tenant)) return;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `The current context has another tenant than the running job. ${remedy}`,
+  );
 }
 
 /**
@@ -103,13 +123,8 @@ function tenantIn(jobContext: JobContext, read: JobContext["current"]): string |
  * @throws {QueueError} `INVALID_OPTION` when the handler has made another tenant current, and so means that one.
  */
 function inheritedFrom(): RunningJob | undefined {
-  const job = runningJob.get();
-  const tenant = job === undefined ? null : tenantIn(job.jobContext, job.jobContext.current);
-  if (tenant === null || job?.expected.includes(tenant)) return job;
-  throw new QueueError(
-    "INVALID_OPTION",
-    "The current context has another tenant than the running job. In a handler, pass the option context to act for another tenant.",
-  );
+  refuseOtherTenant("In a handler, pass the option context to act for another tenant.");
+  return runningJob.get();
 }
 
 /**

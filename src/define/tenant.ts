@@ -45,12 +45,27 @@ export function ownerOf(tenancy: Tenancy | undefined, context: unknown): JobOwne
 export const ownerOfStored = (tenancy: Tenancy | undefined, context: string | null): JobOwner =>
   tenancy?.tenant ? ownerOf(tenancy, JSON.parse(context ?? "null")) : NOBODY;
 
+/** How the stored key of any tenant begins. */
+export const TENANT_PREFIX = 'tenant:"';
+
 /** Whether a key has the form in which that of a tenant is stored. */
-export const isKeyOfTenant = (key: string): boolean => key.startsWith('tenant:"');
+export const isKeyOfTenant = (key: string): boolean => key.startsWith(TENANT_PREFIX);
 
 /** The key of a tenant as it is stored. The quotes of JSON tell where the tenant ends. */
 export const keyOfTenant = (tenant: string, key: string): string =>
   `tenant:${JSON.stringify(tenant)}:${key}`;
+
+/**
+ * Gives a key of a tenant as it is stored. A key that has this form already stays as it is, so a handler or an
+ * operator may pass on what they were shown.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when it is the stored key of another tenant.
+ */
+export function storedForm(what: string, tenant: string, key: string): string {
+  if (!isKeyOfTenant(key)) return keyOfTenant(tenant, key);
+  if (key.startsWith(keyOfTenant(tenant, ""))) return key;
+  throw invalidOption(what, "a key without the prefix of another tenant", key);
+}
 
 /** The longest key as it is stored, in bytes of UTF-8. An index entry cannot hold much more. */
 export const MAX_KEY_BYTES = 512;
@@ -83,7 +98,7 @@ export function ownKey<Key extends string | null>(
     if (isKeyOfTenant(key)) throw invalidOption(what, "a key without the prefix of a tenant", key);
     return key;
   }
-  const own = keyOfTenant(owner.tenant, key);
+  const own = storedForm(what, owner.tenant, key);
   checkText(`${what}, with its tenant,`, own, MAX_KEY_BYTES);
   return own;
 }

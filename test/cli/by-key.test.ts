@@ -39,3 +39,20 @@ test("jobs are found and changed by their keys", { timeout: 120_000 }, async () 
     jobs: [{ id: 3, answer: "skipped" }],
   });
 });
+
+test("a key that finds nothing gets a hint at the form of a tenant's key", {
+  timeout: 120_000,
+}, async () => {
+  const lines = [
+    "job --name pay --key z",
+    "jobs --queue q --ordering-key z",
+    "requeue --name pay --key z",
+    "cancel --queue q --ordering-key z",
+    "journal --name pay --key z",
+    "user-schedules --key z",
+    "pause-schedule pay --key z",
+  ];
+  for (const { output } of await Promise.all(lines.map(run)))
+    expect(output).toContain(`'tenant:"<tenant>":z'`);
+  expect((await run('user-schedules --key tenant:"acme":z')).output).not.toContain("<tenant>");
+});

@@ -49,8 +49,9 @@ test("what is combined keeps its types", () => {
   expectTypeOf<keyof typeof queue.jobs>().toEqualTypeOf<"charge" | "ship" | "index">();
   expectTypeOf(queue.jobs.charge).toEqualTypeOf(billingJobs.charge);
   expectTypeOf<keyof typeof shop>().toEqualTypeOf<"ship" | "index">();
+  void createAdmin({ queue }).findJobs(db, { tags: { tenant: "ada", order: "7" } });
   // @ts-expect-error No job has this tag.
-  void createAdmin({ queue }).findJobs(db, { tags: { tenant: "ada" } });
+  void createAdmin({ queue }).findJobs(db, { tags: { user: "ada" } });
   // @ts-expect-error No folder declares the message of "ship".
   createQueue({ jobs: combine(billingJobs, shopJobs) });
 });

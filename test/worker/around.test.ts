@@ -58,9 +58,9 @@ describe("run", () => {
     ["a restart", ({ step }) => step.restart(undefined), "wait", { isDone: false }],
     ["an error", throws, "retry", OWN],
     ["an error of a step", ({ step }) => step("a", () => Promise.reject(OWN)), "retry", OWN],
-    ["a snooze", () => Promise.reject(snooze), "snooze", snooze],
+    ["a snooze", () => Promise.reject(snooze), "snooze", { isDone: false }],
     ["a lost lease", aborted, "lost", code("LEASE_LOST"), "LEASE_LOST"],
-    ["a cancel", aborted, "cancel", code("JOB_CANCELLED"), "JOB_CANCELLED"],
+    ["a cancel", aborted, "cancel", { isDone: false }, "JOB_CANCELLED"],
   ])("settles at %s, after the deferred functions", async ([, body, kind, settled, abort]) => {
     const seen: unknown[] = [];
     const end = await inTest(
@@ -98,7 +98,7 @@ describe("run", () => {
     await worker.stop({ gracePeriodMs: 0 });
     expect(seen).toEqual([
       ["timed", code("ATTEMPT_TIMED_OUT"), "running"],
-      ["plain", code("WORKER_STOPPING"), "running"],
+      ["plain", { isDone: false }, "running"],
     ]);
   });
 

@@ -37,7 +37,11 @@ const jobs = {
   }),
 };
 const messages = { happened: payload };
-const queue = createQueue({ jobs, messages, context: { schema: schema.optional(), tenant: false, current } });
+const queue = createQueue({
+  jobs,
+  messages,
+  context: { schema: schema.optional(), tenant: false, current },
+});
 const strict = createQueue({ jobs, messages, context: { schema, tenant: false, current } });
 const admin = createAdmin({ queue });
 const [ADA, BEN] = [{ tenant: "ada", request: "1" }, { tenant: "ben" }];
@@ -80,7 +84,12 @@ describe("an enqueue", () => {
       event() {},
       around: (work) => void (work.type === "enqueue" && work.run({ traceparent: "00" })),
     };
-    const traced = createQueue({ jobs, messages, context: { schema, tenant: false }, instrumentation: tracer });
+    const traced = createQueue({
+      jobs,
+      messages,
+      context: { schema, tenant: false },
+      instrumentation: tracer,
+    });
     await traced.enqueueNow(room.db, "plain", {}, { context: ADA });
     expect(await room.rows("select context, trace_context from queue_jobs")).toEqual([
       { context: ADA, trace_context: { traceparent: "00" } },
@@ -289,6 +298,7 @@ describe("schedules", () => {
 test.for([
   { per: undefined, batches: ["ada 1, ada 1", "ada 2", "ben 1"] },
   { per: ["tenant"] as const, batches: ["ada 1, ada 2, ada 1", "ben 1"] },
+  { per: ["request"] as const, batches: ["ada 1, ada 1", "ada 2", "ben 1"] },
   { per: ["misspelt" as "tenant"], batches: ["ada 1, ada 1", "ada 2", "ben 1"] },
 ])("a handler batch with per $per has the jobs of one tenant", async ({ per, batches }) => {
   for (const [tenant = "", request] of ["ada 1", "ben 1", "ada 2", "ada 1"].map((t) =>
@@ -297,7 +307,7 @@ test.for([
     await strict.enqueueNow(room.db, "plain", {}, { context: { tenant, request } });
   const seen: string[] = [];
   const { done } = await drainJobs({
-    queue: strict,
+    queue: createQueue({ jobs, messages, context: { schema, tenant: ({ tenant }) => tenant } }),
     db: room.db,
     only: ["plain"],
     timeoutMs: 20_000,

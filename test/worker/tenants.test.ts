@@ -1,6 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { createQueue, defineJob, FailJob, failedJob, keepLatest } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
+import { createDashboard } from "drizzle-queue/dashboard";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
@@ -16,14 +17,16 @@ const key = () => "k";
 const jobs = {
   plain: defineJob({ payload }),
   keyed: defineJob({ payload, idempotencyKey: key, on: "happened" }),
-  shared: defineJob({ payload, idempotencyKey: key, orderingKey: key, sharedKeys: true }),
-  latest: defineJob({ payload, orderingKey: key, debounce: keepLatest({ cancelsRunning: true }) }),
-  fair: defineJob({ payload, queue: "fair", limitKey: (_, { tenant }) => tenant }),
-  parent: defineJob({
+  shared: defineJob({
     payload,
-    whenFailed: "failed",
+    idempotencyKey: key,
+    orderingKey: key,
+    sharedKeys: true,
     tags: ({ n }, { tenant }) => ({ tenant, n }),
   }),
+  latest: defineJob({ payload, orderingKey: key, debounce: keepLatest({ cancelsRunning: true }) }),
+  fair: defineJob({ payload, queue: "fair", limitKey: (_, { tenant }) => tenant }),
+  parent: defineJob({ payload, whenFailed: "failed", tags: ({ n }) => ({ n }) }),
   failed: defineJob({ payload: failedJob(payload), idempotencyKey: key }),
 };
 const app = {
@@ -180,6 +183,76 @@ test("the admin takes a key with its tenant or as it is stored, and never alone"
   expect(entries).toHaveLength(1);
 });
 
+test("a stored key gets no second prefix, and that of another tenant is refused", async () => {
+  const enqueue = (idempotencyKey: string) =>
+    queue.enqueueNow(room.db, "plain", {}, { idempotencyKey, context: ADA });
+  const { id } = await enqueue("k");
+  expect(await enqueue(OF_ADA)).toMatchObject({ id, created: false });
+  await expect(enqueue(OF_BEN)).rejects.toThrow("prefix of another tenant");
+  const find = (tenant: string) =>
+    admin.findJob(room.db, { name: "plain", idempotencyKey: OF_ADA, tenant });
+  expect(await find("ada")).toMatchObject({ id });
+  await expect(find("ben")).rejects.toThrow("prefix of another tenant");
+});
+
+test("user schedules are found by their tenant, and by the key that a list gives", async () => {
+  await room.rows("delete from queue_user_schedules");
+  const schedule = (given: string, of: typeof ADA | null) =>
+    room.db.transaction((tx) =>
+      queue.schedule(tx, "plain", {}, { key: given, cron: "0 1 * * *", context: of }),
+    );
+  for (const each of [ADA, BEN, null]) await schedule("k", each);
+  await schedule(OF_ADA, ADA);
+  const keysOf = async (tenant: string | null) =>
+    (await admin.listUserSchedules(room.db, { tenant })).map((each) => each.key);
+  expect([await keysOf("ada"), await keysOf("ad"), await keysOf(null)]).toEqual([
+    [OF_ADA],
+    [],
+    ["k"],
+  ]);
+  const byKey = { name: "plain", key: "k" };
+  await expect(admin.pauseUserSchedule(room.db, byKey)).rejects.toThrow("Give the tenant too");
+  expect([
+    await admin.pauseUserSchedule(room.db, { ...byKey, tenant: "ada" }),
+    await admin.resumeUserSchedule(room.db, { ...byKey, key: OF_ADA, tenant: "ada" }),
+    await room.db.transaction((tx) => queue.unschedule(tx, "plain", { key: OF_ADA, context: ADA })),
+  ]).toEqual(["paused", "resumed", true]);
+  await room.rows("delete from queue_user_schedules");
+});
+
+test("tags name their tenant, and a filter must while one is current", async () => {
+  await enqueueForBoth("parent");
+  await enqueueForBoth("shared");
+  expect(await column("tags ->> 'tenant'")).toEqual(["ada", "ben", null]);
+  const tags = { n: 0 };
+  expect(await admin.findJobs(room.db, { tags })).toHaveLength(3);
+  await requests.run(ADA, async () => {
+    for (const call of ["findJobs", "cancelMany", "listJobIds", "countTaggedJobs", "listJournal"])
+      await expect(admin[call as "listJobIds"](room.db, { tags })).rejects.toThrow(
+        "Add the tag tenant",
+      );
+    expect(await admin.findJobs(room.db, { tags, name: "shared" })).toHaveLength(1);
+    await admin.cancelMany(room.db, { tags: { ...tags, tenant: "ada" } });
+  });
+  expect(await column("status")).toEqual(["cancelled", "queued", "queued"]);
+});
+
+test.for(["schedules?key=k", "jobs?tag=n%3D0"])(
+  "the dashboard needs no tenant for %s",
+  async (page) => {
+    const dashboard = createDashboard({
+      queue,
+      db: room.db,
+      basePath: "/q",
+      authorize: () => true,
+    });
+    const answer = await requests.run(ADA, () =>
+      dashboard(new Request(`http://localhost/q/${page}`)),
+    );
+    expect(answer.status).toBe(200);
+  },
+);
+
 test("the follow-up of a job whose context is unreadable keeps it, and has no keys", async () => {
   await enqueueForBoth("parent");
   await room.rows(`update queue_jobs set context = jsonb_build_object('was', context -> 'org')`);
@@ -213,6 +286,44 @@ describe("a handler", () => {
     expect(ends.map(({ kind }) => kind)).toEqual(["done", "done"]);
     expect(await column("idempotency_key")).toEqual([OF_ADA]);
   });
+
+  test.for(["commit", "step.commit"])("cannot %s while another tenant is current", async (how) => {
+    await queue.enqueueNow(room.db, "plain", {}, { context: ADA, maxAttempts: 1 });
+    const written: string[] = [];
+    const { errors } = await drainJobs({
+      queue,
+      db: room.db,
+      beforeCommit: () => Promise.resolve(),
+      handlers: {
+        ...idle,
+        async plain({ step, commit }) {
+          await requests.run(ADA, () => step.commit("own", async () => void written.push("ada")));
+          const write = async () => void written.push("ben");
+          await requests.run(BEN, async () => {
+            await (how === "commit" ? commit(write) : step.commit("other", write));
+          });
+        },
+      },
+      timeoutMs: 20_000,
+    });
+    expect(written).toEqual(["ada"]);
+    expect(errors).toMatchObject([
+      { error: { message: expect.stringContaining("a job for each tenant") } },
+    ]);
+  });
+
+  test.for(["plain", "keyed"] as const)(
+    "gives each %s child a context of its own",
+    async (name) => {
+      await queue.enqueueNow(room.db, "parent", {});
+      await drain(async ({ step }) => {
+        await step.jobs(name as "plain", [{ n: 1 }, { n: 2 }], {
+          context: ({ n }) => ({ org: n }),
+        });
+      });
+      expect(await column("context", `name = '${name}'`)).toEqual([{ org: 1 }, { org: 2 }]);
+    },
+  );
 
   test("of a batch must name a field in per", () => {
     const plain = { batch: { max: 2, per: [] }, run: () => undefined };

@@ -27,6 +27,7 @@ import {
   stateOf,
   tagOption,
   tagsOf,
+  withKeyHint,
 } from "../job-options.js";
 import { type Output, paragraphs, printable, table } from "../output.js";
 
@@ -123,7 +124,8 @@ options when it begins, those that are ${command.states[0]} unless --status says
           key,
           command.statesOfKey ?? [command.states[0]],
         );
-        return isOne && found.length === 0 ? NO_SUCH_JOB : change(found);
+        if (found.length > 0) return change(found);
+        return withKeyHint(isOne ? NO_SUCH_JOB : await change(found), options);
       }
       const filter = { status: state ?? command.states[0], name, queue, error };
       return change(await admin.listJobIds(db, filter), filter);

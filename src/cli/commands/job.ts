@@ -18,7 +18,7 @@ import { preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
 import { defineCommand, integerOf, UsageError } from "../command.js";
-import { idempotencyKeyOf, keyOptions } from "../job-options.js";
+import { idempotencyKeyOf, keyHint, keyOptions } from "../job-options.js";
 import { type Output, printable, table, wrapped } from "../output.js";
 
 export const job = defineCommand({
@@ -52,7 +52,7 @@ Payload, context, result and the values of steps may hold secrets: only --payloa
       return { details, reasons, now, ...steps };
     });
     if (found === undefined) {
-      const text = `There is no job ${typeof meant === "number" ? meant : "of this name and key"}: its transaction was rolled back or is still open, or the job was pruned.`;
+      const text = `There is no job ${typeof meant === "number" ? meant : "of this name and key"}: its transaction was rolled back or is still open, or the job was pruned.${keyHint(options.key)}`;
       const moved = await look((tx) => journalText(admin, tx, meant));
       return { data: null, text: () => printable(moved ?? text), isWrong: true };
     }

@@ -30,17 +30,20 @@ import {
   integerOf,
   limitOf,
   type OpenQueue,
+  type OptionValues,
   timeOf,
   UsageError,
 } from "../command.js";
 import {
   errorOption,
   filterOptions,
+  keyHint,
   keyOf,
   keyOptions,
   stateOf,
   tagOption,
   tagsOf,
+  withKeyHint,
 } from "../job-options.js";
 import { type Column, type Output, paragraphs, table } from "../output.js";
 
@@ -123,7 +126,7 @@ one of their ordering key stand behind the others, as "blocked".
 async function jobsOfKey(
   { admin, look }: OpenQueue,
   key: ByIdempotencyKey | ByOrderingKey | ByTags,
-  page: { readonly limit?: string; readonly after?: string },
+  page: { readonly limit?: string; readonly after?: string } & OptionValues<typeof keyOptions>,
 ): Promise<Answer> {
   const limit = limitOf(page) ?? 20;
   const afterId = page.after === undefined ? undefined : integerOf("--after", page.after);
@@ -132,7 +135,9 @@ async function jobsOfKey(
     const next = "idempotencyKey" in key ? null : (found[limit - 1]?.id.toString() ?? null);
     const more =
       next === null ? "" : `\n\nThere may be more. Go on with the same and --after ${next}`;
-    return { data: { jobs: found, next }, text: (output) => jobsText(output, found, now) + more };
+    const text: Answer["text"] = (output) => jobsText(output, found, now) + more;
+    const answer = { data: { jobs: found, next }, text };
+    return found.length === 0 ? withKeyHint(answer, page) : answer;
   });
 }
 
@@ -310,7 +315,8 @@ retention: { done: "journal" } have moved to the journal, and those still in the
     };
     const { admin, look } = await open();
     const page = await look((tx) => admin.listJournal(tx, filter));
-    return { data: page, text: (output) => journalPageText(output, page) };
+    const hint = page.entries.length === 0 ? keyHint(key) : "";
+    return { data: page, text: (output) => journalPageText(output, page) + hint };
   },
 });
 

@@ -1,8 +1,10 @@
 /** The commands that pause and resume queues and schedules. */
+
 import type { Admin } from "../../admin/index.js";
 import { shellWord, utcText } from "../../admin/report/texts.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { type Command, defineCommand, UsageError } from "../command.js";
+import { keyHint } from "../job-options.js";
 import { printable } from "../output.js";
 
 /** The answer for one queue or schedule. */
@@ -90,7 +92,7 @@ const OF_USER = {
 const missingText = (key: string | undefined): string =>
   key === undefined
     ? "no scheduler has seen such a schedule. See drizzle-queue schedules"
-    : "it has no user schedule with this key. See drizzle-queue user-schedules";
+    : `it has no user schedule with this key. See drizzle-queue user-schedules.${keyHint(key)}`;
 
 export const pauseSchedule = defineNameChange({
   kind: "schedule",

@@ -3,6 +3,7 @@
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
 import { distanceText, timeText } from "../../admin/report/texts.js";
 import { defineCommand, limitOf } from "../command.js";
+import { keyHint } from "../job-options.js";
 import { table } from "../output.js";
 
 export const schedules = defineCommand({
@@ -71,7 +72,7 @@ export const userSchedules = defineCommand({
       data: { userSchedules: found },
       text: (output) =>
         found.length === 0
-          ? "No user schedule here."
+          ? `No user schedule here.${keyHint(key)}`
           : table<StoredUserSchedule>(
               output,
               [

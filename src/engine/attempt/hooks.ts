@@ -32,7 +32,7 @@ type Dependencies = object & { readonly [Name in (typeof TAKEN_NAMES)[number]]?:
 
 /** How a run has ended, if nothing was thrown. Return it from `around`: it tells the compiler the dependencies. */
 export interface RunEnd<D = unknown> {
-  /** False if the job goes on in a later run, as after a wait. */
+  /** False after a wait, a snooze, a cancel or a stop. */
   readonly isDone: boolean;
   readonly [DEPENDENCIES]?: D;
 }
@@ -43,7 +43,8 @@ export interface RunEnd<D = unknown> {
  * It settles when the run ends: also at a wait, and when the worker gives up a handler that ignores its
  * `signal`. Steps, commits and deferred functions have ended by then.
  *
- * @throws what the handler has thrown, or the `AttemptError` that has ended the attempt.
+ * @throws what the handler has thrown, or the `AttemptError` that has ended the attempt. A snooze, a cancel or a stop
+ * of the running handler is no error.
  */
 export type RunHandler = <D extends Dependencies = Record<never, never>>(
   dependencies?: D,

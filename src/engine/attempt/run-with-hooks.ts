@@ -1,7 +1,7 @@
 /** Gives a run its job's context, and calls the app's hooks (ADR 0051). */
 import { invalidOption, isObject } from "../../base/options.js";
 import { sendingAsFirstRole } from "../../db/transaction-settings.js";
-import { asRunningJob, type JobContext } from "../../define/job-context.js";
+import { asRunningJob, type JobContext, refuseOtherTenant } from "../../define/job-context.js";
 import { readStored } from "../../define/parse-payload.js";
 import { type AttemptError, QueueError } from "../../errors.js";
 import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
@@ -59,6 +59,7 @@ function addBeforeCommit(
   for (const held of jobs)
     held.aroundEffect = (tx, effect) =>
       sendingAsFirstRole(tx, async () => {
+        refuseOtherTenant("A commit writes as its job, so enqueue a job for each tenant.");
         await beforeCommit(tx as never, hooked);
         return await effect();
       });
@@ -179,10 +180,16 @@ const isOpenToErrors = (outcome: Outcome | undefined): boolean =>
 const isInOrder = (outcome: Outcome | undefined): boolean =>
   isDone(outcome) || outcome?.kind === "wait" || outcome?.kind === "restart";
 
+/** Whether the run was ended on purpose: by a snooze, a cancel or a stop. An app must not report that as an error. */
+const isCalledOff = ({ abortReason }: HeldJob, outcome: Outcome | undefined): boolean =>
+  outcome?.kind === "snooze" ||
+  ["JOB_CANCELLED", "WORKER_STOPPING"].includes(abortReason?.code ?? "");
+
 /** @param outcome Undefined if the handler was given up. */
-function errorOf({ thrown, abortReason }: HeldJob, outcome?: Outcome): Thrown | undefined {
+function errorOf(held: HeldJob, outcome?: Outcome): Thrown | undefined {
   if (outcome?.kind === "retry" || outcome?.kind === "fail") return outcome;
-  const error = thrown ?? (isInOrder(outcome) ? undefined : abortReason);
+  if (isCalledOff(held, outcome)) return undefined;
+  const error = held.thrown ?? (isInOrder(outcome) ? undefined : held.abortReason);
   return error === undefined ? undefined : { error };
 }
 

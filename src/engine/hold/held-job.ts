@@ -260,7 +260,8 @@ export interface HandlerJob<N extends string = string> {
   readonly isLastAttempt: boolean;
   /**
    * The idempotency key. Pass it on to other services, so that they refuse a second call. With `keepKey` it ends in the
-   * job's id and the time of its enqueue, so that they do not refuse the next job.
+   * job's id and the time of its enqueue, so that they do not refuse the next job. A tenant's key begins with
+   * `tenant:"acme":`. For a header, write it with `encodeURIComponent`.
    */
   readonly idempotencyKey: string | null;
   readonly createdAt: Date;

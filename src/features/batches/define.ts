@@ -102,7 +102,7 @@ export interface BatchHandler<D, N extends string, Tx, X = unknown> {
     /**
      * The fields of the context in which its jobs must be equal, such as `["tenant"]`. The handler and
      * the hooks get the context of the first job. @default all fields, so that jobs with different
-     * request ids never share a batch
+     * request ids never share a batch. Jobs of different tenants never do
      */
     readonly per?: readonly FieldOfContext<X>[] | undefined;
   };

@@ -1,6 +1,7 @@
 /** Runs a handler batch: one call of the handler for many jobs, its `commit`, and the end of each job. */
 
 import type { Executor } from "../../db/executor.js";
+import { tenantIn } from "../../define/job-context.js";
 import type { GuardedTransaction } from "../../engine/attempt/guarded-transaction.js";
 import type { CheckedBatch, CheckedHandlers } from "../../engine/attempt/handlers.js";
 import type { Outcome } from "../../engine/attempt/outcome.js";
@@ -55,7 +56,7 @@ export function batchesWorker(
   return createRunBatch({ ...context, commitBatch });
 }
 
-/** Keeps jobs of different contexts out of one handler batch, since its hooks run for all of them at once. */
+/** Keeps jobs of different tenants and contexts out of one handler batch, since its hooks run for all of them at once. */
 export function batchesByContext({ handlers, jobContext }: WorkerContext): WorkerFeature {
   if (jobContext === undefined) return {};
   return {
@@ -65,9 +66,10 @@ export function batchesByContext({ handlers, jobContext }: WorkerContext): Worke
         if (typeof handler !== "object") continue;
         const { context } = held.job;
         const values = handler.batch.per?.map((field): unknown => Object(context)[field]);
-        // A context of an earlier shape may have its tenant in another field.
+        // A context of an earlier shape may have its values in other fields.
         const isWhole = values === undefined || values.includes(undefined);
-        held.sharedContext = JSON.stringify(isWhole ? { context } : values);
+        const shared = isWhole ? { context } : [tenantIn(jobContext, () => context), values];
+        held.sharedContext = JSON.stringify(shared);
       }
     },
   };

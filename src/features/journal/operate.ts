@@ -1,5 +1,13 @@
 /** `admin.listJournal`: lists the jobs that have ended, from the journal and the jobs table. */
-import { type AdminQueue, type KeyedQueue, type OfTenant, storedKeyOf, checkId, executorOf } from "../../admin/arguments.js";
+import {
+  type AdminQueue,
+  checkId,
+  executorOf,
+  type KeyedQueue,
+  type OfTenant,
+  storedKeyOf,
+  tagsOfFilter,
+} from "../../admin/arguments.js";
 import { utcText } from "../../admin/report/texts.js";
 import {
   checkInteger,
@@ -19,7 +27,6 @@ import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
 import { hasEnded, hasOutcome } from "../../row/states.js";
 import { JOB_OUTCOMES, type JobOutcome } from "../../row/types.js";
-import { wantedTags } from "../tags/define.js";
 import { newestTagged, tagValues } from "../tags/sql.js";
 
 /** Which entries of the journal to list. */
@@ -88,7 +95,7 @@ function checkFilter(filter: TaggedFilter, queue: KeyedQueue): JournalRequest {
     id: id ?? null,
     names: name === undefined ? null : allNamesOf(queue.jobs, name),
     key: keyOf(filter, queue),
-    tags: "tags" in filter ? wantedTags(`${WHO}: tags`, filter.tags) : null,
+    tags: "tags" in filter ? tagsOfFilter(WHO, queue, filter) : null,
     beforeMs: timeOf(before),
     after: cursorOf(after),
     limit,

@@ -1,11 +1,17 @@
 /** What operators see of schedules and user schedules, and how they pause them. */
-import { type AdminQueue, type KeyedQueue, type OfTenant, storedKeyOf, executorOf } from "../../admin/arguments.js";
+import {
+  type AdminQueue,
+  executorOf,
+  type KeyedQueue,
+  type OfTenant,
+  storedKeyOf,
+} from "../../admin/arguments.js";
 import { type Examined, type Finding, listText } from "../../admin/doctor/finding.js";
 import { checkBoolean, checkInteger, checkText, refuseUnknownOptions } from "../../base/options.js";
 import type { PgExecutor, Row } from "../../db/executor.js";
 import { statement, textList, type Values } from "../../db/statement.js";
 import { allNamesOf } from "../../define/earlier-names.js";
-import { MAX_KEY_BYTES } from "../../define/tenant.js";
+import { checkTenant, keyOfTenant, MAX_KEY_BYTES, TENANT_PREFIX } from "../../define/tenant.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
@@ -55,11 +61,11 @@ export interface SchedulesAdmin {
   /**
    * Pauses a user schedule, as `queue.pauseSchedule` does. It waits if another transaction holds the schedule.
    *
-   * @throws {QueueError} `INVALID_OPTION` when the name or the key is wrong. Errors of the database pass through.
+   * @throws {QueueError} `INVALID_OPTION` when the name or the key is wrong, or its tenant is missing. Errors of the database pass through.
    */
   readonly pauseUserSchedule: (
     db: PgExecutor,
-    schedule: Pick<StoredUserSchedule, "name" | "key">,
+    schedule: Pick<StoredUserSchedule, "name" | "key"> & OfTenant,
   ) => Promise<PauseScheduleAnswer>;
 
   /**
@@ -69,20 +75,21 @@ export interface SchedulesAdmin {
    */
   readonly resumeUserSchedule: (
     db: PgExecutor,
-    schedule: Pick<StoredUserSchedule, "name" | "key">,
+    schedule: Pick<StoredUserSchedule, "name" | "key"> & OfTenant,
   ) => Promise<ResumeScheduleAnswer>;
 }
 
 function targetOf(
   who: string,
-  { tables, jobs }: AdminQueue,
+  queue: AdminQueue,
   db: PgExecutor,
-  schedule: Pick<StoredUserSchedule, "name" | "key">,
+  schedule: Pick<StoredUserSchedule, "name" | "key"> & OfTenant,
 ): UserScheduleTarget {
   checkText(`${who}(): name`, schedule?.name);
   checkText(`${who}(): key`, schedule.key, MAX_KEY_BYTES);
-  const names = allNamesOf(jobs, schedule.name);
-  return { executor: executorOf(who, db), tables, names, key: schedule.key, transactionId: null };
+  const names = allNamesOf(queue.jobs, schedule.name);
+  const key = storedKeyOf(`${who}()`, queue, schedule, schedule.key);
+  return { executor: executorOf(who, db), tables: queue.tables, names, key, transactionId: null };
 }
 
 export const schedulesAdmin = ({ tables, jobs, jobContext }: AdminQueue): SchedulesAdmin => ({
@@ -108,11 +115,13 @@ export const schedulesAdmin = ({ tables, jobs, jobContext }: AdminQueue): Schedu
     return (await executor.run(list(tables, values))).map(readUserSchedule);
   },
   pauseUserSchedule: async (db, schedule) =>
-    (await pauseUserSchedule(targetOf("pauseUserSchedule", { tables, jobs }, db, schedule))) ??
-    "missing",
+    (await pauseUserSchedule(
+      targetOf("pauseUserSchedule", { tables, jobs, jobContext }, db, schedule),
+    )) ?? "missing",
   resumeUserSchedule: async (db, schedule) =>
-    (await resumeUserSchedule(targetOf("resumeUserSchedule", { tables, jobs }, db, schedule))) ??
-    "missing",
+    (await resumeUserSchedule(
+      targetOf("resumeUserSchedule", { tables, jobs, jobContext }, db, schedule),
+    )) ?? "missing",
 });
 
 /** How far a schedule has come. */
@@ -210,7 +219,7 @@ export const isOverdue = (
 ): boolean =>
   pausedAt === null && nextDueAt !== null && Number(now) - Number(nextDueAt) > OVERDUE_MS;
 
-/** Which user schedules to list. */
+/** Which user schedules to list. `tenant` without a key means all of that tenant, for which those of others are read too. */
 export interface UserScheduleFilter extends OfTenant {
   /** Only those of this job, also under its `earlierNames`. */
   readonly name?: string | undefined;
@@ -240,17 +249,28 @@ function checkAfter({ after, stuck }: UserScheduleFilter): Values {
   return { afterName: after.name, afterKey: after.key };
 }
 
+/** How the keys of a tenant begin, or how those of none do not. A key in the filter has its tenant in it. */
+function prefixOf({ key, tenant: given }: UserScheduleFilter): Values {
+  if (key !== undefined || given === undefined) return { prefix: null, hasPrefix: true };
+  const tenant = checkTenant(`${WHO}: tenant`, given);
+  return {
+    prefix: tenant === null ? TENANT_PREFIX : keyOfTenant(tenant, ""),
+    hasPrefix: tenant !== null,
+  };
+}
+
 /** @returns The values of the list's statement. Null stands for any. */
 function checkFilter(filter: UserScheduleFilter, queue: KeyedQueue): Values {
   refuseUnknownOptions(WHO, filter, ["name", "key", "tenant", "stuck", "after", "limit"]);
-  const { name, key, tenant, stuck = false, limit = 50 } = filter;
+  const { name, key, stuck = false, limit = 50 } = filter;
   if (name !== undefined) checkText(`${WHO}: name`, name);
-  if (key !== undefined || tenant !== undefined) checkText(`${WHO}: key`, key, MAX_KEY_BYTES);
+  if (key !== undefined) checkText(`${WHO}: key`, key, MAX_KEY_BYTES);
   checkBoolean(`${WHO}: stuck`, stuck);
   checkInteger(`${WHO}: limit`, limit, 1, 1_000);
   return {
     names: name === undefined ? null : textList(allNamesOf(queue.jobs, name)),
     key: key === undefined ? null : storedKeyOf(WHO, queue, filter, key),
+    ...prefixOf(filter),
     overdueMs: OVERDUE_MS,
     ...checkAfter(filter),
     limit,
@@ -281,6 +301,7 @@ export interface StoredUserSchedule {
 const ofJob = (condition: string, order: string): string => `(
   select * from {userSchedules}
   where name = job.name and ($key::text is null or key = $key::text) and ${condition}
+    and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
   order by ${order} limit $limit::int)`;
 
 const ALL = ofJob(

@@ -67,7 +67,10 @@ export function prepareChildren(
     throw misused(
       `step.jobs("${name}") has ${payloads.length} payloads; ${MOST_CHILDREN} are the most. Take several steps.`,
     );
-  const jobs = payloads.map((payload) => prepareJob(parts, name, payload, options));
+  const { context } = options;
+  const optionsOf = (payload: unknown): NewChildren["options"] =>
+    typeof context === "function" ? { ...options, context: context(payload) } : options;
+  const jobs = payloads.map((payload) => prepareJob(parts, name, payload, optionsOf(payload)));
   for (const job of jobs) refuseDeadlock(parent, job);
   return jobs;
 }

@@ -183,7 +183,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   ): Promise<ResultOutput<M[N]>>;
 
   /**
-   * Enqueues up to 10,000 jobs of one name, and waits until all have ended.
+   * Enqueues up to 10,000 jobs of one name, and waits until all have ended. The option `context` may be a
+   * function of the payload, which gives each of them its own.
    *
    * @returns How each of them ended, in their order.
    * @example
@@ -192,7 +193,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   jobs<N extends keyof M & string>(
     name: N,
     payloads: readonly PayloadOf<M, N>[],
-    options?: ChildOptions<unknown>,
+    options?: ChildOptions<((payload: PayloadOf<M, N>) => unknown) | NonNullable<unknown> | null>,
   ): Promise<readonly ChildResult<M[N]>[]>;
 
   /**

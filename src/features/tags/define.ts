@@ -1,6 +1,7 @@
 /** Derives the tags of a job, and checks them and the tags of a filter. */
 import { checkText, invalidOption, isObject, refusePromise } from "../../base/options.js";
 import type { JobDefinition, JobOwner } from "../../define/job-definition.js";
+import { NOBODY } from "../../define/tenant.js";
 import { QueueError } from "../../errors.js";
 
 /** How many tags a job or a filter may have. */
@@ -14,23 +15,26 @@ type Entry = readonly [name: string, value: unknown];
  * Derives the tags of a job from its parsed payload, as JSON text. Null if its definition has no `tags`. A tag
  * without a value is left out, since a payload may have optional fields.
  *
+ * The tag `tenant` is the job's tenant, unless the definition gives another. A job with `sharedKeys` has no tenant.
+ *
  * @throws {QueueError} `INVALID_OPTION` when there are too many tags, or one of them is not valid.
  */
 export function tagsOf(
   name: string,
-  { tags }: JobDefinition,
+  { tags, sharedKeys }: JobDefinition,
   payload: unknown,
   owner: JobOwner,
 ): string | null {
   if (tags === undefined) return null;
   const what = `Job "${name}": tags`;
-  const given = tags(payload as never, owner);
+  const { tenant } = sharedKeys ? NOBODY : owner;
+  const given = tags(payload as never, { tenant });
   refusePromise(what, given);
   const entries = given === null ? [] : entriesOf(what, given);
-  return textOf(
-    what,
-    entries.filter(([, value]) => (value ?? "") !== ""),
+  const withValue = [["tenant", tenant] as const, ...entries].filter(
+    ([, value]) => (value ?? "") !== "",
   );
+  return textOf(what, [...new Map(withValue)]);
 }
 
 /**

@@ -61,7 +61,10 @@ cross join lateral (
   (
     select *
     from {userSchedules}
-    where name = job.name and ($key::text is null or key = $key::text) and errors > 0
+    where name = job.name
+    and ($key::text is null or key = $key::text)
+    and errors > 0
+    and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
     order by id
     limit $limit::int
   )
@@ -73,6 +76,7 @@ cross join lateral (
     and errors = 0
     and paused_at is null
     and next_due_at < statement_timestamp() - $overdueMs::int * interval '1 millisecond'
+    and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
     order by next_due_at
     limit $limit::int
   )
@@ -94,6 +98,7 @@ cross join lateral (
     and key > case
     when job.name = $afterName::text then $afterKey::text
     else '' end
+    and ($prefix::text is null or starts_with(key, $prefix::text) = $hasPrefix::boolean)
     order by key
     limit $limit::int
   )
