@@ -26,6 +26,9 @@ export const DRIZZLE_MAJORS = ["0.45", "1.0"] as const;
 /** One of the Drizzle majors that an app may have. */
 export type DrizzleMajor = (typeof DRIZZLE_MAJORS)[number];
 
+/** The program of each major's drizzle-kit, below `node_modules`. */
+export const KIT_PROGRAM = { "0.45": "drizzle-kit/bin.cjs", "1.0": "drizzle-kit/bin.js" };
+
 /** What `drizzle-kit` says when schema and migrations, or schema and database, agree. */
 export const NOTHING_TO_GENERATE = "No schema changes, nothing to migrate";
 export const NOTHING_TO_PUSH = "No changes detected";
@@ -65,7 +68,7 @@ export function createFixtureApp(major: DrizzleMajor): FixtureApp {
   const tsx = join(projectFolder, "node_modules/tsx/dist/cli.mjs");
   return {
     folder,
-    kit: (args, env) => runNode(["node_modules/drizzle-kit/bin.cjs", ...args], folder, env),
+    kit: (args, env) => runNode([`node_modules/${KIT_PROGRAM[major]}`, ...args], folder, env),
     run: (file, env) => runNode([tsx, file], folder, env),
     migrations: () => readMigrations(join(folder, "drizzle")),
     remove: () => rmSync(folder, { recursive: true, force: true }),

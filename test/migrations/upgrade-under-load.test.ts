@@ -15,6 +15,7 @@ import {
   createFixtureApp,
   DRIZZLE_MAJORS,
   type FixtureApp,
+  KIT_PROGRAM,
   removeSchemaDoor,
 } from "./fixture-app.js";
 
@@ -113,7 +114,7 @@ describe.each(DRIZZLE_MAJORS)(
     beforeEach(() => {
       app = createFixtureApp(major);
       mkdirSync(join(app.folder, "node_modules/.bin"));
-      symlinkSync("../drizzle-kit/bin.cjs", join(app.folder, "node_modules/.bin/drizzle-kit"));
+      symlinkSync(`../${KIT_PROGRAM[major]}`, join(app.folder, "node_modules/.bin/drizzle-kit"));
     });
 
     test("add a column and an index, and hold up no enqueue for longer than they say", async () => {

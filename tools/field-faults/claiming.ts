@@ -58,7 +58,7 @@ export const CLAIMING: readonly FieldFault[] = [
       ),
       ...testsIn(
         "queries/hot-updates.test.ts",
-        "at least 95 % of claims and renewals touch no index, with the optional settings and no snapshot held",
+        "at least 95 % of claims and renewals touch no index, also of jobs with tags, with the optional settings and no snapshot held",
       ),
     ],
     reason:
