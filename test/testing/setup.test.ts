@@ -8,7 +8,10 @@ import { expect, inject, test } from "vitest";
 import { z } from "zod";
 
 const job = defineJob({ payload: z.void(), result: z.string() });
-const queue = createQueue({ jobs: { greet: job, part: job }, context: { schema: z.string(), tenant: false } });
+const queue = createQueue({
+  jobs: { greet: job, part: job },
+  context: { schema: z.string(), tenant: false },
+});
 const db = drizzle(new pg.Pool({ connectionString: inject("databaseUrl") })); // nothing connects
 const setup = defineWorker({ queue, db, around: (_, run) => run({ word: "Hello" }) });
 const greetings = handlersFor(setup, { greet: ({ word, context }) => `${word} ${context}` });

@@ -70,7 +70,11 @@ test("a stand-in for send may answer nothing", () => {
 });
 
 test("send takes the context of its queue", () => {
-  const { send } = createQueue({ jobs: { welcome }, messages, context: { schema: user, tenant: false } });
+  const { send } = createQueue({
+    jobs: { welcome },
+    messages,
+    context: { schema: user, tenant: false },
+  });
   void send(tx, "count", "a", 1, { context: { user: "ada" } });
   // @ts-expect-error -- A user is a string.
   void send(tx, "count", "a", 1, { context: { user: 5 } });

@@ -60,8 +60,12 @@ export async function runWorker(surroundings: Surroundings): Promise<void> {
       if (!FREQUENT.has(event.type)) journal.write({ what: "event", who, event });
     },
   };
-  // As behind an old snapshot, so that surveys are among the statements.
-  if (level.name === "point") timing.slowSurveyMs = 0;
+  if (level.name === "point") {
+    // As behind an old snapshot, so that surveys are among the statements.
+    timing.slowSurveyMs = 0;
+    // On a busy machine a claim may take longer than the usual 100 ms, and then no successor would start with one.
+    timing.successorMs = level.leaseMs / 2;
+  }
   const worker = createWorker({
     queue,
     db: pools.db,
