@@ -75,11 +75,12 @@ export interface SendMessage<S extends MessageMap, C = never> {
    * await db.transaction((tx) => queue.send(tx, "approved", userId, { by: "ada" }));
    */
   readonly send: {
+    // Without `NoInfer` the compiler gives up on a message whose schema is arktype's.
     <T extends PgExecutor, N extends keyof S & string>(
       tx: T & RequireTx<T>,
       message: N,
       key: JobKey,
-      value: MessageInput<S[N]>,
+      value: NoInfer<MessageInput<S[N]>>,
       options: SendOptions<C> | undefined,
       // Always `Sent`. The compiler erases `N` when it compares overloads, so an app's stand-in may answer nothing.
     ): Promise<N extends string ? Sent : void>;
@@ -87,7 +88,7 @@ export interface SendMessage<S extends MessageMap, C = never> {
       tx: T & RequireTx<T>,
       message: N,
       key: JobKey,
-      value: MessageInput<S[N]>,
+      value: NoInfer<MessageInput<S[N]>>,
     ): Promise<void>;
   };
 }

@@ -29,8 +29,9 @@ export function createStatementReader(): StatementReader {
       if (message.type === "Q") current = { label: labelOf(sql ?? ""), text: sql ?? "" };
       if (message.type === "P") {
         const name = textAt(message.bytes, 5);
-        const label = UNNAMED.test(name) ? labelOf(sql ?? "") : name.replace("drizzle_queue_", "");
-        prepared.set(name, { label, text: sql ?? "" });
+        const text = sql ?? "";
+        const label = UNNAMED.test(name) ? labelOf(text) : labelOfNamed(name, text);
+        prepared.set(name, { label, text });
       }
       // A Bind names its portal first, then the statement.
       if (message.type === "B") {
@@ -45,6 +46,13 @@ export function createStatementReader(): StatementReader {
 
 /** On the app's pool a statement has a name with a random end at times, and none at others. So its text tells it. */
 const UNNAMED = /^$|_[0-9a-f]{8}$/;
+
+/** A long name has a hash in place of its last parts. The very last one says that a claim starts successors. */
+function labelOfNamed(name: string, text: string): string {
+  const label = name.replace("drizzle_queue_", "");
+  const hasLostPart = text.includes("successor_job as") && !label.includes("_successors");
+  return hasLostPart ? `${label}_successors` : label;
+}
 
 const labelOf = (sql: string): string =>
   sql.replaceAll(/\s+/g, " ").trim().toLowerCase().slice(0, SHOWN_LENGTH);

@@ -79,7 +79,7 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
   send<N extends keyof S & string>(
     message: N,
     key: JobKey,
-    value: MessageInput<S[N]>,
+    value: NoInfer<MessageInput<S[N]>>,
     options?: {
       /** The sender's tenant. A job of another tenant does not hear the message. @default none */
       readonly tenant?: string | number | null | undefined;
