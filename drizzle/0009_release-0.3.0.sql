@@ -1,3 +1,18 @@
+CREATE TABLE "queue_output" (
+	"id" bigint PRIMARY KEY GENERATED ALWAYS AS IDENTITY (sequence name "queue_output_id_seq" INCREMENT BY 1 MINVALUE 1 MAXVALUE 9223372036854775807 START WITH 1 CACHE 1),
+	"job_id" bigint NOT NULL,
+	"job_created_at" timestamp with time zone NOT NULL,
+	"written_at" timestamp with time zone DEFAULT now() NOT NULL,
+	"lease_version" integer NOT NULL,
+	"number" integer NOT NULL,
+	"chunks_from" integer,
+	"chunk_count" integer NOT NULL,
+	"is_cut" boolean NOT NULL,
+	"chunks" text,
+	"log" text,
+	"notes" text
+);
+--> statement-breakpoint
 ALTER TABLE "queue_controls" ADD COLUMN "of_queue" text;--> statement-breakpoint
 ALTER TABLE "queue_controls" ADD COLUMN "limit_key" text;--> statement-breakpoint
 ALTER TABLE "queue_controls" ADD COLUMN "limits" jsonb;--> statement-breakpoint
@@ -33,6 +48,7 @@ ALTER TABLE "queue_steps" ADD COLUMN "after_position" integer;--> statement-brea
 ALTER TABLE "queue_steps" ADD COLUMN "tenant" text;--> statement-breakpoint
 ALTER TABLE "queue_user_schedules" ADD COLUMN "paused_at" timestamp with time zone;--> statement-breakpoint
 ALTER TABLE "queue_workers" ADD COLUMN "cancel_names" text[];--> statement-breakpoint
+CREATE UNIQUE INDEX "queue_output_number_unique" ON "queue_output" USING btree ("job_id","job_created_at","lease_version","number");--> statement-breakpoint
 CREATE INDEX "queue_controls_paused_idx" ON "queue_controls" USING btree ("queue") WHERE paused_at is not null;--> statement-breakpoint
 CREATE INDEX "queue_jobs_in_line_idx" ON "queue_jobs" USING btree (queue,isfinite(line_checked_at),priority,coalesce(fair_key, ''),name,available_at,id) WHERE available_at <= line_checked_at and finished_at is null and blockers < 1;--> statement-breakpoint
 CREATE INDEX "queue_jobs_before_line_idx" ON "queue_jobs" USING btree ("queue","priority","available_at","id") WHERE available_at > line_checked_at and finished_at is null and blockers < 1;--> statement-breakpoint

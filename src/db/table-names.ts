@@ -26,6 +26,7 @@ export interface TableNames {
   readonly messages: string;
   readonly activity: string;
   readonly journal: string;
+  readonly output: string;
   /** The NOTIFY channel of these tables: 30 bytes, however long their names are. */
   readonly channel: string;
   /** The advisory lock that lets one worker at a time scan these tables: a 64-bit integer in decimal. */
@@ -68,6 +69,7 @@ export function tableNames(place: TablePlace = {}): TableNames {
     messages: qualified("messages"),
     activity: qualified("activity"),
     journal: qualified("journal"),
+    output: qualified("output"),
     channel: `drizzle_queue_${hash.toString(16).padStart(16, "0")}`,
     sweepLock: BigInt.asIntN(64, hash).toString(),
   });

@@ -17,6 +17,8 @@ export const GRANTS = {
   ],
   "write the journal": [["journal", ALL]],
   "read the journal": [["journal", "select"]],
+  "write output": [["output", "select, insert, delete"]],
+  "read output": [["output", "select"]],
   "read the activity": [["activity", "select"]],
   "run schedules": [
     ["schedules", "select, insert, update"],

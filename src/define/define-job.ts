@@ -150,6 +150,11 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    */
   readonly result?: R | undefined;
   /**
+   * A schema for the chunks that the handler writes to `output`, such as `z.string()`. Readers follow them with
+   * `queue.watch`, and get what the schema gives, as JSON. Needs the table `queueOutput`. @default the handler writes none
+   */
+  readonly output?: Schema | undefined;
+  /**
    * The name of another job, which is enqueued when this one has failed for good: after its last
    * attempt or a `FailJob`, also by a time-out or a lost worker. It is enqueued exactly once for
    * each failure. Its payload is a `FailedJob`, so define its schema with `failedJob(schema)`. If
@@ -193,6 +198,7 @@ const OPTIONS = [
   "tags",
   "debounce",
   "result",
+  "output",
   "whenFailed",
   "whenCancelled",
   "on",
@@ -223,14 +229,16 @@ export function defineJob<
   const C extends string | undefined = undefined,
   const O extends string = string,
   T extends string = never,
+  W extends Schema | undefined = undefined,
 >(
   spec: JobSpec<S, undefined, T> & {
     readonly result?: undefined;
+    readonly output?: W;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, undefined, F, C, O, NoInfer<T>>;
+): JobDefinition<S, undefined, F, C, O, NoInfer<T>, NoInfer<W>>;
 // A second signature, since a single one would infer `any` for the result inside `defineJobs`.
 export function defineJob<
   S extends Schema,
@@ -239,21 +247,24 @@ export function defineJob<
   const C extends string | undefined = undefined,
   const O extends string = string,
   T extends string = never,
+  W extends Schema | undefined = undefined,
 >(
   spec: JobSpec<S, R, T> & {
     readonly result: R & MustBeJson<R>;
+    readonly output?: W;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, R, F, C, O, NoInfer<T>>;
+): JobDefinition<S, R, F, C, O, NoInfer<T>, NoInfer<W>>;
 export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
-  const { payload, result, idempotencyKey, orderingKey, limitKey, tags, debounce } = spec;
+  const { payload, result, output, idempotencyKey, orderingKey, limitKey, tags, debounce } = spec;
   const { sharedKeys = false } = spec;
   checkBoolean("defineJob(): sharedKeys", sharedKeys);
   checkSchema("defineJob(): payload", payload);
-  if (result !== undefined) checkSchema("defineJob(): result", result);
+  for (const [option, schema] of Object.entries({ result, output }))
+    if (schema !== undefined) checkSchema(`defineJob(): ${option}`, schema);
   for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey, tags }))
     if (derive !== undefined) checkFunction(`defineJob(): ${option}`, derive);
   if (debounce !== undefined && !(debounce?.statement && orderingKey && !idempotencyKey))
@@ -265,6 +276,7 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     [DEFINITION]: true as const,
     payload,
     result,
+    output,
     idempotencyKey: idempotencyKey as JobDefinition["idempotencyKey"],
     keepKeyMs: keepKeyMsOf(spec),
     orderingKey: orderingKey as JobDefinition["orderingKey"],

@@ -177,10 +177,13 @@ export interface JobDefinition<
   C extends string | undefined = string | undefined,
   O extends string = string,
   T extends string = string,
+  W extends Schema | undefined = AnySchema,
 > extends FilledIn<Omit<JobSettings, "backoff" | "startWithin">> {
   readonly [DEFINITION]: true;
   readonly payload: S;
   readonly result: R;
+  /** The schema of the chunks that its handler writes. */
+  readonly output: W;
   /** Undefined for the default backoff, which only workers load. */
   readonly backoff: Backoff | undefined;
   /** `startWithin` in milliseconds. Null if the job may start at any time. */

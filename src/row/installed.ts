@@ -121,8 +121,10 @@ export async function findMissing(
   );
   const installed: InstalledJson = JSON.parse(String(row?.["installed"]));
   const found = new Map(installed.tables.map((table) => [table.name, table]));
+  // An app that exports the tables of 0.2.0 by name has no output table, and needs none until it uses that.
+  const optional = grants.some(([table]) => table === "output") ? null : `${tables.prefix}output`;
   return {
-    tables: expected.flatMap(({ name }) => (found.has(name) ? [] : [name])),
+    tables: expected.flatMap(({ name }) => (found.has(name) || name === optional ? [] : [name])),
     parts: expected.flatMap(({ name, columns, indexes }) => {
       const table = found.get(name);
       if (table === undefined) return [];

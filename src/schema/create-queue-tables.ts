@@ -10,6 +10,7 @@ import {
   type QueueControlsTable,
   type QueueLimitsTable,
 } from "./limits.js";
+import { defineOutputTable, type QueueOutputTable } from "./output.js";
 import { defineProcessedKeysTable, type QueueProcessedKeysTable } from "./processed-keys.js";
 import {
   defineSchedulesTable,
@@ -40,6 +41,7 @@ export interface QueueTables<Prefix extends string = string> {
   readonly queueMessages: QueueMessagesTable<`${Prefix}messages`>;
   readonly queueActivity: QueueActivityTable<`${Prefix}activity`>;
   readonly queueJournal: QueueJournalTable<`${Prefix}journal`>;
+  readonly queueOutput: QueueOutputTable<`${Prefix}output`>;
 }
 
 const created = new WeakSet<object>();
@@ -57,7 +59,7 @@ const isQueueTable = (value: unknown): boolean => created.has(value as object);
  * holds a NUL, a double quote or a backslash.
  * @example
  * export const { queueSchema, queueJobs, queueProcessedKeys, queueWorkers, queueControls, queueSchedules,
- *   queueUserSchedules, queueLimits, queueSteps, queueMessages, queueActivity, queueJournal } = createQueueTables({ schema: "queue", prefix: "" });
+ *   queueUserSchedules, queueLimits, queueSteps, queueMessages, queueActivity, queueJournal, queueOutput } = createQueueTables({ schema: "queue", prefix: "" });
  */
 export function createQueueTables<const Prefix extends string = "queue_">(
   place: TablePlace & { readonly prefix?: Prefix | undefined } = {},
@@ -80,6 +82,7 @@ export function createQueueTables<const Prefix extends string = "queue_">(
     queueMessages: defineMessagesTable(table, `${prefix}messages`),
     queueActivity: defineActivityTable(table, `${prefix}activity`),
     queueJournal: defineJournalTable(table, `${prefix}journal`),
+    queueOutput: defineOutputTable(table, `${prefix}output`),
   };
   for (const defined of Object.values(tables)) created.add(defined);
   return { queueSchema, ...tables };

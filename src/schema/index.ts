@@ -21,6 +21,7 @@ export {
 export type { QueueJobsTable } from "./jobs.js";
 export type { QueueJournalTable } from "./journal.js";
 export type { QueueControlsTable, QueueLimitsTable } from "./limits.js";
+export type { QueueOutputTable } from "./output.js";
 export type { QueueProcessedKeysTable } from "./processed-keys.js";
 export type { QueueSchedulesTable, QueueUserSchedulesTable } from "./schedules.js";
 export type { QueueMessagesTable, QueueStepsTable, ReleasedKind as StepKind } from "./steps.js";
@@ -63,6 +64,9 @@ export const queueActivity: QueueTables<"queue_">["queueActivity"] = tables.queu
 /** The journal table, `public.queue_journal`. */
 export const queueJournal: QueueTables<"queue_">["queueJournal"] = tables.queueJournal;
 
+/** The output table, `public.queue_output`. */
+export const queueOutput: QueueTables<"queue_">["queueOutput"] = tables.queueOutput;
+
 /** A row of the jobs table. */
 export type QueueJobRow = typeof queueJobs.$inferSelect;
 
@@ -95,3 +99,6 @@ export type QueueActivityRow = typeof queueActivity.$inferSelect;
 
 /** A row of the journal table. */
 export type QueueJournalRow = typeof queueJournal.$inferSelect;
+
+/** A row of the output table. */
+export type QueueOutputRow = typeof queueOutput.$inferSelect;

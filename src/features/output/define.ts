@@ -1,0 +1,70 @@
+/** The types of a job's output and of its log (ADR 0059). */
+import type { Schema, SchemaInput, SchemaOutput } from "../../define/schema.js";
+
+/** The type of chunk that a handler writes: the input of the job's `output` schema. Without one it can write nothing. */
+export type ChunkInput<D> = D extends { readonly output: infer W }
+  ? W extends Schema
+    ? SchemaInput<W>
+    : never
+  : never;
+
+/** The type of chunk that readers get: the output of that schema. */
+export type ChunkOutput<D> = D extends { readonly output: infer W }
+  ? W extends Schema
+    ? SchemaOutput<W>
+    : never
+  : never;
+
+/**
+ * Where a handler writes what others may read while it runs. The chunks of a step or an attempt that errors are taken
+ * back, and a replay repeats none.
+ *
+ * A job's output may have 250,000 chunks and 8 MiB as JSON. Further chunks are left out, and readers are told so.
+ */
+export interface Output<Chunk = unknown> {
+  /**
+   * Appends a chunk. It is stored within about 40 ms, and before its step is recorded or the job ends.
+   *
+   * @throws {QueueError} `INVALID_PAYLOAD` when the job's `output` schema refuses it. `INVALID_OPTION` when the job has
+   * no such schema, or after `commit`, when readers have been told that the job is done.
+   */
+  readonly write: (chunk: Chunk) => void;
+  /**
+   * Appends each chunk of an async iterable or a web stream. It reads no faster than the database stores.
+   *
+   * @throws what the source or `write` throws, or the reason of `signal` once that aborts. The source is closed then.
+   */
+  readonly pipe: (source: AsyncIterable<Chunk> | ChunkStream<Chunk>) => Promise<void>;
+}
+
+/** What `pipe` needs of a `ReadableStream`, which is not async iterable in the types of each runtime. */
+export interface ChunkStream<Chunk> {
+  getReader(): {
+    read(): Promise<{ readonly done: true } | { readonly done: false; readonly value: Chunk }>;
+    cancel(): Promise<void>;
+  };
+}
+
+export type LogLevel = "debug" | "info" | "warn" | "error";
+
+/**
+ * A job's own log, which its page in the dashboard shows. It keeps the lines of attempts that errored, and a replay
+ * repeats none. No call throws.
+ *
+ * A line is cut at 8 kB. Once the log has 1 MiB, a last line says that the rest is left out.
+ */
+export type Log = {
+  readonly [Level in LogLevel]: (message: string, fields?: object) => void;
+};
+
+/** A line of a job's log. */
+export interface LogLine {
+  /** When it was logged, in ISO 8601, by the worker's clock. */
+  readonly at: string;
+  readonly level: LogLevel;
+  readonly message: string;
+  readonly fields?: Readonly<Record<string, unknown>>;
+  /** The step whose function has logged it. */
+  readonly step?: string;
+  readonly attempt: number;
+}
