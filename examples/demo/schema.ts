@@ -4,6 +4,7 @@ import { queueJobs } from "drizzle-queue/schema";
 
 // The queue's tables join the app's own: one schema, one folder of migrations.
 export * from "drizzle-queue/schema";
+export * from "../agent/schema.js";
 
 /** Airports of the United States. */
 export const airports = pgTable("airports", {

@@ -13,6 +13,16 @@ CREATE TABLE "queue_output" (
 	"notes" text
 );
 --> statement-breakpoint
+CREATE TABLE "answers" (
+	"job_id" bigint NOT NULL,
+	"text" text NOT NULL
+);
+--> statement-breakpoint
+CREATE TABLE "refunds" (
+	"order_id" integer NOT NULL,
+	"cents" integer NOT NULL
+);
+--> statement-breakpoint
 ALTER TABLE "queue_controls" ADD COLUMN "of_queue" text;--> statement-breakpoint
 ALTER TABLE "queue_controls" ADD COLUMN "limit_key" text;--> statement-breakpoint
 ALTER TABLE "queue_controls" ADD COLUMN "limits" jsonb;--> statement-breakpoint
