@@ -174,10 +174,9 @@ export interface JobChanges<N extends string, T> {
   /**
    * Cancels a job that waits, or asks its worker to end a job that runs.
    *
-   * The worker gets the request with its next renewal, after a third of `leaseMs` at most. It
-   * aborts the handler (`signal.reason` is `JOB_CANCELLED`), and the job is cancelled even if it
-   * has attempts left. If the attempt succeeds first, the job is done. The idempotency key stays
-   * taken while the row exists.
+   * The handler's `signal` aborts within 0.3 s of your commit, also behind a pooler and in a
+   * drain (`signal.reason` is `JOB_CANCELLED`). The job is cancelled even if it has attempts left.
+   * If the attempt succeeds first, the job is done. The idempotency key stays taken while the row exists.
    *
    * A failed job that holds its ordering key is cancelled too, which releases the key.
    *

@@ -209,8 +209,8 @@ interface WiredDrain {
   readonly tally: Tally;
 }
 
-/** How often the worker looks for new jobs while others run, in milliseconds. */
-const POLL_INTERVAL_MS = 250;
+/** How often the worker looks for new jobs while others run, in milliseconds. A job with `cancelsRunning` is to end the older one within 0.3 s. */
+const POLL_INTERVAL_MS = 200;
 /** Running handlers may end by themselves in this share of a call, and in so many milliseconds at most. */
 const GRACE_SHARE = 0.05;
 const MOST_GRACE_MS = 2_000;

@@ -21,6 +21,7 @@ import {
   type WorkerSetup,
 } from "../engine/context.js";
 import { createDuties, type Duty } from "../engine/duties.js";
+import { cancelRequestsWorker } from "../engine/hold/cancel-requests.js";
 import { createCapacity } from "../engine/hold/capacity.js";
 import { createHeldJobs } from "../engine/hold/held-job.js";
 import { createHoldings, type Holdings, type RunJob } from "../engine/hold/holdings.js";
@@ -84,7 +85,8 @@ export function createRun(given: WorkerSetup): Run {
   // Every loop sleeps on an alarm of the rest.
   const rest = restWorker(setup, restQuestions);
   const { context, plan, planOptions, alarms } = createContext(setup, rest, lifetime);
-  const debounce = debounceWorker(context, (held) => holdings.cancel(held));
+  const cancel: Holdings["cancel"] = (held) => holdings.cancel(held);
+  const debounce = debounceWorker(context, cancel);
   const inRun = { ...context, transact: debounce.transact, emit: attempts.emit };
   const { workerId, tables, names, settings, connections, duties, report, emit } = context;
 
@@ -105,6 +107,7 @@ export function createRun(given: WorkerSetup): Run {
     journalWorker(context),
     oldRowsWorker(context),
     debounce,
+    cancelRequestsWorker(context, cancel, (): boolean => wakeUp?.hears() === true),
   ];
 
   const runJob = createJobRunner(inRun, {

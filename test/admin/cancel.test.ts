@@ -57,8 +57,10 @@ describe("cancelling a job", () => {
     await worker.start();
     const { id } = await queue.enqueueNow(room.db, "watched", {});
     await room.spy.next("job.started");
-    expect(await admin.cancel(room.db, id)).toBe("requested");
-    expect(await admin.cancel(room.db, id)).toBe("requested");
+    await room.db.transaction(async (tx) => {
+      expect(await admin.cancel(tx, id)).toBe("requested");
+      expect(await admin.cancel(tx, id)).toBe("requested");
+    });
     await room.spy.next("job.cancelled");
     expect(reasons.map((reason) => isAttemptError(reason, "JOB_CANCELLED"))).toEqual([true]);
     expect(await admin.getJob(room.db, id)).toMatchObject({ status: "cancelled", attempts: 1 });

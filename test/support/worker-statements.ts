@@ -5,6 +5,7 @@ import { guardJob } from "../../src/engine/attempt/commit-sql.js";
 import { claimJobs, claimPiece } from "../../src/engine/claim/loop.js";
 import { type ClaimRequest, extended } from "../../src/engine/claim/request.js";
 import { findUnansweredJobs } from "../../src/engine/claim/unanswered.js";
+import { findCancelRequests } from "../../src/engine/hold/cancel-requests.js";
 import { renewLeases } from "../../src/engine/hold/leases.js";
 import { oldJobs, oldProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
@@ -195,6 +196,15 @@ export const STATEMENTS: readonly (readonly [
         executor,
         tables,
         ids.map((id) => ({ id, version: "1", followUp: followUpOf(id) })),
+      ),
+  ],
+  [
+    "find cancel requests",
+    (executor, ids) =>
+      findCancelRequests(
+        executor,
+        tables,
+        ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0 })),
       ),
   ],
   [

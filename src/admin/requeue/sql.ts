@@ -183,7 +183,7 @@ const jobChanges = `
   replaced as (
     update {jobs} as job set ${TO_CANCELLED}, replaced_at = statement_timestamp(), idempotency_key = null
     where id = any(array(${idsOf("'replace'")}))
-    returning queue, name, ordering_key
+    returning queue, name, ordering_key, status, locked_by
   ),
   overtaken as materialized (
     select head_id as id from overtaking where is_locked and (id in (${idsOf(RUN_AGAIN)})) is true

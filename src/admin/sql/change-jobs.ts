@@ -2,7 +2,7 @@
 import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { tellOfCancels } from "../../engine/listen/sql.js";
+import { tellHolders, tellOfCancels } from "../../engine/listen/sql.js";
 import { IS_ALIVE, wakeFor } from "../../enqueue/wake.js";
 import { wakeForKeysOf } from "../../features/ordering/sql.js";
 import { CHILD_CANCELLED, wakeParents } from "../../features/steps/wake-sql.js";
@@ -111,9 +111,10 @@ const tellOfChildren = `(
   where exists (select from changed where ${hasStatus("cancelled")} and parent_id is not null)
 )`;
 
-/** Tells workers of the jobs that an operator's statement has cancelled. `rows` is what follows `from`. */
+/** Tells workers of the jobs that an operator's statement has cancelled, or has asked to end. `rows` has their `name`, `status` and `locked_by`. */
 export const tellOfCancelled = (rows: string): string =>
-  tellOfCancels(`select distinct name from ${rows}`);
+  `${tellOfCancels(`select distinct name from ${rows} where ${hasStatus("cancelled")}`)}
+    + ${tellHolders(`select distinct locked_by from ${rows} where ${hasStatus("running")}`)}`;
 
 const cancelText = `
   with ${lockedItems(`(${isOpen()} or ${isHolder()})`)},
@@ -121,14 +122,14 @@ const cancelText = `
     update {jobs} as job
     set ${TO_CANCELLED}
     where id = any(array(select job_id from item where job_id is not null))
-    returning id, status, queue, name, ordering_key, parent_id
+    returning id, status, queue, name, ordering_key, parent_id, locked_by
   )
   select item.id::text as id, coalesce(
     case when ${isChanged(hasStatus("cancelled"))} then 'cancelled' when ${isChanged(hasStatus("running"))} then 'requested' end,
     (select case when ${isOpen()} or ${isHolder()} then 'busy' else 'ended' end from {jobs} where id = item.id limit 1),
     'missing'
   ) as answer, ${wakeForKeysOf(`select * from changed where ${hasStatus("cancelled")}`)} as woken,
-    ${tellOfChildren} as told, ${tellOfCancelled(`changed where ${hasStatus("cancelled")}`)} as told_of_cancels,
+    ${tellOfChildren} as told, ${tellOfCancelled("changed")} as told_of_cancels,
     ${ownTransaction},
     -- Once, not in each row.
     case when item.id = (select min(id) from item) then (

@@ -132,6 +132,11 @@ export class HeldJob {
     return this.#controller.signal;
   }
 
+  /** Whether its handler has asked for a signal. */
+  get hasSignal(): boolean {
+    return this.watchedSignal !== undefined || this.#controller !== undefined;
+  }
+
   /** Tells which of its steps an error came from, or came after. */
   stepsOf(error: unknown): StepsOfError {
     return this.stepErrors?.stepsOf(error) ?? {};

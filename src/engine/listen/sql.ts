@@ -18,6 +18,14 @@ export const tellOfCancels = (names: string): string => `(
   from (select from {workers} where ${IS_ALIVE} and cancel_names && array(${names}) limit 1) as worker
 )`;
 
+/** How a notification begins that tells one worker of a request to cancel a job that it holds. The worker's id follows. */
+export const CANCEL_REQUESTED = "cancel ";
+
+/** SQL that notifies those of these workers that listen. `workerIds` is a query. */
+export const tellHolders = (workerIds: string): string => `(
+  select count(pg_notify('{channel}', '${CANCEL_REQUESTED}' || id)) from {workers} where id = any(array(${workerIds}))
+)`;
+
 /** What an enqueue has to know about a worker to wake it. */
 export interface WorkerRegistration {
   readonly workerId: string;

@@ -11,6 +11,8 @@ import { CONTROLS_CHANGED, workerRow } from "./sql.js";
 export interface WakeUp {
   /** Ends listening and takes the worker's row away. */
   stop(timeoutMs: number): Promise<void>;
+  /** Whether the worker listens, and has the row by which others find it. */
+  hears(): boolean;
   /** Whether a rest may be announced: enqueues notify this worker, or nobody can, as behind a pooler. */
   mayAnnounceRest(): boolean;
   /**
@@ -201,6 +203,7 @@ export function createWakeUp(
       }
       await connection.close(timeoutMs);
     },
+    hears: () => connection.isListening() && Number.isFinite(lastPingMs),
     mayAnnounceRest: () =>
       isDeaf || (isWaiting && connection.isListening() && !arrivals.pollsClosely()),
     async announceRest(forMs, announce) {

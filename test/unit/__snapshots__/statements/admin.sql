@@ -33,7 +33,7 @@ changed as (
   when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
   lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int
   where id = any(array(select job_id from item where job_id is not null))
-  returning id, status, queue, name, ordering_key, parent_id
+  returning id, status, queue, name, ordering_key, parent_id, locked_by
 )
 select item.id::text as id,
 coalesce(
@@ -103,6 +103,10 @@ coalesce(
     and cancel_names && array(select distinct name from changed where status = 'cancelled')
     limit 1
   ) as worker
+) + (
+  select count(pg_notify('{channel}', 'cancel ' || id))
+  from {workers}
+  where id = any(array(select distinct locked_by from changed where status = 'running'))
 ) as told_of_cancels,
 case
 when $in_transaction::boolean then pg_current_xact_id()::text end as transaction,
@@ -2786,7 +2790,7 @@ replaced as (
   replaced_at = statement_timestamp(),
   idempotency_key = null
   where id = any(array(select id from chosen where action in ('replace')))
-  returning queue, name, ordering_key
+  returning queue, name, ordering_key, status, locked_by
 ),
 overtaken as materialized (
   select head_id as id
@@ -2962,9 +2966,13 @@ else 'busy' end as answer,
     select
     from {workers}
     where seen_at > statement_timestamp() - interval '30 seconds'
-    and cancel_names && array(select distinct name from replaced)
+    and cancel_names && array(select distinct name from replaced where status = 'cancelled')
     limit 1
   ) as worker
+) + (
+  select count(pg_notify('{channel}', 'cancel ' || id))
+  from {workers}
+  where id = any(array(select distinct locked_by from replaced where status = 'running'))
 ) as told
 from item
 
@@ -3019,7 +3027,7 @@ possible as materialized (select root from planned except select r … 261 chara
 chosen as materialized ( select id, action, parent_id from planned where (root in (select root from possible)) is true ),
 parent_of as materialized (select jsonb_object_agg(id, parent_id) a … 112 characters as in requeue_jobs),
 requeued as (update {jobs} as job set status = 'queue … 537 characters as in requeue_jobs),
-replaced as (update {jobs} as job set cancel_requeste … 964 characters as in requeue_jobs),
+replaced as (update {jobs} as job set cancel_requeste … 983 characters as in requeue_jobs),
 overtaken as materialized (select head_id as id from overtaking whe … 141 characters as in requeue_jobs),
 moved as (update {jobs} as job set blockers = case … 1039 characters as in requeue_jobs),
 wait as materialized (select id, action from jsonb_to_recordse … 159 characters as in requeue_jobs),
@@ -3036,7 +3044,7 @@ when id in (select root from sources where id in (select id from refused where a
 when id in (select root from sources where id in (select id from refused)) then 'unknown'
 else 'busy' end as answer,
 (select count(pg_notify('{channel}', work … 530 characters as in requeue_jobs) as woken,
-(select count(pg_notify('{channel}', 'can … 220 characters as in requeue_jobs) as told
+(select count(pg_notify('{channel}', 'can … 247 characters as in requeue_jobs) + (select count(pg_notify('{channel}', 'can … 156 characters as in requeue_jobs) as told
 from item
 
 -- resume_queue

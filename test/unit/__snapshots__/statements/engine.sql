@@ -1171,6 +1171,20 @@ unsettled as (select concat_ws(',', '"unsettled"', id, … 973 characters as in 
 select said
 from unsettled
 
+-- find_cancel_requests
+select string_agg(job.id::text, ',') as ids
+from unnest($held_ids::text::bigint[]) as given(id)
+cross join lateral (
+  select id
+  from {jobs}
+  where id = given.id
+  and cancel_requested_at is not null
+  and status = 'running'
+  and lease_version = (select $held_versions::text::int[])[width_bucket(id, (select $held_first_ids::text::bigint[]))]
+  and started_at = 'epoch'::timestamptz + (select $held_claimed_us::text::float8[])[width_bucket(id, (select $held_first_ids::text::bigint[]))] * interval '1 microsecond'
+  limit 1
+) as job
+
 -- find_old_jobs
 select id, round(date_part('epoch', greatest(finished_at, 'epoch')) * 1000000)::bigint as at_us
 from {jobs}
