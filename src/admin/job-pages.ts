@@ -1,5 +1,7 @@
 /** The filters of lists of jobs, their checks, and the cursor between two pages. */
 import { checkInteger, checkText, invalidOption, refuseUnknownOptions } from "../base/options.js";
+import type { JobKey } from "../define/job-definition.js";
+import { messageKeyOf as requiredKeyOf } from "../enqueue/options.js";
 import { QueueError } from "../errors.js";
 import type { StoredJob } from "../row/read.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
@@ -19,6 +21,8 @@ export interface JobSelection {
    * @default any error
    */
   readonly error?: string | undefined;
+  /** Only jobs of this limit key. Undefined is refused, since it would mean all customers. @default any, or none */
+  readonly limitKey?: JobKey;
 }
 
 /** Selects jobs for a page of a list. */
@@ -50,14 +54,16 @@ export const TAGS_ELSEWHERE: ReadonlyMap<string, string> = new Map([
   ["tags", "findJobs() lists jobs by their tags, and countTaggedJobs() counts them."],
 ]);
 
-/** The longest possible `next`: three names and a key, all escaped, and some numbers. */
-const MAX_CURSOR_BYTES = 8_000;
+/** The longest possible `next`: three names and two keys, all escaped, and some numbers. */
+const MAX_CURSOR_BYTES = 12_000;
+
+const SELECTING = ["status", "name", "queue", "error", "limitKey"] as const;
 
 /**
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, out of its range, or no state.
  */
 export function checkSelection(selection: JobSelection): Selection {
-  refuseUnknownOptions("listJobIds()", selection, ["status", "name", "queue", "error"]);
+  refuseUnknownOptions("listJobIds()", selection, SELECTING);
   return checked("listJobIds()", selection);
 }
 
@@ -65,12 +71,7 @@ export function checkSelection(selection: JobSelection): Selection {
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, out of its range, or no state.
  */
 export function checkFilter(filter: JobFilter): JobsRequest {
-  refuseUnknownOptions(
-    "listJobs()",
-    filter,
-    ["status", "name", "queue", "error", "limit", "after"],
-    TAGS_ELSEWHERE,
-  );
+  refuseUnknownOptions("listJobs()", filter, [...SELECTING, "limit", "after"], TAGS_ELSEWHERE);
   const { limit = 100, after } = filter;
   const request = checked("listJobs()", filter);
   checkInteger("listJobs(): limit", limit, 1, 1_000);
@@ -81,7 +82,8 @@ export function checkFilter(filter: JobFilter): JobsRequest {
   };
 }
 
-function checked(who: string, { status, name, queue, error }: JobSelection): Selection {
+function checked(who: string, selection: JobSelection): Selection {
+  const { status, name, queue, error } = selection;
   if (!JOB_STATES.includes(status))
     throw invalidOption(`${who}: status`, `one of ${JOB_STATES.join(", ")}`, status);
   if (name !== undefined) checkText(`${who}: name`, name);
@@ -89,8 +91,12 @@ function checked(who: string, { status, name, queue, error }: JobSelection): Sel
   if (error !== undefined && status !== "failed")
     throw invalidOption(`${who}: status`, '"failed" if an error is named', status);
   const kind = error === undefined ? null : kindOf(`${who}: error`, error);
-  return { status, name: name ?? null, queue: queue ?? null, kind };
+  const limitKey = limitKeyOf(who, selection);
+  return { status, name: name ?? null, queue: queue ?? null, kind, limitKey };
 }
+
+const limitKeyOf = (who: string, selection: JobSelection): string | null =>
+  "limitKey" in selection ? requiredKeyOf(`${who}: limitKey`, selection.limitKey) : null;
 
 /**
  * Reads what stands for a kind of error: a 64-bit integer in hexadecimal digits. Gives it with its
@@ -105,11 +111,12 @@ export function kindOf(option: string, error: unknown): string {
 }
 
 /** The filter of a page, as its cursor repeats it. */
-const filterOf = ({ status, queue, name, kind }: Selection): readonly unknown[] => [
+const filterOf = ({ status, queue, name, kind, limitKey }: Selection): readonly unknown[] => [
   status,
   queue,
   name,
   ...(kind === null ? [] : [kind]),
+  ...(limitKey === null ? [] : [{ limitKey }]),
 ];
 
 /** Writes a cursor as a text, which an app may put into a link. */

@@ -19,7 +19,7 @@ import { ownTransaction } from "./sql/change-jobs.js";
 import { readStoredJob, storedJobColumns, withChildrenCounted } from "./sql/stored-job.js";
 
 /** Names the jobs that have all of these tags. */
-export interface ByTags<T = TagFilter> extends Omit<JobSelection, "status"> {
+export interface ByTags<T = TagFilter> extends Omit<JobSelection, "status" | "limitKey"> {
   /** At least one, and each with a value. So a filter never means everybody's jobs by mistake. */
   readonly tags: T;
   /** Only jobs of this state, or of one of these. @default what the function says */

@@ -44,7 +44,7 @@ export async function answer(
   const { route } = paths;
   const here = route && hereOf(paths, route, query);
   const send = (page: Page): Promise<Response> =>
-    respond(page.status, layout(page, { paths, here, told: query.get("told") }));
+    respond(page.status, layout(page, { paths, here, app: parts.app, told: query.get("told") }));
   if (route === undefined) return send(noSuchPage(url.pathname, paths.begin));
 
   const page = { ...parts, paths, query, mayAct, now: new Date() };

@@ -1,10 +1,18 @@
 /** `createDashboard`: its options, and who may see what. */
 import { createAdmin } from "../admin/index.js";
+import { tenantsOfJobs } from "../admin/job-tenants.js";
 import { emitter, type Listeners } from "../base/instrumentation.js";
-import { checkBoolean, checkFunction, isObject, refuseUnknownOptions } from "../base/options.js";
+import {
+  checkBoolean,
+  checkFunction,
+  checkText,
+  isObject,
+  refuseUnknownOptions,
+} from "../base/options.js";
 import { eventError } from "../base/read-error.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
+import type { JobContext } from "../define/job-context.js";
 import { isQueueError } from "../errors.js";
 import { answer, respond } from "./answer.js";
 import { layout } from "./layout.js";
@@ -30,6 +38,7 @@ export interface DashboardOptions {
   readonly queue: {
     readonly jobs: Readonly<Record<string, { readonly queue: string }>>;
     readonly tables: TableNames;
+    readonly jobContext?: JobContext | undefined;
     readonly instrumentation?: Listeners | undefined;
   };
   /**
@@ -56,6 +65,10 @@ export interface DashboardOptions {
    * @default false
    */
   readonly showPayloads?: boolean | undefined;
+  /** The name of your app, for the header and the title of each page. Up to 128 bytes. @default none */
+  readonly name?: string | undefined;
+  /** Where it runs, such as `"production"`. It stands beside the name. Up to 128 bytes. @default none */
+  readonly environment?: string | undefined;
 }
 
 /** Answers requests to the dashboard. */
@@ -84,19 +97,26 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     "basePath",
     "authorize",
     "showPayloads",
+    "name",
+    "environment",
   ]);
-  const { queue, db, basePath, authorize, showPayloads = false } = options;
+  const { queue, db, basePath, authorize, showPayloads = false, name, environment } = options;
   // Operators see all tenants and give keys as they are stored, so their admin knows no context.
   const admin = createAdmin({ queue: queue && { ...queue, jobContext: undefined } });
   checkFunction("createDashboard(): authorize", authorize);
   checkFunction("createDashboard(): db.execute", (db as Partial<PgExecutor> | undefined)?.execute);
   checkBoolean("createDashboard(): showPayloads", showPayloads);
+  // A variable of the environment that is empty counts as not set.
+  const app = { name, environment };
+  for (const [option, text] of Object.entries(app))
+    if (text !== undefined && text !== "") checkText(`createDashboard(): ${option}`, text);
   const pathsAt = createPaths(basePath);
   const defined = {
     queues: [...new Set(Object.values(queue.jobs).map((definition) => definition.queue))].sort(),
     names: Object.keys(queue.jobs).sort(),
   };
-  const parts = { admin, db, pathsAt, showPayloads, defined };
+  const tenantsOf = (ids: readonly number[]) => tenantsOfJobs(db, queue, ids);
+  const parts = { admin, db, pathsAt, showPayloads, app, tenantsOf, defined };
   const emit = emitter(queue.instrumentation);
   const onError = (error: unknown): void => {
     // A wrong request is not an error of the database.

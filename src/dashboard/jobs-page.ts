@@ -6,7 +6,14 @@ import { JOB_STATES, type JobState } from "../row/types.js";
 import { MAX_LISTED } from "./act.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { type JobsLink, linkOf, type Page, type PageRequest, selectionOf } from "./request.js";
+import {
+  type JobsLink,
+  linkOf,
+  type Page,
+  type PageRequest,
+  type Paths,
+  selectionOf,
+} from "./request.js";
 import { button, capital, jobLink, moment, quantity, STATE_ACTIONS } from "./widgets.js";
 
 const PAGE_SIZE = 50;
@@ -33,6 +40,11 @@ const LONG_FILL_MS = 2_000;
 const fillMsOf = ({ status, error }: JobsLink, after: string | undefined): number =>
   after !== undefined || status === "running" || error !== undefined ? LONG_FILL_MS : FILL_MS;
 
+/** A job in a list. */
+interface ListedJob extends TaggedJob {
+  readonly tenant: string | undefined;
+}
+
 /** The list of the jobs of one state or one tag, page by page. */
 export async function jobsPage(request: PageRequest): Promise<Page> {
   const { admin, db, query } = request;
@@ -46,16 +58,18 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   };
   const { jobs, next, searched } = await fillPage(admin, db, filter);
   const failures = after === undefined ? await failuresOf(request, selection) : undefined;
-  const { status, tag } = selection;
-  const title = capital(selectionText({ status, tag }));
+  const tenants = await request.tenantsOf(jobs.map(({ id }) => id));
+  const listed = jobs.map((job) => ({ ...job, tenant: tenants.get(job.id) }));
+  const { status, tag, limitKey } = selection;
+  const title = capital(selectionText({ status, tag, limitKey }));
   return {
     status: 200,
     title,
     content: html`<h1 id="title">${title}</h1>
 ${filterForm(request, selection)}
-${tag !== undefined && stateLinks(request, selection)}
+${(tag ?? limitKey) !== undefined && stateLinks(request, selection)}
 ${failures}
-${jobs.length === 0 ? html`<p class="none">${searched === 0 ? noneText(request, selection) : `None among the ${reachText(searched, next)}.`}</p>` : jobsForm(request, selection, jobs)}
+${jobs.length === 0 ? html`<p class="none">${searched === 0 ? noneText(request, selection) : `None among the ${reachText(searched, next)}.`}</p>` : jobsForm(request, selection, listed)}
 ${jobs.length > 0 && searched > 0 && html`<p class="none">These are among the ${reachText(searched, next)}.</p>`}
 ${pager(request, { ...selection, after }, next, searched)}`,
   };
@@ -75,9 +89,11 @@ ${next !== null && html`<a rel="next" href="${paths.toJobs({ ...selection, after
 </nav>`;
 }
 
-/** Links to the jobs of the same tag in each state. */
+/** Links to the jobs of the same tag or limit key in each state. */
 const stateLinks = ({ paths }: PageRequest, link: JobsLink): Markup =>
-  html`<nav class="states" aria-label="States">${[undefined, ...JOB_STATES].map(
+  html`<nav class="states" aria-label="States">${(
+    link.tag === undefined ? JOB_STATES : [undefined, ...JOB_STATES]
+  ).map(
     (status) =>
       html`<a href="${paths.toJobs({ ...link, status, error: undefined })}"${status === link.status && html` aria-current="true"`}>${capital(status ?? "any state")}</a>`,
   )}</nav>`;
@@ -88,10 +104,10 @@ const GROUPS_SHOWN = 20;
 /** Failed jobs by their error. After "Count all", so many are looked at as one request may change. */
 async function failuresOf(
   request: PageRequest,
-  { status, tag, ...filter }: JobsLink,
+  { status, tag, limitKey, ...filter }: JobsLink,
 ): Promise<Markup | undefined> {
-  // The groups and their buttons know no tags.
-  if (status !== "failed" || tag !== undefined) return undefined;
+  // The groups and their buttons know neither tags nor limit keys.
+  if (status !== "failed" || (tag ?? limitKey) !== undefined) return undefined;
   const isOne = filter.error !== undefined;
   const countsAll = isOne && request.query.get("count") === "all";
   const failures = await request.admin.listFailures(request.db, {
@@ -123,7 +139,7 @@ const reachText = (searched: number, next: string | null): string =>
 
 function filterForm(
   { defined }: PageRequest,
-  { status, tag, queue, name, error }: JobsLink,
+  { status, tag, queue, name, error, limitKey }: JobsLink,
 ): Markup {
   const options = (id: string, values: readonly string[]): Markup =>
     html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
@@ -131,13 +147,13 @@ function filterForm(
 <input type="hidden" name="status" value="${status}">${error !== undefined && html`<input type="hidden" name="error" value="${error}">`}
 <label>Name <input name="name" value="${name}" list="names" maxlength="128" autocomplete="off"></label>${options("names", defined.names)}
 <label>Queue <input name="queue" value="${queue}" list="queues" maxlength="128" autocomplete="off"></label>${options("queues", defined.queues)}
-<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>
+${limitKey === undefined ? html`<label>Tag <input name="tag" value="${tag}" placeholder="name=value" pattern=".+=.+" autocomplete="off"></label>` : html`<label>Limit key <input name="limitKey" value="${limitKey}" autocomplete="off"></label>`}
 <label>or number <input name="id" inputmode="numeric" pattern=" *#?[0-9]+ *" size="8" autocomplete="off"></label>
 <button>Show</button>
 </form>`;
 }
 
-function jobsForm(request: PageRequest, selection: JobsLink, jobs: readonly TaggedJob[]): Markup {
+function jobsForm(request: PageRequest, selection: JobsLink, jobs: readonly ListedJob[]): Markup {
   const { status } = selection;
   const actions = request.mayAct && status !== undefined ? STATE_ACTIONS[status] : [];
   const table = jobsTable(request, status, jobs, actions.length > 0);
@@ -158,11 +174,12 @@ ${actions.map(([action, text]) => button(`${action}:all`, text, `${text}: all ${
 }
 
 /** Describes a filter: 'queued jobs "report" in queue "default"'. */
-const selectionText = ({ status, tag, queue, name, error }: JobsLink): string =>
+const selectionText = ({ status, tag, queue, name, error, limitKey }: JobsLink): string =>
   [
     status === undefined ? "jobs" : `${status} jobs`,
     ...(name === undefined ? [] : [`"${name}"`]),
     ...(tag === undefined ? [] : [`of ${tag}`]),
+    ...(limitKey === undefined ? [] : [`of limit key "${limitKey}"`]),
     ...(queue === undefined ? [] : [`in queue "${queue}"`]),
     ...(error === undefined ? [] : ["with this error"]),
   ].join(" ");
@@ -173,20 +190,29 @@ function timeOf({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
   return html`<span class="badge">${waitsFor}</span>${!isNever(at) && html` ${moment(at, now)}`}`;
 }
 
+/** The cells of a job and of its tenant. If a tag names the tenant, its link stands in the tenant's cell. */
+function jobCells(paths: Paths, job: ListedJob, hasTenants: boolean): Markup {
+  const { tenant: tagged, ...tags } = job.tags;
+  if (tagged === undefined || tagged !== job.tenant)
+    return html`<td>${jobLink(paths, job)}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
+  return html`<td>${jobLink(paths, { ...job, tags })}</td><td><a href="${paths.toJobs({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;
+}
+
 function jobsTable(
   { paths, now }: PageRequest,
   status: JobState | undefined,
-  jobs: readonly TaggedJob[],
+  jobs: readonly ListedJob[],
   canChoose: boolean,
 ): Markup {
   const heading = status === undefined ? "Time" : TIMES[status][0];
+  const hasTenants = jobs.some(({ tenant }) => tenant !== undefined);
   return html`<table class="jobs" aria-labelledby="title">
-<thead><tr>${canChoose && html`<th scope="col" class="choice"><span class="unseen">Choose</span></th>`}<th scope="col">Job</th>${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
+<thead><tr>${canChoose && html`<th scope="col" class="choice"><span class="unseen">Choose</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col" class="tenant">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
     const at = job[TIMES[job.status][1]];
     return html`<tr>
 ${canChoose && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Choose job ${job.id}"></td>`}
-<td>${jobLink(paths, job)}</td>${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
+${jobCells(paths, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
 <td class="wide">${job.queue}</td>
 <td class="wide end">${job.attempts} of ${job.maxAttempts}</td>
 <td class="end">${job.isBlocked ? html`<span class="badge">blocked</span>` : at && timeOf(job, at, now)}</td>

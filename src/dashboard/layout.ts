@@ -3,13 +3,14 @@
 import { ALL_MEANINGS } from "../admin/report/change-meanings.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup, verbatim } from "./html.js";
-import type { Page, Paths } from "./request.js";
+import type { AppName, Page, Paths } from "./request.js";
 import { STYLE } from "./style.js";
 import { capital } from "./widgets.js";
 
 /** What the frame of a page needs to know. */
 interface Navigation {
   readonly paths: Paths;
+  readonly app: AppName;
   /** The link of the navigation that is marked as the present page. */
   readonly here: string | undefined;
   /** The results of the last action, as they are encoded in the address. */
@@ -35,7 +36,7 @@ export function layout({ title, content }: Page, at?: Navigation): Markup {
 <meta name="viewport" content="width=device-width">
 <meta name="color-scheme" content="light dark">
 <meta name="robots" content="noindex">
-<title>${title}</title>
+<title>${[title, at?.app.name, at?.app.environment].filter(Boolean).join(" · ")}</title>
 <link rel="icon" href="${ICON}">
 <style>${verbatim(STYLE)}</style>
 </head>
@@ -51,7 +52,7 @@ ${at && html`<script>${verbatim(REFRESH_SCRIPT)}</script>`}
 `;
 }
 
-function header({ paths, here }: Navigation): Markup {
+function header({ paths, here, app: { name, environment } }: Navigation): Markup {
   const links: readonly (readonly [string, string])[] = [
     ["Overview", paths.to({ page: "overview" })],
     ...STATES.map((status) => [capital(status), paths.toJobs({ status })] as const),
@@ -59,9 +60,10 @@ function header({ paths, here }: Navigation): Markup {
   ];
   return html`<a class="skip" href="#main">Skip to content</a>
 <header>
+<p class="app"><img src="${ICON}" alt="" width="16" height="16">${name && html`<b>${name}</b>`} ${environment && html`<span class="badge">${environment}</span>`}</p>
 <nav aria-label="Pages">${links.map(
-    ([name, href]) =>
-      html`<a href="${href}"${href === here && html` aria-current="page"`}>${name}</a>`,
+    ([text, href]) =>
+      html`<a href="${href}"${href === here && html` aria-current="page"`}>${text}</a>`,
   )}</nav>
 <label id="live" hidden><input type="checkbox"> Live</label>
 </header>`;

@@ -1,12 +1,11 @@
 /** The first page. */
-import type { FullKey, StoredWorker } from "../admin/index.js";
-import { fullKeyText } from "../admin/report/features.js";
+import type { StoredWorker } from "../admin/index.js";
 import { type Stuck, stuckWork } from "../admin/report/stuck-work.js";
 import { lengthText } from "../admin/report/texts.js";
 import { activityList, periodLinks, periodOf } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
-import { limitList } from "./limit-list.js";
+import { limitTable } from "./limit-table.js";
 import { queueTable, summarise, type Tally } from "./queue-table.js";
 import type { Page, PageRequest } from "./request.js";
 import { button, moment, quantity, wordMarkup } from "./widgets.js";
@@ -31,8 +30,7 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   const counts = await admin.countJobs(db, { limit: COUNTED, failedLimit });
   const paused = await admin.listPausedQueues(db);
   const hasLimitKeys = counts.some(({ limited }) => limited > 0);
-  const fullKeys = hasLimitKeys ? await admin.listFullKeys(db) : [];
-  const limits = await limitList(request);
+  const limits = await limitTable(request, hasLimitKeys);
   const workers = (await admin.listWorkers(db)).filter(({ isAlive }) => isAlive);
   const schedules = await admin.listSchedules(db);
   const mayBeHeldUp = counts.some(({ blocked, failed }) => blocked + failed > 0);
@@ -53,7 +51,6 @@ ${figures(request, total)}
 ${stuckList(request, stuckWork({ now, counts, workers, schedules, pausedQueues: paused, heldUpKeys }))}
 <h2 id="queues">Queues</h2>
 ${queueTable(request, queues)}
-${fullKeys.length > 0 && fullKeyList(fullKeys)}
 ${total.isMore.failed && moreFailed(request, failedLimit)}
 ${limits}
 <h2 id="failed">Failed</h2>
@@ -69,11 +66,6 @@ ${workerTable(request, workers)}`,
 /** A queue may have older failed jobs that were not counted. */
 const moreFailed = ({ paths }: PageRequest, counted: number): Markup =>
   html`<p class="none">Of all failed jobs only the latest ${quantity(counted)} were counted.${counted < MOST_FAILED && html` <a href="${paths.to({ page: "overview" })}?failed=all">Count more</a>`}</p>`;
-
-/** The limit keys that are full while more of their jobs wait. */
-const fullKeyList = (keys: readonly FullKey[]): Markup =>
-  html`<p>Limit keys whose jobs wait for places:</p>
-<ul>${keys.map((key) => html`<li><bdi>${fullKeyText(key)}</bdi></li>`)}</ul>`;
 
 function figures({ now, paths }: PageRequest, total: Tally): Markup {
   const { oldestDueAt, lost, isMore } = total;

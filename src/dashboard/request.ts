@@ -7,12 +7,21 @@ import { QueueError } from "../errors.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { Markup } from "./html.js";
 
+/** What the app and its environment are called. */
+export interface AppName {
+  readonly name: string | undefined;
+  readonly environment: string | undefined;
+}
+
 /** What every request needs. */
 export interface DashboardParts {
   readonly admin: Admin;
   readonly db: PgExecutor;
   readonly pathsAt: (url: URL) => Paths;
   readonly showPayloads: boolean;
+  readonly app: AppName;
+  /** Reads the tenants of jobs, by their ids. */
+  readonly tenantsOf: (ids: readonly number[]) => Promise<ReadonlyMap<number, string>>;
   /** The queues and job names of the app's own definitions. */
   readonly defined: { readonly queues: readonly string[]; readonly names: readonly string[] };
 }
@@ -47,6 +56,7 @@ export interface JobsLink {
   readonly tag?: string | undefined;
   readonly queue?: string | undefined;
   readonly name?: string | undefined;
+  readonly limitKey?: string | undefined;
   /** The kind of error of failed jobs. */
   readonly error?: string | undefined;
   /** Whether to count all jobs with that error, which may take a second. */
@@ -162,6 +172,7 @@ export function linkOf(query: URLSearchParams): JobsLink {
     tag: filterOf(query, "tag"),
     queue: filterOf(query, "queue"),
     name: filterOf(query, "name"),
+    limitKey: filterOf(query, "limitKey"),
     error: filterOf(query, "error"),
   };
 }
@@ -171,16 +182,13 @@ export function linkOf(query: URLSearchParams): JobsLink {
  *
  * @throws {QueueError} `INVALID_OPTION` when its tag is not written as name=value.
  */
-export const selectionOf = ({
-  status,
-  tag,
-  queue,
-  name,
-  error,
-}: JobsLink): JobSelection | ByTags =>
-  tag === undefined
-    ? { status: status ?? "failed", queue, name, error }
-    : { tags: readTags([tag]), status, queue, name, error };
+export function selectionOf(link: JobsLink): JobSelection | ByTags {
+  const { status, tag, queue, name, error, limitKey } = link;
+  const rest = { queue, name, error, ...(limitKey !== undefined && { limitKey }) };
+  return tag === undefined
+    ? { status: status ?? "failed", ...rest }
+    : { tags: readTags([tag]), status, ...rest };
+}
 
 /** Reads the state of a list. Without a state and a tag it is `failed`, since those jobs need somebody. */
 export function statusOf(query: URLSearchParams): JobState | undefined {

@@ -6,12 +6,12 @@ export const STYLE = `
 :root {
   color-scheme: light dark;
   --paper: #fafaf9; --card: #fff; --ink: #1b1d20; --soft: #5f646c; --faint: #6f747c; --line: #e3e4e6; --tint: #f1f2f4;
-  --bar: #7d9ce0; --pale: #c9d5f2; --bar-ink: #3c5fb0; --link: #1f54c4; --good: #17723f; --warn: #8a5200; --bad: #b3261e;
+  --bar: #7d9ce0; --pale: #c9d5f2; --bar-ink: #3c5fb0; --link: #1f54c4; --good: #17723f; --warn: #8a5200; --bad: #b3261e; --amber: #d9952b;
 }
 @media (prefers-color-scheme: dark) {
   :root {
     --paper: #121315; --card: #191b1e; --ink: #e5e6e8; --soft: #9da2aa; --faint: #858a92; --line: #2c2f34; --tint: #22252a;
-    --bar: #5577c4; --pale: #33446b; --bar-ink: #93b0f2; --link: #8db1ff; --good: #63cf90; --warn: #e7b15a; --bad: #ff8f88;
+    --bar: #5577c4; --pale: #33446b; --bar-ink: #93b0f2; --link: #8db1ff; --good: #63cf90; --warn: #e7b15a; --bad: #ff8f88; --amber: #e7b15a;
   }
 }
 * { box-sizing: border-box; }
@@ -29,6 +29,9 @@ h1, th, td, dd, code, pre, .error, a, bdi, small, time { unicode-bidi: isolate; 
 .skip:focus { clip-path: none; width: auto; height: auto; padding: 8px; background: var(--card); z-index: 1; }
 
 header { display: flex; align-items: center; gap: 8px; background: var(--card); border-bottom: 1px solid var(--line); padding: 0 max(16px, 50vw - 560px); }
+.app { display: flex; align-items: center; gap: 8px; min-width: 0; margin: 0 16px 0 0; overflow-wrap: anywhere; }
+.app img { flex: none; }
+.app .badge { color: var(--ink); background: var(--tint); border-color: var(--line); white-space: normal; }
 header nav { display: flex; flex: 1; flex-wrap: wrap; gap: 0 20px; }
 header a { padding: 12px 0 10px; border-bottom: 2px solid transparent; color: var(--soft); white-space: nowrap; }
 header a:hover { color: var(--ink); text-decoration: none; }
@@ -73,6 +76,10 @@ tbody th { font-weight: 600; }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
 .queue { min-width: 120px; }
+.tenant { min-width: 72px; }
+.limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
+.limits div + div { margin-top: 8px; }
+.limits .whole { font-style: italic; font-weight: 400; }
 .choice { width: 34px; padding-right: 0; }
 .choice input { margin: 2px 0 0; width: 16px; height: 16px; }
 
@@ -112,20 +119,27 @@ ul, ol { list-style: none; margin: 0; padding: 0; }
 .periods { display: flex; gap: 16px; margin-bottom: 8px; }
 .periods a { color: var(--soft); border-bottom: 2px solid transparent; }
 .periods [aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
-.activity li { display: grid; grid-template-columns: 1.2fr 2fr 1.4fr 1.4fr; gap: 4px 24px; padding: 10px 12px; }
+.activity li { display: grid; grid-template-columns: 132px 1.3fr 1fr 1fr; gap: 8px 24px; padding: 12px; }
 .activity h3 { font-size: 14px; margin: 0; overflow-wrap: anywhere; }
 .activity h3 small { display: block; }
-.activity p, .large p { margin: 4px 0 0; font-size: 12.5px; color: var(--soft); }
-.activity p span { display: inline-block; }
-.activity b, .large b { color: var(--ink); font-weight: 600; }
-.failed b { color: var(--bad); } .retried b { color: var(--warn); }
-.chart { display: block; width: 100%; height: 44px; }
-.chart .done { fill: var(--bar); } .chart .longest { fill: var(--pale); } .chart .failed { fill: var(--bad); } .chart .retried { fill: var(--warn); } .chart .median { fill: var(--bar-ink); }
+figure { display: flex; flex-direction: column; justify-content: space-between; min-width: 0; margin: 0; }
+figcaption { display: flex; flex-wrap: wrap; gap: 0 10px; color: var(--soft); font-size: 12px; }
+figcaption .title { margin-right: auto; color: var(--ink); font-weight: 500; }
+figcaption b { color: var(--ink); font-weight: 600; }
+figure .done { --mark: var(--bar); } figure .failed { --mark: var(--bad); } figure .retried { --mark: var(--amber); } figure .longest { --mark: var(--pale); } figure .median { --mark: var(--bar-ink); }
+figure .mark { color: inherit; white-space: nowrap; }
+figure .mark::before { content: ""; display: inline-block; width: 8px; height: 9px; margin-right: 4px; background: var(--mark); forced-color-adjust: none; }
+figure .mark:is(.retried, .median)::before { width: 4px; }
+.plot { display: grid; grid-template-columns: 38px minmax(0, 1fr); gap: 3px 6px; margin-top: 12px; color: var(--faint); font-size: 10px; line-height: 12px; white-space: nowrap; }
+.plot .scale { display: flex; flex-direction: column; align-items: end; justify-content: space-between; margin: -6px 0; }
+.plot .axis { grid-column: 2; display: flex; justify-content: space-between; }
+.chart { display: block; width: 100%; height: 54px; overflow: visible; }
+.chart path { fill: var(--mark); }
 .chart .line { stroke: var(--line); vector-effect: non-scaling-stroke; }
-.key { color: var(--soft); font-size: 12px; margin: 8px 0 0; }
-.large { display: grid; gap: 16px; }
-.large .chart { height: 120px; margin-top: 6px; }
-.large .axis { display: flex; justify-content: space-between; max-width: none; }
+.large { display: grid; gap: 12px; }
+.large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
+.large figcaption { font-size: 13px; }
+.large .chart { height: 132px; }
 .numbers :is(th, td):not(:first-child) { text-align: right; }
 
 .history li { position: relative; padding: 0 0 12px 280px; overflow-wrap: anywhere; }
@@ -146,10 +160,10 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
 @media (max-width: 640px) {
   .wide { display: none; }
   .narrow { display: block; }
-  header { align-items: start; }
-  header nav { gap: 0 16px; padding: 4px 0; }
-  header a { padding: 6px 0 4px; }
-  #live { padding-top: 10px; }
+  header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
+  .app { flex: 1; }
+  header nav { order: 1; flex: 1 0 100%; justify-content: space-between; gap: 0 4px; font-size: 12px; }
+  header a { padding: 12px 0 10px; }
   .figures { grid-template-columns: repeat(3, 1fr); }
   .figures div:nth-child(4) { border-left: 0; }
   .figures div:nth-child(n + 4) { border-top: 1px solid var(--line); }
@@ -160,10 +174,10 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .facts { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
   .facts dd { font-size: 13px; }
   .facts small { display: block; }
-  .activity li { grid-template-columns: repeat(3, 1fr); gap: 6px 12px; }
-  .activity h3 { grid-column: 1 / -1; }
+  .activity li { grid-template-columns: 1fr 1fr; gap: 10px 12px; }
+  .activity h3, .activity h3 + figure { grid-column: 1 / -1; }
   .activity h3 small { display: inline; }
-  .activity p small { display: block; }
+  figcaption .title { width: 100%; }
   .stuck li { align-items: start; }
   .history li { padding-left: 24px; }
   .history li > small { position: static; }

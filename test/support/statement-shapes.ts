@@ -153,6 +153,7 @@ export const CALLS: readonly Call[] = [
     listJobs(executor, tables, {
       status: "done",
       kind: null,
+      limitKey: null,
       queue: null,
       name: null,
       limit: 1,

@@ -6,8 +6,10 @@ export {
   fullKeyText,
   holdText,
   limitReasons,
+  limitText,
   overrideText,
   subjectText,
+  waitingText,
 } from "../../features/limits/operate.js";
 export type { HeldUpKey } from "../../features/ordering/operate.js";
 export { progressText } from "../../features/progress/operate.js";

@@ -5,7 +5,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_KIND } from "../../row/error-kind.js";
 import type { StoredJob } from "../../row/read.js";
-import { hasEnded, hasOutcome, isBlocked, isReady } from "../../row/states.js";
+import { hasEnded, hasOutcome, isBlocked, isReady, shownLimitKey } from "../../row/states.js";
 import type { JobState } from "../../row/types.js";
 import { failureSources, LATEST_FIRST, OF_SOURCE } from "./list-failures.js";
 import { readStoredJob, storedJobColumns, withChildrenCounted } from "./stored-job.js";
@@ -30,7 +30,14 @@ export interface Selection {
   readonly name: string | null;
   /** The kind of the error of failed jobs, as a signed integer in decimal. Null for any. */
   readonly kind: string | null;
+  /** Null for any. */
+  readonly limitKey: string | null;
 }
+
+/** The conditions of a {@link Selection}, apart from its queue. */
+const SELECTED = `status = $status::text and ($name::text is null or name = $name::text)
+  and ($kind::bigint is null or ${ERROR_KIND} = $kind::bigint)
+  and ($limit_key::text is null or ${shownLimitKey()} = $limit_key::text)`;
 
 /** Which jobs to list, and where to begin. */
 export interface JobsRequest extends Selection {
@@ -168,9 +175,7 @@ const pageText = ({ where, orderBy, behind, at, isFirst }: PageShape): string =>
   const text = `
     with page as materialized (
       select ${storedJobColumns}, ${micros(at)} as at from (${walked} limit ${REACH}) as walked
-      where status = $status::text and ($name::text is null or name = $name::text)
-        and ($queue::text is null or queue = $queue::text)
-        and ($kind::bigint is null or ${ERROR_KIND} = $kind::bigint)
+      where ${SELECTED} and ($queue::text is null or queue = $queue::text)
       limit $limit::int
     )
     select to_json(page)::text as job, null as last from page
@@ -218,10 +223,10 @@ async function listEndedJobs(
   tables: TableNames,
   request: JobsRequest,
 ): Promise<JobsFound> {
-  const { status, queue, name, kind } = request;
+  const { status, queue, name, kind, limitKey } = request;
   if (status !== "failed" || (queue ?? name) === null)
     return walk(executor, tables, ended, request);
-  if (kind !== null)
+  if ((kind ?? limitKey) !== null)
     return walk(executor, tables, queue === null || name === null ? ended : failedOfName, request);
   const rows = await executor.run(
     LIST_FAILED_JOBS(tables, request.after === null, valuesOf(request)),
@@ -230,8 +235,9 @@ async function listEndedJobs(
   return hasManySources ? walk(executor, tables, ended, request) : readPage(rows, request.limit);
 }
 
-const valuesOf = ({ after, ...request }: JobsRequest): Values => ({
+const valuesOf = ({ after, limitKey, ...request }: JobsRequest): Values => ({
   ...request,
+  limit_key: limitKey,
   ...(after && cursorValues(after)),
 });
 
@@ -281,8 +287,7 @@ const LIST_JOB_IDS = statementByShape<{ readonly isOpen: boolean; readonly isOfQ
     const parts = (isOpen ? [free, blocked] : [ended]).map(
       (order) => `
       select id from {jobs}
-      where ${(isOfQueue ? ofQueue(order) : order).where} and status = $status::text and ($name::text is null or name = $name::text)
-        and ($kind::bigint is null or ${ERROR_KIND} = $kind::bigint)`,
+      where ${(isOfQueue ? ofQueue(order) : order).where} and ${SELECTED}`,
     );
     return `select string_agg(id::text, ',' order by id) as ids from (${parts.join(" union all ")}) as job`;
   },
@@ -297,10 +302,12 @@ const LIST_JOB_IDS = statementByShape<{ readonly isOpen: boolean; readonly isOfQ
 export async function listJobIds(
   executor: Executor,
   tables: TableNames,
-  selection: Selection,
+  { limitKey, ...selection }: Selection,
 ): Promise<readonly number[]> {
   const { status, queue } = selection;
   const shape = { isOpen: status === "queued" || status === "running", isOfQueue: queue !== null };
-  const [row] = await executor.run(LIST_JOB_IDS(tables, shape, { ...selection }));
+  const [row] = await executor.run(
+    LIST_JOB_IDS(tables, shape, { ...selection, limit_key: limitKey }),
+  );
   return readIntegers(row?.["ids"]);
 }

@@ -226,7 +226,8 @@ export const subjectText = ({ queue, limitKey }: Subject): string =>
 export const holdText = (hold: StoredHold, now: Date): string =>
   `${subjectText(hold)} is held until ${timeText(hold.until, now)}`;
 
-const limitText = ({ running, starts, perKey }: LimitOverride): string =>
+/** Says what a limit allows: `20 at once`. */
+export const limitText = ({ running, starts, perKey }: LimitOverride): string =>
   [
     running && `${running} at once`,
     starts && `${starts.count} starts in ${starts.perMs} ms`,
@@ -254,9 +255,13 @@ export async function checkHolds({ executor, tables }: Examined): Promise<readon
   ];
 }
 
+/** Writes how many jobs of a limit key wait, followed by `more` if not all were counted. */
+export const waitingText = ({ waiting }: FullKey, more: string): string =>
+  `${waiting.toLocaleString("en")}${waiting >= MOST_COUNTED ? more : ""}`;
+
 /** Says how full a limit key is: `"acme" in queue sync: 3 of 3 run, 120 wait`. */
-export const fullKeyText = ({ queue, key, running, maxRunning, waiting }: FullKey): string =>
-  `"${key}" in queue ${queue}: ${running} of ${maxRunning} run, ${waiting.toLocaleString("en")}${waiting >= MOST_COUNTED ? " or more" : ""} wait`;
+export const fullKeyText = (full: FullKey): string =>
+  `"${full.key}" in queue ${full.queue}: ${full.running} of ${full.maxRunning} run, ${waitingText(full, " or more")} wait`;
 
 /** The part of a job's circumstances that limits decide by. */
 interface JobWithinLimits {

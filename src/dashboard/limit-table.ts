@@ -1,0 +1,67 @@
+/** The table of limits on the overview: limit keys that are full, holds, and limits that were changed. */
+import type { FullKey, StoredHold, StoredOverride } from "../admin/index.js";
+import { limitText, subjectText, waitingText } from "../admin/report/features.js";
+import { html, type Markup } from "./html.js";
+import type { PageRequest } from "./request.js";
+import { button, moment } from "./widgets.js";
+
+/** How many full limit keys are shown, how many holds, and how many changed limits. */
+const SHOWN = 10;
+
+/** What is known about a limit key, or without one about a whole queue. */
+interface LimitRow extends Partial<Omit<StoredHold & StoredOverride, "queue" | "limitKey">> {
+  readonly queue: string;
+  readonly limitKey: string | null;
+  readonly full?: FullKey;
+}
+
+/** Reads and lists them. False if there are none. */
+export async function limitTable(
+  request: PageRequest,
+  hasLimitKeys: boolean,
+): Promise<Markup | false> {
+  const { admin, db } = request;
+  const some = { limit: SHOWN + 1 };
+  const fullKeys = hasLimitKeys ? await admin.listFullKeys(db, some) : [];
+  const lists: readonly (readonly LimitRow[])[] = [
+    fullKeys.map((full) => ({ queue: full.queue, limitKey: full.key, full })),
+    await admin.listHolds(db, some),
+    await admin.listOverrides(db, some),
+  ];
+  const rows = new Map<string, LimitRow>();
+  for (const each of lists.flatMap((list) => list.slice(0, SHOWN))) {
+    const subject = JSON.stringify([each.queue, each.limitKey]);
+    rows.set(subject, { ...rows.get(subject), ...each });
+  }
+  return (
+    rows.size > 0 &&
+    html`<h2 id="limits">Limits</h2>
+<table class="limits" aria-labelledby="limits">
+<thead><tr><th scope="col">Limit key</th><th scope="col" class="wide">Queue</th><th scope="col">Limit</th><th scope="col" class="end">Running</th><th scope="col" class="end">Waiting</th></tr></thead>
+<tbody>${[...rows.values()].map((each) => row(request, each))}</tbody>
+</table>
+${lists.some((list) => list.length > SHOWN) && html`<p class="none">And more: <code>npx drizzle-queue limits</code> lists all holds and changes.</p>`}`
+  );
+}
+
+function row(request: PageRequest, of: LimitRow): Markup {
+  const { queue, limitKey, full } = of;
+  const link = (status: "queued" | "running", text: string): Markup =>
+    html`<a href="${request.paths.toJobs({ status, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
+  return html`<tr>
+<th scope="row"${limitKey === null && html` class="whole"`}>${link("queued", limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
+<td class="wide">${queue}</td>
+<td>${changes(request, of)}</td>
+<td class="end">${full && link("running", `${full.running} of ${full.maxRunning}`)}</td>
+<td class="end">${full && link("queued", waitingText(full, "+"))}</td>
+</tr>`;
+}
+
+/** A hold and a changed limit, each with the button that undoes it. */
+function changes({ mayAct, now }: PageRequest, of: LimitRow): Markup {
+  const { queue, limitKey, full, until, limit } = of;
+  const undoable = (text: Markup, action: string, label: string): Markup =>
+    html`<div>${text} ${mayAct && html`<form method="post"><input type="hidden" name="name" value="${queue}">${limitKey !== null && html`<input type="hidden" name="key" value="${limitKey}">`}${button(action, label, `${label}: ${subjectText(of)}`)}</form>`}</div>`;
+  return html`${limit ? undoable(html`<span>changed: ${limitText(limit)}</span>`, "reset-limit", "Reset") : full && html`<div>${full.maxRunning} at once</div>`}
+${until && undoable(html`<span><span class="badge paused">held</span> ends ${moment(until, now)}</span>`, "end-hold", "End hold")}`;
+}

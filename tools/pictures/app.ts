@@ -1,0 +1,119 @@
+/** The app in the pictures: it writes reports about the documents of its customers. Its services are timers. */
+import process from "node:process";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
+import { defineHandlers } from "drizzle-queue/worker";
+import { z } from "zod";
+
+const numbered = z.object({ n: z.int() });
+
+/** How far a report gets before the pictures are taken. */
+const fate = z.enum(["done", "failed", "waiting", "running"]);
+export type Fate = z.output<typeof fate>;
+/** The fate of each report, by its topic. */
+export const REPORTS: Readonly<Record<string, Fate>> = {
+  "Churn in the third quarter": "done",
+  "Supplier risks": "failed",
+  "Prices for next year": "waiting",
+  "What customers ask for": "running",
+};
+
+export const queue = createQueue({
+  jobs: defineJobs({
+    "write-report": defineJob({
+      payload: z.object({ topic: z.string() }),
+      result: z.object({ url: z.string() }),
+      queue: "reports",
+      maxAttempts: 1,
+    }),
+    summarize: defineJob({
+      payload: z.object({ file: z.string() }),
+      result: z.object({ words: z.int() }),
+      queue: "reports",
+    }),
+    "send-email": defineJob({
+      payload: numbered,
+      queue: "mail",
+      backoff: () => 200,
+      tags: ({ n }) => ({ order: 48_200 + n }),
+    }),
+    "sync-contacts": defineJob({
+      payload: numbered,
+      queue: "sync",
+      limitKey: (_, { tenant }) => tenant,
+    }),
+  }),
+  messages: { approved: z.object({ by: z.string() }) },
+  limits: { sync: { perKey: { running: 2 } } },
+  context: { schema: z.object({ tenant: z.string() }), tenant: ({ tenant }) => tenant },
+});
+
+/** Leaves the folder of whoever takes the pictures out of a stack. */
+function thrown(error: Error): Error {
+  error.stack = error.stack?.replaceAll(process.cwd(), "/app") ?? "";
+  return error;
+}
+
+const after = <T>(ms: number, value: T): Promise<T> => sleep(ms, value);
+
+const FILES = ["interviews", "tickets", "survey", "contracts", "usage", "scan-0042"];
+
+/** @param pictured Resolves when the pictures are taken. The jobs that are to be seen running wait for it. */
+export const handlersOf = (
+  db: NodePgDatabase<Record<string, unknown>>,
+  pictured: Promise<void>,
+) => {
+  const tried = new Set<string>();
+  const isFirstTry = (what: string): boolean => !tried.has(what) && tried.add(what).has(what);
+
+  return defineHandlers(queue, db, {
+    "write-report": async ({ job, payload: { topic }, step }) => {
+      const files = await step("find documents", () =>
+        after(
+          450,
+          FILES.map((name) => `${name}.pdf`),
+        ),
+      );
+      const query = async () => {
+        await sleep(600);
+        if (isFirstTry(topic)) throw thrown(new Error("The warehouse answered 503"));
+        return { accounts: 1_284, churned: 37, quarter: "Q3" };
+      };
+      await Promise.all([
+        step("search the web", () => after(1_300, { sources: 14 })),
+        step("query the warehouse", query, { maxAttempts: 3, backoff: { seconds: 0.7 } }),
+      ]);
+      await step.jobs(
+        "summarize",
+        files.map((file) => ({ file })),
+      );
+      await step("draft an outline", () => after(900, ["Summary", "Findings", "What to do next"]));
+      await step.waitFor("approved", topic, { days: 3, as: "approval" });
+      await step("write the report", async () => {
+        await sleep(1_400);
+        if (REPORTS[topic] === "failed")
+          throw thrown(new Error("The prompt has 212,400 tokens, and the model takes 200,000"));
+        if (REPORTS[topic] === "running") await pictured;
+      });
+      return step("publish", () => after(300, { url: `https://example.com/reports/${job.id}` }));
+    },
+    summarize: async ({ payload: { file } }) => {
+      await sleep(file.length * 90);
+      if (file.startsWith("scan")) throw thrown(new FailJob(`${file} has no text`));
+      return { words: file.length * 17 };
+    },
+    "send-email": async ({ payload: { n } }) => {
+      await sleep(40 + ((n * 37) % 160));
+      if (n % 97 === 5) throw thrown(new FailJob(`550 Mailbox ${7_000 + n} does not exist`));
+      if (n % 23 === 3 && isFirstTry(`email ${n}`)) throw thrown(new Error("421 Try again later"));
+    },
+    "sync-contacts": async ({ payload: { n }, context }) => {
+      await sleep(150 + ((n * 53) % 400));
+      if (n < 1_000) return;
+      if (context.tenant === "initech")
+        throw new SnoozeJob({ delayMs: 600_000, holds: "limitKey" });
+      await pictured;
+    },
+  });
+};

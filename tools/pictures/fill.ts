@@ -1,0 +1,113 @@
+/** Fills a database by running the app's jobs. Only the past of the charts is made up, from what these jobs took. */
+import { setTimeout as sleep } from "node:timers/promises";
+import { sql } from "drizzle-orm";
+import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { createAdmin } from "drizzle-queue/admin";
+import { createWorker } from "drizzle-queue/worker";
+import { type Fate, handlersOf, queue, REPORTS } from "./app.js";
+
+type Database = NodePgDatabase<Record<string, unknown>>;
+
+/** The app at the moment of the pictures. */
+export interface Scene extends AsyncDisposable {
+  /** The id of the report that has this fate. */
+  readonly reports: ReadonlyMap<Fate, number>;
+}
+
+const TENANTS = ["acme", "globex", "initech", "umbrella"] as const;
+const admin = createAdmin({ queue });
+const of = (tenant: string) => ({ context: { tenant } });
+
+/** Runs the app until all that the pictures show has happened. */
+export async function fill(db: Database): Promise<Scene> {
+  let end = (): void => undefined;
+  const handlers = handlersOf(db, new Promise((resolve) => (end = resolve)));
+  const start = async () => {
+    const worker = createWorker({
+      queue,
+      db,
+      handlers,
+      concurrency: 20,
+      instrumentation: [],
+    });
+    await worker.start();
+    return worker;
+  };
+  const reports = new Map<Fate, number>();
+  const run = async (fates: readonly Fate[]): Promise<void> => {
+    const chosen = Object.entries(REPORTS).filter(([, fate]) => fates.includes(fate));
+    await Promise.all(
+      chosen.map(async ([topic, fate]) => reports.set(fate, await runReport(db, topic, fate))),
+    );
+  };
+
+  const earlier = await start();
+  await Promise.all([
+    run(["done", "failed"]),
+    enqueue(db, "send-email", { from: 0, counts: [90, 60, 40, 30] }),
+    enqueue(db, "sync-contacts", { from: 0, counts: [14, 12, 10, 8] }),
+  ]);
+  // A worker writes what it has run when it stops.
+  await earlier.stop();
+  await db.execute(MAKE_UP_THE_PAST);
+
+  const workers = [await start(), await start()];
+  await admin.setLimit(db, { queue: "sync", limitKey: "acme" }, { running: 5 });
+  await enqueue(db, "sync-contacts", { from: 1_000, counts: [240, 31, 12] });
+  await enqueue(db, "send-email", { from: 300, counts: [12, 9, 4], delayMs: 3_600_000 });
+  await run(["waiting", "running"]);
+  return {
+    reports,
+    async [Symbol.asyncDispose]() {
+      end();
+      await Promise.all(workers.map((worker) => worker.stop()));
+    },
+  };
+}
+
+/** Enqueues so many jobs for each tenant, which take turns. */
+async function enqueue(
+  db: Database,
+  name: "send-email" | "sync-contacts",
+  { from, counts, delayMs = 0 }: { from: number; counts: readonly number[]; delayMs?: number },
+): Promise<void> {
+  let n = from;
+  for (let round = 0; round < Math.max(...counts); round++)
+    for (const tenant of TENANTS.filter((_, nth) => round < (counts[nth] ?? 0)))
+      await queue.enqueueNow(db, name as "send-email", { n: n++ }, { ...of(tenant), delayMs });
+}
+
+async function runReport(db: Database, topic: string, fate: Fate): Promise<number> {
+  const tenant = of(fate === "failed" ? "globex" : "acme");
+  const { id } = await queue.enqueueNow(db, "write-report", { topic }, tenant);
+  const until = async (state: string): Promise<void> => {
+    for (let tries = 0; tries < 600; tries++, await sleep(100)) {
+      const job = await admin.getJob(db, id);
+      if (job?.status === state || job?.waitsFor === state) return;
+    }
+    throw new Error(`The report "${topic}" has not come to "${state}".`);
+  };
+  await until("message");
+  if (fate === "waiting") return id;
+  await sleep(1_800);
+  await db.transaction((tx) => queue.send(tx, "approved", topic, { by: "Grace" }, tenant));
+  await until(fate);
+  // The step that runs gets a bar that can be seen.
+  if (fate === "running") await sleep(2_000);
+  return id;
+}
+
+/** Repeats what was counted in each minute of the last hour and each hour of the last day, with a wave and some noise. */
+const MAKE_UP_THE_PAST = sql`
+  with ran as (delete from queue_activity where minutes = 1 returning *),
+  total as (
+    select distinct on (queue, name) queue, name, waited, took,
+      sum(done) over job as done, sum(failed) over job as failed, sum(retried) over job as retried
+    from ran window job as (partition by queue, name) order by queue, name, ran.done desc
+  )
+  insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+  select minutes, date_bin(minutes * interval '1 minute', now(), 'epoch') - ago * minutes * interval '1 minute', queue, name,
+    ceil(done * minutes * load * (0.85 + noise * 0.3)), floor(failed * minutes * noise ^ 6 * 1.4), floor(retried * minutes * load * noise),
+    array_fill(0, array[(load * 3 + noise)::int]) || waited, array_fill(0, array[(noise * 2)::int]) || took
+  from total, (values (1, 62), (60, 24)) as period(minutes, slices), generate_series(2 - minutes / 60, slices) as ago,
+    lateral (select 1 + 0.4 * sin(ago * 9.0 / slices + length(name)) as load, abs(hashtext(name || ago) % 100) / 100.0 as noise) as made_up`;

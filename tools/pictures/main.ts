@@ -1,0 +1,85 @@
+/**
+ * Takes pictures of the dashboard with Chromium, while an app runs real jobs.
+ *
+ *     npm run pictures                   those of the manual, into docs/pictures
+ *     npm run pictures -- FOLDER [WORD]  each page in light, dark and 380 px, or those with WORD in their names
+ */
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import process from "node:process";
+import { createDashboard, nodeListener } from "drizzle-queue/dashboard";
+import * as queueSchema from "drizzle-queue/schema";
+import type { BrowserContextOptions } from "playwright-core";
+import { openExample } from "../../examples/support/open-example.js";
+import { openBrowser } from "../../test/support/browser.js";
+import { queue } from "./app.js";
+import { fill } from "./fill.js";
+
+const LOOKS = {
+  light: { colorScheme: "light", viewport: { width: 1_152, height: 720 } },
+  dark: { colorScheme: "dark", viewport: { width: 1_152, height: 720 } },
+  phone: { colorScheme: "light", viewport: { width: 380, height: 720 } },
+} as const satisfies Record<string, BrowserContextOptions>;
+
+/** The pictures of the manual, each with the height at which it is cut off. */
+const OF_MANUAL: Readonly<Record<string, number>> = {
+  "run-light": 720,
+  "run-dark": 720,
+  "overview-light": 1_200,
+};
+
+const [folder, word = ""] = process.argv.slice(2);
+
+await using example = await openExample(queueSchema);
+const { db } = example;
+await using browser = await openBrowser();
+await using scene = await fill(db);
+
+const dashboard = createDashboard({
+  queue,
+  db,
+  basePath: "/",
+  authorize: () => true,
+  showPayloads: true,
+  name: "Briefly",
+  environment: "production",
+});
+const server = createServer(nodeListener(dashboard)).listen(0, "127.0.0.1").unref();
+await once(server, "listening");
+const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+
+const pages = {
+  run: `jobs/${scene.reports.get("running")}`,
+  "run-waiting": `jobs/${scene.reports.get("waiting")}`,
+  "run-failed": `jobs/${scene.reports.get("failed")}`,
+  "run-done": `jobs/${scene.reports.get("done")}`,
+  overview: "",
+  running: "jobs?status=running",
+  failed: "jobs?status=failed",
+  "limit-key": "jobs?status=queued&queue=sync&limitKey=initech",
+  activity: "activity?period=day&queue=mail&name=send-email",
+};
+
+const isWanted = (picture: string): boolean =>
+  folder === undefined ? picture in OF_MANUAL : picture.includes(word);
+
+for (const [name, address] of Object.entries(pages))
+  for (const [look, options] of Object.entries(LOOKS)) {
+    const picture = `${name}-${look}`;
+    if (!isWanted(picture)) continue;
+    const page = await browser.newPage(options);
+    await page.goto(`${origin}/${address}`);
+    const { width } = options.viewport;
+    const height = folder === undefined ? OF_MANUAL[picture] : undefined;
+    const path = join(folder ?? "docs/pictures", `${picture}.png`);
+    await page.screenshot({
+      path,
+      fullPage: true,
+      ...(height && { clip: { x: 0, y: 0, width, height } }),
+    });
+    const isTooWide = Number(await page.evaluate("document.documentElement.scrollWidth")) > width;
+    process.stdout.write(`${path}${isTooWide ? ": wider than its window" : ""}\n`);
+    await page.close();
+  }
