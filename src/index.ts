@@ -104,6 +104,7 @@ export type {
   JobWatch,
   WaitOptions,
   WatchedJob,
+  WatchedOutput,
   WatchOptions,
 } from "./features/results/define.js";
 export type {

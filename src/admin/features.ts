@@ -7,6 +7,7 @@ import { type JournalAdmin, journalAdmin } from "../features/journal/operate.js"
 import { checkHolds, type LimitsAdmin, limitsAdmin } from "../features/limits/operate.js";
 import { checkOldRows } from "../features/old-rows/operate.js";
 import { type OrderingAdmin, orderingAdmin } from "../features/ordering/operate.js";
+import { type OutputAdmin, outputAdmin } from "../features/output/operate.js";
 import {
   checkUserSchedules,
   type SchedulesAdmin,
@@ -23,6 +24,7 @@ export interface FeatureAdmin<T = TagFilter>
     JournalAdmin<T>,
     LimitsAdmin,
     OrderingAdmin,
+    OutputAdmin,
     SchedulesAdmin,
     StepsAdmin {}
 
@@ -32,6 +34,7 @@ export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
   ...journalAdmin(queue),
   ...limitsAdmin(queue),
   ...orderingAdmin(queue),
+  ...outputAdmin(queue),
   ...stepsAdmin(queue),
   ...schedulesAdmin(queue),
 });

@@ -11,6 +11,7 @@ export type { LimitFilter, LimitTarget } from "../features/limits/operate.js";
 export type { StoredHold, StoredOverride } from "../features/limits/overrides-sql.js";
 export type { FullKey } from "../features/limits/state-sql.js";
 export type { HeldUpKey } from "../features/ordering/operate.js";
+export type { StoredLogLine, StoredOutput } from "../features/output/operate.js";
 export type { PauseScheduleAnswer, ResumeScheduleAnswer } from "../features/schedules/define.js";
 export type {
   StoredSchedule,

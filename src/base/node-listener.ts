@@ -27,7 +27,7 @@ export interface NodeResponse {
   end(body?: Uint8Array): unknown;
   /** Needed only for answers that go on, such as server-sent events. */
   write?(part: Uint8Array): unknown;
-  once?(event: "close", listener: () => void): unknown;
+  once?(event: "close" | "drain", listener: () => void): unknown;
   /** Whether the browser has gone. */
   readonly destroyed?: boolean | undefined;
 }
@@ -86,16 +86,24 @@ async function write(
   outgoing.end(new Uint8Array(await response.arrayBuffer()));
 }
 
-/** Sends each part when it is there. Ends when the browser has gone. */
+/** Sends each part when it is there, and takes no further one while the browser is slow. Ends when the browser has gone. */
 async function writeParts(body: ReadableStream<Uint8Array>, outgoing: Outgoing): Promise<void> {
   // It may have gone while the answer was made, and nobody tells that again.
   if (("stream" in outgoing ? outgoing.stream : outgoing).destroyed === true) return body.cancel();
   const reader = body.getReader();
-  outgoing.once?.("close", () => void reader.cancel().catch(() => undefined));
+  let goOn = (): void => {};
+  outgoing.once?.("close", () => {
+    void reader.cancel().catch(() => undefined);
+    goOn();
+  });
   for (;;) {
     const { done, value } = await reader.read();
     if (done) break;
-    outgoing.write?.(value);
+    if (outgoing.write?.(value) !== false || outgoing.once === undefined) continue;
+    await new Promise<void>((resolve) => {
+      goOn = resolve;
+      outgoing.once?.("drain", resolve);
+    });
   }
   outgoing.end();
 }

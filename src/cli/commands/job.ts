@@ -3,6 +3,8 @@
 import type {
   StoredChildren,
   StoredJobDetails,
+  StoredLogLine,
+  StoredOutput,
   StoredStep,
   StoredSteps,
 } from "../../admin/index.js";
@@ -24,13 +26,14 @@ import { type Output, printable, table, wrapped } from "../output.js";
 export const job = defineCommand({
   takes: "<id> | --name <name> --key <key>",
   about: `Shows all that is stored of a job, and says why it is running, is not, or will not.
-Payload, context, result and the values of steps may hold secrets: only --payload shows them.`,
+Payload, context, result, output, the values of steps and the fields of log lines may hold secrets:
+only --payload shows them.`,
   options: {
     name: { type: "string", value: "name", about: "the name of the job that --key means" },
     key: keyOptions.key,
     payload: {
       type: "boolean",
-      about: "also its payload, context and result, and the values of its steps",
+      about: "also its payload, context, result and output, and the values in its steps and log",
     },
   },
   examples: ["job 4711", "job 4711 --payload --json", "job --name report --key 42"],
@@ -49,7 +52,9 @@ Payload, context, result and the values of steps may hold secrets: only --payloa
       const reasons = details && (await admin.explainJob(tx, details.id));
       if (details === undefined || reasons === undefined) return undefined;
       const steps = await stepsOfJob(admin, tx, details, hasContents ? undefined : 0);
-      return { details, reasons, now, ...steps };
+      const written = await admin.readOutput(tx, details.id);
+      const log = written.lines.map((line) => (hasContents ? line : withoutFields(line)));
+      return { details, reasons, now, ...steps, written, log };
     });
     if (found === undefined) {
       const text = `There is no job ${typeof meant === "number" ? meant : "of this name and key"}: its transaction was rolled back or is still open, or the job was pruned.${keyHint(options.key)}`;
@@ -58,10 +63,11 @@ Payload, context, result and the values of steps may hold secrets: only --payloa
     }
     const { payload, context, result, hasSteps: _, ...shown } = found.details;
     const contents = hasContents ? { payload, ...(context !== null && { context }), result } : {};
-    const { reasons, steps, parent } = found;
+    const { reasons, steps, parent, written, log } = found;
+    const chunks = hasContents ? written.chunks : [];
     return {
-      data: { ...shown, ...contents, reasons, steps, parent },
-      text: (output) => jobText(output, found, contents),
+      data: { ...shown, ...contents, reasons, steps, parent, ...unlessEmpty({ output: chunks, log }) },
+      text: (output) => [jobText(output, found, contents), ...chunksText(output, written, hasContents)].join("\n"),
     };
   },
 });
@@ -70,7 +76,14 @@ interface Found extends StoredSteps {
   readonly details: StoredJobDetails;
   readonly reasons: readonly JobReason[];
   readonly now: Date;
+  readonly written: StoredOutput;
+  readonly log: readonly StoredLogLine[];
 }
+
+const withoutFields = ({ fields: _, ...line }: StoredLogLine): StoredLogLine => line;
+
+const unlessEmpty = (lists: Readonly<Record<string, readonly unknown[]>>): object =>
+  Object.fromEntries(Object.entries(lists).filter(([, list]) => list.length > 0));
 
 /** The names of facts take so many characters. */
 const NAME_WIDTH = 15;
@@ -93,7 +106,32 @@ function jobText(output: Output, found: Found, contents: object): string {
     lines.join(""),
     ...stepsText(output, steps, now),
     ...errorsText(output, details.errors, now),
+    ...logText(output, found.log),
   ].join("\n");
+}
+
+function logText(output: Output, log: readonly StoredLogLine[]): readonly string[] {
+  if (log.length === 0) return [];
+  const lines = log.slice(-MOST_SHOWN).map(({ at, level, step, message, fields }) => {
+    const text = [step !== null && `[${step}]`, message, fields && JSON.stringify(fields)];
+    return `  ${output.styled("dim", at.toISOString())}  ${printable(`${level.padEnd(5)}  ${text.filter(Boolean).join(" ")}`)}`;
+  });
+  return ["", output.styled("bold", "Log"), ...earlierText(log.length), ...lines];
+}
+
+/** Writes texts one behind the other, and any other chunk in a line of its own. */
+function chunksText(
+  output: Output,
+  { chunks, isCut }: StoredOutput,
+  isShown: boolean,
+): readonly string[] {
+  if (chunks.length === 0) return [];
+  const text = isShown
+    ? chunks.map((chunk) => (typeof chunk === "string" ? chunk : `\n${JSON.stringify(chunk)}\n`))
+    : [`${chunks.length} ${chunks.length === 1 ? "chunk" : "chunks"}: --payload shows them`];
+  const lines = printable(text.join(""), false).trim().split("\n");
+  const head = output.styled("bold", isCut ? "Output, cut at its limit" : "Output");
+  return ["", head, ...lines.map((line) => `  ${line}`)];
 }
 
 /** The latest error comes first, and only it has a stack. */
@@ -136,13 +174,15 @@ const frames = (stack: string): string =>
     .map((line) => `      ${line.trim()}`)
     .join("\n");
 
-/** So many steps are shown, the latest: a job may have a thousand. */
+/** So many steps and log lines are shown, the latest: a job may have a thousand. */
 const MOST_SHOWN = 100;
+
+const earlierText = (count: number): readonly string[] =>
+  count > MOST_SHOWN ? [`${count - MOST_SHOWN} earlier ones: --json has them all`] : [];
 
 /** Writes the steps of a job as a table, in the order in which they have ended. */
 function stepsText(output: Output, steps: readonly StoredStep[], now: Date): readonly string[] {
   if (steps.length === 0) return [];
-  const earlier = steps.length - MOST_SHOWN;
   const rows = table<StoredStep>(
     output,
     [
@@ -157,7 +197,7 @@ function stepsText(output: Output, steps: readonly StoredStep[], now: Date): rea
   return [
     "",
     output.styled("bold", "Steps"),
-    ...(earlier > 0 ? [`${earlier} earlier ones: --json has them all`] : []),
+    ...earlierText(steps.length),
     rows,
   ];
 }

@@ -7,6 +7,7 @@ import type { TableNames } from "../../db/table-names.js";
 import type { JobMap, ResultOutput } from "../../define/job-definition.js";
 import type { JobError } from "../../errors.js";
 import type { JobState, Progress } from "../../row/types.js";
+import type { ChunkOutput } from "../output/define.js";
 
 /** A job to wait for: what an enqueue has returned, or its id and name. */
 export interface JobReference<N extends string = string> {
@@ -45,6 +46,15 @@ export interface WatchOptions {
   readonly showResult?: boolean | undefined;
   /** Whether its latest error is sent, in one line. @default false */
   readonly showError?: boolean | undefined;
+  /** Whether the job's output is sent. Its log never is. @default false */
+  readonly showOutput?: boolean | undefined;
+  /**
+   * With `showOutput`: the `position` of the last update that the reader has. If the job has no such position, its output
+   * is sent from the start. A browser's `Last-Event-ID` goes before it. @default from the start
+   */
+  readonly after?: string | null | undefined;
+  /** Ends the watch: a response is closed, and `for await` throws the signal's reason. @default none */
+  readonly signal?: AbortSignal | undefined;
 }
 
 /** What a browser hears of a job: the JSON in the `data` of each message. */
@@ -68,13 +78,34 @@ export interface WatchedJob {
   readonly error?: string | null;
 }
 
-/** A job that is followed from a browser. */
-export interface JobWatch {
+/** What is heard of a job with `showOutput`. While output is left to send, a job that has ended is told as `running`. */
+export interface WatchedOutput<Chunk = unknown> extends WatchedJob {
+  /**
+   * The change of the output: keep the first `from` chunks, and append these. `from` goes back when chunks are discarded.
+   *
+   * @example
+   * const apply = (all: unknown[], { output }: WatchedOutput) => all.splice(output.from, Infinity, ...output.chunks);
+   */
+  readonly output: {
+    readonly from: number;
+    readonly chunks: readonly Chunk[];
+    /** True once the output has reached its limit, and further chunks are left out. */
+    readonly isCut?: true;
+  };
+  /** Pass it as `after` to go on behind this update. */
+  readonly position: string;
+}
+
+/**
+ * A job that is followed: from a browser, or with `for await`, which gives the same messages and ends behind the last one.
+ * Nothing is read before either begins.
+ */
+export interface JobWatch<Update extends WatchedJob = WatchedJob> extends AsyncIterable<Update> {
   /**
    * Answers a request of a browser's `EventSource` with a stream of server-sent events: one message at once, one at
    * each change, and the last one at the job's end. Each is a {@link WatchedJob}.
    *
-   * Pass the request on: by it the browser learns that the job has ended, and does not connect again.
+   * Pass the request on: by it the browser goes on where it was, and does not connect again after the job's end.
    */
   toResponse(request?: Request): Promise<Response>;
 }
@@ -106,13 +137,26 @@ export interface Answers<M extends JobMap> {
   ) => Promise<JobEnd<M[N]> | undefined>;
 
   /**
-   * Follows a job from a browser. Ids are easy to guess, so check first whether the visitor may see this job.
+   * Follows a job, from a browser or with `for await`. Ids are easy to guess, so check first whether the visitor may see
+   * this job.
    *
+   * @param job Its id, or what an enqueue has returned. With a name, chunks have the type of the job's `output`
+   * schema, and a job of another name is refused.
    * @example
    * const GET = (request: Request) => queue.watch(db, jobId).toResponse(request);
    */
-  readonly watch: (db: PgExecutor, id: number, options?: WatchOptions) => JobWatch;
+  readonly watch: {
+    <N extends keyof M & string = never>(
+      db: PgExecutor,
+      job: number | JobReference<N>,
+      options: WatchOptions & { readonly showOutput: true },
+    ): JobWatch<WatchedOutput<[N] extends [never] ? unknown : ChunkOutput<M[N]>>>;
+    (db: PgExecutor, job: number | JobReference, options?: WatchOptions): JobWatch;
+  };
 }
+
+/** The arguments of `watch`. */
+export type WatchArguments = [db: PgExecutor, job: number | JobReference, options?: WatchOptions];
 
 /** What these functions need of a queue. */
 export interface AnswerParts {

@@ -1,6 +1,6 @@
 import { captureContext } from "../../base/async-context.js";
 import type { JobMap } from "../../define/job-definition.js";
-import type { AnswerParts, Answers } from "./define.js";
+import type { AnswerParts, Answers, JobWatch, WatchArguments } from "./define.js";
 
 /**
  * Creates the functions that tell what becomes of a job. Their code is loaded at the first call, so an
@@ -8,11 +8,15 @@ import type { AnswerParts, Answers } from "./define.js";
  */
 export function createAnswers<M extends JobMap>(queue: Omit<AnswerParts, "inContext">): Answers<M> {
   const parts = { ...queue, inContext: captureContext() };
-  const functions: Answers<JobMap> = {
-    waitForJob: async (...given) => (await import("./wait-for-job.js")).waitForJob(parts, ...given),
-    watch: (...given) => ({
+  const functions = {
+    waitForJob: async (...given: Parameters<Answers<JobMap>["waitForJob"]>) =>
+      (await import("./wait-for-job.js")).waitForJob(parts, ...given),
+    watch: (...given: WatchArguments): JobWatch => ({
       toResponse: async (request) =>
         (await import("./job-stream.js")).jobStream(parts, given, request),
+      async *[Symbol.asyncIterator]() {
+        yield* (await import("./job-stream.js")).jobUpdates(parts, given);
+      },
     }),
   };
   return functions as unknown as Answers<M>;

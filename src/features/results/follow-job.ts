@@ -14,11 +14,18 @@ import { senderOf } from "../../db/destination.js";
 import { drizzleExecutor, isTransaction, type PgExecutor } from "../../db/executor.js";
 import { sqlState } from "../../db/sql-errors.js";
 import { isQueueError, QueueError } from "../../errors.js";
+import { type OutputPage, pageKey } from "./output-pages.js";
 import type { AnswerParts } from "./define.js";
 import { type AskedJob, type Look, lookAtJobs, PREPARED, type SeenJob } from "./sql.js";
 
-/** The jobs that share a statement: those of one queue object on one pool. */
-const shared = new WeakMap<AnswerParts, WeakMap<object, Follow>>();
+/**
+ * The jobs that share a statement: those of one queue object on one pool. Readers of output have a statement of their
+ * own, so that no other follower needs its table or a grant on it.
+ */
+const shared = {
+  states: new WeakMap<AnswerParts, WeakMap<object, Follow>>(),
+  output: new WeakMap<AnswerParts, WeakMap<object, Follow>>(),
+};
 
 /**
  * Follows a job until its end.
@@ -49,9 +56,10 @@ export function followJob(
   checkInteger(`${who}: the job's id`, follower.id, 1, Number.MAX_SAFE_INTEGER);
   const sender = canShareWork() ? senderOf(db) : undefined;
   if (sender === undefined) return followedJobsOn(parts, db, false)(follower);
-  const ofQueue = shared.get(parts) ?? new WeakMap<object, Follow>();
+  const ofKind = follower.position === undefined ? shared.states : shared.output;
+  const ofQueue = ofKind.get(parts) ?? new WeakMap<object, Follow>();
   const follow = ofQueue.get(sender) ?? followedJobsOn(parts, db, true);
-  shared.set(parts, ofQueue.set(sender, follow));
+  ofKind.set(parts, ofQueue.set(sender, follow));
   return parts.inContext(() => followedInBackground(parts.follow, "waits", () => follow(follower)));
 }
 
@@ -101,20 +109,19 @@ export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOpti
 
   const lookAt = async (asked: readonly FollowedJob[]): Promise<void> => {
     nextMs = monotonicMs() + SHORTEST_MS;
+    if (asked.length === 0) return;
     const answer = look(asked.map((job) => job.question));
-    const { found, writers } = await withDeadline(timing.answerMs, "looking at jobs", answer);
+    const answered = await withDeadline(timing.answerMs, "looking at jobs", answer);
     pause.succeeded();
-    for (const job of asked) {
-      const seen = found.get(job.follower.id);
-      // Nobody may follow it any more.
-      if (seen === undefined || !jobs.has(job)) continue;
-      if (job.hear(seen, writers)) jobs.delete(job);
-    }
+    // Nobody may follow a job any more.
+    for (const job of asked) if (jobs.has(job) && job.hear(answered)) jobs.delete(job);
   };
 
   const lookOnce = async (): Promise<void> => {
     const nowMs = monotonicMs();
-    const asked = [...jobs].filter((job) => job.isAlmostDue(nowMs)).slice(0, MOST);
+    const asked = [...jobs]
+      .filter((job) => job.isAlmostDue(nowMs) && job.follower.isBusy?.() !== true)
+      .slice(0, MOST);
     for (const job of asked) {
       jobs.delete(job);
       jobs.add(job);
@@ -165,8 +172,13 @@ const isFinal = (error: unknown): boolean =>
 
 /** Somebody who follows a job. */
 export interface Follower extends AskedJob {
-  /** Hears how the job stands, at its end for the last time. `missing`: it was deleted. */
-  readonly hear: (job: SeenJob | "missing") => void;
+  /**
+   * Hears how the job stands, and the output behind its position if there is any. `missing`: the job was deleted. Nothing
+   * comes once the job has ended and no output is left.
+   */
+  readonly hear: (job: SeenJob | "missing", page?: OutputPage) => void;
+  /** Whether it has not got rid of what it has heard. Nothing is read for it then, so a slow reader falls behind. */
+  readonly isBusy?: () => boolean;
   /** Hears of an error that no retry can cure. Then nothing more comes. */
   readonly fail: (error: unknown) => void;
 }
@@ -175,32 +187,40 @@ export interface Follower extends AskedJob {
 const SHORTEST_MS = 55;
 /** The longest time from one look at a job to the next. */
 const LONGEST_MS = 1_000;
-/** Before the next look passes this part of the time for which the job has been followed. */
+/** The same for a reader of output. A job that runs may write at any moment, and one that waits has to be claimed first. */
+const LONGEST_FOR_OUTPUT_MS = { running: 80, waiting: 500 };
+/** Before the next look passes this part of the time for which the job has been followed, or has written nothing. */
 const PART = 1 / 20;
 /** The same for a job with a statement of its own: 36 looks in 20 s, where Cloudflare allows a request 50 or more. */
 const PART_ALONE = 1 / 5;
+/** The longest time from one look to the next while such a job writes output. */
+const WRITING_ALONE_MS = 200;
+
+/** Whether a job will not run again by itself. */
+export const hasEnded = (job: SeenJob | "missing"): boolean =>
+  job === "missing" || (job.status !== "queued" && job.status !== "running");
 
 /** A job that somebody follows, and what is known of it. */
 class FollowedJob {
   /** When to look at it next, on the local clock. */
   dueMs = monotonicMs();
-  readonly #sinceMs = this.dueMs;
+  #sinceMs = this.dueMs;
   readonly follower: Follower;
-  readonly #part: number;
+  readonly #isShared: boolean;
   #seen: SeenJob | undefined;
   /** The transactions that may still bring its row, since the first look at which it was missing. */
   #writers: readonly string[] | undefined;
 
   constructor(follower: Follower, isShared: boolean) {
-    this.#part = isShared ? PART : PART_ALONE;
+    this.#isShared = isShared;
     this.follower = follower;
   }
 
   get question(): AskedJob {
-    const { id, wantsAll } = this.follower;
+    const { id, wantsAll, position } = this.follower;
     const { name, key } = this.#seen ?? this.follower;
     // The first answer is needed in any case: it tells which job this is.
-    return { id, name, key, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
+    return { id, name, key, position, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
   }
 
   /** Whether at least half of the time until the next look has passed. So looks come together. */
@@ -217,13 +237,29 @@ class FollowedJob {
    *
    * @returns Whether that was the end.
    */
-  hear(found: SeenJob | "missing", writers: Look["writers"]): boolean {
-    if (found === "missing" && !this.#isGone(writers)) return false;
-    const job = found !== "missing" && this.#isAnother(found) ? "missing" : found;
-    this.follower.hear(job);
-    if (job === "missing") return true;
-    this.#seen = job;
-    return job.status !== "queued" && job.status !== "running";
+  hear({ found, writers, pages }: Look): boolean {
+    const job = found.get(this.follower.id);
+    if (job === undefined || (job === "missing" && !this.#isGone(writers))) return false;
+    if (job !== "missing" && this.#isAnother(job)) {
+      this.follower.hear("missing");
+      return true;
+    }
+    const page = pages?.get(pageKey(this.follower));
+    if (page !== undefined || this.#hasStarted(job)) this.#hurry();
+    if (job !== "missing") this.#seen = job;
+    this.follower.hear(job, page);
+    return hasEnded(job) && page?.hasMore !== true;
+  }
+
+  #hasStarted(job: SeenJob | "missing"): boolean {
+    if (this.follower.position === undefined || job === "missing") return false;
+    return job.status === "running" && this.#seen?.status === "queued";
+  }
+
+  /** Has the next looks come soon, since output is to be expected. */
+  #hurry(): void {
+    if (this.#isShared) this.#sinceMs = monotonicMs();
+    this.dueMs = Math.min(this.dueMs, monotonicMs() + (this.#isShared ? 0 : WRITING_ALONE_MS));
   }
 
   /** After a restore or a failover, the id of a lost job is given to a new one. */
@@ -233,7 +269,13 @@ class FollowedJob {
   }
 
   #pauseMs(nowMs: number): number {
-    return Math.min(LONGEST_MS, Math.max(SHORTEST_MS, (nowMs - this.#sinceMs) * this.#part));
+    const pauseMs = (nowMs - this.#sinceMs) * (this.#isShared ? PART : PART_ALONE);
+    return Math.min(this.#longestMs(), Math.max(SHORTEST_MS, pauseMs));
+  }
+
+  #longestMs(): number {
+    if (this.follower.position === undefined || !this.#isShared) return LONGEST_MS;
+    return LONGEST_FOR_OUTPUT_MS[this.#seen?.status === "running" ? "running" : "waiting"];
   }
 
   /**

@@ -1,16 +1,14 @@
-/** `queue.watch`: tells a browser of a job by server-sent events. Loaded at the first call. */
-import { checkBoolean, refuseUnknownOptions } from "../../base/options.js";
+/** `queue.watch`: tells of a job by server-sent events, or in a `for await`. Loaded at the first call. */
 import { after } from "../../base/time.js";
-import type { JobMap } from "../../define/job-definition.js";
-import type { AnswerParts, Answers, WatchedJob, WatchOptions } from "./define.js";
-import { followJob } from "./follow-job.js";
-import type { SeenJob } from "./sql.js";
+import type { AnswerParts, WatchArguments, WatchedJob } from "./define.js";
+import { type Update, watchJob } from "./watch-job.js";
 
-const WHO = "watch()";
 /** The id of the last message. A browser names it when it connects again. */
 const ENDED = "ended";
 /** How soon a browser connects again, in milliseconds. */
 const RETRY_MS = 1_000;
+/** The same when we have closed a connection for its age: output should not stall. */
+const AT_ONCE_MS = 50;
 /** The same after the end, if nobody can tell it to stop: a day. */
 const LATE_MS = 86_400_000;
 /** Servers and proxies close a connection on which nothing was sent for a while: `Bun.serve` after ten seconds. */
@@ -36,125 +34,52 @@ const HEADERS = {
  */
 export function jobStream(
   parts: AnswerParts,
-  [db, id, options = {}]: Parameters<Answers<JobMap>["watch"]>,
+  given: WatchArguments,
   request: Request | undefined,
 ): Response {
-  checkWatch(options);
-  if (request?.headers.get("last-event-id") === ENDED) return new Response(null, { status: 204 });
-
-  const endings: (() => void)[] = [];
-  const finish = (error?: unknown): void => {
-    for (const end of endings.splice(0)) end();
-    stream.end(error);
-  };
-  const stream = createMessageStream(finish);
-  let told = "";
-  const hear = (seen: SeenJob | "missing"): void => {
-    const job = watchedJob(id, seen, options);
-    const text = JSON.stringify(job);
-    if (text === told) return;
-    told = text;
-    const retryMs = job.hasEnded && request === undefined ? LATE_MS : RETRY_MS;
-    const ended = job.hasEnded ? `id: ${ENDED}\n` : "";
-    stream.send(`retry: ${retryMs}\n${ended}data: ${text}\n\n`);
-    if (job.hasEnded) finish();
-  };
-  const follower = { id, name: null, key: undefined, wantsAll: true, hear, fail: finish };
-  endings.push(followJob(parts, WHO, db, follower), after(LIFETIME_MS, finish));
-  const beat = setInterval(stream.beat, HEARTBEAT_MS);
-  endings.push(() => clearInterval(beat));
-  // A server may send the headers only with the first bytes of the body.
-  stream.beat();
-  request?.signal.addEventListener("abort", () => finish(), { once: true });
-  if (request?.signal.aborted === true) finish();
-  return new Response(stream.body, { headers: HEADERS });
-}
-
-function checkWatch(options: WatchOptions): void {
-  refuseUnknownOptions(WHO, options, ["showResult", "showError"]);
-  const { showResult = false, showError = false } = options;
-  checkBoolean(`${WHO}: showResult`, showResult);
-  checkBoolean(`${WHO}: showError`, showError);
-}
-
-/** What the browser hears. An error or a result may hold what is not meant for it. */
-function watchedJob(
-  id: number,
-  seen: SeenJob | "missing",
-  { showResult, showError }: WatchOptions,
-): WatchedJob {
-  if (seen === "missing") return { id, status: "deleted", hasEnded: true, progress: null };
-  const { status, progress, result, error } = seen;
-  return {
-    id,
-    status,
-    hasEnded: status !== "queued" && status !== "running",
-    progress,
-    ...(showResult === true && { result }),
-    ...(showError === true && { error }),
-  };
-}
-
-/** The body of an answer to which messages are added while it is being read. */
-interface MessageStream {
-  readonly body: ReadableStream<Uint8Array>;
-  /** Sends a message. While the reader is slow, only the latest one waits. */
-  send(message: string): void;
-  /** Sends a comment, which nobody hears, unless a message waits anyway. */
-  beat(): void;
-  /** Ends the body behind the last message, or with an error. */
-  end(error?: unknown): void;
-}
-
-/**
- * Creates a body.
- *
- * @param onLeft Called when the reader has gone.
- */
-function createMessageStream(onLeft: () => void): MessageStream {
+  const lastId = request?.headers.get("last-event-id");
   const encoder = new TextEncoder();
-  let controller: ReadableStreamDefaultController<Uint8Array> | undefined;
-  let next: string | undefined;
-  let isOver = false;
-
-  const flush = (): void => {
-    if (controller === undefined) return;
-    if (next !== undefined && (controller.desiredSize ?? 0) > 0) {
-      const message = encoder.encode(next);
-      // First: the stream asks for more before `enqueue` returns.
-      next = undefined;
-      controller.enqueue(message);
-    }
-    if (!isOver || next !== undefined) return;
-    controller.close();
-    controller = undefined;
+  const eventOf = ({ json, hasEnded, position }: Update): Uint8Array => {
+    const retryMs = hasEnded && request === undefined ? LATE_MS : RETRY_MS;
+    const id = hasEnded ? ENDED : position;
+    return encoder.encode(`retry: ${retryMs}\n${id ? `id: ${id}\n` : ""}data: ${json}\n\n`);
   };
-
-  const body = new ReadableStream<Uint8Array>({
-    start(given) {
-      controller = given;
-    },
-    pull: flush,
-    cancel() {
-      controller = undefined;
-      onLeft();
-    },
+  const watch = watchJob(parts, given, eventOf, lastId);
+  if (lastId === ENDED) {
+    watch.end();
+    return new Response(null, { status: 204 });
+  }
+  const beat = (): void => watch.sendIfIdle(encoder.encode(":\n\n"));
+  const beats = setInterval(beat, HEARTBEAT_MS);
+  const callOff = after(LIFETIME_MS, () => {
+    if (given[2]?.showOutput) watch.sendIfIdle(encoder.encode(`retry: ${AT_ONCE_MS}\n\n`));
+    watch.end();
   });
-  const send = (message: string): void => {
-    next = message;
-    flush();
-  };
-  return {
-    body,
-    send,
-    beat() {
-      if (next === undefined) send(":\n\n");
-    },
-    end(error) {
-      isOver = true;
-      if (error === undefined) return flush();
-      controller?.error(error);
-      controller = undefined;
-    },
-  };
+  watch.atEnd(() => clearInterval(beats), callOff);
+  // A server may send the headers only with the first bytes of the body.
+  beat();
+  watch.endAt(request?.signal);
+  watch.endAt(given[2]?.signal);
+  return new Response(watch.stream, { headers: HEADERS });
+}
+
+/** Gives the messages that a browser would get, as `JobWatch` describes it. */
+export async function* jobUpdates(
+  parts: AnswerParts,
+  given: WatchArguments,
+): AsyncGenerator<WatchedJob> {
+  const watch = watchJob(parts, given, (update) => update);
+  const signal = given[2]?.signal;
+  watch.endAt(signal);
+  try {
+    for (const reader = watch.stream.getReader(); ; ) {
+      const { value } = await reader.read();
+      signal?.throwIfAborted();
+      if (value === undefined) return;
+      yield JSON.parse(value.json);
+      if (value.hasEnded) return;
+    }
+  } finally {
+    watch.end();
+  }
 }

@@ -1,4 +1,5 @@
 /** The statement that looks at the jobs that an app waits for or watches. */
+import { monotonicMs } from "../../base/time.js";
 import type { Executor, Row } from "../../db/executor.js";
 import { integerList, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -6,6 +7,7 @@ import { microsecondsOf } from "../../row/fence.js";
 import { deletedJob, type ErrorChain, errorChain, wasRecordedAs } from "../../row/how-it-ended.js";
 import { hasFinalStatus, hasStatus } from "../../row/states.js";
 import type { JobState, Progress } from "../../row/types.js";
+import { OUTPUT_PAGES, type OutputPage, pageValues, readPages } from "./output-pages.js";
 import {
   countChildren,
   MAY_WAIT_FOR_CHILDREN,
@@ -22,6 +24,8 @@ export interface AskedJob {
   readonly key: string | null | undefined;
   /** Whether to tell of a job that has not ended. */
   readonly wantsAll: boolean;
+  /** The position behind which its output is wanted. Undefined if none is. */
+  readonly position?: string | undefined;
 }
 
 /** A job as it stands. */
@@ -52,6 +56,8 @@ export interface Look {
    * nobody knows: no row is missing, or this server is a replica, which may lag.
    */
   readonly writers: readonly string[] | null;
+  /** The output behind the positions that were asked for, by their `pageKey`. It is never older than `found`. */
+  readonly pages?: ReadonlyMap<string, OutputPage>;
 }
 
 /** A prepared transaction has another number than before. */
@@ -91,6 +97,7 @@ interface Reads {
   readonly journal: boolean;
   readonly createdAt: boolean;
   readonly errors: boolean;
+  readonly output: boolean;
 }
 
 const lookText = (reads: Reads): string => `
@@ -130,10 +137,17 @@ const lookText = (reads: Reads): string => `
     has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)`;
 
+/** A job's output is stored no later than its outcome. So in one snapshot, a job that has ended has all of it. */
+const withOutput = (look: string): string => `
+  select look.*, null as page from (${look}) as look
+  union all
+  select null, null, null, page from (${OUTPUT_PAGES}) as pages
+  where (select ${isLaterJob} from {jobs} as job where id = pages.job_id::bigint limit 1) is not true`;
+
 const LOOK_AT_JOBS = statementByShape<Reads>(
-  ({ journal, createdAt, errors }) =>
-    `look_at_jobs${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
-  lookText,
+  ({ journal, createdAt, errors, output }) =>
+    `look_at_jobs${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
+  (reads) => (reads.output ? withOutput(lookText(reads)) : lookText(reads)),
 );
 
 /** A row of the answer as JSON. */
@@ -149,6 +163,12 @@ interface FoundJson extends Omit<SeenJob, "status" | "progress" | "createdUs"> {
   readonly may_wait_for_children: boolean;
 }
 
+const readsOutput = (jobs: readonly AskedJob[]): boolean =>
+  jobs.some(({ position }) => position !== undefined);
+
+/** The looks for readers of output stay frequent, so not each of them counts children. */
+const COUNT_EVERY_MS = 400;
+
 /**
  * Creates a function that looks at any number of jobs by their ids, and learns the grants of its role. It locks nothing.
  *
@@ -161,22 +181,27 @@ export function lookAtJobs(
   const role = { mayCount: false };
   let createdAt = false;
   let errors = false;
+  let counted: ReadonlyMap<number, Progress> = new Map();
+  let nextCountMs = 0;
   const look = async (
     executor: Executor,
     jobs: readonly AskedJob[],
     journal: boolean,
   ): Promise<Answer> => {
-    const reads = { journal, createdAt, errors };
-    const answer = readLook(
-      await executor.run(LOOK_AT_JOBS(tables, reads, valuesOf(jobs, tables))),
-    );
+    const output = readsOutput(jobs);
+    const reads = { journal, createdAt, errors, output };
+    const values = { ...valuesOf(jobs, tables), ...(output && pageValues(jobs)) };
+    const answer = readLook(await executor.run(LOOK_AT_JOBS(tables, reads, values)));
     createdAt ||= answer.mayReadCreatedAt;
     errors ||= answer.hasReadableError;
     return answer.hasReadableError && !reads.errors ? look(executor, jobs, journal) : answer;
   };
   const lookAndCount = async (executor: Executor, jobs: readonly AskedJob[]): Promise<Answer> => {
     const answer = await look(executor, jobs, false);
-    const counted = await countChildren(executor, tables, answer.parents, role);
+    if (monotonicMs() >= nextCountMs) {
+      counted = await countChildren(executor, tables, answer.parents, role);
+      if (readsOutput(jobs) && answer.parents.length > 0) nextCountMs = monotonicMs() + COUNT_EVERY_MS;
+    }
     const found = new Map(answer.found);
     for (const { id, ...job } of answer.parents)
       found.set(id, { ...job, progress: counted.get(id) ?? job.progress });
@@ -189,7 +214,11 @@ export function lookAtJobs(
     const second = await look(executor, missing, true);
     // A job whose enqueue was committed in between is not missing any more, even if nothing is told of it.
     const others = [...first.found].filter(([, seen]) => seen !== "missing");
-    return { found: new Map([...others, ...second.found]), writers: second.writers };
+    return {
+      found: new Map([...others, ...second.found]),
+      writers: second.writers,
+      pages: new Map([...first.pages, ...second.pages]),
+    };
   };
 }
 
@@ -212,7 +241,7 @@ function valuesOf(jobs: readonly AskedJob[], tables: TableNames): Values {
 }
 
 /** A look, and what it has learnt of the role's grants. */
-interface Answer extends Look {
+interface Answer extends Required<Look> {
   /** True only if a job is missing. */
   readonly mayReadJournal: boolean;
   /** True only if a row was told of. */
@@ -227,10 +256,12 @@ function readLook(rows: readonly Row[]): Answer {
   const jobs = rows.flatMap(({ job }): FoundJson[] =>
     typeof job === "string" ? [JSON.parse(job)] : [],
   );
-  const { writers = null, may_read_journal: mayRead } = rows.find(({ job }) => job === null) ?? {};
+  const { writers = null, may_read_journal: mayRead } =
+    rows.find(({ job, page }) => job === null && !page) ?? {};
   return {
     found: new Map(jobs.map((job) => [job.id, seenJob(job)])),
     writers: JSON.parse(String(writers)),
+    pages: readPages(rows),
     mayReadJournal: mayRead === true,
     mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
     hasReadableError: jobs.some((job) => job.status === "failed" && job.may_read_errors),

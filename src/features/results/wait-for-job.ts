@@ -2,23 +2,19 @@
 import {
   checkFunction,
   checkNumber,
-  invalidOption,
-  isObject,
   MAX_INT32,
   refuseUnknownOptions,
 } from "../../base/options.js";
 import { after } from "../../base/time.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import { refuseHidden } from "../../db/row-security.js";
-import { definitionOf } from "../../define/define-jobs.js";
-import { firstNameOf, presentNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition } from "../../define/job-definition.js";
 import { readResult } from "../../define/parse-payload.js";
-import { idempotencyKeyNotedIn } from "../../enqueue/enqueue.js";
 import { QueueError } from "../../errors.js";
 import { failureOf } from "../../row/how-it-ended.js";
 import type { AnswerParts, JobEnd, JobReference, WaitOptions } from "./define.js";
-import { followJob } from "./follow-job.js";
+import { followJob, hasEnded } from "./follow-job.js";
+import { namedJob } from "./named-job.js";
 import type { SeenJob } from "./sql.js";
 
 const WHO = "waitForJob()";
@@ -31,19 +27,7 @@ export async function waitForJob(
   options: WaitOptions = {},
 ): Promise<JobEnd<JobDefinition> | undefined> {
   checkWait(options);
-  if (!isObject(job))
-    throw invalidOption(`${WHO}: job`, "what enqueue returns, or { id, name }", job);
-  const { id } = job;
-  const name = presentNameOf(parts.jobs, job.name);
-  const definition = definitionOf(parts.jobs, name);
-  const isItsName = (stored: string): boolean =>
-    stored === name || definition.earlierNames?.includes(stored) === true;
-  const asked = {
-    id,
-    name: firstNameOf(definition, name),
-    key: idempotencyKeyNotedIn(job),
-    wantsAll: false,
-  };
+  const { id, name, definition, asked, refusalOf } = namedJob(parts.jobs, WHO, job);
   const refuseMissing = async (): Promise<never> => {
     await refuseHidden(drizzleExecutor(db), parts.tables, "jobs", "unreadable");
     throw notKnown(id, name);
@@ -51,10 +35,12 @@ export async function waitForJob(
   const seen = await untilHeard(options, (resolve, fail) =>
     followJob(parts, WHO, db, {
       ...asked,
+      wantsAll: false,
       hear(heard) {
-        if (heard === "missing") refuseMissing().catch(fail);
-        else if (!isItsName(heard.name)) fail(otherName(id, name));
-        else if (heard.status !== "queued" && heard.status !== "running") resolve(heard);
+        if (heard === "missing") return void refuseMissing().catch(fail);
+        const refusal = refusalOf(heard);
+        if (refusal !== undefined) fail(refusal);
+        else if (hasEnded(heard)) resolve(heard);
       },
       fail,
     }),
@@ -114,9 +100,6 @@ function endOf(
 
 const KEEP_RESULTS =
   "keep done jobs, such as retention: { done: { days: 1 } }, or give the job an idempotency key, with which its result is kept.";
-
-const otherName = (id: number, name: string): QueueError =>
-  new QueueError("INVALID_OPTION", `${WHO}: job ${id} is not called ${JSON.stringify(name)}.`);
 
 const resultGone = (id: number, name: string): QueueError =>
   new QueueError(

@@ -1,0 +1,120 @@
+/** What operators read of a job's output and log. */
+import { type AdminQueue, checkId, executorOf } from "../../admin/arguments.js";
+import { checkInteger, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
+import type { PgExecutor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import type { LogLine } from "./define.js";
+import { createdAtOf } from "../results/output-pages.js";
+import { mayUseOutput } from "./sql.js";
+
+/** A line of a job's log, as it is stored. */
+export interface StoredLogLine extends Omit<LogLine, "at" | "step"> {
+  /** When it was logged, by the worker's clock. */
+  readonly at: Date;
+  /** The step whose function has logged it. */
+  readonly step: string | null;
+}
+
+/** The output and the log of a job. */
+export interface StoredOutput {
+  /** The chunks that count, from the first on. */
+  readonly chunks: readonly unknown[];
+  /** How many further ones `maxBytes` has left out. */
+  readonly moreChunks: number;
+  /** Whether the handler has written more than a job's output may have. */
+  readonly isCut: boolean;
+  /** The log, up to its latest line, with the lines of attempts that errored. */
+  readonly lines: readonly StoredLogLine[];
+  /** How many earlier ones `maxBytes` has left out. */
+  readonly earlierLines: number;
+}
+
+/** The part of `Admin` that reads output. */
+export interface OutputAdmin {
+  /**
+   * Reads what a job has written to `output` and `log` so far. Both are empty if the table `queueOutput` does not exist,
+   * or this role may not read it.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `id` is no id, or an option is unknown or out of its range.
+   * @example
+   * const { chunks, lines } = await admin.readOutput(db, jobId);
+   */
+  readonly readOutput: (
+    db: PgExecutor,
+    id: number,
+    options?: {
+      /** How much of each is given, as JSON: the first chunks, and the latest lines. 0 to 2,147,483,647. @default all */
+      readonly maxBytes?: number | undefined;
+    },
+  ) => Promise<StoredOutput>;
+}
+
+const readText = `
+  with of_job as materialized (
+    select lease_version, number, chunks_from, chunk_count, is_cut, chunks, log,
+      -- A later row replaces the chunks from its own index on.
+      least(chunk_count, min(chunks_from) over later - chunks_from) as kept
+    from {output} where job_id = $id::bigint and job_created_at = ${createdAtOf("$id::bigint")}
+    window later as (order by lease_version desc, number desc rows between unbounded preceding and 1 preceding)
+  ),
+  counted as (
+    select chunks_from, chunks, kept,
+      -- Of a row that was replaced in part, it is not known how many bytes count.
+      sum(octet_length(chunks) - 1) filter (where kept = chunk_count) over earlier as bytes_before
+    from of_job where chunks_from is not null and kept > 0
+    window earlier as (order by chunks_from rows between unbounded preceding and 1 preceding)
+  )
+  select json_build_object(
+    'count', (select coalesce(sum(kept), 0) from counted),
+    'isCut', (select is_cut from of_job where chunks_from is not null order by lease_version desc, number desc limit 1) is true,
+    'rows', array(
+      select json_build_array(chunks, kept) from counted where coalesce(bytes_before, 0) < $bytes::int order by chunks_from
+    ),
+    'logs', array(select log from of_job where log is not null order by lease_version, number)
+  )::text as output`;
+
+const READ_OUTPUT = statement("read_output", withoutJit(readText, "output"));
+
+/** The answer of that statement. Chunks and lines are JSON texts. */
+interface OutputJson {
+  readonly count: number;
+  readonly isCut: boolean;
+  readonly rows: readonly (readonly [chunks: string, kept: number])[];
+  readonly logs: readonly string[];
+}
+
+export const outputAdmin = ({ tables }: AdminQueue): OutputAdmin => ({
+  async readOutput(db, id, options = {}) {
+    checkId("readOutput(): id", id);
+    refuseUnknownOptions("readOutput()", options, ["maxBytes"]);
+    const { maxBytes = MAX_INT32 } = options;
+    checkInteger("readOutput(): maxBytes", maxBytes, 0, MAX_INT32);
+    const executor = executorOf("readOutput", db);
+    if (!(await mayUseOutput(executor, tables, "select")))
+      return { chunks: [], moreChunks: 0, isCut: false, lines: [], earlierLines: 0 };
+    const [row] = await executor.run(READ_OUTPUT(tables, { id, bytes: maxBytes }));
+    return storedOutput(JSON.parse(String(row?.["output"])), maxBytes);
+  },
+});
+
+function storedOutput({ count, isCut, rows, logs }: OutputJson, maxBytes: number): StoredOutput {
+  const read = rows.flatMap(([text, kept]): unknown[] => JSON.parse(text).slice(0, kept));
+  const chunks = firstWithin(maxBytes, read);
+  const log = logs.flatMap((text): LogLine[] => JSON.parse(text));
+  const lines = firstWithin(maxBytes, log.toReversed())
+    .toReversed()
+    .map((line) => ({ ...line, at: new Date(line.at), step: line.step ?? null }));
+  const earlierLines = log.length - lines.length;
+  return { chunks, moreChunks: count - chunks.length, isCut, lines, earlierLines };
+}
+
+/** Gives as many of the first values as fit into so many bytes of JSON, each with its comma. */
+function firstWithin<T>(maxBytes: number, values: readonly T[]): readonly T[] {
+  let leftBytes = maxBytes;
+  const end = values.findIndex((value) => {
+    leftBytes -= Buffer.byteLength(JSON.stringify(value)) + 1;
+    return leftBytes < 0;
+  });
+  return end === -1 ? values : values.slice(0, end);
+}

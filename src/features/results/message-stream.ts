@@ -1,0 +1,81 @@
+/** A web stream to which messages are added while it is being read. It holds two at most. */
+
+/** Such a stream, and its writing side. */
+export interface MessageStream<T> {
+  readonly stream: ReadableStream<T>;
+  /** Sends a message. While the reader is slow, only the latest one waits. */
+  readonly send: (message: T) => void;
+  /** Sends a message that may be left out, unless another one waits anyway. */
+  readonly sendIfIdle: (message: T) => void;
+  /** Whether the reader has yet to take a message. */
+  readonly isFull: () => boolean;
+  /** Ends the stream behind the last message, or with an error. */
+  readonly end: (error?: unknown) => void;
+  /** Ends the stream when this signal aborts. */
+  readonly endAt: (signal: AbortSignal | undefined) => void;
+  /** Has functions called when the stream is ended, or its reader has gone. */
+  readonly atEnd: (...endings: (() => void)[]) => void;
+}
+
+/** Creates an empty stream. */
+export function createMessageStream<T>(): MessageStream<T> {
+  const endings: (() => void)[] = [];
+  let controller: ReadableStreamDefaultController<T> | undefined;
+  let next: T | undefined;
+  let isOver = false;
+
+  const isFull = (): boolean => (controller?.desiredSize ?? 0) <= 0;
+
+  const flush = (): void => {
+    const message = next;
+    if (message !== undefined && !isFull()) {
+      // First: the stream asks for more before `enqueue` returns.
+      next = undefined;
+      controller?.enqueue(message);
+    }
+    if (!isOver || next !== undefined) return;
+    controller?.close();
+    controller = undefined;
+  };
+
+  const send = (message: T): void => {
+    next = message;
+    flush();
+  };
+
+  const end = (error?: unknown): void => {
+    isOver = true;
+    for (const ending of endings.splice(0)) ending();
+    if (error === undefined) return flush();
+    controller?.error(error);
+    controller = undefined;
+  };
+
+  const stream = new ReadableStream<T>({
+    start(given) {
+      controller = given;
+    },
+    pull: flush,
+    cancel() {
+      controller = undefined;
+      end();
+    },
+  });
+  return {
+    stream,
+    send,
+    sendIfIdle(message) {
+      if (next === undefined) send(message);
+    },
+    isFull: () => next !== undefined || isFull(),
+    end,
+    endAt(signal) {
+      if (signal === undefined || isOver) return;
+      if (signal.aborted) return end();
+      const abort = (): void => end();
+      signal.addEventListener("abort", abort);
+      endings.push(() => signal.removeEventListener("abort", abort));
+    },
+    atEnd: (...more) => void endings.push(...more),
+  };
+}

@@ -1,0 +1,40 @@
+/** A job that the caller names beside its id. */
+import { invalidOption, isObject } from "../../base/options.js";
+import { definitionOf } from "../../define/define-jobs.js";
+import { firstNameOf, presentNameOf } from "../../define/earlier-names.js";
+import type { JobDefinition, JobMap } from "../../define/job-definition.js";
+import { idempotencyKeyNotedIn } from "../../enqueue/enqueue.js";
+import { QueueError } from "../../errors.js";
+import type { JobReference } from "./define.js";
+import type { AskedJob, SeenJob } from "./sql.js";
+
+/** Such a job, under its present name. */
+export interface NamedJob extends JobReference {
+  readonly definition: JobDefinition;
+  readonly asked: Omit<AskedJob, "wantsAll">;
+  /** Gives an error if the job that was found has another name. */
+  readonly refusalOf: (seen: SeenJob) => QueueError | undefined;
+}
+
+/**
+ * Finds the definition of a job.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when `job` is no object, `UNKNOWN_JOB` when the queue lacks its name.
+ */
+export function namedJob(jobs: JobMap, who: string, job: JobReference): NamedJob {
+  if (!isObject(job))
+    throw invalidOption(`${who}: job`, "what enqueue returns, or { id, name }", job);
+  const { id } = job;
+  const name = presentNameOf(jobs, job.name);
+  const definition = definitionOf(jobs, name);
+  return {
+    id,
+    name,
+    definition,
+    asked: { id, name: firstNameOf(definition, name), key: idempotencyKeyNotedIn(job) },
+    refusalOf: (seen) =>
+      seen.name === name || definition.earlierNames?.includes(seen.name) === true
+        ? undefined
+        : new QueueError("INVALID_OPTION", `${who}: job ${id} is not called ${JSON.stringify(name)}.`),
+  };
+}

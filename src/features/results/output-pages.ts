@@ -1,0 +1,155 @@
+/** Reads the output of jobs in pages. Each row is a splice, so a reader needs only to know the last row that it has. */
+import type { Row } from "../../db/executor.js";
+import type { Values } from "../../db/statement.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { microsecondsOf } from "../../row/fence.js";
+
+/** The position of a reader that has nothing. */
+export const START = "start";
+
+/**
+ * Any other position names a row by lease version, number and time, and tells how many chunks count there. The time
+ * tells the row from one of another job, and from one that was written after a restore.
+ */
+const POSITION = /^(\d{1,9})\.(\d{1,9})\.(\d{1,16})\.(\d{1,9})(\.cut)?$/;
+
+/** Reads a position that anybody may have made up. It shares a statement with others, and must not make that error. */
+export const positionOf = (given: string | null | undefined): string =>
+  typeof given === "string" && POSITION.test(given) ? given : START;
+
+/** Somebody who reads the output of a job. */
+interface Reader {
+  readonly id: number;
+  readonly position?: string | undefined;
+}
+
+/** Readers with the same key share a page. */
+export const pageKey = ({ id, position }: Reader): string => `${id} ${position}`;
+
+/** The rows behind a position, as one splice. */
+export interface OutputPage {
+  /** The position behind them. */
+  readonly position: string;
+  /** `from`, `chunks` and `isCut` as JSON. Undefined if the rows have only lines of the log. */
+  readonly splice: string | undefined;
+  readonly hasMore: boolean;
+}
+
+/** Gives the splice that changes nothing for a reader at this position, as JSON. */
+export function emptySplice(position: string): string {
+  const [, , , , length = 0, cut] = POSITION.exec(position) ?? [];
+  return JSON.stringify({ from: Number(length), chunks: [], ...(cut && { isCut: true }) });
+}
+
+/** SQL for the `job_created_at` of a job's rows. They outlast the job's own row for a while. */
+export const createdAtOf = (id: string): string => `coalesce(
+  (select created_at from {jobs} where id = ${id} limit 1),
+  (select max(job_created_at) from {output} where job_id = ${id})
+)`;
+
+const IS_OF_JOB = "job_id = asked.id and job_created_at = job.created_at";
+
+const pagesText = `
+  select asked.id::text as job_id, json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
+  from json_to_recordset($readers::text::json) as asked (key text, id bigint, version int, number int, written_us bigint)
+  cross join lateral (select ${createdAtOf("asked.id")} as created_at offset 0) as job
+  left join lateral (
+    select lease_version, number from {output}
+    where ${IS_OF_JOB} and lease_version = asked.version and number = asked.number
+      and ${microsecondsOf("written_at")} = asked.written_us
+    limit 1
+  ) as known on true
+  cross join lateral (
+    select bool_or(not fits) is true as has_more, json_agg(
+      json_build_array(lease_version, number, ${microsecondsOf("written_at")}, chunks_from, chunks, is_cut)
+      order by lease_version, number
+    ) filter (where fits) as taken
+    from (
+      select lease_version, number, written_at, chunks_from, chunks, is_cut,
+        row_number() over so_far = 1 or row_number() over so_far <= $page_rows::int
+          and coalesce(sum(octet_length(chunks)) over so_far, 0) <= $page_bytes::int as fits
+      from {output}
+      where ${IS_OF_JOB} and (lease_version, number) > (coalesce(known.lease_version, -1), coalesce(known.number, -1))
+      window so_far as (order by lease_version, number rows unbounded preceding)
+      order by lease_version, number limit $page_rows::int + 1
+    ) as behind
+  ) as page
+  where page.taken is not null or (known is null and asked.version is not null)`;
+
+/**
+ * SQL for a row with `job_id` and `page` for each position that has rows behind it. If the job has no such position, the page begins
+ * at the start. It never reads the log.
+ */
+export const OUTPUT_PAGES = withoutJit(pagesText, "job_id", "page");
+
+/** The size of a page, unless its first row is larger. Its chunks are few enough to be the arguments of a call. */
+const PAGE = { rows: 1_000, bytes: 100_000 };
+/** If more pages are asked for, each is smaller. So readers who are behind cannot make the statement slow for all. */
+const WHOLE_PAGES = 50;
+
+/** The values of {@link OUTPUT_PAGES}. */
+export function pageValues(readers: readonly Reader[]): Values {
+  const distinct = new Map(readers.map((reader) => [pageKey(reader), reader]));
+  const asked = [...distinct].map(([key, { id, position = START }]) => {
+    const [, version, number, writtenUs] = POSITION.exec(position) ?? [];
+    return { key, id, version, number, written_us: writtenUs };
+  });
+  const share = Math.min(1, WHOLE_PAGES / asked.length);
+  return {
+    readers: JSON.stringify(asked),
+    page_rows: Math.ceil(PAGE.rows * share),
+    page_bytes: Math.ceil(PAGE.bytes * share),
+  };
+}
+
+type RowJson = [
+  version: number,
+  number: number,
+  writtenUs: number,
+  from: number | null,
+  chunks: string | null,
+  isCut: boolean,
+];
+type PageJson = [key: string, isFromStart: boolean, hasMore: boolean, rows: RowJson[]];
+
+/** Reads the pages among the rows of an answer. @returns them by their {@link pageKey}. */
+export function readPages(answer: readonly Row[]): ReadonlyMap<string, OutputPage> {
+  const pages = new Map<string, OutputPage>();
+  for (const { page } of answer) {
+    if (typeof page !== "string") continue;
+    const json: PageJson = JSON.parse(page);
+    pages.set(json[0], pageOf(json));
+  }
+  return pages;
+}
+
+function pageOf([key, isFromStart, hasMore, rows]: PageJson): OutputPage {
+  const splice = joined(rows, isFromStart);
+  const last = rows.at(-1)?.slice(0, 3);
+  // Lines of the log leave the count as it was.
+  const count =
+    splice === undefined
+      ? key.split(".").slice(3)
+      : [splice.from + splice.chunks.length, ...(splice.isCut ? ["cut"] : [])];
+  const position = last === undefined ? START : [...last, ...count].join(".");
+  return { position, splice: splice && JSON.stringify(splice), hasMore };
+}
+
+interface Splice {
+  readonly from: number;
+  readonly chunks: unknown[];
+  isCut?: true | undefined;
+}
+
+/** Joins the splices of rows into one. */
+function joined(rows: readonly RowJson[], isFromStart: boolean): Splice | undefined {
+  let splice: Splice | undefined = isFromStart ? { from: 0, chunks: [] } : undefined;
+  for (const [, , , from, chunks, isCut] of rows) {
+    if (from === null) continue;
+    if (splice === undefined || from < splice.from) splice = { from, chunks: [] };
+    splice.chunks.splice(from - splice.from);
+    for (const chunk of JSON.parse(chunks ?? "[]")) splice.chunks.push(chunk);
+    splice.isCut = isCut || undefined;
+  }
+  return splice;
+}

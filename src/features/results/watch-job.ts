@@ -1,0 +1,118 @@
+/** Turns what the looks at a job find into the messages of one watcher. */
+import {
+  checkBoolean,
+  checkFunction,
+  invalidOption,
+  isObject,
+  refuseUnknownOptions,
+} from "../../base/options.js";
+import { emptySplice, type OutputPage, positionOf } from "./output-pages.js";
+import type { AnswerParts, WatchArguments, WatchedJob, WatchOptions } from "./define.js";
+import { followJob, hasEnded } from "./follow-job.js";
+import { createMessageStream, type MessageStream } from "./message-stream.js";
+import { namedJob } from "./named-job.js";
+import type { SeenJob } from "./sql.js";
+
+const WHO = "watch()";
+
+/** A message for a watcher. */
+export interface Update {
+  /** A `WatchedJob`, in one line. */
+  readonly json: string;
+  readonly hasEnded: boolean;
+  /** Undefined without `showOutput`. */
+  readonly position: string | undefined;
+}
+
+/**
+ * Follows a job until its end, or until the stream is ended.
+ *
+ * A state may replace one that the watcher has not taken yet, but no output may. So output is read only for a watcher
+ * who has taken all, and waits in the database otherwise.
+ *
+ * @param lastId The position that a browser has sent.
+ * @throws {QueueError} `INVALID_OPTION` or `UNKNOWN_JOB` for a wrong argument.
+ */
+export function watchJob<T>(
+  parts: AnswerParts,
+  [db, job, options = {}]: WatchArguments,
+  messageOf: (update: Update) => T,
+  lastId?: string | null,
+): MessageStream<T> {
+  checkWatch(options);
+  const named = isObject(job) ? namedJob(parts.jobs, WHO, job) : undefined;
+  const asked = named?.asked ?? { id: job as number, name: null, key: undefined };
+  const messages = createMessageStream<T>();
+  let position = options.showOutput ? positionOf(lastId ?? options.after) : undefined;
+  let toldState = "";
+
+  const tell = (watched: WatchedJob, page: OutputPage | undefined): void => {
+    const state = JSON.stringify(watched);
+    position = page?.position ?? position;
+    if (state === toldState && page?.splice === undefined) return;
+    toldState = state;
+    const json = withOutput(state, position, page?.splice);
+    messages.send(messageOf({ json, hasEnded: watched.hasEnded, position }));
+    if (watched.hasEnded) messages.end();
+  };
+
+  const stop = followJob(parts, WHO, db, {
+    ...asked,
+    wantsAll: true,
+    get position() {
+      return position;
+    },
+    isBusy: () => position !== undefined && messages.isFull(),
+    hear(seen, page) {
+      const refusal = seen === "missing" ? undefined : named?.refusalOf(seen);
+      if (refusal !== undefined) return messages.end(refusal);
+      const watched = watchedJob(asked.id, seen, options);
+      tell(page?.hasMore ? notYetEnded(watched) : watched, page);
+    },
+    fail: messages.end,
+  });
+  messages.atEnd(stop);
+  return messages;
+}
+
+function checkWatch(options: WatchOptions): void {
+  const shown = ["showResult", "showError", "showOutput"] as const;
+  refuseUnknownOptions(WHO, options, [...shown, "after", "signal"]);
+  for (const name of shown)
+    if (options[name] !== undefined) checkBoolean(`${WHO}: ${name}`, options[name]);
+  const { after = null, signal, showOutput } = options;
+  if (after !== null && (typeof after !== "string" || !showOutput))
+    throw invalidOption(`${WHO}: after`, "the position of an update, beside showOutput", after);
+  if (signal !== undefined)
+    checkFunction(`${WHO}: signal.addEventListener`, signal?.addEventListener);
+}
+
+/** What a watcher hears. An error or a result may hold what is not meant for it. */
+function watchedJob(
+  id: number,
+  seen: SeenJob | "missing",
+  { showResult, showError }: WatchOptions,
+): WatchedJob {
+  if (seen === "missing") return { id, status: "deleted", hasEnded: true, progress: null };
+  const { status, progress, result, error } = seen;
+  return {
+    id,
+    status,
+    hasEnded: hasEnded(seen),
+    progress,
+    ...(showResult === true && { result }),
+    ...(showError === true && { error }),
+  };
+}
+
+/** Nobody hears of a job's end before the last of its output. */
+function notYetEnded(job: WatchedJob): WatchedJob {
+  if (!job.hasEnded) return job;
+  return { ...job, status: "running", hasEnded: false, ...("result" in job && { result: null }) };
+}
+
+/** Joins texts, since the JSON of a splice is made once for all its readers. */
+const withOutput = (state: string, position: string | undefined, splice?: string): string =>
+  position === undefined
+    ? state
+    : `${state.slice(0, -1)},"output":${splice ?? emptySplice(position)},"position":"${position}"}`;
