@@ -27,7 +27,7 @@ export interface NodeResponse {
   end(body?: Uint8Array): unknown;
   /** Needed only for answers that go on, such as server-sent events. */
   write?(part: Uint8Array): unknown;
-  once?(event: "close" | "drain", listener: () => void): unknown;
+  once?(event: "close", listener: () => void): unknown;
   /** Whether the browser has gone. */
   readonly destroyed?: boolean | undefined;
 }
@@ -99,10 +99,11 @@ async function writeParts(body: ReadableStream<Uint8Array>, outgoing: Outgoing):
   for (;;) {
     const { done, value } = await reader.read();
     if (done) break;
-    if (outgoing.write?.(value) !== false || outgoing.once === undefined) continue;
+    // An object that only has the parts of `NodeResponse` never tells that it has drained.
+    if (outgoing.write?.(value) !== false || !("emit" in outgoing)) continue;
     await new Promise<void>((resolve) => {
       goOn = resolve;
-      outgoing.once?.("drain", resolve);
+      outgoing.once?.("drain" as "close", resolve);
     });
   }
   outgoing.end();

@@ -36,7 +36,12 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LIST_FAILED_JOBS: BOTH,
   LIST_JOB_IDS: BOTH.map((isOpen) => ({ isOpen, isOfQueue: isOpen })),
   LIST_JOBS: PAGES,
-  LOOK_AT_JOBS: BOTH.map((reads) => ({ journal: reads, createdAt: reads, errors: reads, output: reads })),
+  LOOK_AT_JOBS: BOTH.map((reads) => ({
+    journal: reads,
+    createdAt: reads,
+    errors: reads,
+    output: reads,
+  })),
   OF_KIND: [CLAIM_IN_TURNS],
   READ_FAMILIES: BOTH,
   READ_JOURNAL: [

@@ -19,7 +19,7 @@ import { type Fact, jobFacts } from "../../admin/report/job-facts.js";
 import { preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
-import { defineCommand, integerOf, UsageError } from "../command.js";
+import { type Answer, defineCommand, integerOf, UsageError } from "../command.js";
 import { idempotencyKeyOf, keyHint, keyOptions } from "../job-options.js";
 import { type Output, printable, table, wrapped } from "../output.js";
 
@@ -53,22 +53,14 @@ only --payload shows them.`,
       if (details === undefined || reasons === undefined) return undefined;
       const steps = await stepsOfJob(admin, tx, details, hasContents ? undefined : 0);
       const written = await admin.readOutput(tx, details.id);
-      const log = written.lines.map((line) => (hasContents ? line : withoutFields(line)));
-      return { details, reasons, now, ...steps, written, log };
+      return { details, reasons, now, ...steps, written };
     });
     if (found === undefined) {
       const text = `There is no job ${typeof meant === "number" ? meant : "of this name and key"}: its transaction was rolled back or is still open, or the job was pruned.${keyHint(options.key)}`;
       const moved = await look((tx) => journalText(admin, tx, meant));
       return { data: null, text: () => printable(moved ?? text), isWrong: true };
     }
-    const { payload, context, result, hasSteps: _, ...shown } = found.details;
-    const contents = hasContents ? { payload, ...(context !== null && { context }), result } : {};
-    const { reasons, steps, parent, written, log } = found;
-    const chunks = hasContents ? written.chunks : [];
-    return {
-      data: { ...shown, ...contents, reasons, steps, parent, ...unlessEmpty({ output: chunks, log }) },
-      text: (output) => [jobText(output, found, contents), ...chunksText(output, written, hasContents)].join("\n"),
-    };
+    return answerOf(found, hasContents);
   },
 });
 
@@ -77,13 +69,31 @@ interface Found extends StoredSteps {
   readonly reasons: readonly JobReason[];
   readonly now: Date;
   readonly written: StoredOutput;
-  readonly log: readonly StoredLogLine[];
 }
 
-const withoutFields = ({ fields: _, ...line }: StoredLogLine): StoredLogLine => line;
-
-const unlessEmpty = (lists: Readonly<Record<string, readonly unknown[]>>): object =>
-  Object.fromEntries(Object.entries(lists).filter(([, list]) => list.length > 0));
+function answerOf(found: Found, hasContents: boolean): Answer {
+  const { details, reasons, steps, parent, written } = found;
+  const { payload, context, result, hasSteps: _, ...shown } = details;
+  const contents = hasContents ? { payload, ...(context !== null && { context }), result } : {};
+  const log = hasContents ? written.lines : written.lines.map(({ fields: _, ...line }) => line);
+  return {
+    data: {
+      ...shown,
+      ...contents,
+      reasons,
+      steps,
+      parent,
+      ...(hasContents && written.chunks.length > 0 && { output: written.chunks }),
+      ...(log.length > 0 && { log }),
+    },
+    text: (output) =>
+      [
+        jobText(output, found, contents),
+        ...logText(output, log),
+        ...chunksText(output, written, hasContents),
+      ].join("\n"),
+  };
+}
 
 /** The names of facts take so many characters. */
 const NAME_WIDTH = 15;
@@ -106,7 +116,6 @@ function jobText(output: Output, found: Found, contents: object): string {
     lines.join(""),
     ...stepsText(output, steps, now),
     ...errorsText(output, details.errors, now),
-    ...logText(output, found.log),
   ].join("\n");
 }
 
@@ -194,12 +203,7 @@ function stepsText(output: Output, steps: readonly StoredStep[], now: Date): rea
     ],
     steps.slice(-MOST_SHOWN),
   );
-  return [
-    "",
-    output.styled("bold", "Steps"),
-    ...earlierText(steps.length),
-    rows,
-  ];
+  return ["", output.styled("bold", "Steps"), ...earlierText(steps.length), rows];
 }
 
 function whenText({ endedAt, dueAt, startedAt }: StoredStep, now: Date): string {

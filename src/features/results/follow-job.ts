@@ -14,8 +14,8 @@ import { senderOf } from "../../db/destination.js";
 import { drizzleExecutor, isTransaction, type PgExecutor } from "../../db/executor.js";
 import { sqlState } from "../../db/sql-errors.js";
 import { isQueueError, QueueError } from "../../errors.js";
-import { type OutputPage, pageKey } from "./output-pages.js";
 import type { AnswerParts } from "./define.js";
+import { type OutputPage, pageKey } from "./output-pages.js";
 import { type AskedJob, type Look, lookAtJobs, PREPARED, type SeenJob } from "./sql.js";
 
 /**

@@ -35,6 +35,9 @@ export function namedJob(jobs: JobMap, who: string, job: JobReference): NamedJob
     refusalOf: (seen) =>
       seen.name === name || definition.earlierNames?.includes(seen.name) === true
         ? undefined
-        : new QueueError("INVALID_OPTION", `${who}: job ${id} is not called ${JSON.stringify(name)}.`),
+        : new QueueError(
+            "INVALID_OPTION",
+            `${who}: job ${id} is not called ${JSON.stringify(name)}.`,
+          ),
   };
 }

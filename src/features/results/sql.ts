@@ -7,13 +7,13 @@ import { microsecondsOf } from "../../row/fence.js";
 import { deletedJob, type ErrorChain, errorChain, wasRecordedAs } from "../../row/how-it-ended.js";
 import { hasFinalStatus, hasStatus } from "../../row/states.js";
 import type { JobState, Progress } from "../../row/types.js";
-import { OUTPUT_PAGES, type OutputPage, pageValues, readPages } from "./output-pages.js";
 import {
   countChildren,
   MAY_WAIT_FOR_CHILDREN,
   presentProgress,
   readProgress,
 } from "../progress/sql.js";
+import { OUTPUT_PAGES, type OutputPage, pageValues, readPages } from "./output-pages.js";
 
 /** A job to look at. */
 export interface AskedJob {
@@ -200,7 +200,8 @@ export function lookAtJobs(
     const answer = await look(executor, jobs, false);
     if (monotonicMs() >= nextCountMs) {
       counted = await countChildren(executor, tables, answer.parents, role);
-      if (readsOutput(jobs) && answer.parents.length > 0) nextCountMs = monotonicMs() + COUNT_EVERY_MS;
+      if (readsOutput(jobs) && answer.parents.length > 0)
+        nextCountMs = monotonicMs() + COUNT_EVERY_MS;
     }
     const found = new Map(answer.found);
     for (const { id, ...job } of answer.parents)

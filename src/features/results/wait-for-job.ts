@@ -1,10 +1,5 @@
 /** `queue.waitForJob`. Loaded at the first call. */
-import {
-  checkFunction,
-  checkNumber,
-  MAX_INT32,
-  refuseUnknownOptions,
-} from "../../base/options.js";
+import { checkFunction, checkNumber, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
 import { after } from "../../base/time.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import { refuseHidden } from "../../db/row-security.js";

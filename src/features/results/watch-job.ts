@@ -3,14 +3,13 @@ import {
   checkBoolean,
   checkFunction,
   invalidOption,
-  isObject,
   refuseUnknownOptions,
 } from "../../base/options.js";
-import { emptySplice, type OutputPage, positionOf } from "./output-pages.js";
 import type { AnswerParts, WatchArguments, WatchedJob, WatchOptions } from "./define.js";
 import { followJob, hasEnded } from "./follow-job.js";
 import { createMessageStream, type MessageStream } from "./message-stream.js";
 import { namedJob } from "./named-job.js";
+import { emptySplice, type OutputPage, positionOf } from "./output-pages.js";
 import type { SeenJob } from "./sql.js";
 
 const WHO = "watch()";
@@ -40,7 +39,7 @@ export function watchJob<T>(
   lastId?: string | null,
 ): MessageStream<T> {
   checkWatch(options);
-  const named = isObject(job) ? namedJob(parts.jobs, WHO, job) : undefined;
+  const named = typeof job === "object" ? namedJob(parts.jobs, WHO, job) : undefined;
   const asked = named?.asked ?? { id: job as number, name: null, key: undefined };
   const messages = createMessageStream<T>();
   let position = options.showOutput ? positionOf(lastId ?? options.after) : undefined;

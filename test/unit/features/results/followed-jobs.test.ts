@@ -174,3 +174,22 @@ test("a replica's word that a row is missing does not count", async () => {
   stop();
   await pass(0);
 });
+
+test.for([
+  { status: "running", least: 110, most: 130 },
+  { status: "queued", least: 18, most: 22 },
+] as const)(
+  "for a reader of output, a job that has long been $status is looked at $least to $most times in 10 seconds",
+  async ({ status, least, most }) => {
+    rows.set(1, { ...queued, status });
+    const reader = { id: 1, name: null, key: undefined, wantsAll: true, position: "start" };
+    const stop = join({ ...reader, hear: () => undefined, fail: () => undefined });
+    await pass(120_000);
+    asked = [];
+    await pass(10_000);
+    expect(asked.length).toBeGreaterThanOrEqual(least);
+    expect(asked.length).toBeLessThanOrEqual(most);
+    stop();
+    await pass(0);
+  },
+);
