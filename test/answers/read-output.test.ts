@@ -175,7 +175,9 @@ describe("a position", () => {
     await finish(job.id);
     const rest = await allOf(queue.watch(room.db, job.id, { showOutput, after }));
     expectTypeOf(rest).toEqualTypeOf<WatchedOutput[]>();
-    expect(rest).toMatchObject([{ status: "done", output: { from: 2, chunks: ["c"], isCut: true } }]);
+    expect(rest).toMatchObject([
+      { status: "done", output: { from: 2, chunks: ["c"], isCut: true } },
+    ]);
     const none = await allOf(queue.watch(room.db, job, { showOutput, after: rest[0]?.position }));
     expect(none.map(({ output }) => output)).toEqual([{ from: 3, chunks: [], isCut: true }]);
   });
@@ -188,7 +190,16 @@ describe("a position", () => {
     }
     const [ofOther] = await allOf(queue.watch(room.db, other, { showOutput }));
     const large = "999999999.999999999.9999999999999999.999999999";
-    const ids = [ofOther?.position, large, `9${large}`, "1.0.1.1", "-1.-1.0.0", "'); --", "", "NaN"];
+    const ids = [
+      ofOther?.position,
+      large,
+      `9${large}`,
+      "1.0.1.1",
+      "-1.-1.0.0",
+      "'); --",
+      "",
+      "NaN",
+    ];
     const heard = await Promise.all(ids.map((lastId) => allOf(connect(job.id, lastId))));
     const whole = [[{ output: { from: 0, chunks: [`of ${job.id}`] } }, "ended"]];
     expect(heard).toMatchObject(ids.map(() => whole));
