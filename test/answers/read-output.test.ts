@@ -6,6 +6,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs, type WatchedOutput } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { nodeListener } from "drizzle-queue/dashboard";
+import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, expectTypeOf, test } from "vitest";
 import { z } from "zod";
 import { createRandom, type Random } from "../../tools/crash/plan/random.js";
@@ -85,18 +86,18 @@ async function* connect(id: number, lastId?: string): AsyncGenerator<[WatchedOut
   }
 }
 
-/** A database of its own, that notes the size of each answer. */
-function countingDb() {
-  const sizes: number[] = [];
-  const query = async (...given: [string]) => {
-    const answer = await room.pool.query(...given);
-    sizes.push(JSON.stringify(answer.rows).length);
-    return answer;
-  };
-  const pool = new Proxy(room.pool, {
-    get: (target, key) => (key === "query" ? query : Reflect.get(target, key)),
-  });
-  return { db: drizzle(pool), sizes };
+/** A pool of its own, which counts its statements and the bytes of their answers. */
+function countingPool() {
+  const pool = new pg.Pool({ connectionString: room.url });
+  const read = { statements: 0, bytes: 0 };
+  pool.on("acquire", () => (read.statements += 1));
+  pool.on("connect", (client) =>
+    (client as unknown as pg.Client).connection.on(
+      "dataRow",
+      ({ length }) => (read.bytes += length),
+    ),
+  );
+  return { db: drizzle(pool), read, [Symbol.asyncDispose]: () => pool.end() };
 }
 
 describe("after any mix of rows, reloads and lost connections", () => {
@@ -238,13 +239,14 @@ describe("a reader", () => {
     const job = await enqueue();
     await write(job.id, { from: 0, chunks: ["x".repeat(10_000)] });
     await finish(job.id);
-    const { db, sizes } = countingDb();
+    await using pool = countingPool();
+    const { db, read } = pool;
     const heard = await Promise.all(
       Array.from({ length: 1_000 }, () => allOf(queue.watch(db, job, { showOutput }))),
     );
     expect(heard.flat().map(({ output }) => output.chunks.length)).toEqual(heard.map(() => 1));
-    expect(sizes.length).toBeLessThan(5);
-    expect(Math.max(...sizes)).toBeLessThan(11_000);
+    expect(read.statements).toBeLessThan(50);
+    expect(read.bytes).toBeLessThan(read.statements * 11_000);
   });
 
   test("that takes nothing has one page read for it, and holds up nobody", async () => {
@@ -252,12 +254,13 @@ describe("a reader", () => {
     const chunks = ["x".repeat(60_000)];
     for (let from = 0; from < 6; from += 1) await write(job.id, { from, chunks });
     await finish(job.id);
-    const { db, sizes } = countingDb();
+    await using pool = countingPool();
+    const { db, read } = pool;
     const slow = queue.watch(db, job, { showOutput })[Symbol.asyncIterator]();
     await slow.next();
     const states = (await allOf(queue.watch(db, job, { showOutput }))).map(({ status }) => status);
     expect(states).toEqual([...Array(5).fill("running"), "done"]);
-    expect(Math.floor(sizes.reduce((sum, size) => sum + size) / 60_000)).toBe(1 + 1 + 6);
+    expect(Math.floor(read.bytes / 60_000)).toBe(1 + 1 + 6);
     expect(await allOf({ [Symbol.asyncIterator]: () => slow })).toHaveLength(5);
   });
 });

@@ -246,6 +246,27 @@ describe("job", () => {
     await room.spy.next("job.done");
   });
 
+  test("shows its log, and its output and the fields of the log only when told to", async () => {
+    const { id } = await queue.enqueueNow(room.db, "report", { password: "" });
+    const line = { at: "2026-01-02T03:04:05.000Z", level: "warn", step: "ask", attempt: 1 };
+    await room.rows(
+      `insert into queue_output (job_id, job_created_at, lease_version, number, chunks_from, chunk_count, is_cut, chunks, log)
+       select id, created_at, 1, 0, 0, 3, false, $1, $2 from queue_jobs`,
+      [
+        JSON.stringify(["Dear ", "Ada\x1b", { tool: "mail" }]),
+        JSON.stringify([{ ...line, message: "slow\x1b", fields: { token: 7 } }]),
+      ],
+    );
+    const log = "Log\n  2026-01-02T03:04:05.000Z  warn   [ask] slow\uFFFD";
+    expect((await run("job", `${id}`)).output).toContain(
+      `${log}\n\nOutput\n  3 chunks: --payload shows them`,
+    );
+    expect(JSON.stringify(await json("job", `${id}`))).not.toMatch(/Ada|token/);
+    expect((await run("job", `${id}`, "--payload")).output).toContain(
+      `${log} {"token":7}\n\nOutput\n  Dear Ada\uFFFD\n  {"tool":"mail"}`,
+    );
+  });
+
   test("that runs shows how far it is", async () => {
     await room.rows(incident);
     const [job] = await room.rows<{ id: number }>(

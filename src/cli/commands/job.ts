@@ -71,11 +71,16 @@ interface Found extends StoredSteps {
   readonly written: StoredOutput;
 }
 
+function withoutFields(line: StoredLogLine): StoredLogLine {
+  const { fields: _, ...others } = line;
+  return others;
+}
+
 function answerOf(found: Found, hasContents: boolean): Answer {
   const { details, reasons, steps, parent, written } = found;
   const { payload, context, result, hasSteps: _, ...shown } = details;
   const contents = hasContents ? { payload, ...(context !== null && { context }), result } : {};
-  const log = hasContents ? written.lines : written.lines.map(({ fields: _, ...line }) => line);
+  const log = hasContents ? written.lines : written.lines.map(withoutFields);
   return {
     data: {
       ...shown,
@@ -123,7 +128,7 @@ function logText(output: Output, log: readonly StoredLogLine[]): readonly string
   if (log.length === 0) return [];
   const lines = log.slice(-MOST_SHOWN).map(({ at, level, step, message, fields }) => {
     const text = [step !== null && `[${step}]`, message, fields && JSON.stringify(fields)];
-    return `  ${output.styled("dim", at.toISOString())}  ${printable(`${level.padEnd(5)}  ${text.filter(Boolean).join(" ")}`)}`;
+    return `  ${output.styled("dim", at.toISOString())}  ${printable(level).padEnd(5)}  ${printable(text.filter(Boolean).join(" "))}`;
   });
   return ["", output.styled("bold", "Log"), ...earlierText(log.length), ...lines];
 }

@@ -244,7 +244,10 @@ class FollowedJob {
       this.follower.hear("missing");
       return true;
     }
-    const page = pages?.get(pageKey(this.follower));
+    return this.#tell(job, pages?.get(pageKey(this.follower)));
+  }
+
+  #tell(job: SeenJob | "missing", page: OutputPage | undefined): boolean {
     if (page !== undefined || this.#hasStarted(job)) this.#hurry();
     if (job !== "missing") this.#seen = job;
     this.follower.hear(job, page);

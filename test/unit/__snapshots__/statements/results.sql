@@ -110,95 +110,160 @@ when not pg_is_in_recovery() then (
 has_table_privilege($journal::text, 'select')
 where exists (select from found where status is null)
 
--- look_at_jobs_and_journal_with_times_errors
-with asked as materialized (select unnest($ids::text::bigint[]) as id),
-seen as materialized (select id, status from {jobs} as job whe … 446 characters as in look_at_jobs),
-gone as materialized (select id, (select $known::text::jsonb)  … 155 characters as in look_at_jobs),
-found as materialized (
-  select job.*
-  from (select id from seen where status not in  … 111 characters as in look_at_jobs) as told
-  cross join lateral (
-    select id,
-    status,
-    name,
-    idempotency_key as key,
-    case
-    when started_at is not null
-    and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in look_at_jobs) then progress end as progress,
-    case
-    when status = 'done' then result end as result,
-    true as has_result,
-    last_error as error,
-    (extract(epoch from created_at) * 1000000)::bigint as created_us,
-    (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
-    case
-    when status = 'failed'
-    and error_history is not null then (
-      with recursive chain as (
-        select error_history -> -1 as error, 0 as depth
-        union all
-        select error -> 'cause', depth + 1
-        from chain
-        where error -> 'cause' is not null and depth < 5
-      )
-      select json_strip_nulls(
-        json_agg(
-          json_build_object(
-            'name',
-            coalesce(left(error ->> 'name', 100), 'Error'),
-            'message',
-            left(error ->> 'message', 2000),
-            'code',
-            left(error ->> 'code', 100),
-            'step',
-            left(error ->> 'step', 1024)
-          )
-          order by depth
+-- look_at_jobs_and_output_and_journal_with_times_errors
+select look.*, null as page
+from (
+  with asked as materialized (select unnest($ids::text::bigint[]) as id),
+  seen as materialized (select id, status from {jobs} as job whe … 446 characters as in look_at_jobs),
+  gone as materialized (select id, (select $known::text::jsonb)  … 155 characters as in look_at_jobs),
+  found as materialized (
+    select job.*
+    from (select id from seen where status not in  … 111 characters as in look_at_jobs) as told
+    cross join lateral (
+      select id,
+      status,
+      name,
+      idempotency_key as key,
+      case
+      when started_at is not null
+      and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in look_at_jobs) then progress end as progress,
+      case
+      when status = 'done' then result end as result,
+      true as has_result,
+      last_error as error,
+      (extract(epoch from created_at) * 1000000)::bigint as created_us,
+      (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
+      case
+      when status = 'failed'
+      and error_history is not null then (
+        with recursive chain as (
+          select error_history -> -1 as error, 0 as depth
+          union all
+          select error -> 'cause', depth + 1
+          from chain
+          where error -> 'cause' is not null and depth < 5
         )
-      )
-      from chain
-      where error ->> 'message' is not null
-    ) end as thrown,
-    (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
-    case
-    when status = 'queued' then lease_version > 0
-    when status = 'running' then lease_version > 1
-    else false end as may_wait_for_children
-    from {jobs}
-    where id = told.id
-    limit 1
-  ) as job
-  union all
-  select gone.id,
-  deleted.status,
-  deleted.name,
-  null,
-  null,
-  deleted.result,
-  deleted.has_result,
-  null,
-  (extract(epoch from deleted.created_at) * 1000000)::bigint,
-  false,
-  null,
-  false,
-  false
-  from gone
-  left join lateral (
-    select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-    from (select name, result, count(*) over () as … 331 characters as in look_at_jobs) as processed
-    where fitting = 1
+        select json_strip_nulls(
+          json_agg(
+            json_build_object(
+              'name',
+              coalesce(left(error ->> 'name', 100), 'Error'),
+              'message',
+              left(error ->> 'message', 2000),
+              'code',
+              left(error ->> 'code', 100),
+              'step',
+              left(error ->> 'step', 1024)
+            )
+            order by depth
+          )
+        )
+        from chain
+        where error ->> 'message' is not null
+      ) end as thrown,
+      (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
+      case
+      when status = 'queued' then lease_version > 0
+      when status = 'running' then lease_version > 1
+      else false end as may_wait_for_children
+      from {jobs}
+      where id = told.id
+      limit 1
+    ) as job
     union all
-    select name, outcome, null, false, created_at
-    from {journal}
-    where id = gone.id and (known ->> 1 is null or idempotency_key = known ->> 1)
-    limit 1
-  ) as deleted on true
-)
-select to_json(found)::text as job, null as writers, null as may_read_journal
-from found
+    select gone.id,
+    deleted.status,
+    deleted.name,
+    null,
+    null,
+    deleted.result,
+    deleted.has_result,
+    null,
+    (extract(epoch from deleted.created_at) * 1000000)::bigint,
+    false,
+    null,
+    false,
+    false
+    from gone
+    left join lateral (
+      select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+      from (select name, result, count(*) over () as … 331 characters as in look_at_jobs) as processed
+      where fitting = 1
+      union all
+      select name, outcome, null, false, created_at
+      from {journal}
+      where id = gone.id and (known ->> 1 is null or idempotency_key = known ->> 1)
+      limit 1
+    ) as deleted on true
+  )
+  select to_json(found)::text as job, null as writers, null as may_read_journal
+  from found
+  union all
+  select null,
+  case
+  when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs)::text end,
+  has_table_privilege($journal::text, 'select')
+  where exists (select from found where status is null)
+) as look
 union all
-select null,
-case
-when not pg_is_in_recovery() then (select coalesce(json_agg(distinct case w … 309 characters as in look_at_jobs)::text end,
-has_table_privilege($journal::text, 'select')
-where exists (select from found where status is null)
+select null, null, null, page
+from (
+  select null::text as job_id, null::text as page
+  from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+  union all
+  select *
+  from (
+    select asked.id::text as job_id,
+    json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
+    from json_to_recordset($readers::text::json) as asked (key text, id bigint, version int, number int, written_us bigint)
+    cross join lateral (
+      select coalesce(
+        (select created_at from {jobs} where id = asked.id limit 1),
+        (select max(job_created_at) from {output} where job_id = asked.id)
+      ) as created_at offset 0
+    ) as job
+    left join lateral (
+      select lease_version, number
+      from {output}
+      where job_id = asked.id
+      and job_created_at = job.created_at
+      and lease_version = asked.version
+      and number = asked.number
+      and (extract(epoch from written_at) * 1000000)::bigint = asked.written_us
+      limit 1
+    ) as known on true
+    cross join lateral (
+      select bool_or(not fits) is true as has_more,
+      json_agg(
+        json_build_array(lease_version, number, (extract(epoch from written_at) * 1000000)::bigint, chunks_from, chunks, is_cut)
+        order by lease_version, number
+      ) filter (where fits) as taken
+      from (
+        select lease_version,
+        number,
+        written_at,
+        chunks_from,
+        chunks,
+        is_cut,
+        row_number() over so_far = 1
+        or row_number() over so_far <= $page_rows::int
+        and coalesce(sum(octet_length(chunks)) over so_far, 0) <= $page_bytes::int as fits
+        from {output}
+        where job_id = asked.id
+        and job_created_at = job.created_at
+        and (lease_version, number) > (coalesce(known.lease_version, -1), coalesce(known.number, -1)) window so_far as (order by lease_version, number rows unbounded preceding)
+        order by lease_version, number
+        limit $page_rows::int + 1
+      ) as behind
+    ) as page
+    where page.taken is not null or (known is null and asked.version is not null)
+  ) as uncompiled
+  limit 1000000
+) as pages
+where (
+  select case
+  when (select $known::text::jsonb) -> id::text ->> 1 is not null then (select (name, idempotency_key) is distin … 265 characters as in look_at_jobs) end is true
+  from {jobs} as job
+  where id = pages.job_id::bigint
+  limit 1
+) is not true
