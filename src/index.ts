@@ -53,6 +53,7 @@ export type {
   Tags,
 } from "./define/job-definition.js";
 export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./define/messages.js";
+export type { ChunkInput, ChunkOutput, LogLevel, LogLine } from "./define/output.js";
 export type {
   BacklogLimit,
   KeyLimit,

@@ -17,6 +17,7 @@ export const allTables = (tables: TableNames): readonly string[] => [
   tables.messages,
   tables.activity,
   tables.journal,
+  tables.output,
 ];
 
 /** Where policies of row-level security are looked for. Each part is SQL. */

@@ -84,7 +84,7 @@ function printLess(error: Error, code: string): void {
 }
 
 /** The primary keys that a sequence fills. The server names the constraint in every language. */
-const OF_SEQUENCE = /(jobs|keys|steps|messages|activity|user_schedules)_pkey/;
+const OF_SEQUENCE = /(jobs|keys|steps|messages|activity|user_schedules|output)_pkey/;
 
 /** The error for tables or columns that are missing. `fact` names them. */
 export const tablesMissing = (fact: string, cause?: Error): QueueError =>

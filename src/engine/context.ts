@@ -128,6 +128,8 @@ export interface WorkerFeature {
   beforeRun?(jobs: readonly HeldJob[], claim: AnsweredClaim): void;
   /** A handler has snoozed with `holds`. Its slot is not free yet, and its outcome is not written. */
   onHold?(held: HeldJob, snooze: Extract<Outcome, { kind: "snooze" }>): void;
+  /** Holds back the outcome of a job that has output or a log, and may give another one. Never rejects. */
+  beforeOutcome?(held: HeldJob, outcome: Outcome): Promise<Outcome> | undefined;
   /** Adds to each outcome that is to be written. The SQL for that is in `FeatureSql`. */
   readonly settleRules?: Partial<SettleRules>;
   /**

@@ -1,6 +1,7 @@
 /** How an attempt has ended, as a test is told. */
 import type { EventError } from "../base/read-error.js";
 import type { JobDefinition, ResultOutput } from "../define/job-definition.js";
+import type { ChunkOutput, LogLine } from "../define/output.js";
 import { parseStored } from "../define/parse-payload.js";
 import type { Outcome } from "../engine/attempt/outcome.js";
 import { QueueError } from "../errors.js";
@@ -11,7 +12,11 @@ import { type StepWarning, withWarnings } from "./drain-log.js";
 import type { AttemptEnd } from "./run-attempt.js";
 
 /** What is told of every attempt. */
-interface Told {
+interface Told<Chunk = unknown> {
+  /** The chunks that count, also those of earlier runs with the same `steps`. Always there, but not enumerable. */
+  readonly output?: readonly Chunk[];
+  /** The lines of the job's log, in the same way. */
+  readonly log?: readonly LogLine[];
   /** What the handler has reported last by `progress`. Left out if it has reported nothing. */
   readonly progress?: Progress;
   /** What the functions threw that the handler gave to `defer`. Left out if none did. */
@@ -28,7 +33,7 @@ interface Errored {
 }
 
 /** How the attempt would end on a worker. `D` is the job's definition. */
-export type HandlerEnd<D = JobDefinition> = Told & Ending<D>;
+export type HandlerEnd<D = JobDefinition> = Told<ChunkOutput<D>> & Ending<D>;
 
 type Ending<D> =
   | {
@@ -84,7 +89,11 @@ export const handlerEnd = (
   name: string,
   definition: JobDefinition,
   end: AttemptEnd,
-): HandlerEnd | HandlerWait => withWarnings(endingOf(name, definition, end), end.warnings);
+): HandlerEnd | HandlerWait =>
+  Object.defineProperties(withWarnings(endingOf(name, definition, end), end.warnings), {
+    output: { value: end.written.output },
+    log: { value: end.written.log },
+  });
 
 function endingOf(
   name: string,

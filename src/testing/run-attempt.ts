@@ -29,6 +29,7 @@ import {
 } from "../features/batches/worker.js";
 import { cancelFollowUpOf, followUpOf } from "../features/follow-ups/worker.js";
 import { withOwnKeys } from "../features/keep-key/worker.js";
+import { outputInTest, type Written } from "../features/output/testing.js";
 import { checkProgress } from "../features/progress/worker.js";
 import { createSteps } from "../features/steps/create-steps.js";
 import type { StepsParts } from "../features/steps/known-steps.js";
@@ -71,6 +72,7 @@ export interface AttemptEnd {
   readonly attempts: number;
   /** What the handler has reported last of its progress. */
   readonly progress: Progress | undefined;
+  readonly written: Written;
   /** It grows if the handler goes on after its run. */
   readonly warnings: readonly StepWarning[];
 }
@@ -103,6 +105,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
   const { resultOf, ...commits } = commitInTest(transaction.transact, maxResultBytes);
   let misuse: QueueError | undefined;
   const progress = new Map<number, Progress>();
+  const output = outputInTest(store);
   /** The worker's own steps, on what stands for the tables. */
   const stepsParts: StepsParts = {
     jobs: queue.jobs,
@@ -130,6 +133,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     progress({ job }, given) {
       progress.set(job.id, checkProgress(given));
     },
+    output: output.ofRun,
     maxResultBytes,
     onUnreadable: undefined,
     emit,
@@ -146,11 +150,12 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
       followUpOf: (held, error) => context.inContext(() => followUpOf(queue, held, error)),
     },
   };
-  const holdings = createHoldings(context, [followUps], runJob);
+  const holdings = createHoldings(context, [followUps, output], runJob);
   holdings.offer(holdings.hold(claimOf(claimed), monotonicMs()), 1);
   // They run from the claim on.
   const running = holdings.running();
   if (running.length > 0) await untilEnded(attempt, holdings, running);
+  await holdings.outputStored();
   misuse ??= transaction.misuse();
   if (misuse !== undefined) throw misuse;
   const settling = holdings.outcomes.take(monotonicMs()) ?? [];
@@ -165,6 +170,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
       ...(end.outcome.kind === "cancel" && { followUp: followUpOfCancel(attempt, job) }),
       attempts: (running[index]?.job ?? job).attempts,
       progress: progress.get(job.id),
+      written: output.writtenBy(job.id),
       warnings,
       committedResult: resultOf(job.id),
       errorAfterCommit: told.find((event) => event.type === "handler.errored_after_commit")?.error,

@@ -2,6 +2,7 @@
 
 export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";
 export type { Duration } from "../base/options.js";
+export type { Log, Output } from "../define/output.js";
 export {
   type AnyHandlers,
   type Commit,

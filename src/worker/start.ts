@@ -41,6 +41,7 @@ import { withOwnKeys } from "../features/keep-key/worker.js";
 import { limitedPlans, limitsWorker } from "../features/limits/worker.js";
 import { oldRowsWorker } from "../features/old-rows/worker.js";
 import { orderingWorker } from "../features/ordering/worker.js";
+import { outputWorker } from "../features/output/worker.js";
 import { progressWorker } from "../features/progress/worker.js";
 import { type RestWorker, restWorker } from "../features/rest/worker.js";
 import { failLateJobs, runningInTime } from "../features/start-within/worker.js";
@@ -93,12 +94,14 @@ export function createRun(given: WorkerSetup): Run {
   const activity = activityWorker(context);
   const steps = stepsWorker(inRun);
   const progress = progressWorker(context);
+  const output = outputWorker(context, (held) => holdings.cancel(held));
   const unreadable = unreadableWorker(context);
   const ordering = orderingWorker(context, debounce.endHeads);
   const features: readonly WorkerFeature[] = [
     rest,
     activity,
     steps,
+    output,
     unreadable,
     ordering,
     followUpsWorker(context, ordering.unblock),
@@ -113,6 +116,7 @@ export function createRun(given: WorkerSetup): Run {
   const runJob = createJobRunner(inRun, {
     steps: steps.ofRun,
     progress: progress.report,
+    output: output.ofRun,
     onUnreadable: unreadable.met,
   });
   const holdings: Holdings = createHoldings(
@@ -242,7 +246,7 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
 /** Creates the way of a worker's jobs through the app's hooks and their handlers, `commit` included. */
 function createJobRunner(
   context: WorkerContext,
-  ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "onUnreadable">,
+  ofFeatures: Pick<RunJobOptions, "steps" | "progress" | "output" | "onUnreadable">,
 ): RunJob {
   const { tables, transact, maxResultBytes } = context;
   const options = { ...context, ...ofFeatures, isReadOnly: context.connections.access.ask };
@@ -259,9 +263,11 @@ function createJobRunner(
  * Errors if the migration has not run, if the worker's role lacks a grant, or if row-level security
  * hides all jobs from that role.
  */
-async function checkDatabase({ tables, settings }: WorkerSetup, executor: Executor): Promise<void> {
+async function checkDatabase(setup: WorkerSetup, executor: Executor): Promise<void> {
+  const { tables, settings, jobs, names } = setup;
+  const ofOutput = names.some((name) => jobs[name]?.output) ? (["write output"] as const) : [];
   const ofJournal = settings.retention.keepsJournal ? (["write the journal"] as const) : [];
-  await requireInstalled(executor, tables, ["run jobs", ...ofJournal]);
+  await requireInstalled(executor, tables, ["run jobs", ...ofJournal, ...ofOutput]);
   await refuseHidden(executor, tables, "jobs");
 }
 

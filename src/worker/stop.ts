@@ -66,7 +66,7 @@ export async function stopRun(
   ];
   await within(
     Math.max(0, untilMs - monotonicMs()) + SETTLE_MS,
-    Promise.all([loops.finish(), ...cleanedUp]),
+    Promise.all([holdings.outputStored().then(loops.finish), ...cleanedUp]),
   );
   loops.end();
   keeper.stop();

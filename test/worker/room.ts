@@ -58,7 +58,7 @@ const CLEAR = `
   do $$ begin execute (
     select coalesce('truncate ' || string_agg(name, ', ') || ' cascade', '')
     from unnest('{queue_jobs, queue_processed_keys, queue_workers, queue_controls, queue_schedules, queue_user_schedules,
-      queue_limits, queue_steps, queue_messages, queue_activity, queue_journal}'::text[]) as name
+      queue_limits, queue_steps, queue_messages, queue_activity, queue_journal, queue_output}'::text[]) as name
     where pg_relation_size(name::regclass) > 0
   ); end $$`;
 

@@ -40,6 +40,7 @@ const TABLES = [
   "userSchedules",
   "schedules",
   "journal",
+  "output",
 ] as const;
 type Table = (typeof TABLES)[number];
 
@@ -64,6 +65,7 @@ const REFERENCES: readonly (readonly [Table, readonly IdColumn[]])[] = [
   ["processedKeys", []],
   ["activity", []],
   ["userSchedules", []],
+  ["output", []],
 ];
 
 /** Without an index, only so many of a table's newest rows are looked at, so that the cost does not grow with it. */
@@ -95,7 +97,9 @@ const SEQUENCE_ACCESS = statement(
   ))::text as access
   from unnest($keys::text::text[], $tables::text::text[]) as listed (key, name)
   -- That table has no column "id".
-  cross join lateral (select case when key <> 'schedules' then pg_get_serial_sequence(name, 'id') end as sequence) as owned`,
+  cross join lateral (select case when key <> 'schedules' then pg_get_serial_sequence(name, 'id') end as sequence) as owned
+  -- An app may lack the output table.
+  where key <> 'output' or to_regclass(name) is not null`,
 );
 
 /** What this role may do with a table and its sequence. */
@@ -140,7 +144,7 @@ export async function findSequencesBehind(
   const behind: SequenceBehind[] = [];
   const unreadable: string[] = [];
   const mended: string[] = [];
-  for (const [table, references] of REFERENCES) {
+  for (const [table, references] of REFERENCES.filter(([each]) => each in access)) {
     const { sequence: name, mayRead, maySelect, mayUse } = access[table];
     if (name === null) continue;
     if (!mayRead || !mayUse) {

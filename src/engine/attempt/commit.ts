@@ -30,6 +30,7 @@ export function createCommit(options: CommitOptions): CommitJob {
   return async (held, effect) => {
     refuseWhenOver(held);
     held.commit = "committing";
+    held.output?.noteEnd();
     const end = await options.transact(held, {
       effect: (tx) => callEffect(held, tx, () => effect(tx as never)),
       guard: (executor, result) => complete(options, held, executor, result),

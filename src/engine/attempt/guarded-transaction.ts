@@ -73,6 +73,7 @@ export function createGuardedTransaction({
       Math.min(leaseEndMs(held) - monotonicMs(), work.limitMs ?? Number.POSITIVE_INFINITY);
     let unwatch = (): void => {};
     try {
+      if (held.output !== undefined) await held.output.stored();
       await transact(db, limitMs, async (tx, link) => {
         const { isLost, giveUp } = link;
         // The app's pool may have kept it waiting for long.
@@ -86,8 +87,8 @@ export function createGuardedTransaction({
           });
         const result = await work.effect(tx, link.executor);
         if (isLost()) throw new Error("The connection was lost before the effect was complete.");
-        if (work.beforeGuard !== undefined)
-          await work.beforeGuard(asFirstRole({ ...link, commitAfter: undefined }, () => {}));
+        if (work.beforeGuard !== undefined) await work.beforeGuard(beforeGuard(link));
+        if (held.output !== undefined) await held.output.storeIn(beforeGuard(link));
         const executor = asFirstRole(link, (mayBeCommitted) => {
           known.complete = mayBeCommitted ? { result } : undefined;
         });
@@ -108,6 +109,10 @@ export function createGuardedTransaction({
     return { fate: "committed", result: known.complete?.result as T };
   };
 }
+
+/** The executor for statements of ours between the effect and the guard. */
+const beforeGuard = (link: WritingLink): Executor =>
+  asFirstRole({ ...link, commitAfter: undefined }, () => {});
 
 /** Whether the server has ended the transaction. */
 async function isTransactionOver(

@@ -8,6 +8,7 @@ import {
 import type { PgDatabase, PgTransaction, TxOf } from "../../db/executor.js";
 import type { ContextOf, JobContext } from "../../define/job-context.js";
 import type {
+  JobDefinition,
   JobMap,
   JobsOf,
   PayloadInput,
@@ -16,6 +17,7 @@ import type {
   ResultSchema,
 } from "../../define/job-definition.js";
 import type { MessageMap, MessagesOf, NoMessages } from "../../define/messages.js";
+import type { ChunkInput, Log, Output } from "../../define/output.js";
 import { QueueError } from "../../errors.js";
 import type { BatchHandler, KeepLiterals } from "../../features/batches/define.js";
 import type { Step } from "../../features/steps/define.js";
@@ -77,6 +79,10 @@ export interface HandlerContext<
    * progress({ done: 3, of: 12, note: "Reading page 4" });
    */
   readonly progress: (progress: Progress) => void;
+  /** Takes chunks that others read while the job runs. The job needs an `output` schema. */
+  readonly output: Output<ChunkInput<D>>;
+  /** The job's own log. */
+  readonly log: Log;
   /**
    * Has a function called when this run ends, in whatever way: also at a wait, where `finally` does not run.
    *
@@ -98,8 +104,14 @@ export type Handler<
   S extends MessageMap = NoMessages,
   X = unknown,
 > = (
-  context: HandlerContext<D, N, Tx, M, S> & X,
+  context: With<HandlerContext<D, N, Tx, M, S>, X>,
 ) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D>;
+
+/** A dependency that is called `log` or `output` takes the place of the worker's. */
+type With<Context, X> = [keyof X & Yielding] extends [never]
+  ? Context & X
+  : Omit<Context, keyof X & Yielding> & X;
+type Yielding = "log" | "output";
 
 /** One handler for each of the names `N`, no more and no fewer. */
 export type Handlers<
@@ -112,7 +124,7 @@ export type Handlers<
   readonly [K in N]: Handler<M[K], K, Tx, M, S, X>;
 };
 
-/** The same as {@link defineHandlers} gives them. A test may call them without `defer`, which 0.2.0 did not have. */
+/** The same as {@link defineHandlers} gives them. A test may call them without `defer`, `log` and `output`, which 0.2.0 did not have. */
 export type DefinedHandlers<
   M extends JobMap,
   Tx,
@@ -120,12 +132,12 @@ export type DefinedHandlers<
   X = unknown,
 > = {
   readonly [K in keyof M & string]: (
-    context: DeferOptional<HandlerContext<M[K], K, Tx, M, S>> & X,
+    context: AsReleased<HandlerContext<M[K], K, Tx, M, S>> & X,
   ) => ReturnType<Handler<M[K], K, Tx, M, S>>;
 };
 
-type DeferOptional<Context extends { readonly defer: unknown }> = Omit<Context, "defer"> &
-  Partial<Pick<Context, "defer">>;
+type AsReleased<Context extends { readonly defer: unknown }> = Omit<Context, "defer" | Yielding> &
+  Partial<Pick<Context, "defer"> & Record<Yielding, unknown>>;
 
 /** {@link Handlers}, where a job may have a batch handler in place of a function. */
 export type AnyHandlers<
@@ -268,15 +280,24 @@ function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): C
   if (batch.per !== undefined && !(Array.isArray(batch.per) && batch.per.length > 0))
     throw invalidOption(`${what}: batch.per`, 'one or more fields, such as ["tenant"]', batch.per);
   checkFunction(`${what}: run`, run);
-  if (jobs[name]?.debounce?.cancelsRunning)
+  refuseForBatches(what, jobs[name] as JobDefinition);
+  return { batch: { ...batch }, run: (run as HandlerFunction).bind(given) };
+}
+
+function refuseForBatches(what: string, definition: JobDefinition): void {
+  if (definition.debounce?.cancelsRunning)
     throw new QueueError(
       "INVALID_OPTION",
       `${what} has cancelsRunning, and the jobs of a batch share one signal and one commit. Give it a function that takes one job.`,
     );
-  if (jobs[name]?.maxAttempts === 1)
+  if (definition.output !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${what} has an output schema, and a batch handler writes no output. Give it a function that takes one job.`,
+    );
+  if (definition.maxAttempts === 1)
     throw new QueueError(
       "INVALID_OPTION",
       `${what} has maxAttempts: 1, so a crash would fail all jobs of a batch. Give it two or more, or a function that takes one job.`,
     );
-  return { batch: { ...batch }, run: (run as HandlerFunction).bind(given) };
 }

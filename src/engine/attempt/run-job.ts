@@ -18,6 +18,7 @@ import {
   refuseWhenAborted,
 } from "../hold/held-job.js";
 import type { Holdings, RunJob } from "../hold/holdings.js";
+import { HandlerLog, HandlerOutput, type RunOutput } from "../hold/run-output.js";
 import type { CommitEffect, CommitJob } from "./commit.js";
 import type { CheckedHandlers } from "./handlers.js";
 import { type Outcome, outcomeOf } from "./outcome.js";
@@ -43,6 +44,8 @@ export interface RunJobOptions extends AttemptOptions {
   readonly steps: (held: HeldJob, holdings: Holdings) => RunSteps;
   /** Takes what handlers report of their jobs. */
   readonly progress: (held: HeldJob, progress: Progress) => void;
+  /** Gives the output and the log of a run. */
+  readonly output: (held: HeldJob) => RunOutput;
 }
 
 /**
@@ -74,7 +77,9 @@ function createRunAlone(options: RunJobOptions): RunJob {
     startAttempt(options, held);
     const used: Used = { holdings, commits: [], steps: undefined };
     try {
-      const returned = await callHandler(options, held, used);
+      const returned = await (held.definition.output === undefined
+        ? callHandler(options, held, used)
+        : callWithOutput(options, held, used));
       if (hasEnds(used) && (await endsByCommit(options, held, used))) return { kind: "committed" };
       return endOfReturn(options, held, returned);
     } catch (error) {
@@ -95,6 +100,15 @@ interface Used {
 
 /** Whether its return may not be the end: a commit or a step may still be at work. */
 const hasEnds = ({ commits, steps }: Used): boolean => commits.length > 0 || steps !== undefined;
+
+/** Readers are first told to discard the chunks of a lost attempt, also if this one writes none. */
+async function callWithOutput(options: RunJobOptions, held: HeldJob, used: Used): Promise<unknown> {
+  const output = options.output(held);
+  await output.stored();
+  const returned = await callHandler(options, held, used);
+  await output.piped();
+  return returned;
+}
 
 /** Starts the handler. Notes in `used` what it uses. */
 function callHandler(options: RunJobOptions, held: HeldJob, used: Used): unknown {
@@ -140,6 +154,8 @@ class Context {
   readonly commit: CommitEffect;
   readonly progress: (progress: Progress) => void;
   readonly defer: (cleanUp: () => unknown) => void;
+  readonly output: HandlerOutput;
+  readonly log: HandlerLog;
 
   constructor(options: RunJobOptions, held: HeldJob, commit: CommitEffect, used: Used) {
     this.#held = held;
@@ -150,6 +166,9 @@ class Context {
     this.commit = commit;
     this.progress = (given) => options.progress(held, given);
     this.defer = (cleanUp) => defer([held], cleanUp, options.emit);
+    const open = (): RunOutput => options.output(held);
+    this.output = new HandlerOutput(open);
+    this.log = new HandlerLog(open);
     // Defined on the object itself, so that a copy of the context has them too. Both in one call take twice as long.
     Object.defineProperty(this, "signal", Context.#signal);
     Object.defineProperty(this, "step", Context.#step);

@@ -5,6 +5,7 @@ import { AttemptError, type AttemptErrorCode } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import type { StoredError, StoredProgress } from "../../row/types.js";
 import { type ClaimedJob, isSuspectedCrasher } from "../claim/answer.js";
+import type { RunOutput } from "./run-output.js";
 
 /** `waiting` prefetched · `running` in its handler · `ending` on its way to be settled · `over` no longer ours. */
 export type Phase = "waiting" | "running" | "ending" | "over";
@@ -78,6 +79,8 @@ export class HeldJob {
   stepErrors: { stepsOf(error: unknown): StepsOfError } | undefined;
   /** Undefined until its handler asks for `signal`. */
   watchedSignal: WatchedSignal | undefined;
+  /** Undefined until its handler logs, unless the job has an `output` schema. */
+  output: RunOutput | undefined;
   /** Undefined until its handler calls `defer`, or is given up. */
   deferred: Deferred | undefined;
   /** What its handler gets beside the usual: its parsed context, and the dependencies from `around`. */
@@ -214,6 +217,7 @@ export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>
 /** The lease of one job, or of several together. */
 export interface Leased extends Pick<HeldJob, "leasedAtMs" | "abortReason"> {
   readonly definition: Pick<JobDefinition, "leaseMs">;
+  readonly output?: RunOutput | undefined;
 }
 
 /** When the lease runs out by the local clock, which is never later than by the server's. */

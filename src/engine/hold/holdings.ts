@@ -51,6 +51,8 @@ export interface Holdings
   abortAll(): void;
   /** Resolves when no handler runs. */
   idle(): Promise<void>;
+  /** Resolves when no outcome is held back for the output of its run. */
+  outputStored(): Promise<unknown>;
   running(): readonly HeldJob[];
 }
 
@@ -92,6 +94,8 @@ export function createHoldings(
   const { held: heldJobs, capacity, loops, emit, hearsEachJob, inContext } = context;
   const { batchSizes, prefetch } = capacity;
   const endHooks = features.flatMap(({ afterEnd }) => afterEnd ?? []);
+  const beforeOutcome = features.find((feature) => feature.beforeOutcome)?.beforeOutcome;
+  const heldBack = new Set<Promise<void>>();
   let isClosed = false;
   // By id, since a claim that is under way at `close` may bring a job that has just been given back.
   const released = new Set<number>();
@@ -158,6 +162,21 @@ export function createHoldings(
     if (outcome.kind === "lost") tellLost(held, "commit");
     if (outcome.kind === "snooze" && outcome.holds !== undefined)
       for (const feature of features) feature.onHold?.(held, outcome);
+    if (held.output === undefined && held.definition.output === undefined) passOn(held, outcome);
+    else holdBack(held, outcome);
+  };
+
+  const holdBack = (held: HeldJob, outcome: Outcome): void => {
+    const storing = beforeOutcome?.(held, outcome);
+    if (storing === undefined) return passOn(held, outcome);
+    const passing = storing.then((last) => {
+      heldBack.delete(passing);
+      passOn(held, last);
+    });
+    heldBack.add(passing);
+  };
+
+  const passOn = (held: HeldJob, outcome: Outcome): void => {
     if (outcome.kind === "release" && outcome.handOver === "deadline" && !isClosed)
       handedOver.set(held, outcome);
     else outcomes.add(held, outcome);
@@ -299,6 +318,7 @@ export function createHoldings(
       for (const held of slots.running()) held.abort("WORKER_STOPPING", "the worker is stopping.");
     },
     idle: slots.idle,
+    outputStored: () => Promise.all(heldBack),
     running: slots.running,
   };
   return holdings;

@@ -9,6 +9,7 @@ import type {
   ResultInput,
   ResultSchema,
 } from "../../define/job-definition.js";
+import type { Log } from "../../define/output.js";
 import type { Added } from "../../engine/attempt/hooks.js";
 import type { HandlerJob } from "../../engine/hold/held-job.js";
 import type { Progress } from "../../row/types.js";
@@ -41,6 +42,8 @@ export interface BatchJob<D = JobDefinition, N extends string = string> {
   reject(error: unknown): undefined;
   /** Reports how far this job has come, as `progress` does in a handler of a single job. */
   progress(progress: Progress): void;
+  /** This job's own log. */
+  readonly log: Log;
 }
 
 /**

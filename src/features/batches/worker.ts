@@ -26,6 +26,7 @@ import {
   type HeldJob,
   type Leased,
 } from "../../engine/hold/held-job.js";
+import { HandlerLog, type RunOutput } from "../../engine/hold/run-output.js";
 import { type AttemptError, isAttemptError, QueueError } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import type { Progress } from "../../row/types.js";
@@ -36,6 +37,8 @@ export interface RunBatchOptions extends AttemptOptions {
   readonly commitBatch: CommitBatch;
   /** Takes what handlers report of their jobs. */
   readonly progress: (held: HeldJob, progress: Progress) => void;
+  /** Gives the log of a job. */
+  readonly output: (held: HeldJob) => RunOutput;
 }
 
 /** Runs jobs of one name by one call of their handler, and tells how each ended. Never rejects. */
@@ -86,7 +89,7 @@ export function createRunBatch(options: RunBatchOptions): RunBatch {
     const members: Member[] = [];
     for (const held of jobs) {
       try {
-        members.push(new Member(held, members.length, options.progress));
+        members.push(new Member(held, members.length, options));
       } catch (error) {
         // A job whose payload this worker cannot read ends at once.
         ends.set(held, await endOfThrown(options, held, error));
@@ -217,11 +220,12 @@ class Member {
   /** A function of its own, so that it works when it is taken out of the object. */
   readonly reject: (error: unknown) => undefined;
   readonly progress: (progress: Progress) => void;
+  readonly log: HandlerLog;
   readonly #held: HeldJob;
   #rejection: { readonly error: unknown } | undefined;
 
   /** @throws {AttemptError} `STORED_PAYLOAD_INVALID` when this worker cannot read its payload. */
-  constructor(held: HeldJob, index: number, report: (held: HeldJob, progress: Progress) => void) {
+  constructor(held: HeldJob, index: number, options: RunBatchOptions) {
     this.#held = held;
     this.payload = readPayload(held);
     this.job = describeJob(held);
@@ -231,7 +235,8 @@ class Member {
       this.#rejection ??= { error };
       return undefined;
     };
-    this.progress = (given) => report(held, given);
+    this.progress = (given) => options.progress(held, given);
+    this.log = new HandlerLog(() => options.output(held));
     Object.defineProperty(this, "signal", Member.#lazy);
   }
 

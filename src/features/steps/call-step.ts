@@ -17,6 +17,7 @@ import { DEFAULT_BACKOFF, delayOf } from "../../define/backoff.js";
 import type { Backoff, RetryDecision } from "../../define/job-definition.js";
 import { decisionOf } from "../../engine/attempt/outcome.js";
 import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
+import type { TryOfStep } from "../../engine/hold/run-output.js";
 import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import { copyError } from "./error-copy.js";
@@ -35,7 +36,7 @@ export interface StepCall {
   readonly options: StepOptions | undefined;
   readonly interest: Interest;
   /** Calls the function once, and writes its value. It gets a try only if the step has options. */
-  readonly once: (write: WriteEnd, inTry: Try | undefined) => Promise<void>;
+  readonly once: (write: WriteEnd, of: TryOfStep, inTry: Try | undefined) => Promise<void>;
 }
 
 /** The options of a step, checked and filled in. */
@@ -118,17 +119,20 @@ export function callStep(
   const tryOnce = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
     const earlier = waits.ended(pauseId)?.value as StoredFailure | undefined;
     const attempt = (earlier?.attempts ?? 0) + 1;
+    const of: TryOfStep = { name, hasFailed: false };
     let startedAtMs: number | undefined;
     try {
       return await run.first(() => {
         startedAtMs = monotonicMs();
         if (tries !== undefined) run.attempts.noteTry(name, attempt >= tries.maxAttempts);
-        return record(tries && new Try(held, name, attempt, tries.timeoutMs));
+        return record(of, tries && new Try(held, name, attempt, tries.timeoutMs));
       }, "function");
     } catch (error) {
       if (startedAtMs === undefined) throw error;
+      of.hasFailed = true;
       if (saysNothingOfStep(error, held)) run.breakOff(error);
       if (run.isBrokenBy(error)) throw error;
+      held.output?.noteError(name);
       // To snooze is no failure.
       return failed(
         error,
@@ -160,13 +164,18 @@ export function callStep(
     );
   };
 
-  const record = async (inTry: Try | undefined): Promise<EndedStep> => {
+  const record = async (of: TryOfStep, inTry: Try | undefined): Promise<EndedStep> => {
     const startedAtMs = monotonicMs();
     const work = (write: WriteEnd): Promise<void> =>
-      once((value, executor) => {
-        refuseIfCutShort(held, name);
-        return write(value, executor);
-      }, inTry);
+      once(
+        (value, executor) => {
+          refuseIfCutShort(held, name);
+          held.output?.noteRecord(name);
+          return write(value, executor);
+        },
+        of,
+        inTry,
+      );
     held.stepsAtWork += 1;
     try {
       const ended = await followed(
@@ -244,7 +253,10 @@ export function callStep(
     const tries = options === undefined ? undefined : triesOf(name, options, held);
     for (let hasPaused = false; ; hasPaused = true) {
       const ended = await run.work.add(() => goOn(tries, hasPaused), failsLateReturn);
-      if (ended !== undefined) return ended.value;
+      if (ended !== undefined) {
+        held.output?.noteValue(name);
+        return ended.value;
+      }
       await waits.until(pauseId, interest);
       interest.position = undefined;
     }

@@ -10,6 +10,7 @@ import { NOBODY, ownerOf } from "../../define/tenant.js";
 import { refuseInDeferred } from "../../engine/hold/forced-ends.js";
 import { callEffect, type HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
+import type { TryOfStep } from "../../engine/hold/run-output.js";
 import { databaseTime, messageKeyOf } from "../../enqueue/options.js";
 import { isQueueError, JobFailedError, MAX_DELAY_MS, QueueError } from "../../errors.js";
 import { failureOf } from "../../row/how-it-ended.js";
@@ -57,8 +58,8 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
   };
 
   /** Only a step with options gets a second argument: a function of 0.2.0 may have an optional one of its own. */
-  const callIn = <First>(name: string, call: Call<First>, first: First, inTry?: Try): unknown =>
-    inside(held, name, () => (inTry === undefined ? call(first) : call(first, inTry.given)));
+  const callIn = <First>(of: TryOfStep, call: Call<First>, first: First, inTry?: Try): unknown =>
+    inside(held, of, () => (inTry === undefined ? call(first) : call(first, inTry.given)));
 
   const step = (
     interest: Interest,
@@ -66,11 +67,15 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     call: Call<string>,
     options?: StepOptions,
   ): Promise<unknown> => {
-    const once: StepCall["once"] = async (write, inTry) => {
+    const once: StepCall["once"] = async (write, of, inTry) => {
       const { id: jobId, createdMs } = held.job;
       const key = stepKey({ jobId, createdMs, startId: run.steps.startId, name });
-      const called = (): unknown => callIn(name, call, key, inTry);
+      const called = (): unknown => callIn(of, call, key, inTry);
       const value = await (inTry?.inTime(called, false) ?? called());
+      if (held.output !== undefined) {
+        await held.output.piped(of);
+        await run.vital(held.output.stored());
+      }
       await run.vital(write(textOf(name, value)));
     };
     return callStep(run, parts, held, { name, options, interest, once });
@@ -82,12 +87,12 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     effect: Call<unknown>,
     options?: StepOptions,
   ): Promise<unknown> => {
-    const once: StepCall["once"] = async (write, inTry) => {
+    const once: StepCall["once"] = async (write, of, inTry) => {
       let unanswered: { readonly text: string | null } | undefined;
       const end = await parts.transact(held, {
         limitMs: inTry?.timeoutMs,
         effect(tx) {
-          const called = (): unknown => callEffect(held, tx, () => callIn(name, effect, tx, inTry));
+          const called = (): unknown => callEffect(held, tx, () => callIn(of, effect, tx, inTry));
           return inTry?.inTime(called, true) ?? called();
         },
         async guard(executor, value) {

@@ -10,6 +10,7 @@ import type { HandOver } from "../../engine/attempt/outcome.js";
 import type { Deadline, WorkerContext } from "../../engine/context.js";
 import type { HandlerJob } from "../../engine/hold/held-job.js";
 import { type HeldJob, isLastAttempt, leaseEndMs } from "../../engine/hold/held-job.js";
+import type { TryOfStep } from "../../engine/hold/run-output.js";
 import { FailJob, isQueueError, QueueError } from "../../errors.js";
 import type { StepKind } from "../../row/steps.js";
 
@@ -42,16 +43,30 @@ export const AFTER_RESTART_ADVICE =
 export const misused = (message: string): QueueError => new QueueError("STEP_MISUSED", message);
 
 /** Which function of an attempt is being called: a step inside of it would hold a slot while it waits. */
-const within = new AsyncLocalStorage<{ readonly held: HeldJob; readonly name: string }>();
+const within = new AsyncLocalStorage<{
+  readonly held: HeldJob;
+  readonly of: TryOfStep | "commit";
+}>();
 
 /** Calls a function of the app in which no step may be taken. */
-export const inside = <T>(held: HeldJob, name: string, call: () => T): T =>
-  within.run({ held, name }, call);
+export const inside = <T>(held: HeldJob, of: TryOfStep | "commit", call: () => T): T =>
+  within.run({ held, of }, call);
+
+function functionAtHand(held: HeldJob): TryOfStep | "commit" | undefined {
+  const caller = within.getStore();
+  return caller?.held === held ? caller.of : undefined;
+}
 
 /** The name of the function of this attempt from which this is called, if any. */
 export function stepAtHand(held: HeldJob): string | undefined {
-  const caller = within.getStore();
-  return caller?.held === held ? caller.name : undefined;
+  const of = functionAtHand(held);
+  return of === "commit" ? of : of?.name;
+}
+
+/** The try of a step from which this is called, if any. */
+export function tryAtHand(held: HeldJob): TryOfStep | undefined {
+  const of = functionAtHand(held);
+  return of === "commit" ? undefined : of;
 }
 
 /** @throws {QueueError} `STEP_MISUSED` when it is called inside of such a function. */

@@ -1,5 +1,5 @@
 /** The types of a job's output and of its log (ADR 0059). */
-import type { Schema, SchemaInput, SchemaOutput } from "../../define/schema.js";
+import type { Schema, SchemaInput, SchemaOutput } from "./schema.js";
 
 /** The type of chunk that a handler writes: the input of the job's `output` schema. Without one it can write nothing. */
 export type ChunkInput<D> = D extends { readonly output: infer W }
@@ -51,7 +51,7 @@ export type LogLevel = "debug" | "info" | "warn" | "error";
  * A job's own log, which its page in the dashboard shows. It keeps the lines of attempts that errored, and a replay
  * repeats none. No call throws.
  *
- * A line is cut at 8 kB. Once the log has 1 MiB, a last line says that the rest is left out.
+ * A message and its fields are each cut at 4,000 characters. Once the log has 1 MiB, a last line says that the rest is left out.
  */
 export type Log = {
   readonly [Level in LogLevel]: (message: string, fields?: object) => void;

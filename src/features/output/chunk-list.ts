@@ -1,0 +1,204 @@
+/**
+ * The chunks of a job that count, as one run knows them.
+ *
+ * Invariant: the rows that `takeRows` has given, spliced one after the other, make this list. So a reader knows nothing of steps.
+ */
+import { readJson } from "../../db/statement.js";
+import type { Earlier, EarlierRow, OutputRow } from "./sql.js";
+
+/** The most that a job's output may have. */
+const MOST_BYTES = 8 * 1024 * 1024;
+const MOST_CHUNKS = 250_000;
+/** A row takes no further chunk once it has so many characters, so that readers can go in small steps. */
+const ROW_LENGTH = 64_000;
+
+/** Who has written a chunk: the name of a step, {@link OUTSIDE} or {@link EARLIER_ROUND}. */
+type Author = string | null;
+const OUTSIDE = null;
+/** Whatever was written before a restart stays for good. No step has this name. */
+const EARLIER_ROUND = "";
+
+interface Chunk {
+  readonly text: string;
+  readonly author: Author;
+}
+
+/** The column `notes`. */
+interface Notes {
+  /** The authors of the row's chunks, each with the number of chunks that it has written in a row. */
+  readonly authors?: readonly (readonly [author: Author, count: number])[];
+  /** The authors whose chunks are left out at the limit. */
+  readonly cut?: readonly Author[];
+  readonly restarts?: true;
+}
+
+/** The last row of a run that restarts. */
+export const RESTART_ROW = { notes: JSON.stringify({ restarts: true } satisfies Notes) };
+
+/** Whether a restart has followed this row. The worker may have died between the two. */
+export const endsRound = ({ notes, isBeforeStart }: EarlierRow): boolean =>
+  isBeforeStart && notes === RESTART_ROW.notes;
+
+export class ChunkList {
+  #chunks: Chunk[] = [];
+  #bytes = 0;
+  #cut = new Set<Author>();
+  /** The first index at which the list differs from the rows. */
+  #changedFrom: number | undefined;
+  /** The steps that are recorded, or may be. */
+  readonly #recorded: Set<Author>;
+  /** The recorded steps of earlier runs to which the replay has not come yet. */
+  readonly #ahead: Set<Author>;
+  /** What earlier runs wrote outside of steps, and this one has not written again yet. The next one is last. */
+  #expected: Chunk[];
+  /** What this run has added outside of steps since its last record of a step. */
+  readonly #unrecorded = new Set<Chunk>();
+
+  /** Takes back what earlier runs have left of tries that did not count. */
+  constructor({ rows, steps }: Earlier) {
+    for (const row of rows) this.#read(row);
+    this.#ahead = new Set(steps);
+    this.#recorded = new Set([EARLIER_ROUND, ...this.#ahead]);
+    // Without steps the handler begins anew, and replays nothing.
+    this.#dropAuthors((author) => (author === OUTSIDE ? !steps : !this.#recorded.has(author)));
+    this.#bytes = bytesOf(this.#chunks);
+    this.#expected = this.#chunks.filter(({ author }) => author === OUTSIDE).reverse();
+  }
+
+  get hasChanged(): boolean {
+    return this.#changedFrom !== undefined;
+  }
+
+  get isEmpty(): boolean {
+    return this.#chunks.length === 0;
+  }
+
+  /** Adds a chunk, unless it is replayed. If a replay writes other chunks than the earlier run, the new ones count. */
+  add(text: string, author: Author): void {
+    if (author === OUTSIDE && this.#expected.at(-1)?.text === text)
+      return void this.#expected.pop();
+    this.endReplay();
+    const bytes = this.#bytes + Buffer.byteLength(text);
+    // After a gap, no smaller chunk is let in.
+    if (this.#cut.size > 0 || bytes > MOST_BYTES || this.#chunks.length >= MOST_CHUNKS) {
+      if (!this.#cut.has(author)) this.#change(this.#chunks.length);
+      return void this.#cut.add(author);
+    }
+    const chunk = { text, author };
+    const at = author === OUTSIDE ? this.#replayedUpTo() : this.#chunks.length;
+    this.#chunks.splice(at, 0, chunk);
+    this.#bytes = bytes;
+    this.#change(at);
+    if (author === OUTSIDE) this.#unrecorded.add(chunk);
+  }
+
+  noteRecord(step: string): void {
+    this.#recorded.add(step);
+    this.#unrecorded.clear();
+  }
+
+  /** Values come in the order of their records. So the value of a new step ends the replay of steps. */
+  noteValue(step: string): void {
+    if (!this.#ahead.delete(step)) this.#ahead.clear();
+  }
+
+  dropStep(step: string): void {
+    this.#recorded.delete(step);
+    this.#dropAuthors((author) => author === step);
+  }
+
+  /** Takes back what earlier runs wrote outside of steps, and this one has not. */
+  endReplay(): void {
+    if (this.#expected.length === 0) return;
+    const left = new Set(this.#expected);
+    this.#expected = [];
+    this.#drop((chunk) => left.has(chunk));
+  }
+
+  /** Takes back what is lost with an attempt: the chunks of steps at work, and those behind the last record. */
+  dropAttempt(): void {
+    this.#dropAuthors((author) => author !== OUTSIDE && !this.#recorded.has(author));
+    this.#drop((chunk) => this.#unrecorded.has(chunk));
+    if (this.isEmpty) this.#dropAuthors((author) => author === OUTSIDE);
+  }
+
+  /** Gives the rows that bring readers up to date. Chunks behind one that was taken back are in them again. */
+  takeRows(): readonly Partial<OutputRow>[] {
+    let from = this.#changedFrom;
+    if (from === undefined) return [];
+    this.#changedFrom = undefined;
+    const rows: Partial<OutputRow>[] = [];
+    do {
+      const row = this.#rowFrom(from);
+      rows.push(row);
+      from += row.count;
+    } while (from < this.#chunks.length);
+    return rows;
+  }
+
+  #rowFrom(from: number): Omit<OutputRow, "log"> {
+    const texts: string[] = [];
+    const authors: [Author, number][] = [];
+    for (let length = 0; length < ROW_LENGTH && from + texts.length < this.#chunks.length; ) {
+      const { text, author } = this.#chunks[from + texts.length] as Chunk;
+      texts.push(text);
+      length += text.length + 1;
+      const last = authors.at(-1);
+      if (last?.[0] === author) last[1] += 1;
+      else authors.push([author, 1]);
+    }
+    const isCut = this.#cut.size > 0;
+    const isPlain = !isCut && authors.every(([author]) => author === OUTSIDE);
+    const notes: Notes = { authors, ...(isCut && { cut: [...this.#cut] }) };
+    const chunks = `[${texts.join(",")}]`;
+    return {
+      from,
+      count: texts.length,
+      isCut,
+      chunks,
+      notes: isPlain ? null : JSON.stringify(notes),
+    };
+  }
+
+  #read(row: EarlierRow): void {
+    if (endsRound(row)) {
+      this.#chunks = this.#chunks.map(({ text }) => ({ text, author: EARLIER_ROUND }));
+      if (this.#cut.size > 0) this.#cut = new Set([EARLIER_ROUND]);
+    }
+    if (row.from === null) return;
+    const { authors = [], cut } = readJson<Notes>(row.notes) ?? {};
+    const ofChunks = authors.flatMap(([author, count]) => Array<Author>(count).fill(author));
+    this.#chunks.splice(row.from);
+    for (const [at, chunk] of (readJson<unknown[]>(row.chunks) ?? []).entries())
+      this.#chunks.push({ text: JSON.stringify(chunk), author: ofChunks[at] ?? OUTSIDE });
+    this.#cut = new Set(cut);
+  }
+
+  /** Where a chunk from outside of steps belongs: before those of steps that the function takes later. */
+  #replayedUpTo(): number {
+    const at =
+      this.#ahead.size === 0 ? -1 : this.#chunks.findIndex(({ author }) => this.#ahead.has(author));
+    return at === -1 ? this.#chunks.length : at;
+  }
+
+  #dropAuthors(isDropped: (author: Author) => boolean): void {
+    this.#drop(({ author }) => isDropped(author));
+    for (const author of this.#cut)
+      if (isDropped(author) && this.#cut.delete(author)) this.#change(this.#chunks.length);
+  }
+
+  #drop(isDropped: (chunk: Chunk) => boolean): void {
+    const first = this.#chunks.findIndex(isDropped);
+    if (first === -1) return;
+    this.#chunks = this.#chunks.filter((chunk) => !isDropped(chunk));
+    this.#bytes = bytesOf(this.#chunks);
+    this.#change(first);
+  }
+
+  #change(at: number): void {
+    this.#changedFrom = Math.min(at, this.#changedFrom ?? at);
+  }
+}
+
+const bytesOf = (chunks: readonly Chunk[]): number =>
+  chunks.reduce((sum, { text }) => sum + Buffer.byteLength(text), 0);

@@ -1,0 +1,268 @@
+/** Takes what one run writes and logs, and has it stored. */
+import { createOneAtATime } from "../../base/one-at-a-time.js";
+import type { Executor } from "../../db/executor.js";
+import type { LogLevel, Output } from "../../define/output.js";
+import { check } from "../../define/schema.js";
+import { type Outcome, outcomeOf } from "../../engine/attempt/outcome.js";
+import { attemptError, type HeldJob } from "../../engine/hold/held-job.js";
+import type { RunOutput, TryOfStep } from "../../engine/hold/run-output.js";
+import { QueueError } from "../../errors.js";
+import type { Attempt } from "../../row/fence.js";
+import { resend, tryAtHand } from "../steps/step-rules.js";
+import { ChunkList, RESTART_ROW } from "./chunk-list.js";
+import { LogLines } from "./log-lines.js";
+import { chunksOf } from "./read-source.js";
+import type { Earlier, Flush, FlushAnswer, OutputRow } from "./sql.js";
+
+/** What the writers of all runs share, in a worker or in a test. */
+export interface WriterParts {
+  load(attempt: Attempt): Promise<Earlier>;
+  write(flush: Flush): Promise<FlushAnswer>;
+  writeIn(executor: Executor, flush: Flush): Promise<unknown>;
+  /** Resolves for all runs at once when their next flush is due. */
+  nextFlush(): Promise<void>;
+  onCancelled(held: HeldJob): void;
+  onError(error: unknown): void;
+}
+
+const NOTHING: Earlier = { rows: [], steps: null };
+const EMPTY_ROW = { from: null, count: 0, isCut: false, chunks: null, log: null, notes: null };
+/** A pipe waits for the database after so many characters. */
+const PIPE_LENGTH = 256_000;
+
+interface Pipe {
+  readonly of: TryOfStep | undefined;
+  ended?: Promise<void>;
+}
+
+export class RunWriter implements RunOutput {
+  readonly #held: HeldJob;
+  readonly #parts: WriterParts;
+  /** The handler of a job with an `output` schema is called only when this has what earlier runs wrote. */
+  #chunks = new ChunkList(NOTHING);
+  readonly #lines = new LogLines();
+  readonly #pipes = new Set<Pipe>();
+  readonly #oneAtATime = createOneAtATime();
+  /** The rows that are not known to be stored. */
+  #rows: Flush["rows"] = [];
+  #nextNumber = 0;
+  #isFlushing = false;
+  /** Why nothing more can be stored. The database has refused it, or was away for the whole lease. */
+  #failure: { readonly error: unknown } | undefined;
+
+  constructor(held: HeldJob, parts: WriterParts) {
+    this.#held = held;
+    this.#parts = parts;
+    if (held.job.leaseVersion > 1) void this.#inTurn(() => this.#load());
+  }
+
+  write(chunk: unknown): void {
+    this.#add(chunk, tryAtHand(this.#held));
+  }
+
+  pipe(source: Parameters<Output["pipe"]>[0]): Promise<void> {
+    const pipe: Pipe = { of: tryAtHand(this.#held) };
+    this.#pipes.add(pipe);
+    pipe.ended = this.#pipe(source, pipe);
+    return pipe.ended;
+  }
+
+  log(level: LogLevel, message: string, fields?: object): void {
+    const { phase, job } = this.#held;
+    if (phase === "over") return;
+    const step = tryAtHand(this.#held)?.name;
+    this.#lines.add({ level, message, fields, attempt: job.attempts, ...(step && { step }) });
+    this.#flushSoon();
+  }
+
+  async stored(): Promise<void> {
+    await this.#flush();
+    this.#refuseIfIncomplete();
+  }
+
+  /** The rows are sent again later, since the transaction may be rolled back. */
+  async storeIn(executor: Executor): Promise<void> {
+    this.#refuseIfIncomplete();
+    if (!this.#chunks.hasChanged && this.#rows.every(({ from }) => from === null)) return;
+    await this.#parts.writeIn(executor, this.#takeFlush());
+  }
+
+  async piped(of?: TryOfStep): Promise<void> {
+    for (const pipe of this.#pipes) if (pipe.of === of) await pipe.ended;
+  }
+
+  noteRecord(step: string): void {
+    this.#chunks.noteRecord(step);
+  }
+
+  noteValue(step: string): void {
+    this.#chunks.noteValue(step);
+  }
+
+  noteError(step: string): void {
+    this.#chunks.dropStep(step);
+    this.#flushSoon();
+  }
+
+  noteEnd(): void {
+    this.#chunks.endReplay();
+  }
+
+  /** Stores what counts of a run that ends in this way. Gives the outcome to write, and never rejects. */
+  async end(outcome: Outcome): Promise<Outcome> {
+    await this.#inTurn(async () => {
+      this.#keepWhatCounts(outcome);
+      await this.#send();
+    });
+    const needsOutput = this.#hasSchema() && ["done", "restart"].includes(outcome.kind);
+    return this.#failure && needsOutput ? outcomeOf(this.#failure.error, this.#held) : outcome;
+  }
+
+  #keepWhatCounts(outcome: Outcome): void {
+    // Who has pressed Stop expects the text so far to stay.
+    if (outcome.kind === "cancel") return;
+    // A commit that is under way may still come through.
+    if (this.#held.commit !== "none") return;
+    if (["done", "wait", "restart"].includes(outcome.kind)) this.#chunks.endReplay();
+    else if (!("handOver" in outcome)) this.#chunks.dropAttempt();
+    if (outcome.kind !== "restart" || (this.#chunks.isEmpty && this.#lines.isFull)) return;
+    this.#takeFlush();
+    this.#addRows([RESTART_ROW]);
+  }
+
+  /** No step and no commit may come through without its chunks. A handler that was given up has lost these. */
+  #refuseIfIncomplete(): void {
+    const held = this.#held;
+    if (!this.#hasSchema()) return;
+    if (this.#failure !== undefined) throw this.#failure.error;
+    if (held.phase !== "running")
+      throw held.abortReason ?? attemptError(held, "RUN_ENDED", "this run is over.");
+  }
+
+  #hasSchema(): boolean {
+    return this.#held.definition.output !== undefined;
+  }
+
+  /** Whether what a try, or the handler outside of steps, writes now could still count. */
+  #counts(of: TryOfStep | undefined): boolean {
+    return this.#held.phase === "running" && of?.hasFailed !== true;
+  }
+
+  /** @returns The length of the chunk as JSON. */
+  #add(chunk: unknown, of: TryOfStep | undefined): number {
+    if (!this.#counts(of)) return 0;
+    const text = chunkText(this.#held, chunk);
+    this.#chunks.add(text, of?.name ?? null);
+    this.#flushSoon();
+    return text.length;
+  }
+
+  async #pipe(source: Parameters<Output["pipe"]>[0], pipe: Pipe): Promise<void> {
+    let length = 0;
+    try {
+      for await (const chunk of chunksOf(source, this.#held.signal)) {
+        if (!this.#counts(pipe.of)) break;
+        length += this.#add(chunk, pipe.of);
+        if (length < PIPE_LENGTH) continue;
+        length = 0;
+        await this.#parts.nextFlush();
+        await this.stored();
+      }
+      this.#held.signal.throwIfAborted();
+    } catch (error) {
+      // An abort must not end the process if nobody awaits the pipe.
+      if (this.#held.abortReason !== undefined) pipe.ended?.catch(() => undefined);
+      throw error;
+    } finally {
+      // After an abort it stays, so that its step is not recorded with half of its chunks.
+      if (this.#held.abortReason === undefined) this.#pipes.delete(pipe);
+    }
+  }
+
+  #flushSoon(): void {
+    const hasNews = this.#chunks.hasChanged || this.#lines.hasChanged;
+    if (!hasNews || this.#isFlushing || this.#failure !== undefined) return;
+    this.#isFlushing = true;
+    void this.#parts.nextFlush().then(async () => {
+      await this.#flush();
+      this.#isFlushing = false;
+      this.#flushSoon();
+    });
+  }
+
+  #flush(): Promise<void> {
+    return this.#inTurn(() => this.#send());
+  }
+
+  /** A run has one statement under way at a time, so its rows are stored in their order. Never rejects. */
+  #inTurn(work: () => Promise<void>): Promise<void> {
+    return this.#oneAtATime(async () => {
+      try {
+        if (this.#failure === undefined) await work();
+      } catch (error) {
+        this.#failure = { error };
+        this.#parts.onError(error);
+      }
+    });
+  }
+
+  async #load(): Promise<void> {
+    const earlier = await this.#resend(() => this.#parts.load(this.#held.job));
+    if (this.#hasSchema()) this.#chunks = new ChunkList(earlier);
+    this.#lines.beginAfter(earlier.rows, earlier.steps !== null || this.#held.isDurable);
+  }
+
+  async #send(): Promise<void> {
+    const flush = this.#takeFlush();
+    if (flush.rows.length === 0) return;
+    // If the job is lost, so is all else that this run would write: it has the same fence.
+    const answer = await this.#resend(() => this.#parts.write(flush));
+    this.#rows = this.#rows.slice(flush.rows.length);
+    if (answer === "cancelled") this.#parts.onCancelled(this.#held);
+  }
+
+  /** A job that has left the worker gets one try, since that worker may have stopped. */
+  #resend<T>(send: () => Promise<T>): Promise<T> {
+    return this.#held.phase === "over" ? send() : resend(this.#held, send);
+  }
+
+  #takeFlush(): Flush {
+    const [first, ...others] = this.#chunks.takeRows();
+    const log = this.#lines.take();
+    if (first !== undefined || log !== null) this.#addRows([{ ...first, log }, ...others]);
+    return { attempt: this.#held.job, rows: this.#rows };
+  }
+
+  #addRows(rows: readonly Partial<OutputRow>[]): void {
+    const numbered = rows.map((row, at) => ({
+      ...EMPTY_ROW,
+      ...row,
+      number: this.#nextNumber + at,
+    }));
+    this.#nextNumber += rows.length;
+    this.#rows = [...this.#rows, ...numbered];
+  }
+}
+
+/** @throws {QueueError} as `Output.write` says. */
+function chunkText({ job, definition, commit }: HeldJob, chunk: unknown): string {
+  if (definition.output === undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `Job "${job.name}" has no output. Give its defineJob() a schema, such as output: z.string().`,
+    );
+  if (commit === "committed")
+    throw new QueueError(
+      "INVALID_OPTION",
+      `Job "${job.name}" wrote output after its commit, when readers had been told that it is done. Write before the commit, or inside of it.`,
+    );
+  const checked = check(definition.output, chunk);
+  if (checked.success) return JSON.stringify(checked.data) ?? "null";
+  const issues = checked.issues.map(({ path, message }) => ({ path, message }));
+  const told = issues.map(({ path, message }) => `${path.join(".") || "chunk"}: ${message}`);
+  throw new QueueError(
+    "INVALID_PAYLOAD",
+    `A chunk of job "${job.name}" does not fit its output schema (${told.join("; ").slice(0, 1_000)}).`,
+    { issues },
+  );
+}

@@ -1,0 +1,82 @@
+/** What output and logs add to a worker: a writer for each run that uses them, their shared flushes, and pruning. */
+import { monotonicMs, pause } from "../../base/time.js";
+import { createGathering } from "../../db/gathering.js";
+import { sqlState } from "../../db/sql-errors.js";
+import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
+import type { HeldJob } from "../../engine/hold/held-job.js";
+import type { RunOutput } from "../../engine/hold/run-output.js";
+import { RunWriter, type WriterParts } from "./run-writer.js";
+import { type Flush, loadOutput, mayUseOutput, pruneOutput, writeOutput } from "./sql.js";
+
+export interface OutputWorker extends WorkerFeature {
+  /** The writer of a run, made at its first use. */
+  readonly ofRun: (held: HeldJob) => RunOutput;
+}
+
+/** The time between two flushes. It leaves half of 50 statements a second to the readers of the same process. */
+const FLUSH_MS = 40;
+/** How long a worker drops lines of logs after it has found that it cannot store any, in milliseconds. */
+const REFUSED_MS = 60_000;
+
+/** Gives runs their writers, in a worker or in a test. */
+export function createWriters(given: Omit<WriterParts, "nextFlush">): OutputWorker {
+  let flushedMs = Number.NEGATIVE_INFINITY;
+  let next: Promise<void> | undefined;
+  const parts: WriterParts = {
+    ...given,
+    nextFlush: () =>
+      (next ??= pause(Math.max(0, flushedMs + FLUSH_MS - monotonicMs())).then(() => {
+        next = undefined;
+        flushedMs = monotonicMs();
+      })),
+  };
+  const ofRun = (held: HeldJob): RunWriter =>
+    (held.output ??= new RunWriter(held, parts)) as RunWriter;
+  return {
+    ofRun,
+    // A job whose last attempt was lost fails without a run, and the chunks of that attempt go too.
+    beforeOutcome: (held, outcome) =>
+      held.output !== undefined || outcome.kind === "fail" ? ofRun(held).end(outcome) : undefined,
+  };
+}
+
+/** @param cancel Tells a job of this worker that it is cancelled. */
+export function outputWorker(
+  context: WorkerContext,
+  cancel: (held: HeldJob) => void,
+): OutputWorker {
+  const { tables, connections, report, inContext } = context;
+  /** An app may log without the table or its grant. That must not cost each job an error. */
+  let refusal: { readonly error: unknown; readonly untilMs: number } | undefined;
+  const unlessRefused = <T>(send: () => Promise<T>): Promise<T> =>
+    refusal && monotonicMs() < refusal.untilMs ? Promise.reject(refusal.error) : send();
+  const write = createGathering(
+    (flushes: readonly Flush[]) => writeOutput(connections.main, tables, flushes),
+    ({ rows }) => rows.reduce((sum, row) => sum + `${row.chunks}`.length + `${row.log}`.length, 0),
+  );
+  const writers = createWriters({
+    load: (attempt) => unlessRefused(() => loadOutput(connections.main, tables, attempt)),
+    write: (flush) => unlessRefused(() => write(flush)),
+    writeIn: (executor, flush) => writeOutput(executor, tables, [flush], true),
+    onCancelled: (held) => inContext(() => held.phase === "running" && cancel(held)),
+    onError(error) {
+      if (error === refusal?.error) return;
+      if (sqlState(error)?.startsWith("42"))
+        refusal = { error, untilMs: monotonicMs() + REFUSED_MS };
+      report("output", error);
+    },
+  });
+  return {
+    ...writers,
+    prunes({ connection, isStopped }) {
+      let after = 0;
+      return [
+        async () => {
+          let goesOn = await mayUseOutput(connection, tables, "select", "delete");
+          while (goesOn && !isStopped())
+            ({ after, goesOn } = await pruneOutput(connection, tables, after));
+        },
+      ];
+    },
+  };
+}
