@@ -11,6 +11,7 @@ import { tableNames } from "../../src/db/table-names.js";
 import { pruneOutput } from "../../src/features/output/sql.js";
 import { createRandom } from "../../tools/crash/plan/random.js";
 import { openPglite } from "../support/pglite.js";
+import { SEED } from "../support/seed.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
 
@@ -255,13 +256,13 @@ test("after any mix of crashes and errors, the output is that of the tries that 
   const jobs = defineJobs({ tell: defineJob({ ...settings, maxAttempts: 99, output: z.string() }) });
   const many = createQueue({ jobs });
   for (let seed = 1; seed <= 20; seed += 1)
-    dice.set((await many.enqueueNow(room.db, "tell", undefined)).id, createRandom(seed).next);
+    dice.set((await many.enqueueNow(room.db, "tell", undefined)).id, createRandom(SEED * 100 + seed).next);
   await using worker = createWorker({
     queue: many,
     db: room.db,
     concurrency: 20,
     pollIntervalMs: 50,
-    instrumentation: () => undefined,
+    instrumentation: room.spy.listener,
     handlers: {
       async tell({ output, step, commit, job }) {
         const mishap = async (): Promise<void> => {
