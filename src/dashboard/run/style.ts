@@ -1,0 +1,107 @@
+/** The styles of a job's page. */
+
+/** A sign as a mask, so that it takes the colour of its row. */
+const sign = (shapes: string): string =>
+  `--sign: url("data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16' fill='none' stroke='black' stroke-width='1.7' stroke-linecap='round' stroke-linejoin='round'%3E%3Cpath d='${shapes}'/%3E%3C/svg%3E")`;
+
+const RING = "M8 1.5a6.5 6.5 0 1 0 .01 0";
+
+export const RUN_STYLE = `
+.job-head { display: flex; flex-wrap: wrap; align-items: start; column-gap: 16px; }
+.job-head h1 { flex: 1; }
+.job-head .remark { order: 1; flex: 0 0 100%; max-width: none; }
+.job-head .actions { margin: 0 0 12px; }
+.facts.chief { display: flex; flex-wrap: wrap; gap: 8px 36px; margin: 4px 0 18px; }
+
+.run { --ok: #2f9e68; --now: #3b76ef; --no: #dc4a41; --hm: #d28a12; --idle: #a9b0bd; background: var(--card); border: 1px solid var(--line); border-radius: 8px; overflow: hidden; }
+@media (prefers-color-scheme: dark) { .run { --ok: #3fb57c; --now: #5b93ff; --no: #f0655c; --hm: #e0a23c; --idle: #596170; } }
+.is-done { --tone: var(--ok); ${sign("M3.5 8.5l3 3 6-7")}; }
+.is-failed { --tone: var(--no); ${sign(`${RING}M6 6l4 4m0-4l-4 4`)}; }
+.is-caught { --tone: var(--hm); ${sign("M8 2l6.5 11.5h-13zM8 6.5v3m0 2v.01")}; }
+.is-running { --tone: var(--now); ${sign("M8 2a6 6 0 1 0 6 6")}; }
+.is-waiting { --tone: var(--idle); ${sign(`${RING}M8 4.5V8l2.5 1.5`)}; }
+.is-over { --tone: var(--idle); ${sign(`${RING}M5.5 8h5`)}; }
+.fold { --tone: var(--soft); ${sign("M8 3v.01M8 8v.01M8 13v.01")}; }
+
+.line { display: grid; grid-template-columns: minmax(0, 330px) 64px minmax(45%, 1fr); align-items: center; column-gap: 16px; padding: 0 20px 0 12px; }
+.track { grid-column: -2; display: block; width: 100%; height: 30px; overflow: visible; }
+.axis { border-bottom: 1px solid var(--line); }
+.axis h2 { margin: 0; font-size: 12px; font-weight: 500; color: var(--soft); }
+.axis text { fill: var(--soft); font-size: 11px; text-anchor: middle; }
+.axis .cut { fill: var(--ink); font-weight: 600; }
+.lines { position: relative; padding: 4px 0; }
+.lines > ol { position: relative; }
+.grid { position: absolute; inset: 0; grid-template-rows: 100%; }
+.grid .track { height: 100%; }
+.grid .tick { fill: var(--line); opacity: .6; }
+.grid .cut { fill: url(#hatch); stroke: var(--line); }
+#hatch path { stroke: var(--line); stroke-width: 3; }
+
+.what { display: flex; align-items: baseline; gap: 7px; min-width: 0; padding-left: 18px; white-space: nowrap; position: relative; }
+.what > :first-child { overflow: hidden; text-overflow: ellipsis; unicode-bidi: isolate; }
+.what::before { content: ""; flex: none; align-self: center; width: 15px; height: 15px; background: var(--tone); mask: var(--sign) center / contain no-repeat; }
+.is-waiting > .what::before, .is-waiting > summary .what::before { background: var(--soft); }
+summary .what::after { content: ""; position: absolute; left: 2px; top: calc(50% - 3px); width: 5px; height: 5px; border: solid var(--faint); border-width: 0 1.5px 1.5px 0; rotate: -45deg; }
+[open] > summary .what::after { rotate: 45deg; top: calc(50% - 4px); }
+.took { color: var(--soft); font-size: 12px; text-align: right; white-space: nowrap; }
+.lines > ol rect { fill: var(--tone); stroke: var(--tone); stroke-width: 2; stroke-linejoin: round; }
+.lines > ol rect.is-waiting { stroke-width: 0; }
+.whole .what { padding-left: 0; }
+.whole rect, .fold rect { opacity: .4; }
+.children rect.is-waiting { opacity: .5; }
+summary.line { list-style: none; outline-offset: -2px; }
+summary.line::-webkit-details-marker { display: none; }
+summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(--ink) 5%, transparent); }
+:is(.is-failed, .is-running) > summary { background: color-mix(in srgb, var(--tone) 10%, transparent); box-shadow: inset 3px 0 var(--tone); font-weight: 600; }
+.is-failed > summary small, .is-failed > .what > small { color: var(--bad); }
+.is-caught > summary small { color: var(--warn); }
+.is-running > summary small, .is-running:not(.whole) > .what > small { color: var(--link); }
+.whole .what > small { color: var(--soft); }
+.run .took { font-weight: 400; }
+@media (prefers-reduced-motion: no-preference) {
+  .is-running > .what::before, .is-running > summary .what::before { animation: turn 1.2s linear infinite; }
+}
+@keyframes turn { to { rotate: 1turn; } }
+
+.children { font-size: 13px; }
+.children .what { padding-left: 40px; }
+.children .track { margin: -2px 0; }
+.why { grid-column: 1 / -1; padding: 0 0 4px 62px; color: var(--bad); font: 12px/1.4 ui-monospace, "SF Mono", Menlo, Consolas, monospace; overflow: hidden; text-overflow: ellipsis; white-space: nowrap; unicode-bidi: isolate; }
+.others { padding: 3px 12px 3px 74px; color: var(--soft); font-size: 12px; }
+.unfolded { margin: 4px 20px 8px 37px; padding: 4px 0 4px 14px; border-left: 1px solid var(--line); background: var(--card); display: grid; grid-template-columns: minmax(0, 1fr); gap: 8px; }
+.of-jobs > .unfolded { width: fit-content; border: 0; background: none; margin-top: 0; }
+.unfolded :is(p, pre, h3, form) { margin: 0; max-width: none; }
+.unfolded h3 { margin-bottom: -4px; font-size: 12px; font-weight: 500; color: var(--soft); }
+.unfolded pre { max-height: 280px; }
+.when { color: var(--soft); font-size: 12px; }
+.thrown { padding: 8px 12px; border-radius: 6px; background: color-mix(in srgb, var(--no) 7%, var(--card)); }
+.thrown code { color: var(--bad); white-space: pre-wrap; }
+.thrown pre { padding: 6px 0 0; max-height: 130px; background: none; color: var(--soft); font-size: 12px; }
+.log { max-height: 360px; overflow: auto; padding: 8px 12px; border-radius: 5px; background: var(--tint); font: 12.5px/1.6 ui-monospace, "SF Mono", Menlo, Consolas, monospace; }
+.log li { display: flex; gap: 12px; }
+.log time { color: var(--soft); }
+.log b { flex: 0 0 5ch; color: var(--soft); font-weight: 400; }
+.log span { white-space: pre-wrap; overflow-wrap: anywhere; unicode-bidi: isolate; }
+.log .log-warn b { color: var(--warn); } .log .log-error b { color: var(--bad); }
+.run + .none { margin: 8px 0 0; font-size: 12px; }
+.part-of-job { margin-top: 20px; }
+.part-of-job h2 { display: inline; }
+.part-of-job .log { margin-top: 8px; }
+
+@media (max-width: 640px) {
+  .job-head h1 { flex-basis: 100%; }
+  .facts.chief { gap: 8px 20px; }
+  .line { grid-template-columns: minmax(0, 1fr) auto; column-gap: 8px; padding: 5px 12px 0 8px; }
+  .track { grid-column: 1 / -1; width: calc(100% - 18px); margin: -6px 0 -4px 18px; }
+  .children .track { margin: -6px 0 -4px 18px; }
+  .axis { padding-bottom: 4px; }
+  .axis .tick:nth-child(odd), .grid .tick { display: none; }
+  .grid { padding-top: 0; opacity: .6; }
+  .children .what { padding-left: 30px; }
+  .why { padding-left: 30px; white-space: normal; overflow-wrap: anywhere; }
+  .others { padding-left: 38px; }
+  .unfolded { margin: 4px 8px 8px 14px; padding-left: 10px; }
+  .log li { display: block; }
+}
+@media (forced-colors: active) { .what::before { background: CanvasText; forced-color-adjust: none; } }
+`;

@@ -1,0 +1,80 @@
+/** What a row of a run shows when it is unfolded: times, errors, value and log. */
+import type { StepDetails, StoredCause, StoredError, StoredLogLine, StoredStep } from "../../admin/index.js";
+import { stepErrorText } from "../../admin/report/features.js";
+import { harmlessJson, preciseText } from "../../admin/report/texts.js";
+import { causesOf } from "../../errors.js";
+import { html, type Markup, type Part } from "../html.js";
+import type { PageRequest } from "../request.js";
+import { fullMoment, quantity } from "../widgets.js";
+import { type Row, startOf } from "./rows.js";
+
+/** So much is shown of a step's value: the command line has all of it. */
+const VALUE_CHARACTERS = 4_000;
+
+/** Shows the beginning of a text that may be long. */
+export function textBlock(text: string, most: number): Markup {
+  const left = text.length - most;
+  return html`<pre tabindex="0">${text.slice(0, most)}</pre>${left > 0 && html`<p class="none">And ${quantity(left)} characters more.</p>`}`;
+}
+
+/** What is known of a row beside its bars. */
+export interface RowContents {
+  readonly details: StepDetails | undefined;
+  readonly lines: readonly StoredLogLine[];
+}
+
+export function unfolded(request: PageRequest, row: Row, { details, lines }: RowContents): Markup {
+  const tries = details?.failedTries ?? [];
+  return html`${row.errors.toReversed().map((error) => attemptError(request, error))}
+${stepErrors(row, tries)}
+${request.showPayloads && value(row.steps, details)}
+${lines.length > 0 && html`<h3>Log</h3>${logList(request, lines)}`}
+<p class="when">${row.bars.length > 0 && html`Began ${fullMoment(new Date(startOf(row.bars)), request.now)}`}${row.steps.map((step) => waitFacts(request, step))}</p>`;
+}
+
+function attemptError({ now }: PageRequest, error: StoredError): Markup {
+  const { attempt, at, name, message, worker } = error;
+  const causes = causesOf<StoredCause>(error);
+  const stacks = [error, ...causes].flatMap(({ stack }) => stack || []);
+  const stack = stacks.join("\n\ncaused by ").replaceAll(/^ +/gm, "");
+  return html`<div class="thrown"><p><code>${name}: ${message}</code>
+${causes.map((cause) => html`<br>caused by <code>${cause.name}: ${cause.message}</code>`)}</p>
+<small>Attempt ${attempt}${worker !== undefined && ` on ${worker}`}, ${Number.isNaN(Date.parse(at)) ? at : fullMoment(new Date(at), now)}</small>
+${stack !== "" && html`<pre tabindex="0">${stack}</pre>`}</div>`;
+}
+
+/** So many errors of one step are shown, the latest: a loop may have caught thousands. */
+const ERRORS_SHOWN = 10;
+
+function stepErrors({ steps }: Row, tries: StepDetails["failedTries"]): Part {
+  if (tries.length > 0)
+    return html`<ol class="thrown">${tries
+      .toReversed()
+      .map(({ attempt, startedAt, endedAt, error }) => html`<li><code>${error}</code> <small>try ${attempt}, ${preciseText(Number(endedAt) - Number(startedAt))}</small></li>`)}</ol>`;
+  const errors = steps.flatMap(({ error }) => error ?? []).slice(-ERRORS_SHOWN);
+  return (
+    errors.length > 0 &&
+    html`<ol class="thrown">${errors.toReversed().map((error) => html`<li><code>${stepErrorText(error)}</code></li>`)}</ol>`
+  );
+}
+
+function value(steps: readonly StoredStep[], details: StepDetails | undefined): Part {
+  const bytes = steps.at(-1)?.valueBytes ?? 0;
+  if (bytes === 0) return undefined;
+  if (details === undefined || !("value" in details))
+    return html`<p class="none">Its value of ${quantity(bytes)} bytes is too large for this page.</p>`;
+  return html`<h3>Value</h3>${textBlock(harmlessJson(details.value), VALUE_CHARACTERS)}`;
+}
+
+function waitFacts({ now }: PageRequest, { message, key, dueAt, endedAt }: StoredStep): Markup {
+  const due = message === null ? "Until" : "Times out";
+  return html`${message !== null && html`<br>Message <code>${message}</code>, key <code>${key}</code>`}
+${endedAt === null && dueAt !== null && html`<br>${due} ${fullMoment(dueAt, now)}`}`;
+}
+
+/** The fields of a line may hold what payloads hold, so they are shown with these. */
+export const logList = ({ showPayloads }: PageRequest, lines: readonly StoredLogLine[], withSteps = false): Markup =>
+  html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
+    ({ at, level, message, fields, step }) =>
+      html`<li class="log-${level}"><time datetime="${at.toISOString()}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small>${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,
+  )}</ol>`;

@@ -1,0 +1,174 @@
+/** Draws a run: its steps, tries, waits and children as bars on one time axis (ADR 0060). */
+import type { ChildDetails, StepDetails, StoredJobDetails, StoredLogLine } from "../../admin/index.js";
+import { lengthText, preciseText } from "../../admin/report/texts.js";
+import { html, type Markup, type Part } from "../html.js";
+import type { PageRequest } from "../request.js";
+import { quantity } from "../widgets.js";
+import { type Axis, createAxis } from "./axis.js";
+import { type Bar, bar, endOf, type Fold, type Row, startOf, type Tone } from "./rows.js";
+import { unfolded } from "./unfolded.js";
+
+/** What is drawn. */
+export interface Run {
+  readonly job: StoredJobDetails;
+  readonly parts: readonly (Row | Fold)[];
+  readonly details: readonly StepDetails[];
+  readonly lines: readonly StoredLogLine[];
+  /** The form that runs the job again from a row, if that would do something. */
+  readonly actionOf: (row: Row) => Part;
+}
+
+/** One line of the picture, before the axis is known. */
+interface Line {
+  readonly bars: readonly Bar[];
+  /** The bars of the lines that unfold below it. */
+  readonly inner?: readonly Bar[];
+  readonly draw: (axis: Axis) => Markup;
+}
+
+const TONES: Readonly<Record<ChildDetails["status"], Tone>> = {
+  failed: "failed",
+  cancelled: "over",
+  deleted: "over",
+  running: "running",
+  queued: "waiting",
+  done: "done",
+};
+
+export function waterfall(request: PageRequest, run: Run): Markup {
+  const lines = [
+    jobLine(request, run.job),
+    ...run.parts.map((part) => ("rows" in part ? foldLine(part) : rowLine(request, run, part))),
+  ];
+  const axis = createAxis(lines.flatMap(({ bars, inner = [] }) => [...bars, ...inner]));
+  return html`<section class="run" aria-labelledby="timeline">
+<div class="line axis"><h2 id="timeline">Timeline</h2>${scale(axis)}</div>
+<div class="lines">${grid(axis)}<ol>${lines.map(({ draw }) => draw(axis))}</ol></div>
+</section>`;
+}
+
+function jobLine({ now }: PageRequest, { name, status, createdAt, finishedAt }: StoredJobDetails): Line {
+  const bars = [bar(TONES[status], Number(createdAt), Number(finishedAt ?? now), false)];
+  const label = html`<b>${name}</b> <small>since its enqueue</small>`;
+  return {
+    bars,
+    draw: (axis) => html`<li class="line whole is-${TONES[status]}">${cells(axis, label, bars)}</li>`,
+  };
+}
+
+function foldLine({ rows, first }: Fold): Line {
+  const all = rows.flatMap((row) => row.bars);
+  const bars = [bar("over", all[0]?.from ?? 0, all.reduce((to, each) => Math.max(to, each.to), 0), false)];
+  const notDone = rows.filter(({ tone }) => tone !== "done").length;
+  const label = html`<a href="?from=${first}#${rows[0]?.id}">${quantity(rows.length)} more steps</a> <small>${notDone === 0 ? "all done" : `${quantity(notDone)} not done`}</small>`;
+  return { bars, draw: (axis) => html`<li class="line fold" id="fold-${first}">${cells(axis, label, bars)}</li>` };
+}
+
+function rowLine(request: PageRequest, run: Run, row: Row): Line {
+  const { id, kind, name, tone } = row;
+  const details = run.details.find((each) => each.kind === kind && each.name === name);
+  const lines = kind === "step" ? run.lines.filter(({ step }) => step === name) : [];
+  const tries = (details?.failedTries ?? []).map(({ startedAt, endedAt }) =>
+    bar("failed", Number(startedAt), Number(endedAt), true),
+  );
+  const bars = [...tries, ...row.bars];
+  const jobs = jobLines(request, row, details);
+  const isOpen = row.isToBlame || tone === "failed" || (kind === "jobs" && tone === "waiting");
+  const state = stateOf(row, details);
+  const label = html`<span>${name}</span> <small${state === "done" && html` class="unseen"`}>${state}</small>`;
+  const contents = html`${unfolded(request, row, { details, lines })}${run.actionOf(row)}`;
+  return {
+    bars,
+    inner: jobs.flatMap((line) => line.bars),
+    draw: (axis) => html`<li id="${id}"><details class="is-${tone} of-${kind}"${isOpen && html` open`}>
+<summary class="line">${cells(axis, label, bars)}</summary>
+${jobs.length > 0 && html`<ol class="children">${jobs.map(({ draw }) => draw(axis))}</ol>`}
+<div class="unfolded">${contents}</div></details></li>`,
+  };
+}
+
+/** A step with jobs tells how far they are, and one that needed several tries how many. */
+function stateOf({ kind, state, tone, errors }: Row, details: StepDetails | undefined): string {
+  const { counts, failedTries } = details ?? { counts: {}, failedTries: [] };
+  if (kind === "jobs" && tone !== "over") return countsText(counts);
+  const failures = (failedTries.at(-1)?.attempt ?? 0) || errors.length;
+  return failures > 0 && (tone === "done" || tone === "running") ? `${state}, try ${failures + 1}` : state;
+}
+
+const totalOf = (counts: StepDetails["counts"]): number => Object.values(counts).reduce((a, b) => a + b, 0);
+
+function countsText(counts: StepDetails["counts"]): string {
+  const { done = 0, failed = 0 } = counts;
+  const total = totalOf(counts);
+  if (total === 0) return "no jobs";
+  return `${quantity(done)} of ${quantity(total)} done${failed > 0 ? `, ${quantity(failed)} failed` : ""}`;
+}
+
+/** So many jobs of a step are drawn, unless more have failed. */
+const JOBS_SHOWN = 8;
+
+/** The first jobs of a step, and a line that counts the others. */
+function jobLines(request: PageRequest, { steps }: Row, details: StepDetails | undefined): readonly Line[] {
+  const name = steps[0]?.children?.name;
+  if (name === undefined || details === undefined) return [];
+  const shown = details.children.filter(({ status }, nth) => nth < JOBS_SHOWN || status === "failed");
+  const others = Object.keys(TONES).flatMap((state) => {
+    const count = (details.counts[state as ChildDetails["status"]] ?? 0) - shown.filter(({ status }) => status === state).length;
+    return count > 0 ? `${quantity(count)} ${state}` : [];
+  });
+  const rest: Line = { bars: [], draw: () => html`<li class="others">And ${others.join(", ")}</li>` };
+  return [...shown.map((child) => childLine(request, name, child)), ...(others.length > 0 ? [rest] : [])];
+}
+
+function childLine({ paths, now }: PageRequest, name: string, child: ChildDetails): Line {
+  const { id, status, createdAt, lastError } = child;
+  const bars = childBars(child, now);
+  const title = html`${name} <small>#${id}</small>`;
+  const label = html`${createdAt === null ? html`<span>${title}</span>` : html`<a href="${paths.to({ page: "job", id })}">${title}</a>`} <small${status === "done" && html` class="unseen"`}>${status}</small>`;
+  const error = status !== "done" && lastError !== null && html`<span class="why">${lastError}</span>`;
+  return {
+    bars,
+    draw: (axis) => html`<li class="line is-${TONES[status]}">${cells(axis, label, bars)}${error}</li>`,
+  };
+}
+
+/** The time until a job began, and the time since. The attempt of a queued or cancelled job has no stored end. */
+function childBars({ status, createdAt, startedAt, finishedAt }: ChildDetails, now: Date): readonly Bar[] {
+  if (createdAt === null) return [];
+  const endMs = Number(finishedAt ?? now);
+  if (startedAt === null || status === "queued" || status === "cancelled")
+    return [bar("waiting", Number(createdAt), endMs, false)];
+  return [
+    bar("waiting", Number(createdAt), Number(startedAt), false),
+    bar(TONES[status], Number(startedAt), endMs, true),
+  ];
+}
+
+const percent = (place: number): string => `${Number(place.toFixed(2))}%`;
+
+/** So many bars of one line are drawn, the latest: a loop may have caught thousands of errors. */
+const BARS_SHOWN = 40;
+
+/** The name of a line, its length and its bars. Places are attributes of SVG, since the security policy allows no inline style. */
+function cells({ placeOf }: Axis, label: Markup, bars: readonly Bar[]): Markup {
+  const hasLength = bars.some(({ from, to, tone }) => to > from || tone === "done");
+  const shapes = bars.slice(-BARS_SHOWN).map(({ tone, from, to }) => {
+    const left = placeOf(from);
+    return html`<rect class="is-${tone}" x="${percent(left)}" width="${percent(Math.max(placeOf(to) - left, 0.1))}" y="${tone === "waiting" ? 12 : 9}" height="${tone === "waiting" ? 6 : 12}" rx="2"></rect>`;
+  });
+  return html`<span class="what">${label}</span> <span class="took">${hasLength && preciseText(endOf(bars) - startOf(bars))}</span><svg class="track" aria-hidden="true">${shapes}</svg>`;
+}
+
+/** A narrower cut has no room for its length, in percent. */
+const LABELLED_CUT = 6;
+
+const scale = ({ ticks, cuts }: Axis): Markup =>
+  html`<svg class="track" aria-hidden="true">${ticks.map(({ left, text }) => html`<text class="tick" x="${percent(left)}" y="20">${text}</text>`)}${cuts
+    .filter(({ width }) => width >= LABELLED_CUT)
+    .map(({ left, width, ms }) => html`<text class="cut" x="${percent(left + width / 2)}" y="20">${lengthText(ms)}</text>`)}</svg>`;
+
+const grid = ({ ticks, cuts }: Axis): Markup =>
+  html`<div class="line grid" aria-hidden="true"><svg class="track">
+<pattern id="hatch" width="7" height="7" patternunits="userSpaceOnUse" patterntransform="rotate(45)"><path d="M0 0V7"></path></pattern>
+${ticks.map(({ left }) => html`<rect class="tick" x="${percent(left)}" width="1" height="100%"></rect>`)}
+${cuts.map(({ left, width }) => html`<rect class="cut" x="${percent(left)}" width="${percent(width)}" height="100%"></rect>`)}</svg></div>`;

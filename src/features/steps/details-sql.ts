@@ -1,0 +1,165 @@
+/** Reads what is too dear to read for all steps of a job: values, tries, and how each child stands. */
+import type { Executor } from "../../db/executor.js";
+import { statement, textList } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
+import { instant, instantOrNull } from "../../row/read.js";
+import {
+  childEnds,
+  childIdempotencyKeys,
+  childIds,
+  isListedChild,
+  isOwnStep,
+  STEP_NAME,
+} from "../../row/steps.js";
+import type { JobState } from "../../row/types.js";
+
+/** `deleted`: the row of the job is gone, and nothing says how it ended. */
+type ChildState = JobState | "deleted";
+
+/** A job that a step has enqueued. Its times are null once its row is gone. */
+export interface ChildDetails {
+  readonly id: number;
+  readonly status: ChildState;
+  readonly createdAt: Date | null;
+  /** When its first step began, or its latest attempt if it has no steps. */
+  readonly startedAt: Date | null;
+  readonly finishedAt: Date | null;
+  /** The beginning of its latest error. */
+  readonly lastError: string | null;
+}
+
+/** What `getStepDetails` tells of a step. */
+export interface StepDetails {
+  readonly kind: "step" | "sleep" | "message" | "jobs";
+  readonly name: string;
+  /** What it gave, as it is stored. Undefined if that was nothing or is too large. */
+  readonly value?: unknown;
+  /** The latest ten tries that threw, if the step has options. */
+  readonly failedTries: readonly {
+    readonly attempt: number;
+    readonly startedAt: Date;
+    readonly endedAt: Date;
+    /** In one line. */
+    readonly error: string;
+  }[];
+  /** How many of its jobs are in each state. */
+  readonly counts: Readonly<Partial<Record<ChildState, number>>>;
+  /** Twenty of its jobs at most: the failed ones first, then cancelled, deleted, running, queued and done ones. */
+  readonly children: readonly ChildDetails[];
+}
+
+/** A try that threw, in the value of a pause or of a final error. */
+export interface TryNote {
+  readonly attempt: number;
+  /** When it ended, by the clock of its worker. */
+  readonly atMs: number;
+  readonly tookMs: number;
+  readonly error: string;
+}
+
+const ms = (time: string): string => `date_part('epoch', ${time}) * 1000`;
+
+/** All jobs of `step`. Where a row is gone, the step may know how that job ended. */
+const children = `
+  select listed.id, place, created_at, started_at, finished_at,
+    coalesce(child.status, ended ->> 'status', 'deleted') as status, coalesce(last_error, ended ->> 'error') as last_error
+  from rows from (
+    unnest(${childIds("step")}), ${childIdempotencyKeys("step")}, jsonb_array_elements(${childEnds("step.value")})
+  ) with ordinality as listed(id, key, ended, place)
+  left join lateral (
+    select status, created_at, started_at, finished_at, last_error from {jobs} where ${isListedChild("step")} limit 1
+  ) as child on true`;
+
+const ORDER =
+  "array_position(array['failed', 'cancelled', 'deleted', 'running', 'queued', 'done'], status), place";
+
+const firstStart =
+  "least(started_at, (select min(own.started_at) from {steps} as own where own.job_id = child.id and own.started_at >= child.created_at))";
+
+const family = `
+  with found as materialized (${children})
+  select json_build_object(
+    'counts', (select json_object_agg(status, jobs) from (select status, count(*) as jobs from found group by status) as counted),
+    'first', (
+      select json_agg(json_build_object(
+        'id', id, 'status', status, 'createdAt', ${ms("created_at")}, 'startedAt', ${ms(firstStart)},
+        'finishedAt', ${ms("finished_at")}, 'lastError', left(last_error, 300)
+      ) order by ${ORDER}) from (select * from found order by ${ORDER} limit 20) as child
+    )
+  )`;
+
+const GET_STEP_DETAILS = statement(
+  "get_step_details",
+  withoutJit(
+    `
+  select json_build_object(
+    'kind', case when kind in ('error', 'retry') then 'step' else kind end, 'name', ${STEP_NAME},
+    'given', case when kind in ('step', 'message') and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
+    'tries', case when kind in ('error', 'retry') then value -> 'tries' end,
+    'triedUntil', ${ms("case kind when 'retry' then started_at else ended_at end")},
+    'family', case when children is not null then (${family}) end
+  )::text as details
+  from {steps} as step
+  where job_id = $job_id::bigint and kind <> 'start' and ${isOwnStep("step", "$job_id::bigint")}
+    and ${STEP_NAME} = any($names::text::text[]) and (kind <> 'error' or value ? 'tries')`,
+    "details",
+  ),
+);
+
+interface DetailsJson extends Pick<StepDetails, "kind" | "name"> {
+  /** The value in an array: JSON has no undefined. */
+  readonly given: readonly [value: unknown] | null;
+  readonly tries: readonly TryNote[] | null;
+  /** When the last of the tries ended, by the database's clock. */
+  readonly triedUntil: number;
+  readonly family: {
+    readonly counts: StepDetails["counts"] | null;
+    readonly first: readonly ChildJson[] | null;
+  } | null;
+}
+
+type ChildTime = "createdAt" | "startedAt" | "finishedAt";
+type ChildJson = Omit<ChildDetails, ChildTime> & Readonly<Record<ChildTime, number | null>>;
+
+/** Reads the details of the steps with these names. Locks nothing. */
+export async function getStepDetails(
+  executor: Executor,
+  tables: TableNames,
+  jobId: number,
+  { names, maxValueBytes }: { readonly names: readonly string[]; readonly maxValueBytes: number },
+): Promise<readonly StepDetails[]> {
+  const values = { job_id: jobId, names: textList(names), value_bytes: maxValueBytes };
+  const rows = await executor.run(GET_STEP_DETAILS(tables, values));
+  const found = new Map<string, StepDetails>();
+  // A step that was tried again has the row of its pause beside its own.
+  for (const row of rows) {
+    const json: DetailsJson = JSON.parse(String(row["details"]));
+    const { kind, name, given } = json;
+    const other = found.get(`${kind} ${name}`);
+    const failedTries = [...(other?.failedTries ?? []), ...triesOf(json)];
+    const value = given && { value: given[0] };
+    found.set(`${kind} ${name}`, { ...other, kind, name, ...value, failedTries, ...jobsOf(json) });
+  }
+  return [...found.values()];
+}
+
+function triesOf({ tries, triedUntil }: DetailsJson): StepDetails["failedTries"] {
+  const skewMs = triedUntil - (tries?.at(-1)?.atMs ?? 0);
+  return (tries ?? []).map(({ attempt, atMs, tookMs, error }) => ({
+    attempt,
+    startedAt: instant(atMs + skewMs - tookMs),
+    endedAt: instant(atMs + skewMs),
+    error,
+  }));
+}
+
+const jobsOf = (json: DetailsJson): Pick<StepDetails, "counts" | "children"> => ({
+  counts: json.family?.counts ?? {},
+  children: (json.family?.first ?? []).map((child) => ({
+    ...child,
+    createdAt: instantOrNull(child.createdAt),
+    startedAt: instantOrNull(child.startedAt),
+    finishedAt: instantOrNull(child.finishedAt),
+  })),
+});
