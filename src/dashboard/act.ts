@@ -1,5 +1,5 @@
 /** Carries out the action of a form. */
-import type { Admin, JobAnswer, LimitTarget } from "../admin/index.js";
+import type { Admin, JobAnswer, LimitTarget, RequeueOptions } from "../admin/index.js";
 import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
 import { encodeResults } from "./layout.js";
@@ -13,21 +13,27 @@ type NameChange = (
   key: string | null,
 ) => Promise<readonly string[]>;
 
-/** @param isNamed Whether the form stands on the job's own page, which says what speaks against a requeue. */
+/** What a form says beside its jobs. */
+interface Asked {
+  /** Whether it stands on the job's own page, which says what speaks against a requeue. */
+  readonly isNamed: boolean;
+  readonly step: string;
+}
+
 type JobsChange = (
   admin: Admin,
   db: PgExecutor,
   ids: readonly number[],
-  isNamed: boolean,
+  asked: Asked,
 ) => Promise<readonly string[]>;
 
 const answers = (changed: readonly JobAnswer<string>[]): readonly string[] =>
   changed.map(({ answer, despite }) => (despite === undefined ? answer : `despite_${despite}`));
 
 const requeue =
-  (anew: boolean): JobsChange =>
-  async (admin, db, ids, evenIfHandled) =>
-    answers(await admin.requeueMany(db, ids, { anew, evenIfHandled }));
+  (optionsOf: (step: string) => RequeueOptions): JobsChange =>
+  async (admin, db, ids, { isNamed, step }) =>
+    answers(await admin.requeueMany(db, ids, { ...optionsOf(step), evenIfHandled: isNamed }));
 
 /** Also tells how many jobs of their steps go on. */
 async function cancel(
@@ -48,8 +54,9 @@ const OF_JOBS: ReadonlyMap<string, JobsChange> = new Map<string, JobsChange>([
     async (admin, db, ids) =>
       cancel(admin, db, [...ids, ...(await admin.listOpenChildren(db, ids))]),
   ],
-  ["requeue-anew", requeue(true)],
-  ["requeue", requeue(false)],
+  ["requeue-anew", requeue(() => ({ anew: true }))],
+  ["requeue-from", requeue((from) => ({ from }))],
+  ["requeue", requeue(() => ({}))],
   ["skip", async (admin, db, ids) => answers(await admin.skipMany(db, ids))],
   ["run-now", async (admin, db, ids) => answers(await admin.runNowMany(db, ids))],
 ]);
@@ -109,7 +116,8 @@ export async function act(
   const ofJobs = OF_JOBS.get(action);
   if (ofJobs !== undefined) {
     const ids = await chosen(request, form, scope);
-    return encodeResults(await ofJobs(admin, db, ids, route.page === "job"));
+    const asked = { isNamed: route.page === "job", step: form.get("step") ?? "" };
+    return encodeResults(await ofJobs(admin, db, ids, asked));
   }
   const byName = BY_NAME.get(action);
   if (byName !== undefined)

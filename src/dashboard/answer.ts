@@ -7,7 +7,8 @@ import { activityPage } from "./activity-page.js";
 import { type Markup, textOf } from "./html.js";
 import { jobPage } from "./job-page.js";
 import { jobsPage } from "./jobs-page.js";
-import { layout, REFRESH_SCRIPT } from "./layout.js";
+import { layout } from "./layout.js";
+import { REFRESH_SCRIPT } from "./live-script.js";
 import { overviewPage } from "./overview-page.js";
 import {
   type DashboardParts,

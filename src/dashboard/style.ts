@@ -1,3 +1,5 @@
+import { RUN_STYLE } from "./run/style.js";
+
 /**
  * The style sheet of all pages. The security policy names its hash, so the browser applies no other
  * one.
@@ -142,18 +144,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .large .chart { height: 132px; }
 .numbers :is(th, td):not(:first-child) { text-align: right; }
 
-.history li { position: relative; padding: 0 0 12px 280px; overflow-wrap: anywhere; }
-.history li > small { position: absolute; left: 0; top: 1px; width: 250px; text-align: right; }
-.history li:not(:last-child)::after { content: ""; position: absolute; left: 262px; top: 14px; bottom: -6px; border-left: 2px solid var(--line); }
-.history li::before { content: ""; position: absolute; left: 258px; top: 5px; box-sizing: border-box; width: 10px; height: 10px; border-radius: 50%; background: var(--soft); z-index: 1; }
-.history .good::before { background: var(--good); }
-.history .bad::before { background: var(--bad); border-radius: 0; transform: rotate(45deg); }
-.history .open::before { background: var(--paper); border: 2px solid var(--link); }
-.history .bad, .history .good { color: inherit; }
-.history p { margin: 0; max-width: none; }
-
 .facts { display: grid; grid-template-columns: repeat(auto-fill, minmax(260px, 1fr)); gap: 10px 24px; margin: 16px 0 0; }
-.attempt { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 10px 12px; margin-bottom: 8px; }
 summary { cursor: pointer; }
 pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8px 0 0; max-height: 480px; overflow: auto; white-space: pre-wrap; }
 
@@ -179,11 +170,7 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .activity h3 small { display: inline; }
   figcaption .title { width: 100%; }
   .stuck li { align-items: start; }
-  .history li { padding-left: 24px; }
-  .history li > small { position: static; }
-  .history li::before { left: 1px; }
-  .history li:not(:last-child)::after { left: 5px; }
   .filter label { flex: 1 0 40%; }
   .filter input { flex: 1; width: 0; }
 }
-`;
+${RUN_STYLE}`;
