@@ -19,6 +19,8 @@ export type {
   UserScheduleFilter,
 } from "../features/schedules/operate.js";
 export type {
+  ChildDetails,
+  StepDetails,
   StoredChild,
   StoredChildren,
   StoredStep,

@@ -35,7 +35,11 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
   const output = await outputOf(request, job);
   const mayAct = request.mayAct && !has(reasons, "replaced");
   const actionOf = (row: Row): Part => mayAct && runAgain(job, row);
-  const facts = jobFacts(withChildrenCounted(job, steps), parent, now);
+  const tenant = (await request.tenantsOf([id])).get(id);
+  const facts = [
+    ...jobFacts(withChildrenCounted(job, steps), parent, now),
+    ...(tenant === undefined ? [] : [{ name: "tenant", text: tenant }]),
+  ];
   const isChief = (fact: Fact): boolean => CHIEF_FACTS.has(fact.name) || (fact.name === "due" && status === "queued");
   return {
     status: 200,
@@ -54,7 +58,7 @@ ${section("Details", html`<dl class="facts">${factList(request, facts.filter((fa
 }
 
 /** The facts that stand above the waterfall. */
-const CHIEF_FACTS = new Set(["queue", "tags", "attempts", "progress", "enqueued", "waits for", "enqueued by"]);
+const CHIEF_FACTS = new Set(["queue", "tenant", "tags", "attempts", "progress", "enqueued", "waits for", "enqueued by"]);
 
 const factList = (request: PageRequest, facts: readonly Fact[]): Part =>
   facts.map(({ name, text, word = text }) => html`<div><dt>${capital(name)}</dt><dd>${wordMarkup(request, word)}</dd></div>`);

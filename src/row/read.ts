@@ -68,6 +68,11 @@ export interface StoredJobDetails extends StoredJob {
   readonly errors: readonly StoredError[];
   /** Whether it has taken steps, or a step of another job has enqueued it. `listSteps` tells more. */
   readonly hasSteps: boolean;
+  /**
+   * The steps that its worker has last reported as running. A step is reported once it has run for a second or two. One
+   * that `listSteps` has as done has ended since. Undefined if there are none.
+   */
+  readonly runningSteps?: readonly { readonly name: string; readonly startedAt: Date }[];
 }
 
 /** Reads a time in milliseconds since 1970. An infinite time becomes the latest or the earliest `Date`. */
@@ -80,7 +85,7 @@ export const instantOrNull = (at: number | string | null): Date | null =>
 
 /** Reads a stored error. It may have been written by hand, in any form. */
 export function readStoredError(json: unknown): StoredError {
-  const { attempt, at, startedAt, worker, step, afterStep } = Object(json) as Readonly<
+  const { attempt, at, startedAt, worker, step, stepRanMs, afterStep } = Object(json) as Readonly<
     Record<string, unknown>
   >;
   return {
@@ -89,10 +94,14 @@ export function readStoredError(json: unknown): StoredError {
     ...(typeof startedAt === "string" && { startedAt }),
     ...(typeof worker === "string" && { worker }),
     ...(typeof step === "string" && { step }),
+    ...(isPair(stepRanMs) && { stepRanMs }),
     ...(typeof afterStep === "string" && { afterStep }),
     ...causeOf(json),
   };
 }
+
+const isPair = (json: unknown): json is readonly [number, number] =>
+  Array.isArray(json) && json.length === 2 && json.every(Number.isSafeInteger);
 
 /** How many levels of causes are read. Workers write five at most. */
 const MAX_DEPTH = 10;

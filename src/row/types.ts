@@ -37,6 +37,8 @@ export interface StoredError extends StoredCause {
   readonly worker?: string | undefined;
   /** The step that threw it. Missing if an older worker wrote the error. */
   readonly step?: string | undefined;
+  /** How many milliseconds before `at` the function of that step began, and threw. */
+  readonly stepRanMs?: readonly [began: number, threw: number] | undefined;
   /** A step that threw earlier in this attempt, after which the handler took other steps. */
   readonly afterStep?: string | undefined;
 }

@@ -92,8 +92,8 @@ export function createRun(given: WorkerSetup): Run {
   const { workerId, tables, names, settings, connections, duties, report, emit } = context;
 
   const activity = activityWorker(context);
-  const steps = stepsWorker(inRun);
   const progress = progressWorker(context);
+  const steps = stepsWorker({ ...inRun, watchStep: progress.watchStep });
   const output = outputWorker(context, (held) => holdings.cancel(held));
   const unreadable = unreadableWorker(context);
   const ordering = orderingWorker(context, debounce.endHeads);

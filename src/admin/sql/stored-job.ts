@@ -6,6 +6,7 @@ import {
   countChildren,
   MAY_WAIT_FOR_CHILDREN,
   presentProgress,
+  RUNNING_STEPS,
   readProgress,
 } from "../../features/progress/sql.js";
 import {
@@ -44,7 +45,7 @@ export const START_BY = `case when (${isFromSql()}) is not true then date_part('
 /** The further columns of {@link StoredJobDetails}, of the table `job`. */
 const storedJobDetails = `
   ${shownLimitKey()} as limit_key, sequence_number, payload, result, ${HAS_STEPS} as has_steps,
-  ${START_BY} as start_by, context,
+  ${START_BY} as start_by, context, ${RUNNING_STEPS} as running_steps,
   case when jsonb_typeof(error_history) = 'array' then error_history end as errors`;
 
 /**
@@ -84,6 +85,7 @@ interface DetailsJson extends JobJson {
   readonly result: unknown;
   readonly errors: readonly unknown[] | null;
   readonly has_steps: boolean;
+  readonly running_steps: readonly { readonly name: string; readonly startedMs: number }[] | null;
   readonly limit_key: string | null;
   readonly sequence_number: number | null;
   readonly start_by: number | string | null;
@@ -104,6 +106,9 @@ function readStoredJobDetails(row: Row): StoredJobDetails {
     errors: (errors ?? []).map(readStoredError),
     hasSteps,
     startBy: instantOrNull(json.start_by),
+    ...(json.running_steps && {
+      runningSteps: json.running_steps.map(({ name, startedMs }) => ({ name, startedAt: instant(startedMs) })),
+    }),
   };
   return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };
 }

@@ -31,7 +31,7 @@ export interface WatchedSignal {
 }
 
 /** What the stored error of an attempt says of steps. */
-export type StepsOfError = Pick<StoredError, "step" | "afterStep">;
+export type StepsOfError = Pick<StoredError, "step" | "stepRanMs" | "afterStep">;
 
 /** The functions that a run has given to `defer`. None of these promises rejects. */
 export interface Deferred {

@@ -99,10 +99,32 @@ export async function countChildren(
   );
 }
 
-/** What a handler has reported of its job. */
-export interface ReportedProgress extends Attempt {
-  readonly progress: StoredProgress;
+/** The steps of a run that have been at work for a while, each with how long, in milliseconds. */
+export interface StepsNote {
+  /** The lease version of the run. */
+  readonly run: number;
+  readonly named: readonly { readonly name: string; readonly forMs: number }[];
 }
+
+/** SQL for the steps that the job at hand is running, as JSON: each with `name` and `startedMs`. Null if none is known. */
+export const RUNNING_STEPS = `
+  case when ${hasStatus("running")} and progress #> '{steps,run}' = to_jsonb(lease_version) then (
+    select json_agg(json_build_object('name', noted ->> 'name', 'startedMs', (progress ->> 'stepsAtMs')::float8 - (noted ->> 'forMs')::float8))
+    from pg_catalog.jsonb_array_elements(progress #> '{steps,named}') as noted
+  ) end`;
+
+/** What a handler has reported of its job, which steps it is running, or both. */
+export interface ReportedProgress extends Attempt {
+  readonly progress: Partial<StoredProgress> & { readonly steps?: StepsNote | undefined };
+}
+
+/** A report replaces what was there. A note of steps alone keeps it, since an earlier run may have reported it. */
+const NEW_PROGRESS = `(
+  select coalesce(case when not report ? 'run' then job.progress end, '{}') || report || case
+    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000) else '{}'
+  end
+  from (select (select by_id from reported) -> job.id::text as report) as own
+)`;
 
 const isReported = `id = any($report_ids::text::bigint[]) and ${isOpen()} and ${fenceOfList("report")}`;
 
@@ -115,7 +137,7 @@ const WRITE_PROGRESS = statement(
     select id from {jobs} where ${isReported} for no key update skip locked
   ),
   written as (
-    update {jobs} as job set progress = (select by_id from reported) -> id::text
+    update {jobs} as job set progress = ${NEW_PROGRESS}
     where id = any(array(select id from free))
   )
   select string_agg(id::text, ',') as busy from {jobs}

@@ -1,10 +1,11 @@
-/** Writes the progress that handlers report: one statement a second at most, for all jobs of a worker. */
+/** Writes the progress that handlers report, and which steps run for long: one statement a second at most, for all jobs of a worker. */
 import { checkNumber, invalidOption, refuseUnknownOptions } from "../../base/options.js";
 import { clean } from "../../base/read-error.js";
 import { monotonicMs, pause } from "../../base/time.js";
 import type { WorkerContext } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
-import type { Progress, StoredProgress } from "../../row/types.js";
+import type { Progress } from "../../row/types.js";
+import { createRunningSteps, type WatchStep } from "./running-steps.js";
 import { type ReportedProgress, writeProgress } from "./sql.js";
 
 /** Takes the reports of all handlers of a worker. */
@@ -15,6 +16,7 @@ export interface ProgressWorker {
    * @throws {QueueError} `INVALID_OPTION` when it is not valid.
    */
   report(held: HeldJob, given: Progress): void;
+  readonly watchStep: WatchStep;
 }
 
 const EVERY_MS = 1_000;
@@ -25,30 +27,40 @@ const MAX_NOTE_LENGTH = 200;
 
 /** Adds the duty that writes the reports of one worker. */
 export function progressWorker({ tables, over, duties, report }: WorkerContext): ProgressWorker {
-  let news = new Map<HeldJob, StoredProgress>();
+  let news = new Set<HeldJob>();
   let nextMs = 0;
+  const running = createRunningSteps(() => ring());
+
+  const reported = (held: HeldJob): ReportedProgress => ({
+    id: held.job.id,
+    leaseVersion: held.job.leaseVersion,
+    claimedUs: held.job.claimedUs,
+    progress: { ...held.progress, steps: running.noteOf(held) },
+  });
 
   /** @throws the error of the statement. The reports are kept then, and so are those of locked rows. */
   const send = async (): Promise<void> => {
     // The statement that has completed a job has written its last report.
-    let left = [...news].filter(([held]) => !held.isDone);
-    news = new Map();
+    let left = [...news].filter((held) => !held.isDone);
+    news = new Set();
     nextMs = monotonicMs() + EVERY_MS;
     if (left.length === 0) return;
     try {
       const busy = await writeProgress(over("short"), tables, left.map(reported));
-      left = left.filter(([held]) => busy.includes(held.job.id));
+      left = left.filter((held) => busy.includes(held.job.id));
     } finally {
-      news = new Map([...left, ...news]);
+      news = new Set([...left, ...news]);
     }
   };
 
   const ring = duties.add({
     name: "progress",
     async run() {
+      for (const held of running.look()) news.add(held);
       if (news.size > 0 && monotonicMs() >= nextMs)
         await send().catch((error: unknown) => report("progress", error, EVERY_MS));
-      return news.size > 0 ? nextMs - monotonicMs() : Number.POSITIVE_INFINITY;
+      const sendMs = news.size > 0 ? nextMs : Number.POSITIVE_INFINITY;
+      return Math.min(sendMs, running.dueMs()) - monotonicMs();
     },
     hasWork: () => false,
     async flush() {
@@ -67,18 +79,11 @@ export function progressWorker({ tables, over, duties, report }: WorkerContext):
     // A report before the first step is written again, with the mark that keeps it for later runs.
     if (!held.isDurable) held.onDurable = () => keep(held, progress);
     if (news.size === 0) ring();
-    news.set(held, held.progress);
+    news.add(held);
   };
 
-  return { report: (held, given) => keep(held, checkProgress(given)) };
+  return { report: (held, given) => keep(held, checkProgress(given)), watchStep: running.watch };
 }
-
-const reported = ([{ job }, progress]: readonly [HeldJob, StoredProgress]): ReportedProgress => ({
-  id: job.id,
-  leaseVersion: job.leaseVersion,
-  claimedUs: job.claimedUs,
-  progress,
-});
 
 /**
  * Checks what a handler reports, and cuts its note.

@@ -10,7 +10,7 @@ import {
   MAX_INT32,
   refuseUnknownOptions,
 } from "../../base/options.js";
-import { attemptEventError, eventError } from "../../base/read-error.js";
+import { attemptEventError, clean, eventError } from "../../base/read-error.js";
 import { after, monotonicMs } from "../../base/time.js";
 import { isSequenceBehind } from "../../db/sql-errors.js";
 import { DEFAULT_BACKOFF, delayOf } from "../../define/backoff.js";
@@ -20,6 +20,7 @@ import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
 import type { TryOfStep } from "../../engine/hold/run-output.js";
 import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
+import type { TryNote } from "./details-sql.js";
 import { copyError } from "./error-copy.js";
 import type { StepsParts, WriteEnd } from "./known-steps.js";
 import type { EndedStep } from "./load-sql.js";
@@ -116,9 +117,10 @@ export function callStep(
   const takenAfter = errors.count;
   const pauseId = idOf("retry", name);
 
+  const lastPause = (): StoredFailure | undefined => waits.ended(pauseId)?.value as StoredFailure | undefined;
+
   const tryOnce = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
-    const earlier = waits.ended(pauseId)?.value as StoredFailure | undefined;
-    const attempt = (earlier?.attempts ?? 0) + 1;
+    const attempt = (lastPause()?.attempts ?? 0) + 1;
     const of: TryOfStep = { name, hasFailed: false };
     let startedAtMs: number | undefined;
     try {
@@ -153,13 +155,14 @@ export function callStep(
     const retryInMs = tries === undefined ? null : pauseAfter(error, attempt, tries);
     const told = { step: name, error: attemptEventError(error), retryInMs };
     emit?.({ type: "step.errored", ...eventAttempt(held), ...told });
+    const noted = tries && withTry(lastPause(), { attempt, startedAtMs, error });
     if (retryInMs !== null)
-      return pause({ error: copyError(error, errorClasses), attempts: attempt }, retryInMs);
+      return pause({ error: copyError(error, errorClasses), attempts: attempt, tries: noted }, retryInMs);
     if (tries !== undefined) waits.drop(pauseId);
     return errors.add(
       name,
       error,
-      { takenAfter, startedAtMs, attempts: tries && attempt },
+      { takenAfter, startedAtMs, attempts: tries && attempt, tries: noted },
       interest,
     );
   };
@@ -177,17 +180,21 @@ export function callStep(
         inTry,
       );
     held.stepsAtWork += 1;
+    const noteEnd = parts.watchStep?.(held, name);
+    let hasThrown = true;
     try {
       const ended = await followed(
         parts.follow,
         () => steps.end(name, work),
         (begin) => ({ type: "step", ...eventAttempt(held), step: name, run: begin }),
       );
+      hasThrown = false;
       const tookMs = Math.round(monotonicMs() - startedAtMs);
       emit?.({ type: "step.done", ...eventAttempt(held), step: name, durationMs: tookMs });
       return ended;
     } finally {
       held.stepsAtWork -= 1;
+      noteEnd?.(hasThrown);
     }
   };
 
@@ -261,6 +268,20 @@ export function callStep(
       interest.position = undefined;
     }
   });
+}
+
+/** So many tries of a step are kept for operators, and so many characters of each error. */
+const KEPT = { tries: 10, characters: 300 };
+
+/** The tries that a step has failed, with the one that has thrown just now. */
+function withTry(
+  earlier: StoredFailure | undefined,
+  { attempt, startedAtMs, error }: { attempt: number; startedAtMs: number; error: unknown },
+): readonly TryNote[] {
+  const { name, code = name, message } = attemptEventError(error);
+  const tookMs = Math.round(monotonicMs() - startedAtMs);
+  const line = clean(`${code}: ${message.split("\n", 1)[0]}`, KEPT.characters);
+  return [...(earlier?.tries ?? []), { attempt, atMs: Date.now(), tookMs, error: line }].slice(-KEPT.tries);
 }
 
 /** Whether an error comes from the attempt's end or from the queue's tables. The step might well succeed in another run. */

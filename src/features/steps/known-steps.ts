@@ -34,6 +34,8 @@ export interface StepsParts
   readonly unlistedClasses: Set<string>;
   /** May refuse a step by throwing. */
   readonly beforeStep?: () => void;
+  /** Hears that the function of a step begins. The function that it returns hears of the end. */
+  readonly watchStep?: (held: HeldJob, name: string) => (hasThrown: boolean) => void;
   readonly follow?: WorkerContext["follow"];
 }
 

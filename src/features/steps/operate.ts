@@ -2,7 +2,7 @@
 
 import { type AdminQueue, checkId, checkIds, executorOf } from "../../admin/arguments.js";
 import { timeText } from "../../admin/report/texts.js";
-import { checkInteger, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
+import { checkInteger, invalidOption, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import { integerList, readIntegers, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -23,6 +23,9 @@ import {
   type StepKind,
 } from "../../row/steps.js";
 import type { JobState, StoredCause } from "../../row/types.js";
+import { getStepDetails, type StepDetails } from "./details-sql.js";
+
+export type { ChildDetails, StepDetails } from "./details-sql.js";
 
 /** A job that a step has enqueued. */
 export interface StoredChild {
@@ -119,6 +122,26 @@ export interface StepsAdmin {
   ) => Promise<StoredSteps>;
 
   /**
+   * Tells more of some steps of a job: their values, their failed tries, and how their jobs stand. A name without a step
+   * is left out.
+   *
+   * @throws {QueueError} `INVALID_OPTION` when `id` is no id, or an option is unknown or out of its range.
+   * @example
+   * const [pages] = await admin.getStepDetails(db, jobId, { names: ["page"] });
+   * console.log(pages?.counts.failed);
+   */
+  readonly getStepDetails: (
+    db: PgExecutor,
+    id: number,
+    options: {
+      /** The names of the steps, as `listSteps` gives them. */
+      readonly names: readonly string[];
+      /** As for `listSteps`. @default all are read */
+      readonly maxValueBytes?: number | undefined;
+    },
+  ) => Promise<readonly StepDetails[]>;
+
+  /**
    * Finds the jobs that steps of these jobs have enqueued and that have not ended, and those of
    * their steps, the oldest first.
    *
@@ -137,6 +160,15 @@ export const stepsAdmin = ({ tables }: AdminQueue): StepsAdmin => ({
     const { maxValueBytes = MAX_INT32 } = options;
     checkInteger("listSteps(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
     return listSteps(executorOf("listSteps", db), tables, id, { onlyOpen: false, maxValueBytes });
+  },
+  async getStepDetails(db, id, options) {
+    checkId("getStepDetails(): id", id);
+    refuseUnknownOptions("getStepDetails()", options, ["names", "maxValueBytes"]);
+    const { names, maxValueBytes = MAX_INT32 } = options;
+    if (!Array.isArray(names) || !names.every((name) => typeof name === "string"))
+      throw invalidOption("getStepDetails(): names", "an array of names of steps", names);
+    checkInteger("getStepDetails(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
+    return getStepDetails(executorOf("getStepDetails", db), tables, id, { names, maxValueBytes });
   },
   async listOpenChildren(db, ids) {
     checkIds("listOpenChildren(): ids", ids);
@@ -203,7 +235,8 @@ const listed = `
 
 const LIST_STEPS = statement(
   "list_steps",
-  `
+  withoutJit(
+    `
   select json_build_object(
     'steps', (select coalesce(json_agg(json_build_object(
       'kind', case kind when 'error' then 'step' when 'retry' then 'sleep' else kind end, 'name', ${STEP_NAME},
@@ -229,6 +262,8 @@ const LIST_STEPS = statement(
       where job.id = $job_id::bigint and ${isOwnStep("step")} and (job.id = any(${childIds("step")})) is not false
     )
   )::text as found`,
+    "found",
+  ),
 );
 
 type StepJson = Omit<StoredStep, "startedAt" | "dueAt" | "endedAt" | "value"> & {

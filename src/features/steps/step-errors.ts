@@ -6,6 +6,7 @@ import {
   type StepsOfError,
 } from "../../engine/hold/held-job.js";
 import { errorKind, StepFailedError } from "../../errors.js";
+import type { TryNote } from "./details-sql.js";
 import { chainOf, copyError, type ErrorCopy, errorOf, unlistedClassOf } from "./error-copy.js";
 import type { KnownSteps, StepsParts } from "./known-steps.js";
 import type { NewError, StepName } from "./sql.js";
@@ -17,6 +18,8 @@ export interface StoredFailure {
   readonly error: ErrorCopy;
   /** How often a step with options was tried. Such an error is final, unless its row is a pause. */
   readonly attempts?: number | undefined;
+  /** The latest of these tries. */
+  readonly tries?: readonly TryNote[] | undefined;
   /** The id of the step that the function took next. */
   readonly next?: string | undefined;
   /** Set if the step threw in the job's last attempt. */
@@ -35,6 +38,7 @@ interface Thrown {
   /** What a later run makes that of. */
   readonly copy: ErrorCopy;
   readonly attempts: number | undefined;
+  readonly tries?: StoredFailure["tries"];
   /** How many errors the function had got when it took the step. */
   readonly takenAfter: number;
   /** When the step's function began and threw, on the local clock. Undefined if that was in an earlier run. */
@@ -192,7 +196,7 @@ export class StepErrors {
   add(
     step: string,
     thrown: unknown,
-    { takenAfter, startedAtMs, attempts }: FailedTry,
+    { takenAfter, startedAtMs, attempts, tries }: FailedTry,
     interest: Interest,
   ): Promise<never> {
     const { errorClasses } = this.#parts;
@@ -206,6 +210,7 @@ export class StepErrors {
       error,
       copy,
       attempts,
+      tries,
       takenAfter,
       next: undefined,
       ranMs: [startedAtMs, monotonicMs()],
@@ -308,8 +313,11 @@ export class StepErrors {
    */
   stepsOf(error: unknown): StepsOfError {
     const chain = chainOf(error);
+    const { step, ranMs } = this.#thrown.findLast((each) => chain.has(each.error)) ?? {};
+    const agoMs = (atMs: number): number => Math.round(monotonicMs() - atMs);
     return {
-      step: this.#thrown.findLast((each) => chain.has(each.error))?.step,
+      step,
+      stepRanMs: ranMs && [agoMs(ranMs[0]), agoMs(ranMs[1])],
       afterStep: this.#thrown.findLast((each) => !each.isStored && wentOn(each))?.step,
     };
   }
@@ -416,7 +424,7 @@ export interface Blame {
 }
 
 /** A try of a step whose function has thrown. */
-export interface FailedTry extends Pick<Thrown, "takenAfter" | "attempts"> {
+export interface FailedTry extends Pick<Thrown, "takenAfter" | "attempts" | "tries"> {
   readonly startedAtMs: number;
 }
 
@@ -432,6 +440,7 @@ function rowOf(thrown: Thrown): NewError {
   const value: StoredFailure = {
     error,
     attempts,
+    tries: thrown.tries,
     next,
     isOfLastAttempt: thrown.isOfLastAttempt || undefined,
   };

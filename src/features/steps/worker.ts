@@ -44,7 +44,7 @@ export interface StepsWorker extends WorkerFeature {
 const MESSAGE_DAYS = 30;
 
 /** Creates the steps of one worker. */
-export function stepsWorker(context: WorkerContext): StepsWorker {
+export function stepsWorker(context: WorkerContext & Pick<StepsParts, "watchStep">): StepsWorker {
   const { tables, settings } = context;
   const waiting = createWaitingJobs(context);
   const statements = stepStatements(
