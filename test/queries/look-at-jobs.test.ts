@@ -65,3 +65,25 @@ test("missing jobs are told, with the result of their keys and who may still bri
   ]);
   expect(writers).toEqual([expect.stringMatching(/^\d+\/\d+$/)]);
 });
+
+test("readers of long outputs cost a few pages each, and their statement is not compiled", async () => {
+  await database.pool.query(`
+    insert into queue_output (job_id, job_created_at, lease_version, number, chunks_from, chunk_count, is_cut, chunks)
+    select id, created_at, 1, nth, nth, 1, false, '["a"]' from generate_series(0, 999) as nth, queue_jobs where id <= 20 order by nth;
+    analyze queue_output`);
+  const { rows: readers } = await database.pool.query<{ id: number; position: string }>(`
+    select job_id::int as id, '1.998.' || (extract(epoch from written_at) * 1000000)::bigint || '.999' as position
+    from queue_output where number = 998`);
+  const asked = readers.map((each) => ({ ...each, name: null, key: undefined, wantsAll: true }));
+  const { pages = [] } = await look(executor, asked);
+  expect([...pages].map(([, { splice }]) => splice)).toEqual(
+    Array(20).fill('{"from":999,"chunks":["a"]}'),
+  );
+  const { rows } = await database.pool.query(
+    `explain (analyze, buffers, format json) ${sent?.text}`,
+    [...(sent?.values ?? [])],
+  );
+  const [{ Plan: plan }] = rows[0]["QUERY PLAN"];
+  expect(plan["Shared Hit Blocks"] + plan["Shared Read Blocks"]).toBeLessThan(20 * 25);
+  expect(plan["Total Cost"]).toBeLessThan(100_000);
+});

@@ -108,7 +108,7 @@ export function createFollowedJobs({ isShared, look, onError }: FollowedJobsOpti
   };
 
   const lookAt = async (asked: readonly FollowedJob[]): Promise<void> => {
-    nextMs = monotonicMs() + SHORTEST_MS;
+    nextMs = monotonicMs() + (asked[0]?.shortestMs ?? SHORTEST_MS);
     if (asked.length === 0) return;
     const answer = look(asked.map((job) => job.question));
     const answered = await withDeadline(timing.answerMs, "looking at jobs", answer);
@@ -185,6 +185,8 @@ export interface Follower extends AskedJob {
 
 /** The shortest time from one statement to the next, in milliseconds: 18 a second. */
 const SHORTEST_MS = 55;
+/** The same for readers of output: 22 a second. With the 25 flushes of a worker, a process stays under 50. */
+const SHORTEST_FOR_OUTPUT_MS = 45;
 /** The longest time from one look at a job to the next. */
 const LONGEST_MS = 1_000;
 /** The same for a reader of output. A job that runs may write at any moment, and one that waits has to be claimed first. */
@@ -208,6 +210,7 @@ class FollowedJob {
   readonly follower: Follower;
   readonly #isShared: boolean;
   #seen: SeenJob | undefined;
+  #isBehind = false;
   /** The transactions that may still bring its row, since the first look at which it was missing. */
   #writers: readonly string[] | undefined;
 
@@ -216,11 +219,15 @@ class FollowedJob {
     this.follower = follower;
   }
 
+  get shortestMs(): number {
+    return this.follower.position === undefined ? SHORTEST_MS : SHORTEST_FOR_OUTPUT_MS;
+  }
+
   get question(): AskedJob {
     const { id, wantsAll, position } = this.follower;
     const { name, key } = this.#seen ?? this.follower;
     // The first answer is needed in any case: it tells which job this is.
-    return { id, name, key, position, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
+    return { id, name, key, position, isBehind: this.#isBehind, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
   }
 
   /** Whether at least half of the time until the next look has passed. So looks come together. */
@@ -250,8 +257,9 @@ class FollowedJob {
   #tell(job: SeenJob | "missing", page: OutputPage | undefined): boolean {
     if (page !== undefined || this.#hasStarted(job)) this.#hurry();
     if (job !== "missing") this.#seen = job;
+    this.#isBehind = page?.hasMore === true;
     this.follower.hear(job, page);
-    return hasEnded(job) && page?.hasMore !== true;
+    return hasEnded(job) && !this.#isBehind;
   }
 
   #hasStarted(job: SeenJob | "missing"): boolean {
@@ -273,7 +281,7 @@ class FollowedJob {
 
   #pauseMs(nowMs: number): number {
     const pauseMs = (nowMs - this.#sinceMs) * (this.#isShared ? PART : PART_ALONE);
-    return Math.min(this.#longestMs(), Math.max(SHORTEST_MS, pauseMs));
+    return Math.min(this.#longestMs(), Math.max(this.shortestMs, pauseMs));
   }
 
   #longestMs(): number {

@@ -1,11 +1,10 @@
 /** Reads the output of jobs in pages. Each row is a splice, so a reader needs only to know the last row that it has. */
 import type { Row } from "../../db/executor.js";
 import type { Values } from "../../db/statement.js";
-import { withoutJit } from "../../db/transaction-settings.js";
 import { microsecondsOf } from "../../row/fence.js";
 
 /** The position of a reader that has nothing. */
-export const START = "start";
+const START = "start";
 
 /**
  * Any other position names a row by lease version, number and time, and tells how many chunks count there. The time
@@ -18,9 +17,12 @@ export const positionOf = (given: string | null | undefined): string =>
   typeof given === "string" && POSITION.test(given) ? given : START;
 
 /** Somebody who reads the output of a job. */
-interface Reader {
+export interface Reader {
   readonly id: number;
+  /** The position behind which output is wanted. Undefined if none is. */
   readonly position?: string | undefined;
+  /** Whether its last page has left rows over. */
+  readonly isBehind?: boolean;
 }
 
 /** Readers with the same key share a page. */
@@ -49,9 +51,14 @@ export const createdAtOf = (id: string): string => `coalesce(
 
 const IS_OF_JOB = "job_id = asked.id and job_created_at = job.created_at";
 
-const pagesText = `
-  select asked.id::text as job_id, json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
-  from json_to_recordset($readers::text::json) as asked (key text, id bigint, version int, number int, written_us bigint)
+/**
+ * SQL for a row with `job_id` and `page` for each position that has rows behind it. If the job has no such position, the
+ * page begins at the start. It never reads the log.
+ */
+export const OUTPUT_PAGES = `
+  select asked.id as job_id, json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
+  from json_to_recordset($readers::text::json)
+    as asked (key text, id bigint, version int, number int, written_us bigint, max_rows int, max_bytes int)
   cross join lateral (select ${createdAtOf("asked.id")} as created_at offset 0) as job
   left join lateral (
     select lease_version, number from {output}
@@ -66,40 +73,35 @@ const pagesText = `
     ) filter (where fits) as taken
     from (
       select lease_version, number, written_at, chunks_from, chunks, is_cut,
-        row_number() over so_far = 1 or row_number() over so_far <= $page_rows::int
-          and coalesce(sum(octet_length(chunks)) over so_far, 0) <= $page_bytes::int as fits
+        row_number() over so_far = 1 or row_number() over so_far <= asked.max_rows
+          and coalesce(sum(octet_length(chunks)) over so_far, 0) <= asked.max_bytes as fits
       from {output}
       where ${IS_OF_JOB} and (lease_version, number) > (coalesce(known.lease_version, -1), coalesce(known.number, -1))
       window so_far as (order by lease_version, number rows unbounded preceding)
-      order by lease_version, number limit $page_rows::int + 1
+      order by lease_version, number limit asked.max_rows + 1
     ) as behind
   ) as page
   where page.taken is not null or (known is null and asked.version is not null)`;
 
-/**
- * SQL for a row with `job_id` and `page` for each position that has rows behind it. If the job has no such position, the page begins
- * at the start. It never reads the log.
- */
-export const OUTPUT_PAGES = withoutJit(pagesText, "job_id", "page");
-
 /** The size of a page, unless its first row is larger. Its chunks are few enough to be the arguments of a call. */
 const PAGE = { rows: 1_000, bytes: 100_000 };
-/** If more pages are asked for, each is smaller. So readers who are behind cannot make the statement slow for all. */
-const WHOLE_PAGES = 50;
+/**
+ * The readers who are behind share so many whole pages in a statement, and so do the others, who mostly need one row. So
+ * nobody can make the statement slow for all.
+ */
+const WHOLE_PAGES = 10;
 
 /** The values of {@link OUTPUT_PAGES}. */
 export function pageValues(readers: readonly Reader[]): Values {
-  const distinct = new Map(readers.map((reader) => [pageKey(reader), reader]));
-  const asked = [...distinct].map(([key, { id, position = START }]) => {
+  const distinct = [...new Map(readers.map((reader) => [pageKey(reader), reader]))];
+  const behind = distinct.filter(([, { isBehind }]) => isBehind).length;
+  const asked = distinct.map(([key, { id, position = START, isBehind }]) => {
     const [, version, number, writtenUs] = POSITION.exec(position) ?? [];
-    return { key, id, version, number, written_us: writtenUs };
+    const share = Math.min(1, WHOLE_PAGES / (isBehind ? behind : distinct.length - behind));
+    const [rows, bytes] = [PAGE.rows, PAGE.bytes].map((most) => Math.ceil(most * share));
+    return { key, id, version, number, written_us: writtenUs, max_rows: rows, max_bytes: bytes };
   });
-  const share = Math.min(1, WHOLE_PAGES / asked.length);
-  return {
-    readers: JSON.stringify(asked),
-    page_rows: Math.ceil(PAGE.rows * share),
-    page_bytes: Math.ceil(PAGE.bytes * share),
-  };
+  return { readers: JSON.stringify(asked) };
 }
 
 type RowJson = [

@@ -3,6 +3,7 @@ import { monotonicMs } from "../../base/time.js";
 import type { Executor, Row } from "../../db/executor.js";
 import { integerList, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { withoutJit } from "../../db/transaction-settings.js";
 import { microsecondsOf } from "../../row/fence.js";
 import { deletedJob, type ErrorChain, errorChain, wasRecordedAs } from "../../row/how-it-ended.js";
 import { hasFinalStatus, hasStatus } from "../../row/states.js";
@@ -13,19 +14,16 @@ import {
   presentProgress,
   readProgress,
 } from "../progress/sql.js";
-import { OUTPUT_PAGES, type OutputPage, pageValues, readPages } from "./output-pages.js";
+import { OUTPUT_PAGES, type OutputPage, pageValues, type Reader, readPages } from "./output-pages.js";
 
 /** A job to look at. */
-export interface AskedJob {
-  readonly id: number;
+export interface AskedJob extends Reader {
   /** Null if it is not known. Name and idempotency key tell the job from an earlier one of its id, once its row is gone. */
   readonly name: string | null;
   /** Its idempotency key. Null if it has none, undefined if that is not known. */
   readonly key: string | null | undefined;
   /** Whether to tell of a job that has not ended. */
   readonly wantsAll: boolean;
-  /** The position behind which its output is wanted. Undefined if none is. */
-  readonly position?: string | undefined;
 }
 
 /** A job as it stands. */
@@ -137,12 +135,15 @@ const lookText = (reads: Reads): string => `
     has_table_privilege($journal::text, 'select')
   where exists (select from found where status is null)`;
 
+const pagesText = `
+  select page from (${OUTPUT_PAGES}) as pages
+  where (select ${isLaterJob} from {jobs} as job where id = pages.job_id limit 1) is not true`;
+
 /** A job's output is stored no later than its outcome. So in one snapshot, a job that has ended has all of it. */
 const withOutput = (look: string): string => `
   select look.*, null as page from (${look}) as look
   union all
-  select null, null, null, page from (${OUTPUT_PAGES}) as pages
-  where (select ${isLaterJob} from {jobs} as job where id = pages.job_id::bigint limit 1) is not true`;
+  select null, null, null, page from (${withoutJit(pagesText, "page")}) as pages`;
 
 const LOOK_AT_JOBS = statementByShape<Reads>(
   ({ journal, createdAt, errors, output }) =>
