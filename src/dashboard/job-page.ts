@@ -88,7 +88,7 @@ async function detailsOf(
   return names.length === 0 ? [] : admin.getStepDetails(db, id, { names, maxValueBytes });
 }
 
-const NO_OUTPUT: StoredOutput = { chunks: [], moreChunks: 0, lines: [], earlierLines: 0 };
+const NO_OUTPUT: StoredOutput = { chunks: [], moreChunks: 0, isCut: false, lines: [], earlierLines: 0 };
 
 /** A job that has never begun has written nothing. */
 const outputOf = async ({ admin, db }: PageRequest, job: StoredJobDetails): Promise<StoredOutput> =>
@@ -145,11 +145,11 @@ const section = (title: string, content: Part): Markup =>
   html`<details class="part-of-job" id="${title.toLowerCase()}" open><summary><h2>${title}</h2></summary>${content}</details>`;
 
 /** The output and the log. Chunks that are all texts are shown as the text that they make. */
-function written(request: PageRequest, { chunks, moreChunks, lines, earlierLines }: StoredOutput): Markup {
+function written(request: PageRequest, { chunks, moreChunks, isCut, lines, earlierLines }: StoredOutput): Markup {
   const text = chunks.every((chunk) => typeof chunk === "string")
     ? chunks.join("")
     : chunks.map((chunk) => JSON.stringify(chunk)).join("\n");
-  const output = html`${textBlock(text, PAYLOAD_CHARACTERS)}${moreChunks > 0 && html`<p class="none">And ${quantity(moreChunks)} chunks more.</p>`}`;
+  const output = html`${textBlock(text, PAYLOAD_CHARACTERS)}${moreChunks > 0 && html`<p class="none">And ${quantity(moreChunks)} chunks more.</p>`}${isCut && html`<p class="none">The job has written more than its output may hold.</p>`}`;
   const log = html`${earlierLines > 0 && html`<p class="none">And ${quantity(earlierLines)} earlier lines.</p>`}${logList(request, lines, true)}`;
   return html`${request.showPayloads && chunks.length + moreChunks > 0 && section("Output", output)}
 ${lines.length + earlierLines > 0 && section("Log", log)}`;

@@ -3,6 +3,7 @@
 import { ALL_MEANINGS } from "../admin/report/change-meanings.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup, verbatim } from "./html.js";
+import { REFRESH_SCRIPT } from "./live-script.js";
 import type { AppName, Page, Paths } from "./request.js";
 import { STYLE } from "./style.js";
 import { capital } from "./widgets.js";
