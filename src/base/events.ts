@@ -110,6 +110,7 @@ export type QueueEvent =
   | (EventAttempt & { readonly type: "job.started" })
   | (EventAttempt & {
       readonly type: "job.done";
+      /** How long the handler ran, or a durable function from its first step to its end. */
       readonly durationMs: number;
       /**
        * `handler` if the handler ran, `already_processed` if the effect of its key was already

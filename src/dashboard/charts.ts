@@ -110,7 +110,7 @@ function ranChart({ slices, ...sum }: JobActivity, period: ActivityPeriod): Mark
     height: high(retried),
   }));
   return figure(slices, period, {
-    title: `Jobs each ${SLICE_NAMES[period]}`,
+    title: `Per ${SLICE_NAMES[period]}`,
     totals: (["done", "failed", "retried"] as const).map(
       (kind) =>
         (kind === "done" || sum[kind] > 0) &&
@@ -139,7 +139,7 @@ function timesChart(
   const { slices, [which]: times } = job;
   const halfMs = Math.max(...slices.map((slice) => slice[which]?.p99 ?? 0)) / 2;
   const [unit, unitMs] = UNITS.find(([, eachMs]) => halfMs > 0.8 * eachMs) ?? ["ms", 1];
-  const half = roundUp(halfMs / unitMs);
+  const half = unit === "ms" ? roundUp(halfMs) : roundUp((10 * halfMs) / unitMs) / 10;
   const barsAt = (percentile: "median" | "p99"): readonly Bar[] =>
     slices.map((slice) => {
       const height = heightOf(slice[which]?.[percentile] ?? 0, HEIGHT / 2 / (half * unitMs));

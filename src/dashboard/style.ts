@@ -50,7 +50,7 @@ h2 { font-size: 14px; margin: 28px 0 8px; }
 p { margin: 0 0 12px; max-width: 75ch; }
 .none { color: var(--soft); }
 table + .none, ul + .none { margin-top: 8px; }
-.workers th:first-child { width: 16em; }
+.workers th:first-child { width: min(16em, 35vw); }
 .notice { background: var(--tint); border-left: 3px solid var(--link); padding: 8px 12px; }
 .remark { border-left: 3px solid var(--warn); padding-left: 10px; margin-bottom: 8px; }
 
@@ -66,7 +66,7 @@ dd { margin: 0; }
 .figures a { color: inherit; }
 .narrow { display: none; }
 
-table { width: 100%; border-collapse: collapse; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+table { width: 100%; border-collapse: collapse; background: var(--card); outline: 1px solid var(--line); outline-offset: -1px; border-radius: 6px; }
 th, td { padding: 7px 10px; text-align: left; vertical-align: top; }
 thead th { color: var(--soft); font-size: 12px; font-weight: 500; }
 tbody tr { border-top: 1px solid var(--line); }
@@ -78,7 +78,8 @@ tbody th { font-weight: 600; }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
 .queue { min-width: 120px; }
-.tenant { min-width: 72px; }
+.tenant { min-width: 6em; }
+.limits th:first-child { min-width: 6em; }
 .limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
 .limits div + div { margin-top: 8px; }
 .limits .whole { font-style: italic; font-weight: 400; }
@@ -153,8 +154,8 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .narrow { display: block; }
   header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
   .app { flex: 1; }
-  header nav { order: 1; flex: 1 0 100%; justify-content: space-between; gap: 0 4px; font-size: 12px; }
-  header a { padding: 12px 0 10px; }
+  header nav { order: 1; flex: 1 0 100%; gap: 0 18px; padding: 4px 0; }
+  header a { padding: 6px 0 4px; }
   .figures { grid-template-columns: repeat(3, 1fr); }
   .figures div:nth-child(4) { border-left: 0; }
   .figures div:nth-child(n + 4) { border-top: 1px solid var(--line); }
@@ -170,7 +171,7 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .activity h3 small { display: inline; }
   figcaption .title { width: 100%; }
   .stuck li { align-items: start; }
-  .filter label { flex: 1 0 40%; }
-  .filter input { flex: 1; width: 0; }
+  .filter label { flex: 1 0 40%; flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
+  .filter label input[name] { width: 100%; font-size: 16px; }
 }
 ${RUN_STYLE}`;

@@ -48,10 +48,10 @@ test("the dashboard does the same, and shows a limit key as text", async () => {
   await hold("<i>");
   const browser = browse(room);
   const { text, body } = await browser.get();
-  expect(text).toContain("queue llm: of each key 7 at once");
+  expect(text).toContain("whole queue llm llm changed: of each key 7 at once Reset");
   expect(body).not.toContain("<i>");
   const ended = await browser.post("", { action: "end-hold", name: "llm", key: "<i>" });
   expect(ended.text).toContain("No longer held.");
   const reset = await browser.post("", { action: "reset-limit", name: "llm" });
-  expect(reset.text).not.toContain("Holds and changed limits");
+  expect(reset.text).not.toContain("Limit key");
 });

@@ -19,13 +19,15 @@ async function insertRan(name: string, done: number, hoursAgo = 1): Promise<void
   );
 }
 
-test("the overview tells what ran, how long it waited and took, with a picture of each", async () => {
+test("the overview tells what ran, how long it waited and took, each with a chart that has a scale", async () => {
   await insertRan("report", 1_200);
   const browser = browse(room);
   expect((await browser.get()).text).toContain("Hour Day Week Nothing ran in the last hour.");
   const { text, body } = await browser.get("?period=day");
+  expect(text).toContain("report default Per hour 1,200 done 3 failed 40 retried 1.2K 600 0 600 ");
+  expect(text).toContain("Waited 1 ms median 1 ms p99 2 ms 1 ms 0 ");
   expect(text).toMatch(
-    /report default 1,200 done 3 failed 40 retried waited 1 ms 99th 1 ms took \d+ ms 99th \d+ ms/,
+    /Took 99 ms median 99 ms p99 100 ms 50 ms 0 \w{3} \d\d:00 \w{3} \d\d:00 UTC/,
   );
   expect(body.match(/<svg class="chart"/g)).toHaveLength(3);
   expect(body).toContain('<a href="./queue/?period=day#activity" aria-current="true">Day</a>');
@@ -57,7 +59,8 @@ test("the bars have the heights of their numbers: done stands on the line, error
     return [...path.matchAll(/v([\d.]+)/g)].map(([, height]) => Number(height));
   };
   const [first = 0, second = 0] = heightsOf("done");
-  expect(first / second).toBeCloseTo(0.5, 1);
+  // The scale goes up to 1,000, which is 32 above the baseline.
+  expect([first, second]).toEqual([16, 32]);
   const tops = [...body.matchAll(/<path class="(?:failed|retried)" d="M[\d.]+ ([\d.]+)/g)];
   expect(tops.map(([, top]) => Number(top) > 32)).toEqual([true, true]);
 });

@@ -42,9 +42,7 @@ describe("the overview", () => {
   test("says who waits for whose places", async () => {
     await room.rows(fullKey("<b>acme", 3));
     const { text } = await browse(room).get();
-    expect(text).toContain(
-      "Limit keys whose jobs wait for places: &quot;&lt;b&gt;acme&quot; in queue sync: 2 of 2 run, 3 wait",
-    );
+    expect(text).toContain("&lt;b&gt;acme sync sync 2 at once 2 of 2 3");
   });
 
   test("says so where it has not counted all", async () => {

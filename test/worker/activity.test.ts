@@ -16,6 +16,7 @@ const queue = createQueue({
     fails: defineJob({ payload }),
     snoozes: defineJob({ payload }),
     sleeps: defineJob({ payload }),
+    falters: defineJob({ payload, backoff }),
     hangs: defineJob({ payload, backoff, timeoutMs: 50, maxAttempts: 1 }),
   }),
 });
@@ -50,6 +51,12 @@ const start = async (db = room.db) => {
       },
       sleeps: async ({ step }) => {
         await step.sleep("nap", { seconds: 0.1 });
+      },
+      falters: async ({ job, step }) => {
+        await step.sleep("day", { days: 1 });
+        await step("second try", () => {
+          if (job.attempt === 1) throw new Error("not yet");
+        });
       },
       hangs: () => new Promise<undefined>(() => undefined),
     },
@@ -89,6 +96,27 @@ test("each way in which an attempt can end counts as the manual says", async () 
     fails: [0, 1, 0],
     hangs: [0, 1, 0],
   });
+});
+
+test("a durable function is timed once, from its first step to its end", async () => {
+  const worker = await start();
+  const [{ id = 0 } = {}] = await enqueue("falters");
+  await room.spy.next("job.waits");
+  await room.rows(
+    "update queue_steps set started_at = started_at - interval '1 day', due_at = due_at - interval '1 day'",
+  );
+  await admin.runNow(room.db, id);
+  const { durationMs } = await room.spy.next("job.done");
+  await worker.stop({ gracePeriodMs: 0 });
+  const [ran] = await admin.activity(room.db, { period: "week" });
+  expect(ran).toMatchObject({ done: 1, retried: 1 });
+  expect(durationMs / 86_400_000).toBeCloseTo(1, 2);
+  expect((ran?.tookMs?.median ?? 0) / 86_400_000).toBeCloseTo(1, 0);
+  expect(
+    await room.rows(
+      "select sum(times)::int as timed from queue_activity, unnest(took) as times where minutes = 1",
+    ),
+  ).toEqual([{ timed: 1 }]);
 });
 
 test("it tells since when jobs were due, and how long their handlers ran", async () => {

@@ -24,6 +24,7 @@ export const queue = createQueue({
     "write-report": defineJob({
       payload: z.object({ topic: z.string() }),
       result: z.object({ url: z.string() }),
+      output: z.string(),
       queue: "reports",
       maxAttempts: 1,
     }),
@@ -57,6 +58,9 @@ function thrown(error: Error): Error {
 
 const after = <T>(ms: number, value: T): Promise<T> => sleep(ms, value);
 
+const TEXT =
+  "Most of the 1,284 accounts ask for the same three things: exports that run by themselves, roles for guests, and a search that finds old reports. The 37 that left named exports first.";
+
 const FILES = ["interviews", "tickets", "survey", "contracts", "usage", "scan-0042"];
 
 /** @param pictured Resolves when the pictures are taken. The jobs that are to be seen running wait for it. */
@@ -68,14 +72,16 @@ export const handlersOf = (
   const isFirstTry = (what: string): boolean => !tried.has(what) && tried.add(what).has(what);
 
   return defineHandlers(queue, db, {
-    "write-report": async ({ job, payload: { topic }, step }) => {
+    "write-report": async ({ job, payload: { topic }, step, output, log }) => {
       const files = await step("find documents", () =>
         after(
           450,
           FILES.map((name) => `${name}.pdf`),
         ),
       );
+      log.info("Found the documents", { count: files.length });
       const query = async () => {
+        log.info("Asking the warehouse", { table: "accounts" });
         await sleep(600);
         if (isFirstTry(topic)) throw thrown(new Error("The warehouse answered 503"));
         return { accounts: 1_284, churned: 37, quarter: "Q3" };
@@ -91,9 +97,10 @@ export const handlersOf = (
       await step("draft an outline", () => after(900, ["Summary", "Findings", "What to do next"]));
       await step.waitFor("approved", topic, { days: 3, as: "approval" });
       await step("write the report", async () => {
-        await sleep(1_400);
+        log.info("Calling the model", { model: "large" });
+        for (const word of TEXT.split(/(?<= )/)) output.write(await after(30, word));
         if (REPORTS[topic] === "failed")
-          throw thrown(new Error("The prompt has 212,400 tokens, and the model takes 200,000"));
+          throw thrown(new Error("The model has closed the connection"));
         if (REPORTS[topic] === "running") await pictured;
       });
       return step("publish", () => after(300, { url: `https://example.com/reports/${job.id}` }));

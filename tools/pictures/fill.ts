@@ -3,6 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import { createAdmin } from "drizzle-queue/admin";
+import { createScheduler } from "drizzle-queue/scheduler";
 import { createWorker } from "drizzle-queue/worker";
 import { type Fate, handlersOf, queue, REPORTS } from "./app.js";
 
@@ -51,7 +52,22 @@ export async function fill(db: Database): Promise<Scene> {
   await earlier.stop();
   await db.execute(MAKE_UP_THE_PAST);
 
-  const workers = [await start(), await start()];
+  const scheduler = createScheduler({
+    queue,
+    db,
+    instrumentation: [],
+    schedules: {
+      "weekly digest": { job: "send-email", cron: "0 8 * * MON", payload: { n: 0 }, ...of("acme") },
+      "nightly sync": {
+        job: "sync-contacts",
+        cron: "30 2 * * *",
+        payload: { n: 0 },
+        ...of("acme"),
+      },
+    },
+  });
+  await scheduler.start();
+  const running = [scheduler, await start(), await start()];
   await admin.setLimit(db, { queue: "sync", limitKey: "acme" }, { running: 5 });
   await enqueue(db, "sync-contacts", { from: 1_000, counts: [240, 31, 12] });
   await enqueue(db, "send-email", { from: 300, counts: [12, 9, 4], delayMs: 3_600_000 });
@@ -60,7 +76,7 @@ export async function fill(db: Database): Promise<Scene> {
     reports,
     async [Symbol.asyncDispose]() {
       end();
-      await Promise.all(workers.map((worker) => worker.stop()));
+      await Promise.all(running.map((each) => each.stop()));
     },
   };
 }

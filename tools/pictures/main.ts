@@ -59,27 +59,27 @@ const pages = {
   running: "jobs?status=running",
   failed: "jobs?status=failed",
   "limit-key": "jobs?status=queued&queue=sync&limitKey=initech",
+  schedules: "schedules",
   activity: "activity?period=day&queue=mail&name=send-email",
 };
 
 const isWanted = (picture: string): boolean =>
   folder === undefined ? picture in OF_MANUAL : picture.includes(word);
 
-for (const [name, address] of Object.entries(pages))
-  for (const [look, options] of Object.entries(LOOKS)) {
+for (const [look, options] of Object.entries(LOOKS)) {
+  const page = await browser.newPage(options);
+  const { width } = options.viewport;
+  for (const [name, address] of Object.entries(pages)) {
     const picture = `${name}-${look}`;
     if (!isWanted(picture)) continue;
-    const page = await browser.newPage(options);
     await page.goto(`${origin}/${address}`);
-    const { width } = options.viewport;
-    const height = folder === undefined ? OF_MANUAL[picture] : undefined;
+    // The window is as high as the page, or a bar that sticks to its edge would stand in the middle.
+    const wholeHeight = Number(await page.evaluate("document.body.scrollHeight"));
+    const most = folder === undefined ? OF_MANUAL[picture] : undefined;
+    await page.setViewportSize({ width, height: Math.min(wholeHeight, most ?? wholeHeight) });
     const path = join(folder ?? "docs/pictures", `${picture}.png`);
-    await page.screenshot({
-      path,
-      fullPage: true,
-      ...(height && { clip: { x: 0, y: 0, width, height } }),
-    });
+    await page.screenshot({ path });
     const isTooWide = Number(await page.evaluate("document.documentElement.scrollWidth")) > width;
     process.stdout.write(`${path}${isTooWide ? ": wider than its window" : ""}\n`);
-    await page.close();
   }
+}

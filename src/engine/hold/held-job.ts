@@ -63,6 +63,8 @@ export class HeldJob {
   progress: StoredProgress | undefined;
   /** Whether its handler has taken a step in this run. */
   isDurable = false;
+  /** How long before this run its first step began, in milliseconds. 0 if no earlier run has recorded one. */
+  earlierMs = 0;
   /** Called when its handler takes the first step of this run. */
   onDurable: (() => void) | undefined;
   /** Where the app's transaction that completes the job stands; `unknown`: its COMMIT got no answer. */

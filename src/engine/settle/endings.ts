@@ -200,8 +200,8 @@ function written(
   };
 }
 
-const durationOf = ({ startedAtMs }: HeldJob): number =>
-  startedAtMs === 0 ? 0 : Math.round(monotonicMs() - startedAtMs);
+const durationOf = ({ startedAtMs, earlierMs }: HeldJob): number =>
+  startedAtMs === 0 ? 0 : Math.round(earlierMs + monotonicMs() - startedAtMs);
 
 function eventErrorOf(held: HeldJob, thrown: unknown): EventError {
   const { step } = held.stepsOf(thrown);

@@ -58,7 +58,7 @@ export interface Activity {
   readonly retried: number;
   /** From when a job was due until its handler was called. Null if no handler ran. */
   readonly waitedMs: TypicalTimes | null;
-  /** How long the handler ran. Null if none did. */
+  /** How long the handler ran, or a durable function from its first step to its end. Null if none did. */
   readonly tookMs: TypicalTimes | null;
 }
 

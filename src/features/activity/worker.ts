@@ -3,6 +3,7 @@ import { mayHaveBeenSent } from "../../db/connection.js";
 import { isAnswered } from "../../db/sql-errors.js";
 import type { ClaimedJob } from "../../engine/claim/answer.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
+import type { HeldJob } from "../../engine/hold/held-job.js";
 import { ENDINGS } from "../../engine/settle/endings.js";
 import { addActivity, bucketOf, type MinuteActivity, sumUpActivity, TIME_BUCKETS } from "./sql.js";
 
@@ -116,12 +117,18 @@ export function activityWorker(
       if (held === undefined || held.startedAtMs === 0) return;
       // Nor was one called for a job that got its slot too late.
       if (held.abortReason?.code === "START_DEADLINE_MISSED") return;
-      const { startedAtMs, tookMs } = held;
-      countIn(tally.took, tookMs ?? monotonicMs() - startedAtMs);
+      const { startedAtMs } = held;
+      countTook(tally.took, held, countsAs === "retried");
       // A job that was recovered had begun before.
       if (!job.isRecovered) countIn(tally.waited, clock.at(startedAtMs) - dueMs(job));
     },
   };
+}
+
+/** A durable function is timed once, from its first step to its end. */
+function countTook(counts: number[], held: HeldJob, goesOn: boolean): void {
+  const { isDurable, earlierMs, startedAtMs, tookMs = monotonicMs() - startedAtMs } = held;
+  if (!(isDurable && goesOn)) countIn(counts, earlierMs + tookMs);
 }
 
 function countIn(counts: number[], ms: number): void {

@@ -275,7 +275,8 @@ export class KnownSteps {
     const { statements } = this.#parts;
     const steps = await this.#send(statements.load, { attempt: this.#held.job });
     if (steps === undefined) throw this.#lost();
-    const { ended, waits, startId } = steps;
+    const { ended, waits, startId, ageMs = 0 } = steps;
+    this.#held.earlierMs = Math.max(0, ageMs - (monotonicMs() - this.#held.startedAtMs));
     for (const step of ended.filter(({ kind }) => !isWait(kind))) this.#noteLoaded(step);
     this.#waits.noteEnded(ended.filter(({ kind }) => isWait(kind)));
     this.#waits.noteLoaded(waits);

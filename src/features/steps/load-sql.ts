@@ -45,6 +45,8 @@ export interface JobSteps {
   readonly startId: number;
   /** How long the function of the longest step took, in milliseconds; 0 without any. */
   readonly longestMs: number;
+  /** How long ago the first step began, in milliseconds. @default 0 */
+  readonly ageMs?: number;
 }
 
 /** Reads the rows of the steps that have ended, in the order of their ends. Sorted here, since the values may be large. */
@@ -75,6 +77,7 @@ function readJobSteps(found: readonly Row[]): JobSteps {
     waits: rows.filter(({ kind }) => isWait(kind)).map(readWait),
     startId: Math.max(0, ...starts.map(({ id }) => Number(id))),
     longestMs: Math.max(0, ...rows.map(({ took }) => Number(took ?? 0))),
+    ageMs: Math.max(0, ...rows.map(({ age }) => Number(age ?? 0))),
   };
 }
 
@@ -100,7 +103,8 @@ const LOAD_STEPS = statement(
     select id::text, kind, name, position, races_lost, ended_at is null as open,
       case when position is not null then ${valueText} end as value,
       date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
-      case when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took
+      case when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took,
+      case when kind <> 'start' then date_part('epoch', statement_timestamp() - started_at) * 1000 end as age
     from {steps} as step where job_id = job.id and ${isOwnStep("step", "job.id")} offset 0
   ) as step on true`,
 );
