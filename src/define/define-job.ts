@@ -60,6 +60,12 @@ export type MustBeJson<S extends Schema> =
     ? unknown
     : { readonly __payloadMustBeJson: JsonCheck<SchemaInput<S>> };
 
+/** The same check of what a schema gives. Readers get that as it is stored. */
+type MustGiveJson<W> =
+  SchemaOutput<W> extends JsonCheck<SchemaOutput<W>>
+    ? unknown
+    : { readonly __outputMustBeJson: "drizzle-queue: readers get a chunk as JSON; use a string or a number" };
+
 /** The options of {@link defineJob}. */
 export interface JobSpec<S extends Schema, R extends Schema | undefined, T extends string = string>
   extends JobSettings,
@@ -233,7 +239,7 @@ export function defineJob<
 >(
   spec: JobSpec<S, undefined, T> & {
     readonly result?: undefined;
-    readonly output?: W;
+    readonly output?: W & MustGiveJson<W>;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
@@ -251,7 +257,7 @@ export function defineJob<
 >(
   spec: JobSpec<S, R, T> & {
     readonly result: R & MustBeJson<R>;
-    readonly output?: W;
+    readonly output?: W & MustGiveJson<W>;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;

@@ -26,6 +26,7 @@ const places = [
       "public.queue_journal",
       "public.queue_limits",
       "public.queue_messages",
+      "public.queue_output",
       "public.queue_processed_keys",
       "public.queue_schedules",
       "public.queue_steps",

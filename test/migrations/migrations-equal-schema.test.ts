@@ -9,6 +9,7 @@ import {
   queueControls,
   queueJobs,
   queueJournal,
+  queueOutput,
   queueLimits,
   queueMessages,
   queueProcessedKeys,
@@ -35,6 +36,7 @@ const tables = {
   queueMessages,
   queueActivity,
   queueJournal,
+  queueOutput,
 };
 const projectFolder = fileURLToPath(new URL("../..", import.meta.url));
 const migrationsFolder = join(projectFolder, "drizzle");

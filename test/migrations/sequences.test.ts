@@ -29,6 +29,7 @@ test("every number that the tables draw has 64 bits, in its sequence and in its 
       "queue_activity",
       "queue_jobs",
       "queue_messages",
+      "queue_output",
       "queue_processed_keys",
       "queue_steps",
       "queue_user_schedules",

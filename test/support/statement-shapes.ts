@@ -27,6 +27,7 @@ const ALL_ENTRIES = { id: null, names: null, key: null, tags: null, beforeMs: nu
 /** Shapes, by the name of the constant that defines their statement. */
 export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   COMPLETE_BATCH: BOTH,
+  WRITE_OUTPUT: BOTH,
   END_WAITS: BOTH,
   ENQUEUE_CHILDREN: [[], ["perKey", "limited", "far", "expiring", "context", "traced"]],
   FIND_IDS: ["idempotency", "ordering"],

@@ -32,7 +32,7 @@ test("what wraps a handler may hand on a copy of its context, signal and all", a
   await worker.start();
   await room.spy.next("job.done");
   expect(seen).toEqual([
-    ["commit", "defer", "job", "payload", "progress", "signal", "step"],
+    ["commit", "defer", "job", "log", "output", "payload", "progress", "signal", "step"],
     { to: "Ada" },
     "copy",
     false,

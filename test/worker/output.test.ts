@@ -399,6 +399,8 @@ describe("runHandler", () => {
     // @ts-expect-error -- A chunk is a string.
     const end = await runHandler({ ...job, handlers: { tell: ({ output }) => output.write(1) } });
     expect(end).toMatchObject({ kind: "retry", error: { code: "INVALID_PAYLOAD" } });
+    // @ts-expect-error -- Readers would get a string.
+    defineJob({ ...settings, output: z.object({ at: z.date() }) });
     expectTypeOf(end.output).toEqualTypeOf<readonly string[] | undefined>();
   });
 

@@ -174,7 +174,8 @@ const PRUNE_OUTPUT = statement(
     ))
     returning id
   )
-  select (select job_id::text from writer where nth = ${MOST_JOBS}) as last, (select count(*) from deleted)::int as deleted`,
+  select (select job_id::text from writer where nth = ${MOST_JOBS}) as last, (select count(*) from deleted)::int as deleted,
+    (select count(*) from writer) > 0 as has_rows`,
 );
 
 /**
@@ -186,9 +187,9 @@ export async function pruneOutput(
   executor: Executor,
   tables: TableNames,
   after: number,
-): Promise<{ readonly after: number; readonly goesOn: boolean }> {
+): Promise<{ readonly after: number; readonly goesOn: boolean; readonly hasRows: boolean }> {
   const [row] = await executor.run(PRUNE_OUTPUT(tables, { after }));
   const [last, deleted] = [Number(row?.["last"] ?? 0), Number(row?.["deleted"])];
-  if (deleted === MOST_ROWS) return { after, goesOn: true };
-  return { after: last, goesOn: last > 0 && deleted > 0 };
+  if (deleted === MOST_ROWS) return { after, goesOn: true, hasRows: true };
+  return { after: last, goesOn: last > 0 && deleted > 0, hasRows: row?.["has_rows"] === true };
 }

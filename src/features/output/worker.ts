@@ -5,6 +5,7 @@ import { sqlState } from "../../db/sql-errors.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { RunOutput } from "../../engine/hold/run-output.js";
+import type { Pruner } from "../../engine/prune/pruning.js";
 import { RunWriter, type WriterParts } from "./run-writer.js";
 import { type Flush, loadOutput, mayUseOutput, pruneOutput, writeOutput } from "./sql.js";
 
@@ -50,13 +51,15 @@ export function outputWorker(
   let refusal: { readonly error: unknown; readonly untilMs: number } | undefined;
   const unlessRefused = <T>(send: () => Promise<T>): Promise<T> =>
     refusal && monotonicMs() < refusal.untilMs ? Promise.reject(refusal.error) : send();
+  /** A worker that has found no row prunes again only once it writes. Other writers see to their own rows. */
+  let mayHaveRows = true;
   const write = createGathering(
     (flushes: readonly Flush[]) => writeOutput(connections.main, tables, flushes),
     ({ rows }) => rows.reduce((sum, row) => sum + `${row.chunks}`.length + `${row.log}`.length, 0),
   );
   const writers = createWriters({
     load: (attempt) => unlessRefused(() => loadOutput(connections.main, tables, attempt)),
-    write: (flush) => unlessRefused(() => write(flush)),
+    write: (flush) => unlessRefused(() => write(flush)).finally(() => (mayHaveRows = true)),
     writeIn: (executor, flush) => writeOutput(executor, tables, [flush], true),
     onCancelled: (held) => inContext(() => held.phase === "running" && cancel(held)),
     onError(error) {
@@ -66,17 +69,17 @@ export function outputWorker(
       report("output", error);
     },
   });
-  return {
-    ...writers,
-    prunes({ connection, isStopped }) {
-      let after = 0;
-      return [
-        async () => {
-          let goesOn = await mayUseOutput(connection, tables, "select", "delete");
-          while (goesOn && !isStopped())
-            ({ after, goesOn } = await pruneOutput(connection, tables, after));
-        },
-      ];
-    },
+  let mayPrune = false;
+  let after = 0;
+  const prune = async ({ connection, isStopped }: Pruner): Promise<void> => {
+    if (!mayHaveRows) return;
+    mayPrune ||= await mayUseOutput(connection, tables, "select", "delete");
+    mayHaveRows = mayPrune;
+    for (let goesOn = mayPrune; goesOn && !isStopped(); ) {
+      const pruned = await pruneOutput(connection, tables, after);
+      mayHaveRows = after > 0 || pruned.hasRows;
+      ({ after, goesOn } = pruned);
+    }
   };
+  return { ...writers, prunes: (pruner) => [() => prune(pruner)] };
 }

@@ -7,6 +7,7 @@ import {
   queueExtrasSql,
   queueJobs,
   queueJournal,
+  queueOutput,
   queueLimits,
   queueMessages,
   queueProcessedKeys,
@@ -24,6 +25,7 @@ import {
   plainControls,
   plainJobs,
   plainJournal,
+  plainOutput,
   plainLimits,
   plainMessages,
   plainProcessedKeys,
@@ -64,6 +66,7 @@ describe("createQueueTables", () => {
       queueMessages,
       queueActivity,
       queueJournal,
+      queueOutput,
     ];
     expect(Object.values(tables).flatMap(namesOf)).toEqual(exported.flatMap(namesOf));
     expect(exported.map((table) => getTableConfig(table).name)).toEqual([
@@ -78,6 +81,7 @@ describe("createQueueTables", () => {
       "queue_messages",
       "queue_activity",
       "queue_journal",
+      "queue_output",
     ]);
   });
 
@@ -181,6 +185,7 @@ describe("the declared types of the tables", () => {
     [queueMessages, plainMessages],
     [queueActivity, plainActivity],
     [queueJournal, plainJournal],
+    [queueOutput, plainOutput],
   ])("are those of the columns that are there", (table, plain) => {
     const shape = (of: PgTable) =>
       Object.fromEntries(
