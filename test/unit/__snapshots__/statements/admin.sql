@@ -1201,6 +1201,14 @@ from (
   when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
   context,
   case
+  when status = 'running'
+  and progress #> '{steps,run}' = to_jsonb(lease_version) then (
+    select json_agg(
+      json_build_object('name', noted ->> 'name', 'startedMs', (progress ->> 'stepsAtMs')::float8 - (noted ->> 'forMs')::float8)
+    )
+    from pg_catalog.jsonb_array_elements(progress #> '{steps,named}') as noted
+  ) end as running_steps,
+  case
   when jsonb_typeof(error_history) = 'array' then error_history end as errors
   from {jobs} as job
   where id = $id::bigint
@@ -1434,6 +1442,7 @@ from (
     $kind::bigint is null
     or hashtextextended(left(regexp_replace(split_part(coalesce( … 342 characters as in count_tagged_jobs) = $kind::bigint
   )
+  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
 ) as job
 
 -- list_ended_jobs
@@ -1513,8 +1522,9 @@ from (
     ) as walked
     where status = $status::text
     and ($name::text is null or name = $name::text)
-    and ($queue::text is null or queue = $queue::text)
     and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+    and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
+    and ($queue::text is null or queue = $queue::text)
     limit $limit::int
   )
   select to_json(page)::text as job, null as last
@@ -1845,8 +1855,9 @@ from (
     ) as walked
     where status = $status::text
     and ($name::text is null or name = $name::text)
-    and ($queue::text is null or queue = $queue::text)
     and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+    and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
+    and ($queue::text is null or queue = $queue::text)
     limit $limit::int
   )
   select to_json(page)::text as job, null as last
@@ -2006,6 +2017,7 @@ from (
   and status = $status::text
   and ($name::text is null or name = $name::text)
   and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
   union all
   select id
   from {jobs}
@@ -2015,6 +2027,7 @@ from (
   and status = $status::text
   and ($name::text is null or name = $name::text)
   and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+  and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
 ) as job
 
 -- list_open_jobs
@@ -2094,8 +2107,9 @@ from (
     ) as walked
     where status = $status::text
     and ($name::text is null or name = $name::text)
-    and ($queue::text is null or queue = $queue::text)
     and ($kind::bigint is null or hashtextextende … 402 characters as in list_ended_job_ids)
+    and ($limit_key::text is null or coalesce(fair_key, limit_key) = $limit_key::text)
+    and ($queue::text is null or queue = $queue::text)
     limit $limit::int
   )
   select to_json(page)::text as job, null as last
@@ -2165,6 +2179,11 @@ or exists (select from {workers} where $queue::text = any(queues)) as known,
   select count(pg_notify('{channel}', 'controls'))
   from (select from {workers} where seen_at > statement_timestamp() - interval '30 seconds' limit 1) as worker
 ) as notified
+
+-- read_contexts
+select id::text as id, context::text as context
+from {jobs}
+where id = any($ids::text::bigint[])
 
 -- read_families
 select null::text as jobs, null::text as parents, null::text as transaction
@@ -3148,6 +3167,7 @@ select json_object_agg(
 )::text as access
 from unnest($keys::text::text[], $tables::text::text[]) as listed (key, name)
 cross join lateral (select case when key <> 'schedules' then pg_get_serial_sequence(name, 'id') end as sequence) as owned
+where key <> 'output' or to_regclass(name) is not null
 
 -- server_facts
 select to_json(facts)::text as facts

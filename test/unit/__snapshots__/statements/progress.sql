@@ -72,7 +72,12 @@ free as materialized (
 ),
 written as (
   update {jobs} as job
-  set progress = (select by_id from reported) -> id::text
+  set progress = (
+    select coalesce(case when not report ? 'run' then job.progress end, '{}') || report || case
+    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000)
+    else '{}' end
+    from (select (select by_id from reported) -> job.id::text as report) as own
+  )
   where id = any(array(select id from free))
 )
 select string_agg(id::text, ',') as busy

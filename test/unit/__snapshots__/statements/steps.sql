@@ -932,6 +932,122 @@ left join lateral (
   where id = item.job_id
 ) as circle on true
 
+-- get_step_details
+select null::text as details
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select json_build_object(
+    'kind',
+    case
+    when kind in ('error', 'retry') then 'step'
+    else kind end,
+    'name',
+    case
+    when kind = 'error' then substr(name, strpos(name, ' ') + 1)
+    else name end,
+    'given',
+    case
+    when kind in ('step', 'message')
+    and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
+    'tries',
+    case
+    when kind in ('error', 'retry') then value -> 'tries' end,
+    'triedUntil',
+    date_part('epoch', case kind when 'retry' then started_at else ended_at end) * 1000,
+    'family',
+    case
+    when children is not null then (
+      with found as materialized (
+        select listed.id,
+        place,
+        created_at,
+        started_at,
+        finished_at,
+        coalesce(child.status, ended ->> 'status', 'deleted') as status,
+        coalesce(last_error, ended ->> 'error') as last_error
+        from rows
+        from (
+          unnest((step.children ->> 'ids')::bigint[]),
+          jsonb_array_elements_text(step.children -> 'keys'),
+          jsonb_array_elements((step.value #>> '{}')::jsonb)
+        ) with ordinality as listed(id, key, ended, place)
+        left join lateral (
+          select status, created_at, started_at, finished_at, last_error
+          from {jobs}
+          where id = listed.id
+          and (
+            parent_id = step.id
+            or (
+              name = (select step.children ->> 'name')
+              and listed.key is not null
+              and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
+            )
+          ) is true
+          limit 1
+        ) as child on true
+      )
+      select json_build_object(
+        'counts',
+        (
+          select json_object_agg(status, jobs)
+          from (select status, count(*) as jobs from found group by status) as counted
+        ),
+        'first',
+        (
+          select json_agg(
+            json_build_object(
+              'id',
+              id,
+              'status',
+              status,
+              'createdAt',
+              date_part('epoch', created_at) * 1000,
+              'startedAt',
+              date_part(
+                'epoch',
+                least(
+                  started_at,
+                  (
+                    select min(own.started_at)
+                    from {steps} as own
+                    where own.job_id = child.id and own.started_at >= child.created_at
+                  )
+                )
+              ) * 1000,
+              'finishedAt',
+              date_part('epoch', finished_at) * 1000,
+              'lastError',
+              left(last_error, 300)
+            )
+            order by array_position(array['failed', 'cancelled', 'deleted', 'running', 'queued', 'done'], status), place
+          )
+          from (
+            select *
+            from found
+            order by array_position(array['failed', 'cancelled', 'deleted', 'running', 'queued', 'done'], status), place
+            limit 20
+          ) as child
+        )
+      )
+    ) end
+  )::text as details
+  from {steps} as step
+  where job_id = $job_id::bigint
+  and kind <> 'start'
+  and not (
+    (
+      coalesce(step.job_created_at, step.ended_at, step.started_at) < (select created_at from {jobs} where id = $job_id::bigint limit 1)
+    ) is true
+  )
+  and case
+  when kind = 'error' then substr(name, strpos(name, ' ') + 1)
+  else name end = any($names::text::text[])
+  and (kind <> 'error' or value ? 'tries')
+) as uncompiled
+limit 1000000
+
 -- list_message_waits
 select null::text as waits
 from (select generate_series(1, 1000000000000000) where (select false)) as nothing
@@ -1010,186 +1126,186 @@ from (
 limit 1000000
 
 -- list_steps
-select json_build_object(
-  'steps',
-  (
-    select coalesce(
-      json_agg(
-        json_build_object(
-          'kind',
-          case kind
-          when 'error' then 'step'
-          when 'retry' then 'sleep'
-          else kind end,
-          'name',
-          case
-          when kind = 'error' then substr(name, strpos(name, ' ') + 1)
-          else name end,
-          'message',
-          message,
-          'key',
-          key,
-          'hasFailed',
-          has_failed
-          or kind = 'error',
-          'extras',
-          json_strip_nulls(
-            case
-            when kind in ('error', 'retry') then json_build_object(
-              'attempts',
-              value -> 'attempts',
-              'error',
-              json_build_object(
-                'name',
-                value #> '{error,name}',
-                'message',
-                left(value #>> '{error,message}', 500),
-                'code',
-                value #> '{error,code}'
-              ),
-              'hasLost',
-              nullif((kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null), false)
-            )
-            when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)
-            and races_lost is null then json_build_object('isUnreached', true)
-            when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then json_build_object('hasLost', true)
-            when tenant is not null
-            and ended_at is null then json_build_object('tenant', tenant) end
-          ),
-          'startedAt',
-          date_part('epoch', started_at) * 1000,
-          'dueAt',
-          date_part('epoch', due_at) * 1000,
-          'endedAt',
-          date_part('epoch', ended_at) * 1000,
-          'valueBytes',
-          case
-          when kind in ('step', 'message')
-          and value is not null then pg_column_size(value)
-          else 0 end,
-          'given',
-          case
-          when kind in ('step', 'message')
-          and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
-          'children',
-          case
-          when children is not null then jsonb_build_object(
+select null::text as found
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select json_build_object(
+    'steps',
+    (
+      select coalesce(
+        json_agg(
+          json_build_object(
+            'kind',
+            case kind
+            when 'error' then 'step'
+            when 'retry' then 'sleep'
+            else kind end,
             'name',
-            children ->> 'name',
-            'count',
-            (step.children ->> 'count')::int,
-            'open',
             case
-            when ended_at is null
-            or (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then (
-              select count(*)
-              from (
-                select open.id, open.status
-                from rows
-                from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
-                cross join lateral (
-                  select id, status
-                  from {jobs}
-                  where id = listed.id
-                  and (
-                    parent_id = step.id
-                    or (
-                      name = (select step.children ->> 'name')
-                      and listed.key is not null
-                      and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
-                    )
-                  ) is true
-                  and finished_at is null
-                  limit 1
-                ) as open
-              ) as open
-            )
-            else 0 end,
-            'first',
-            coalesce(
+            when kind = 'error' then substr(name, strpos(name, ' ') + 1)
+            else name end,
+            'message',
+            message,
+            'key',
+            key,
+            'hasFailed',
+            has_failed
+            or kind = 'error',
+            'extras',
+            json_strip_nulls(
               case
-              when (step.children ->> 'count')::int <= 20 then (
-                select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+              when kind in ('error', 'retry') then json_build_object(
+                'attempts',
+                value -> 'attempts',
+                'error',
+                json_build_object(
+                  'name',
+                  value #> '{error,name}',
+                  'message',
+                  left(value #>> '{error,message}', 500),
+                  'code',
+                  value #> '{error,code}'
+                ),
+                'hasLost',
+                nullif((kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null), false)
+              )
+              when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null)
+              and races_lost is null then json_build_object('isUnreached', true)
+              when (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then json_build_object('hasLost', true)
+              when tenant is not null
+              and ended_at is null then json_build_object('tenant', tenant) end
+            ),
+            'startedAt',
+            date_part('epoch', started_at) * 1000,
+            'dueAt',
+            date_part('epoch', due_at) * 1000,
+            'endedAt',
+            date_part('epoch', ended_at) * 1000,
+            'valueBytes',
+            case
+            when kind in ('step', 'message')
+            and value is not null then pg_column_size(value)
+            else 0 end,
+            'given',
+            case
+            when kind in ('step', 'message')
+            and pg_column_size(value) <= $value_bytes::int then jsonb_build_array(value) end,
+            'children',
+            case
+            when children is not null then jsonb_build_object(
+              'name',
+              children ->> 'name',
+              'count',
+              (step.children ->> 'count')::int,
+              'open',
+              case
+              when ended_at is null
+              or (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then (
+                select count(*)
                 from (
-                  select listed.id,
-                  place,
-                  coalesce(
-                    child.status,
-                    (
-                      select ended ->> 'status'
-                      from jsonb_array_elements((value #>> '{}')::jsonb) as ended
-                      where ended -> 'id' = to_jsonb(listed.id)
-                    ),
-                    'deleted'
-                  ) as status
+                  select open.id, open.status
                   from rows
                   from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
-                  left join lateral (
-                    select status
+                  cross join lateral (
+                    select id, status
                     from {jobs}
                     where id = listed.id
-                    and (parent_id = step.id or ( name = (select  … 161 characters as in list_steps) is true
+                    and (parent_id = step.id or ( name = (select  … 161 characters as in get_step_details) is true
+                    and finished_at is null
                     limit 1
-                  ) as child on true
-                ) as child
+                  ) as open
+                ) as open
               )
-              when ended_at is not null
-              and not (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then (
-                select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
-                from (
-                  select (entry ->> 'id')::bigint as id, entry ->> 'status' as status, place
-                  from jsonb_array_elements((value #>> '{}')::jsonb) with ordinality as listed(entry, place)
-                  order by entry ->> 'status' = 'done', place
-                  limit 20
-                ) as child
-              )
-              else (
-                select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
-                from (
-                  select id, status, id as place
+              else 0 end,
+              'first',
+              coalesce(
+                case
+                when (step.children ->> 'count')::int <= 20 then (
+                  select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
                   from (
-                    select open.id, open.status
+                    select listed.id,
+                    place,
+                    coalesce(
+                      child.status,
+                      (
+                        select ended ->> 'status'
+                        from jsonb_array_elements((value #>> '{}')::jsonb) as ended
+                        where ended -> 'id' = to_jsonb(listed.id)
+                      ),
+                      'deleted'
+                    ) as status
                     from rows
                     from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
-                    cross join lateral (select id, status from {jobs} where id = … 258 characters as in list_steps) as open
-                    order by id
+                    left join lateral (
+                      select status
+                      from {jobs}
+                      where id = listed.id
+                      and (parent_id = step.id or ( name = (select  … 161 characters as in get_step_details) is true
+                      limit 1
+                    ) as child on true
+                  ) as child
+                )
+                when ended_at is not null
+                and not (kind in ('sleep', 'message', 'jobs', 'retry') and ended_at is not null and position is null) then (
+                  select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+                  from (
+                    select (entry ->> 'id')::bigint as id, entry ->> 'status' as status, place
+                    from jsonb_array_elements((value #>> '{}')::jsonb) with ordinality as listed(entry, place)
+                    order by entry ->> 'status' = 'done', place
                     limit 20
-                  ) as open
-                ) as child
-              ) end,
-              '[]'
-            )
-          ) end
-        )
-        order by rank, position, kind <> 'error', id
-      ),
-      '[]'
-    )
-    from (
-      select *,
-      coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
-      from {steps} as step
-      where job_id = $job_id::bigint
+                  ) as child
+                )
+                else (
+                  select jsonb_agg(jsonb_build_object('id', id, 'status', status) order by status = 'done', place)
+                  from (
+                    select id, status, id as place
+                    from (
+                      select open.id, open.status
+                      from rows
+                      from (unnest((step.children ->> 'ids')::bigint[]), jsonb_array_elements_text(step.children -> 'keys')) with ordinality as listed(id, key, place)
+                      cross join lateral (select id, status from {jobs} where id = … 258 characters as in list_steps) as open
+                      order by id
+                      limit 20
+                    ) as open
+                  ) as child
+                ) end,
+                '[]'
+              )
+            ) end
+          )
+          order by rank, position, kind <> 'error', id
+        ),
+        '[]'
+      )
+      from (
+        select *,
+        coalesce(position, case when ended_at is not null then max(position) over (order by ended_at) end) as rank
+        from {steps} as step
+        where job_id = $job_id::bigint
+        and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
+        and (ended_at is null or not $only_open::boolean)
+        and case kind
+        when 'start' then false
+        when 'retry' then position is null
+        when 'error' then ended_at is not null
+        else true end
+      ) as step
+    ),
+    'parent',
+    (
+      select json_build_object('id', parent.id, 'name', parent.name, 'status', parent.status, 'isWaiting', step.ended_at is null)
+      from {jobs} as job
+      join {steps} as step on step.id = job.parent_id
+      join {jobs} as parent on parent.id = step.job_id
+      where job.id = $job_id::bigint
       and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
-      and (ended_at is null or not $only_open::boolean)
-      and case kind
-      when 'start' then false
-      when 'retry' then position is null
-      when 'error' then ended_at is not null
-      else true end
-    ) as step
-  ),
-  'parent',
-  (
-    select json_build_object('id', parent.id, 'name', parent.name, 'status', parent.status, 'isWaiting', step.ended_at is null)
-    from {jobs} as job
-    join {steps} as step on step.id = job.parent_id
-    join {jobs} as parent on parent.id = step.job_id
-    where job.id = $job_id::bigint
-    and not (( coalesce(step.job_created_at, step.end … 138 characters as in deliver_messages)
-    and (job.id = any((step.children ->> 'ids')::bigint[])) is not false
-  )
-)::text as found
+      and (job.id = any((step.children ->> 'ids')::bigint[])) is not false
+    )
+  )::text as found
+) as uncompiled
+limit 1000000
 
 -- load_steps
 with item as materialized (
