@@ -13,6 +13,7 @@ import { constrained, functions, roundTrips } from "./far-benchmarks.js";
 import { idle } from "./idle-benchmark.js";
 import { lateCommits, latencyIdle, latencyLoaded, punctuality } from "./latency-benchmarks.js";
 import { memory, memoryOfPeers } from "./memory-benchmark.js";
+import { output } from "./output-benchmark.js";
 import { polls } from "./polls-benchmark.js";
 import { processes } from "./processes-benchmark.js";
 import { relay } from "./relay-benchmark.js";
@@ -73,6 +74,7 @@ export const BENCHMARKS: readonly Planned[] = [
   plan(drainTenants, 50_000, 2, 2.5),
   plan(fairTurns, 0, 1, 1.5),
   plan(answers, 0, 5, 0.6),
+  plan(output, 100_000, 1, 1.6),
   plan(dashboardPages, 100_000, 5, 2.5),
   plan(memory, 100_000, 1, 1.7),
   plan(snapshot, 0, 1, 5.6),

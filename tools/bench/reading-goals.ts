@@ -3,6 +3,7 @@ import type { Figure } from "./benchmark.js";
 import { BY_TAG, ON_REQUEST, ROWS_PER_JOB } from "./dashboard-benchmark.js";
 import type { Goal } from "./goals.js";
 import { asFigure, cellOf, type Outcome } from "./outcomes.js";
+import { CANCEL_DIRECT, CANCEL_POOLED, MANY_STREAMS } from "./output-benchmark.js";
 
 /** What it may cost to look at jobs, and to wait for them. */
 export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
@@ -30,7 +31,21 @@ export const readingGoals = (outcomes: readonly Outcome[]): readonly Goal[] => [
     atMost: 20,
     measured: asFigure(cellOf(outcomes, "answers", FIRST_SECOND, "statements/s")),
   },
+  ...OUTPUT_GOALS.map(([what, row, column, atMost]) => ({
+    what,
+    unit: column === "p99, ms" ? "ms" : "statements/s",
+    atMost,
+    measured: asFigure(cellOf(outcomes, "output", row, column)),
+  })),
 ];
+
+const OUTPUT_GOALS = [
+  ["from `output.write` to 1,000 readers of 200 jobs, p99", MANY_STREAMS, "p99, ms", 150],
+  ["the worker of these jobs", MANY_STREAMS, "statements/s, writing", 50],
+  ["the process of these readers", MANY_STREAMS, "statements/s, reading", 50],
+  ["from a cancel to the handler's `signal`, p99", CANCEL_DIRECT, "p99, ms", 300],
+  ["the same through PgBouncer, while it writes output", CANCEL_POOLED, "p99, ms", 1_000],
+] as const;
 
 /** A run with a smaller table says nothing about the goal. */
 const slowestPage = (

@@ -1,0 +1,168 @@
+import { once } from "node:events";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { migrate } from "drizzle-orm/node-postgres/migrator";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createWorker } from "drizzle-queue/worker";
+import pg from "pg";
+import { z } from "zod";
+import { hasPgBouncer, startPgBouncer } from "../../test/connections/pgbouncer.js";
+import { type Bench, type Benchmark, figure, percentile, type Result } from "./benchmark.js";
+import { runOnce } from "./child.js";
+import { CHUNK_MS, type OutputFigures, type OutputTask } from "./output-contender.js";
+
+const here = fileURLToPath(new URL(".", import.meta.url));
+const DATABASE = "output";
+const SECONDS = 8;
+/** So many of `--jobs` make one job that writes. */
+const JOBS_PER_WRITER = 500;
+const OURS = "dist/contenders/output.js";
+const DBOS = "peers/dbos-output.js";
+
+/** The labels of the rows that have goals. */
+export const MANY_STREAMS = "write to reader, 200 jobs and 1,000 readers: drizzle-queue";
+export const CANCEL_DIRECT = "cancel to signal, direct";
+export const CANCEL_POOLED = "cancel to signal, through PgBouncer";
+
+type Row = Result["rows"][number];
+type Load = Omit<OutputTask, "urls">;
+
+/** How soon output reaches its readers, and a cancel its handler. */
+export const output: Benchmark = {
+  name: "output",
+  title: "Output that streams, and a cancel",
+  async run(bench): Promise<Result> {
+    const jobs = Math.ceil(bench.jobs / JOBS_PER_WRITER);
+    const seconds = Math.min(SECONDS, bench.seconds);
+    const many = { jobs, readers: 5 * jobs, seconds };
+    const few = { jobs: 5, readers: 5, seconds };
+    const { server } = bench;
+    await server.query(
+      "postgres",
+      "create role writer superuser login password 'bench'; create role reader superuser login password 'bench'",
+    );
+    const rows = [
+      await stream(bench, "drizzle-queue", OURS, many),
+      await stream(bench, "DBOS", DBOS, many),
+      await stream(bench, "DBOS, ten chunks in a write", DBOS, { ...many, gatherMs: 9 * CHUNK_MS }),
+      await stream(bench, "drizzle-queue", OURS, few),
+      await stream(bench, "DBOS", DBOS, few),
+      ...(await cancels(bench, Math.ceil(jobs / 2))),
+    ];
+    await server.drop(DATABASE);
+    await server.query("postgres", "drop role writer, reader");
+    return {
+      columns: [
+        "p50, ms",
+        "p99, ms",
+        "chunks read, %",
+        "statements/s, writing",
+        "statements/s, reading",
+      ],
+      rows,
+      notes: [
+        `Each job writes ${1_000 / CHUNK_MS} chunks a second in a step, once for ${seconds} s. One process runs the jobs, and another all readers. A chunk's time begins when it is due, so a writer that falls behind is not spared. Chunks that have not come 1.5 s after the last one was due are left out of the times. Statements are counted by pg_stat_statements.`,
+        "DBOS has a pool of 40 in each process, and its readers listen for notifications. Each of its writes is committed when it returns, which `output.write` does not promise.",
+        `A cancel is measured from the call of \`admin.cancel\`. The jobs run at once and write as above, and one is cancelled every ${CANCEL_MS} ms.`,
+      ],
+    };
+  },
+};
+
+async function stream(bench: Bench, name: string, module: string, load: Load): Promise<Row> {
+  const { server } = bench;
+  const label = `write to reader, ${load.jobs} jobs and ${load.readers.toLocaleString("en")} readers: ${name}`;
+  bench.progress(label);
+  await server.drop(DATABASE);
+  await server.create(DATABASE);
+  await server.query(
+    DATABASE,
+    `create extension pg_stat_statements; alter database ${DATABASE} set pg_stat_statements.track = 'top'`,
+  );
+  const watcher = server.urlOf(DATABASE);
+  const urlOf = (username: string): string =>
+    Object.assign(new URL(watcher), { username, password: "bench" }).href;
+  const urls = { writer: urlOf("writer"), reader: urlOf("reader"), watcher };
+  const found = await runOnce<OutputFigures>("output-process.js", [
+    join(here, module),
+    JSON.stringify({ ...load, urls } satisfies OutputTask),
+  ]);
+  const { p50, p99, percentRead, writerStatements, readerStatements } = found;
+  const values = [p50, p99, percentRead, writerStatements, readerStatements];
+  return { label, cells: values.map((value) => figure([value])) };
+}
+
+/** The time between two cancels, in milliseconds. It divides none of the worker's intervals. */
+const CANCEL_MS = 67;
+
+const queue = createQueue({
+  jobs: { answer: defineJob({ payload: z.object({ writes: z.boolean() }), output: z.string() }) },
+});
+
+async function cancels({ server, progress }: Bench, count: number): Promise<readonly Row[]> {
+  await server.drop(DATABASE);
+  await server.create(DATABASE);
+  const row = async (label: string, url: string, writes: boolean): Promise<Row> => {
+    progress(label);
+    const sorted = (await cancelEach(url, count, writes)).toSorted((a, b) => a - b);
+    const times = [0.5, 0.99].map((share) => figure([percentile(sorted, share)]));
+    return { label, cells: [...times, "", "", ""] };
+  };
+  const direct = await row(CANCEL_DIRECT, server.urlOf(DATABASE), true);
+  if (!hasPgBouncer()) return [direct];
+  const { url, stop } = await startPgBouncer(server.urlOf(DATABASE), 10);
+  try {
+    return [
+      direct,
+      await row(CANCEL_POOLED, url, true),
+      await row(`${CANCEL_POOLED}, without output`, url, false),
+    ];
+  } finally {
+    await stop();
+  }
+}
+
+/** Runs jobs, and cancels one after the other. @returns How long each cancel took to its signal, in milliseconds. */
+async function cancelEach(url: string, count: number, writes: boolean): Promise<number[]> {
+  const pool = new pg.Pool({ connectionString: url });
+  const db = drizzle(pool);
+  await migrate(db, { migrationsFolder: "drizzle" });
+  const items = Array.from({ length: count }, () => ({
+    name: "answer" as const,
+    payload: { writes },
+  }));
+  await db.transaction((tx) => queue.enqueueMany(tx, items));
+  const signals = new Map<number, AbortSignal>();
+  const worker = createWorker({
+    queue,
+    db,
+    concurrency: count,
+    instrumentation: { event: () => undefined },
+    handlers: {
+      async answer({ job, payload, signal, output: chunks }) {
+        signals.set(job.id, signal);
+        for (;;) {
+          if (payload.writes) chunks.write("a word ");
+          await sleep(CHUNK_MS, undefined, { signal });
+        }
+      },
+    },
+  });
+  await worker.start();
+  while (signals.size < count) await sleep(CANCEL_MS);
+  const admin = createAdmin({ queue });
+  const cancel = async ([id, signal]: [number, AbortSignal], nth: number): Promise<number> => {
+    await sleep(nth * CANCEL_MS);
+    const beganMs = performance.now();
+    const aborted = once(signal, "abort").then(() => performance.now() - beganMs);
+    while ((await admin.cancel(db, id)) === "busy");
+    return aborted;
+  };
+  const tookMs = await Promise.all([...signals].map(cancel));
+  await worker.stop();
+  await pool.end();
+  return tookMs;
+}

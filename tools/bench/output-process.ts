@@ -1,0 +1,77 @@
+/** Runs jobs that write output by one library, and their readers in a second process of this program. */
+import { fork } from "node:child_process";
+import { once } from "node:events";
+import process from "node:process";
+import { setTimeout as sleep } from "node:timers/promises";
+import pg from "pg";
+import { percentile } from "./benchmark.js";
+import { clockMs } from "./clock.js";
+import {
+  CHUNK_MS,
+  type OutputContender,
+  type OutputFigures,
+  type OutputOptions,
+  type OutputTask,
+} from "./output-contender.js";
+
+const [program = "", modulePath = "", given = "{}", idList] = process.argv.slice(1);
+const { urls, jobs, readers, seconds, gatherMs } = JSON.parse(given) as OutputTask;
+const { open } = (await import(modulePath)) as { open(options: OutputOptions): OutputContender };
+const CHUNKS = (seconds * 1_000) / CHUNK_MS;
+/** How long readers have to make their connections, and to get the last chunks, in milliseconds. */
+const SPARE_MS = 1_500;
+
+const STATEMENTS = `
+  select sum(calls) filter (where userid = 'writer'::regrole)::float8 / $1 as "writerStatements",
+    sum(calls) filter (where userid = 'reader'::regrole)::float8 / $1 as "readerStatements"
+  from pg_stat_statements`;
+
+async function write(): Promise<OutputFigures> {
+  let begin = (_atMs: number): void => {};
+  const begun = new Promise<number>((resolve) => {
+    begin = resolve;
+  });
+  /** Like a language model, it does not wait for a slow writer: a chunk's time is when it was due. */
+  async function* model(): AsyncGenerator<string> {
+    const firstMs = (await begun) + Math.random() * CHUNK_MS;
+    for (let nth = 0; nth < CHUNKS; nth += 1) {
+      const dueMs = firstMs + nth * CHUNK_MS;
+      if (dueMs > clockMs()) await sleep(Math.ceil(dueMs - clockMs()));
+      yield dueMs.toFixed(1);
+    }
+  }
+  const ids = await open({ url: urls.writer, gatherMs }).write(jobs, model);
+  const reader = fork(program, [modulePath, given, JSON.stringify(ids)]);
+  await once(reader, "message");
+  const watcher = new pg.Client({ connectionString: urls.watcher });
+  await watcher.connect();
+  await watcher.query("select pg_stat_statements_reset()");
+  begin(clockMs());
+  await sleep(seconds * 1_000);
+  const { rows } = await watcher.query(STATEMENTS, [seconds]);
+  await sleep(SPARE_MS);
+  reader.send("end");
+  const [delays] = await once(reader, "message");
+  return { ...delays, ...rows[0] };
+}
+
+async function read(ids: readonly string[]): Promise<Partial<OutputFigures>> {
+  const contender = open({ url: urls.reader });
+  await contender.openReader();
+  const delaysMs = new Float64Array(readers * CHUNKS);
+  let count = 0;
+  for (let nth = 0; nth < readers; nth += 1)
+    void contender.read(ids[nth % ids.length] ?? "", (chunk) => {
+      delaysMs[count++] = clockMs() - Number(chunk);
+    });
+  await sleep(SPARE_MS);
+  process.send?.("ready");
+  await once(process, "message");
+  const sorted = Array.from(delaysMs.subarray(0, count).toSorted());
+  const percentRead = (100 * count) / delaysMs.length;
+  return { p50: percentile(sorted, 0.5), p99: percentile(sorted, 0.99), percentRead };
+}
+
+process.once("disconnect", () => process.exit());
+const figures = idList === undefined ? await write() : await read(JSON.parse(idList));
+process.send?.(figures, () => process.exit());

@@ -1,0 +1,52 @@
+import { DBOS } from "@dbos-inc/dbos-sdk";
+
+const KEY = "reply";
+
+/** @param {import("../output-contender.js").OutputOptions} options */
+export function open({ url, gatherMs = 0 }) {
+  const launch = (executorID) => {
+    DBOS.setConfig({
+      name: "bench",
+      applicationVersion: "1",
+      // With the same id, the readers' process would recover the writers' workflows.
+      executorID,
+      systemDatabaseUrl: url,
+      // Readers may use half of it.
+      systemDatabasePoolSize: 40,
+      logLevel: "warn",
+    });
+    return DBOS.launch();
+  };
+
+  /** From a step, a write is not checkpointed, which is cheaper than from the workflow. */
+  const writeAll = async (chunks) => {
+    let gathered = [];
+    for await (const chunk of chunks) {
+      gathered.push(chunk);
+      // The time of the chunks counts, so a writer that is behind gathers as many.
+      if (chunk - gathered[0] < gatherMs - 1) continue;
+      await DBOS.writeStream(KEY, gathered);
+      gathered = [];
+    }
+    if (gathered.length > 0) await DBOS.writeStream(KEY, gathered);
+  };
+
+  return {
+    async write(count, model) {
+      const answer = DBOS.registerWorkflow(
+        () => DBOS.runStep(() => writeAll(model()), { name: "reply" }),
+        { name: "answer" },
+      );
+      await launch("writer");
+      const start = () => DBOS.startWorkflow(answer)();
+      const handles = await Promise.all(Array.from({ length: count }, start));
+      return handles.map(({ workflowID }) => workflowID);
+    },
+    // Not DBOSClient: that does not listen, and polls once a second.
+    openReader: () => launch("reader"),
+    async read(id, onChunk) {
+      for await (const chunks of DBOS.readStream(id, KEY))
+        for (const chunk of chunks) onChunk(chunk);
+    },
+  };
+}
