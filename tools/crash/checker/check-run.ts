@@ -22,6 +22,7 @@ import { idlenessIsCheap } from "./invariants/idleness.js";
 import { deletedJobsAreJournaled } from "./invariants/journal.js";
 import { placesAreKept } from "./invariants/limits.js";
 import { linesAreKept } from "./invariants/ordering.js";
+import { outputIsTheHoldersOwn, outputIsWhatCounted } from "./invariants/output.js";
 import { exitsAreOurs, logsAreClean, nobodyIsDeaf, nothingIsStranded } from "./invariants/peace.js";
 import { holdsAreKept, ratesAreKept } from "./invariants/rates.js";
 import {
@@ -89,7 +90,7 @@ const INVARIANTS: readonly Invariant[] = [
   childrenAreHeard,
 ];
 
-/** These are about steps, rates and holds that 0.2.0 does not have, so a fleet of two versions has none of them. */
+/** These are about steps, rates, holds and output that 0.2.0 does not have, so a fleet of two versions has none of them. */
 const OF_ONE_VERSION: readonly Invariant[] = [
   handledErrorsStay,
   triesAreCounted,
@@ -97,6 +98,8 @@ const OF_ONE_VERSION: readonly Invariant[] = [
   roundsAreApart,
   ratesAreKept,
   holdsAreKept,
+  outputIsWhatCounted,
+  outputIsTheHoldersOwn,
 ];
 
 const OF_TWO_VERSIONS: readonly Invariant[] = [

@@ -189,6 +189,18 @@ export interface StepEntry {
   readonly leaseMs: number;
 }
 
+/** A row of output or log, and how its job was when the row was written. */
+export interface OutputEntry {
+  readonly jobId: number;
+  readonly version: number;
+  readonly who: string;
+  /** The chunks replace all from this place on. Null if the row has only lines of the log. */
+  readonly from: number | null;
+  readonly chunks: readonly string[] | null;
+  readonly jobVersion: number | null;
+  readonly status: string | null;
+}
+
 /** What a step has written in its transaction. */
 export interface StepEffectEntry {
   readonly jobId: number;

@@ -8,6 +8,7 @@ import type {
   FinalState,
   JobRow,
   OrderRow,
+  OutputEntry,
   RatedClaim,
   StepEffectEntry,
   StepEntry,
@@ -39,6 +40,11 @@ export const stepsQuery = `
 export const stepEffectsQuery = `
   select job_id as "jobId", round, name, version, who, xid::text as xid from ledger.step_effects order by job_id`;
 
+/** In the order in which readers take the rows. */
+const output = `
+  select job_id as "jobId", version, who, chunks_from as from, chunks, job_version as "jobVersion", status
+  from ledger.output order by job_id, version, number`;
+
 /** Holds are read from the rows of the jobs that have snoozed, so a hold that the library has lost counts too. */
 const ratedClaims = `
   with snooze as materialized (
@@ -67,6 +73,7 @@ export async function exportLedger(client: pg.Client, folder: string): Promise<v
   await exportRows<EffectEntry>(client, join(folder, "outside.jsonl"), effectsQuery("outside"));
   await exportRows<StepEntry>(client, join(folder, "steps.jsonl"), stepsQuery);
   await exportRows<StepEffectEntry>(client, join(folder, "step-effects.jsonl"), stepEffectsQuery);
+  await exportRows<OutputEntry>(client, join(folder, "output.jsonl"), output);
   await exportRows<RatedClaim>(client, join(folder, "rated-claims.jsonl"), ratedClaims);
   await exportRows<JobRow>(client, join(folder, "jobs.jsonl"), jobs);
   await exportRows<OrderRow>(client, join(folder, "orders.jsonl"), orders);

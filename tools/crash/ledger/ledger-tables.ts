@@ -100,6 +100,21 @@ const STEPS = `
   create trigger watch_end after update on public.queue_steps for each row
     when (old.ended_at is null and new.ended_at is not null) execute function ledger.watch_steps()`;
 
+/** Keeps each row of output, who has written it, and how its job was then. */
+const OUTPUT = `
+  create table ledger.output (
+    job_id bigint not null, version int not null, number int not null, who text not null, chunks_from int, chunks json,
+    job_version int, status text);
+  create function ledger.watch_output() returns trigger language plpgsql security definer set search_path = '' as $$
+  begin
+    insert into ledger.output
+    select new.job_id, new.lease_version, new.number, coalesce(pg_catalog.current_setting('crash.who', true), 'nobody'),
+      new.chunks_from, new.chunks::json, job.lease_version, job.status
+    from (select) as one left join public.queue_jobs as job on job.id = new.job_id;
+    return null;
+  end $$;
+  create trigger watch after insert on public.queue_output for each row execute function ledger.watch_output()`;
+
 /** Keeps the limits that apps have set, and the snapshot of each claim from the queue with rates. */
 const RATES = `
   create table ledger.limits (
@@ -126,5 +141,6 @@ export async function createLedger(client: pg.Client): Promise<void> {
   await client.query(TABLES);
   await client.query(AUDIT);
   await client.query(STEPS);
+  await client.query(OUTPUT);
   await client.query(RATES);
 }

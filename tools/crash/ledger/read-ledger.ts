@@ -14,6 +14,7 @@ import type {
   FleetEntry,
   JobRow,
   OrderRow,
+  OutputEntry,
   RatedClaim,
   StepEffectEntry,
   StepEntry,
@@ -51,6 +52,7 @@ export interface Ledger {
   readonly outside: readonly EffectEntry[];
   readonly steps: readonly StepEntry[];
   readonly stepEffects: readonly StepEffectEntry[];
+  readonly output: readonly OutputEntry[];
   readonly ratedClaims: readonly RatedClaim[];
   readonly jobs: readonly JobRow[];
   readonly orderRows: readonly OrderRow[];
@@ -80,6 +82,7 @@ export function readLedger(folder: string): Ledger {
     outside: one<EffectEntry>("outside.jsonl"),
     steps: one<StepEntry>("steps.jsonl"),
     stepEffects: one<StepEffectEntry>("step-effects.jsonl"),
+    output: one<OutputEntry>("output.jsonl"),
     ratedClaims: one<RatedClaim>("rated-claims.jsonl"),
     jobs: one<JobRow>("jobs.jsonl"),
     orderRows: one<OrderRow>("orders.jsonl"),

@@ -30,6 +30,11 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
     expects: ["F1"],
   },
   {
+    name: "no fence on a flush",
+    changes: [['IS_WRITER = `id = item.id «and ${fenceOf("item.version", "item.claimed_us")}»', ""]],
+    expects: ["O2"],
+  },
+  {
     name: "a scan takes running jobs whose lease is valid",
     changes: [["((select is_on from scan) and ${IS_LOST})", "true"]],
     expects: ["F2"],
@@ -109,8 +114,11 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
     expects: ["I12", "F1", "F2"],
   },
   {
-    name: "a renewal does not tell that somebody asks for the job's end",
-    changes: [["where cancel_requested_at is not null", "where false"]],
+    name: "neither a renewal nor a look tells that somebody asks for the job's end",
+    changes: [
+      ["where cancel_requested_at is not null", "where false"],
+      ["where id = given.id and «cancel_requested_at is not null»", "false"],
+    ],
     expects: ["C1"],
     faults: ["cancel"],
   },

@@ -12,3 +12,7 @@ export const FETCH_TRIES = 2;
 
 /** How many words the step "stream" counts if nothing aborts it. */
 export const STREAM_WORDS = 20;
+
+/** The chunks that one try of a step writes. */
+export const wordsOf = (step: string, mark: string): readonly string[] =>
+  Array.from({ length: 6 }, (_, nth) => `${step} ${mark} ${nth}`);

@@ -39,6 +39,8 @@ export type OrderKind =
   | "nasty"
   /** Takes steps and waits between them, also for jobs of its own. */
   | "durable"
+  /** Writes output in its steps and between them. */
+  | "streaming"
   /** A job that a step has enqueued, and its twin that fails for good. */
   | "leaf"
   | "broken-leaf"
@@ -219,6 +221,7 @@ function mixed(level: Level, seed: number): Order[] {
       limited(level, seed),
       debounced(level, seed),
       rated(level, seed),
+      streaming(level, seed),
     )
     .map((order) => (goesBySql(level, order) ? { ...order, way: "sql" as const } : order))
     .sort((a, b) => a.atMs - b.atMs);
@@ -299,6 +302,17 @@ function rated(level: Level, seed: number): Order[] {
     const burstMs = level.calmMs + Math.round(Math.floor(index / BURST) * betweenMs);
     return { ...order, atMs: burstMs + order.atMs };
   });
+}
+
+/** Drawn by themselves too, half as many as take other steps. */
+function streaming(level: Level, seed: number): Order[] {
+  if (level.beside !== undefined) return [];
+  const random = createRandom(seed ^ 0x57ea);
+  const spanMs = level.chaosMs * 0.8;
+  const others = level.jobs + level.unwanted + level.durable + level.batched + level.limited;
+  return Array.from({ length: level.durable / 2 }, (_, index) =>
+    makeOrder(random, level, { no: others + level.rated + index + 1, kind: "streaming", spanMs }),
+  );
 }
 
 const BY_SQL: ReadonlySet<OrderKind> = new Set(["effect", "ordered", "limited", "keyless"]);

@@ -1,3 +1,5 @@
+import { CANCEL_REQUESTED } from "../../../src/engine/listen/sql.js";
+
 /** What is done at a statement. */
 export type Deed =
   /** The process is killed; the statement never arrives. */
@@ -32,8 +34,10 @@ export interface CrashPoint {
   readonly follows?: RegExp;
   /** What must have happened before, so that the statement is sent at all. */
   readonly after?: { readonly statement: RegExp; readonly deed: Deed };
-  /** Whether the worker is woken until it sends the statement. On a slow machine, each of its claims could be a scan otherwise. */
-  readonly needsWaking?: true;
+  /** The worker is notified until it sends the statement, by this text and its id. On a slow machine, each of its claims could be a scan otherwise. */
+  readonly notification?: string;
+  /** Whether a job that writes output runs too. Its steps would shift the places of other points' statements. */
+  readonly needsOutput?: true;
   /** Which statements there are depends on whether done jobs stay. */
   readonly retention?: "keep" | "delete" | "journal";
 }
@@ -159,6 +163,17 @@ export const JOURNAL_POINTS: readonly CrashPoint[] = [
   { name: "journal: prune", statement: /^prune_journal/ },
 ].map((point) => ({ ...point, by: "worker", retention: "journal" }));
 
+const FLUSHES = /^write_output/;
+
+const OUTPUT_POINTS: readonly CrashPoint[] = [
+  { name: "output: first flush", statement: FLUSHES },
+  { name: "output: a flush in mid-stream", statement: FLUSHES, nth: 7 },
+  { name: "output: flush in a commit", statement: /^with tried as/ },
+  { name: "output: load", statement: /^load_output/ },
+  { name: "output: look at the table", statement: /^may_use_output/ },
+  { name: "output: prune", statement: /^prune_output/ },
+].map((point) => ({ ...point, by: "worker", needsOutput: true }));
+
 /** Every statement that a worker or an enqueueing app sends. */
 export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "session settings", by: "worker", statement: /^set / },
@@ -177,7 +192,7 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "register worker", by: "worker", statement: /^register/ },
   { name: "unregister worker", by: "worker", statement: /^unregister/ },
   { name: "claim with scan", by: "worker", statement: /^scan/ },
-  { name: "claim", by: "worker", statement: /^(?!limited)(.*_)?claim/, needsWaking: true },
+  { name: "claim", by: "worker", statement: /^(?!limited)(.*_)?claim/, notification: "" },
   ...LIMIT_POINTS,
   ...OUTDATED_POINTS,
   { name: "old rows: look for any", by: "worker", statement: /^look_for_old_rows/ },
@@ -261,4 +276,6 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "commit of an app", by: "producer", statement: /^commit/ },
   { name: "a later commit of an app", by: "producer", statement: /^commit/, nth: 3 },
   ...JOURNAL_POINTS,
+  ...OUTPUT_POINTS,
+  { name: "look for cancels", by: "worker", statement: /^find_cancel_requests/, notification: CANCEL_REQUESTED },
 ];

@@ -158,8 +158,9 @@ async function conduct({ stage, folder, url, proxy, trap, point }: Scene): Promi
   });
   trap.attach(fleet);
   try {
+    if (point.needsOutput) await addStreamingJob(url);
     fleet.start();
-    if (point.needsWaking) await wakeUntilStruck(url, trap);
+    if (point.notification !== undefined) await notifyUntilStruck(url, trap, point.notification);
     const drainedAtMs = await quiet(url, fleet);
     const rollCall = await callRoll(fleet, proxy, "main");
     await fleet.stop(STOP_LIMIT_MS);
@@ -184,11 +185,19 @@ async function conduct({ stage, folder, url, proxy, trap, point }: Scene): Promi
   }
 }
 
-async function wakeUntilStruck(url: string, trap: PointTrap): Promise<void> {
+async function addStreamingJob(url: string): Promise<void> {
+  const client = await connectDirectly(url);
+  await client.query(`
+    insert into queue_jobs (queue, name, payload, max_attempts)
+    values ('default', 'streaming', '{"no": 1010, "kind": "streaming", "workMs": 0, "fails": 0, "text": ""}', 1000)`);
+  await client.end();
+}
+
+async function notifyUntilStruck(url: string, trap: PointTrap, text: string): Promise<void> {
   const client = await connectDirectly(url);
   const untilMs = performance.now() + POINT.quietMs;
   while (!trap.hasStruck() && performance.now() < untilMs) {
-    await client.query("select pg_notify($1, id) from queue_workers", [tableNames().channel]);
+    await client.query("select pg_notify($1, $2 || id) from queue_workers", [tableNames().channel, text]);
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
   await client.end();

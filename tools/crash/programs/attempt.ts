@@ -43,6 +43,9 @@ export interface Context {
   readonly commit: (effect: (tx: Tx) => Promise<void>) => Promise<unknown>;
   readonly step: CrashStep;
   readonly progress: (progress: { readonly note: string }) => void;
+  readonly output: { write(chunk: string): void };
+  /** 0.2.0 has none. */
+  readonly log?: { info(message: string): void };
 }
 
 /** An attempt, as the ledger tells of it. */

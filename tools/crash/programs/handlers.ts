@@ -21,6 +21,7 @@ import {
 import { batchHandler } from "./batch-handler.js";
 import { firstRound, secondRound } from "./durable-handler.js";
 import { NASTY } from "./jobs.js";
+import { writeOutput } from "./streaming-handler.js";
 
 /** One handler for each kind of job; each tells the ledger when it starts and how it ends. */
 export function createHandlers(tools: HandlerTools) {
@@ -75,6 +76,7 @@ export function createHandlers(tools: HandlerTools) {
     contested: tell(async (attempt) => {
       await attempt.commit(async (tx) => {
         await contend(attempt);
+        attempt.log?.info("This line is late.");
         await outlastLease(tx, attempt);
         await effect(tx, attempt);
       });
@@ -99,6 +101,7 @@ export function createHandlers(tools: HandlerTools) {
       await secondRound(attempt);
       await attempt.commit((tx) => effect(tx, attempt));
     }),
+    streaming: tell(writeOutput),
     leaf: tell(async ({ job, version }) => {
       const dice = randomUUID();
       const told = {

@@ -72,6 +72,8 @@ export function createCrashQueue({ name, leaseMs, beside }: Level) {
     hanging: defineJob({ ...usual, timeoutMs: 700, maxAttempts: 2, whenFailed: "echo" }),
     echo: defineJob({ ...usual, payload: z.looseObject({ payload: z.unknown().optional() }) }),
     durable: defineJob({ ...usual, priority: 3, ...(beside !== undefined && halfWithKey) }),
+    // 0.2.0 would refuse the option. Nobody orders them beside it.
+    streaming: defineJob({ ...usual, ...(beside === undefined && { output: z.string() }) }),
     leaf: defineJob({ ...usual, result: z.object({ jobId: z.number(), dice: z.string() }) }),
     // Only for a child with a key does its parent look for a deadlock.
     "broken-leaf": defineJob({ ...usual, orderingKey: key, whenFailed: "echo" }),

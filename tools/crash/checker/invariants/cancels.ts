@@ -21,15 +21,16 @@ export function requestsAreHeard({ facts }: Ledger, histories: Histories): Verdi
       inquiry.look(!wasAsked && `${job.kind} job ${job.jobId} was told that it is cancelled`);
     }
   }
+  const hasHeard = (job: JobHistory): boolean => endedEarly(job, workOfUnwanted(facts.level.leaseMs));
   const told = [...histories.values()].filter(
-    (job) => job.kind === "unwanted" && isRenewedSince(job),
+    (job) => job.kind === "unwanted" && (hasHeard(job) || isRenewedSince(job)),
   );
-  const heard = told.filter((job) => endedEarly(job, workOfUnwanted(facts.level.leaseMs))).length;
+  const heard = told.filter(hasHeard).length;
   // An answer may be lost, and its worker killed, but not most of them; of very few nothing can be said.
   if (told.length >= 3)
     inquiry.look(
       heard * 4 < told.length &&
-        `of ${told.length} attempts that were renewed after a request, ${heard} heard it`,
+        `of ${told.length} attempts that could hear a request, ${heard} heard it`,
     );
   return inquiry.verdict();
 }
@@ -41,7 +42,7 @@ function wrongOf({ jobId, kind, ending }: JobHistory, wasAsked: boolean): string
   return ending === "failed" && !isDoomed(kind) ? `${what} failed, asked to end` : undefined;
 }
 
-/** Whether the attempt that was under way at the request has renewed its lease since, which is where it hears. */
+/** Whether the attempt that was under way at the request has renewed its lease since, which is where it hears at the latest. */
 function isRenewedSince({ audit }: JobHistory): boolean {
   const request = audit.findIndex(isRequest);
   if (request < 0) return false;
