@@ -55,7 +55,13 @@ export async function buildContenders(): Promise<string> {
   } as const;
   await build({
     ...options,
-    entryPoints: ["bench-process.ts", "enqueue-process.ts", "steps-process.ts", "output-process.ts", ...contenders],
+    entryPoints: [
+      "bench-process.ts",
+      "enqueue-process.ts",
+      "steps-process.ts",
+      "output-process.ts",
+      ...contenders,
+    ],
     splitting: true,
   });
   // The same programs on each earlier release.

@@ -65,4 +65,5 @@ export function contest(proxy: Proxy, all: readonly Slot[], leaseMs: number): vo
 const CONTESTED = /^select 'contested (\d+)'$/;
 
 /** Renewals, flushes of output, and whatever settles. */
-const WORDS = /^renew|^write_output|^(journal_)?(complete|remove|discard|wait|restart|end)(_|$)(?!waits)/;
+const WORDS =
+  /^renew|^write_output|^(journal_)?(complete|remove|discard|wait|restart|end)(_|$)(?!waits)/;

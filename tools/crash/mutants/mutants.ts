@@ -31,7 +31,9 @@ export const FENCE_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "no fence on a flush",
-    changes: [['IS_WRITER = `id = item.id «and ${fenceOf("item.version", "item.claimed_us")}»', ""]],
+    changes: [
+      ['IS_WRITER = `id = item.id «and ${fenceOf("item.version", "item.claimed_us")}»', ""],
+    ],
     expects: ["O2"],
   },
   {

@@ -277,5 +277,10 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   { name: "a later commit of an app", by: "producer", statement: /^commit/, nth: 3 },
   ...JOURNAL_POINTS,
   ...OUTPUT_POINTS,
-  { name: "look for cancels", by: "worker", statement: /^find_cancel_requests/, notification: CANCEL_REQUESTED },
+  {
+    name: "look for cancels",
+    by: "worker",
+    statement: /^find_cancel_requests/,
+    notification: CANCEL_REQUESTED,
+  },
 ];

@@ -197,7 +197,10 @@ async function notifyUntilStruck(url: string, trap: PointTrap, text: string): Pr
   const client = await connectDirectly(url);
   const untilMs = performance.now() + POINT.quietMs;
   while (!trap.hasStruck() && performance.now() < untilMs) {
-    await client.query("select pg_notify($1, $2 || id) from queue_workers", [tableNames().channel, text]);
+    await client.query("select pg_notify($1, $2 || id) from queue_workers", [
+      tableNames().channel,
+      text,
+    ]);
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
   await client.end();

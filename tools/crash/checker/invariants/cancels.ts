@@ -21,7 +21,8 @@ export function requestsAreHeard({ facts }: Ledger, histories: Histories): Verdi
       inquiry.look(!wasAsked && `${job.kind} job ${job.jobId} was told that it is cancelled`);
     }
   }
-  const hasHeard = (job: JobHistory): boolean => endedEarly(job, workOfUnwanted(facts.level.leaseMs));
+  const hasHeard = (job: JobHistory): boolean =>
+    endedEarly(job, workOfUnwanted(facts.level.leaseMs));
   const told = [...histories.values()].filter(
     (job) => job.kind === "unwanted" && (hasHeard(job) || isRenewedSince(job)),
   );
