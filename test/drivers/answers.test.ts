@@ -1,12 +1,16 @@
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createWorker } from "drizzle-queue/worker";
 import { afterEach, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { createGate } from "../worker/room.js";
 import { type AppDatabase, DATABASES } from "./drivers.js";
 
 const result = z.object({ words: z.number() });
 const report = defineJob({ payload: z.string(), result, idempotencyKey: (text) => text });
-const queue = createQueue({ jobs: defineJobs({ report }) });
+const chat = defineJob({ payload: z.void(), output: z.string(), backoff: () => 0 });
+const queue = createQueue({ jobs: defineJobs({ report, chat }) });
 
 describe.each(DATABASES)("on $driver", ({ open }) => {
   let app: AppDatabase;
@@ -32,6 +36,38 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
     expect(await queue.waitForJob(db, job)).toEqual(end);
     await db.execute(sql`delete from queue_processed_keys`);
     await expect(queue.waitForJob(db, job)).rejects.toMatchObject({ code: "JOB_DELETED" });
+  });
+
+  test("a reader sees the chunks of an attempt that errors, and ends without them", async () => {
+    const { db } = app;
+    const job = await queue.enqueueNow(db, "chat", undefined);
+    const text = 'a "b" \\ \u0000 \ud83d \n ü';
+    const seen = createGate();
+    await using worker = createWorker({
+      queue,
+      db,
+      instrumentation: {},
+      handlers: {
+        report: () => ({ words: 0 }),
+        async chat({ output, log, attempt }) {
+          output.write(attempt === 1 ? "wrong" : text);
+          log.info(text);
+          await seen.opened;
+          if (attempt === 1) throw new Error("Overloaded");
+        },
+      },
+    });
+    await worker.start();
+    const chunks: string[] = [];
+    for await (const { output } of queue.watch(db, job, { showOutput: true })) {
+      chunks.splice(output.from, Infinity, ...output.chunks);
+      if (chunks.includes("wrong")) seen.open();
+    }
+    expect(chunks).toEqual([text]);
+    expect(await createAdmin({ queue }).readOutput(db, job.id)).toMatchObject({
+      chunks,
+      lines: [{ attempt: 1 }, { attempt: 2 }],
+    });
   });
 
   test("a wait ends when the app has ended its pool", async () => {

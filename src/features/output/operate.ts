@@ -4,8 +4,8 @@ import { checkInteger, MAX_INT32, refuseUnknownOptions } from "../../base/option
 import type { PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import { withoutJit } from "../../db/transaction-settings.js";
-import { findMissing, grantsOf } from "../../row/installed.js";
 import { createdAtOf } from "../results/output-pages.js";
+import { mayUseOutput } from "./sql.js";
 import type { LogLine } from "./define.js";
 
 /** A line of a job's log, as it is stored. */
@@ -92,8 +92,7 @@ export const outputAdmin = ({ tables }: AdminQueue): OutputAdmin => ({
     checkInteger("readOutput(): maxBytes", maxBytes, 0, MAX_INT32);
     const executor = executorOf("readOutput", db);
     // A refused statement would abort the caller's transaction.
-    const missing = await findMissing(executor, tables, grantsOf(["read output"]));
-    if (missing.tables.includes(`${tables.prefix}output`) || missing.grants.length > 0)
+    if (!(await mayUseOutput(executor, tables, "select")))
       return { chunks: [], moreChunks: 0, isCut: false, lines: [], earlierLines: 0 };
     const [row] = await executor.run(READ_OUTPUT(tables, { id, bytes: maxBytes }));
     return storedOutput(JSON.parse(String(row?.["output"])), maxBytes);
