@@ -5,8 +5,8 @@ import type { PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { createdAtOf } from "../results/output-pages.js";
-import { mayUseOutput } from "./sql.js";
 import type { LogLine } from "./define.js";
+import { mayUseOutput } from "./sql.js";
 
 /** A line of a job's log, as it is stored. */
 export interface StoredLogLine extends Omit<LogLine, "at" | "step"> {
