@@ -46,10 +46,10 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
     await using worker = createWorker({
       queue,
       db,
-      instrumentation: {},
+      instrumentation: { event: () => undefined },
       handlers: {
         report: () => ({ words: 0 }),
-        async chat({ output, log, attempt }) {
+        async chat({ output, log, job: { attempt } }) {
           output.write(attempt === 1 ? "wrong" : text);
           log.info(text);
           await seen.opened;

@@ -4,8 +4,8 @@ import { checkInteger, MAX_INT32, refuseUnknownOptions } from "../../base/option
 import type { PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import { withoutJit } from "../../db/transaction-settings.js";
+import type { LogLine } from "../../define/output.js";
 import { createdAtOf } from "../results/output-pages.js";
-import type { LogLine } from "./define.js";
 import { mayUseOutput } from "./sql.js";
 
 /** A line of a job's log, as it is stored. */

@@ -5,9 +5,9 @@ import type { QueueWork } from "../../base/instrumentation.js";
 import type { PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { JobMap, ResultOutput } from "../../define/job-definition.js";
+import type { ChunkOutput } from "../../define/output.js";
 import type { JobError } from "../../errors.js";
 import type { JobState, Progress } from "../../row/types.js";
-import type { ChunkOutput } from "../output/define.js";
 
 /** A job to wait for: what an enqueue has returned, or its id and name. */
 export interface JobReference<N extends string = string> {
