@@ -4,8 +4,18 @@ import { createQueue, defineJob, defineJobs, fixed, type LogLine, type TxOf } fr
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Handlers } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, describe, expect, expectTypeOf, onTestFinished, test } from "vitest";
+import {
+  afterAll,
+  afterEach,
+  beforeAll,
+  describe,
+  expect,
+  expectTypeOf,
+  onTestFinished,
+  test,
+} from "vitest";
 import { z } from "zod";
+import { examine } from "../../src/admin/doctor/examine.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { pruneOutput } from "../../src/features/output/sql.js";
@@ -55,8 +65,8 @@ function read(rows: readonly Row[]) {
 const written = async (id: number) => read(await room.rows<Row>(ROWS, [id]));
 const shows = (id: number, ...chunks: string[]) =>
   waitUntil(
-    `job ${id} shows ${chunks}`,
-    async () => `${(await written(id)).chunks}` === `${chunks}`,
+    `job ${id} shows ${chunks.join()}`,
+    async () => (await written(id)).chunks.join() === chunks.join(),
   );
 const ends = (id: number, status = "done") =>
   waitUntil(`job ${id} is ${status}`, async () => (await room.job(id))?.status === status);
@@ -253,10 +263,15 @@ test("after any mix of crashes and errors, the output is that of the tries that 
   const dice = new Map<number, () => number>();
   const counted = new Map<number, string[]>();
   let tries = 0;
-  const jobs = defineJobs({ tell: defineJob({ ...settings, maxAttempts: 99, output: z.string() }) });
+  const jobs = defineJobs({
+    tell: defineJob({ ...settings, maxAttempts: 99, output: z.string() }),
+  });
   const many = createQueue({ jobs });
   for (let seed = 1; seed <= 20; seed += 1)
-    dice.set((await many.enqueueNow(room.db, "tell", undefined)).id, createRandom(SEED * 100 + seed).next);
+    dice.set(
+      (await many.enqueueNow(room.db, "tell", undefined)).id,
+      createRandom(SEED * 100 + seed).next,
+    );
   await using worker = createWorker({
     queue: many,
     db: room.db,
@@ -286,9 +301,10 @@ test("after any mix of crashes and errors, the output is that of the tries that 
         await mishap();
         await step.sleep("nap", { seconds: 0.01 });
         const last = await step.commit("c", talk("c"));
-        await commit(async () => void (await talk("end")().then((end) => {
-          counted.set(job.id, [head, ...pair, ...pair, "middle", last, last, end, end]);
-        })));
+        await commit(async () => {
+const end = await talk("end")();
+counted.set(job.id, [head, ...pair, ...pair, "middle", last, last, end, end]);
+});
       },
     },
   });
@@ -340,6 +356,8 @@ test("without the table a log fails no job, and a worker for output does not sta
     await worker.start();
     await ends(id);
     expect((await spy.next("statement.errored")).error.code).toBe("TABLES_MISSING");
+    const { findings } = await examine(db, { admin, tables: tableNames(), isPooled: false });
+    expect(findings.filter(({ level }) => level === "error")).toEqual([]);
   } finally {
     await room.rows("alter table away rename to queue_output");
   }

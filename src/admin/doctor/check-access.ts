@@ -156,6 +156,7 @@ async function exposedObjects(
 /** A role that has one of these grants is meant for its use, since no other use needs that grant. */
 const SIGNS: readonly (readonly [use: Use, sign: Grant])[] = [
   ["run jobs", ["workers", "insert"]],
+  ["write output", ["output", "insert"]],
   ["debounce with limit keys", ["jobs", "update (limit_key)"]],
 ];
 
