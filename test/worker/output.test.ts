@@ -302,9 +302,9 @@ test("after any mix of crashes and errors, the output is that of the tries that 
         await step.sleep("nap", { seconds: 0.01 });
         const last = await step.commit("c", talk("c"));
         await commit(async () => {
-const end = await talk("end")();
-counted.set(job.id, [head, ...pair, ...pair, "middle", last, last, end, end]);
-});
+          const end = await talk("end")();
+          counted.set(job.id, [head, ...pair, ...pair, "middle", last, last, end, end]);
+        });
       },
     },
   });
