@@ -1,12 +1,20 @@
 /**
- * The demo: a report service that loses a worker on the way and no report.
+ * The demo: a report service that loses a worker on the way and no report, and an agent that loses one and no word.
  *
  * Run it by `npm run demo`. It needs no PostgreSQL: without DATABASE_URL it starts one of its own.
+ * With `npm run demo -- --open` it stays, and serves the dashboard and the page of the agent.
  */
 import process from "node:process";
 import { fileURLToPath } from "node:url";
+import { parseArgs } from "node:util";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
+import { createDashboard } from "drizzle-queue/dashboard";
+import { type KeptWorker, keepWorker } from "../agent/keep-worker.js";
+import { queue as agentQueue } from "../agent/queue.js";
+import { createRoutes } from "../agent/routes.js";
 import { openDatabase, type ThrowAwayDatabase } from "../support/open-database.js";
+import { serve } from "../support/serve.js";
+import { askAgent } from "./ask-agent.js";
 import { countReports, findProblems } from "./check-reports.js";
 import { connect, type Database } from "./database.js";
 import { type Drawn, drawWithTwoWorkers } from "./draw-with-two-workers.js";
@@ -17,11 +25,12 @@ import { queueJobs } from "./schema.js";
 import { type ReportServer, startServer } from "./server.js";
 import { writePage } from "./write-page.js";
 
+const { open } = parseArgs({ options: { open: { type: "boolean" } } }).values;
 const AIRPORTS = 16;
 const page = fileURLToPath(new URL("out/index.html", import.meta.url));
 const migrationsFolder = fileURLToPath(new URL("drizzle", import.meta.url));
 
-/** Tells the story in four steps; false when it did not end as it must. */
+/** Tells the first four steps; false when it did not end as it must. */
 async function tellStory(
   database: ThrowAwayDatabase,
   db: Database,
@@ -56,9 +65,39 @@ async function tellStory(
   const example = await showReports(db, drawn, seconds);
   const chart = await fetch(`${server.url}/reports/${example}`);
   console.log(`   GET /reports/${example}: ${chart.status}, ${chart.headers.get("content-type")}`);
-  console.log(`\nEvery report was made exactly once. It took ${seconds} s.`);
-  console.log(`Look at the charts: ${page}`);
+  console.log(`   Every report was made exactly once. It took ${seconds} s.`);
   return true;
+}
+
+/** Tells the fifth step, and stays if it was asked to; false when it did not end as it must. */
+async function showAgent(database: ThrowAwayDatabase, db: Database): Promise<boolean> {
+  console.log("\n5. An agent streams its answer, loses its worker, and waits for an approval");
+  const worker = keepWorker(database.url, () => undefined);
+  database.interrupted.addEventListener("abort", () => void worker.stop());
+  try {
+    if (!(await askAgent(db, worker))) return false;
+    console.log(`\nLook at the charts: ${page}`);
+    if (open) await stay(db, worker);
+    console.log("For the dashboard, and to ask the agent yourself: npm run demo -- --open");
+    return true;
+  } finally {
+    await worker.stop();
+  }
+}
+
+/** Serves the dashboard and the page of the agent, to this machine alone, until Ctrl-C. */
+async function stay(db: Database, worker: KeptWorker): Promise<never> {
+  const dashboard = createDashboard({
+    queue: { tables: queue.tables, jobs: { ...queue.jobs, ...agentQueue.jobs } },
+    db,
+    basePath: "/",
+    authorize: () => true,
+    showPayloads: true,
+  });
+  console.log(`The dashboard:      ${await serve(dashboard)}`);
+  console.log(`Ask the agent:      ${await serve(createRoutes(db).fetch)}`);
+  console.log(`Kill its worker:    kill -9 ${worker.current().pid}\nCtrl-C ends the demo.`);
+  return new Promise(() => undefined);
 }
 
 async function isExactlyOnce(db: Database, requested: number): Promise<boolean> {
@@ -122,7 +161,8 @@ try {
   const server = await startServer(db);
   console.log(`Server:   ${server.url}`);
   try {
-    if (!(await tellStory(database, db, server))) process.exitCode = 1;
+    const isRight = (await tellStory(database, db, server)) && (await showAgent(database, db));
+    if (!isRight) process.exitCode = 1;
   } finally {
     await server.close();
   }

@@ -50,7 +50,10 @@ describe("the demo", () => {
       /begun by worker [AB], waited for the editor, and was ended by worker B/,
       /64 requests, 64 jobs done, 64 charts\n +reports without a chart: 0, with more than one: 0/,
       /GET \/reports\/\d+: 200, image\/svg\+xml/,
-      /Every report was made exactly once\. It took \d+\.\d s\.\nLook at the charts: .+index\.html\n$/,
+      /Every report was made exactly once\. It took \d+\.\d s\./,
+      /kill -9 \d+: the worker is gone after/,
+      /"Refund \$24 for order 7\?" Approved/,
+      /The streamed text equals the committed answer\. Refunds: 1\n\nLook at the charts: .+index\.html\n/,
     ]) {
       expect(output).toMatch(part);
     }

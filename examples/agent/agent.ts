@@ -1,0 +1,66 @@
+/** An agent: a durable function with one step for each call of the model, and one for each call of a tool. */
+import { type LanguageModel, type ModelMessage, type StaticToolCall, streamText } from "ai";
+import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { FailJob } from "drizzle-queue";
+import type { HandlerFor } from "drizzle-queue/worker";
+import { z } from "zod";
+import type { queue } from "./queue.js";
+import { answers, refunds } from "./schema.js";
+
+type Run = Parameters<HandlerFor<typeof queue, "answer", NodePgDatabase>>[0];
+type ToolCall = StaticToolCall<typeof tools>;
+
+/** Stands for a call to another service. */
+const findOrder = (orderId: number) => ({ orderId, item: "teapot", cents: 2_400 });
+
+const order = z.object({ orderId: z.int32() });
+// No tool has `execute`: the SDK would run it again with each try of the model's step.
+const tools = {
+  findOrder: { description: "Looks up an order", inputSchema: order },
+  refund: { description: "Pays back", inputSchema: order.extend({ cents: z.int32().positive() }) },
+};
+
+export async function runAgent(run: Run, model: LanguageModel): Promise<void> {
+  const { payload, job, step, commit } = run;
+  const messages: ModelMessage[] = [{ role: "user", content: payload.question }];
+  let text = "";
+  for (let turn = 1; turn <= 20; turn++) {
+    const reply = await step(`model ${turn}`, () => ask(run, model, messages));
+    messages.push(...reply.messages);
+    text += reply.text;
+    if (reply.isLast) return commit((tx) => tx.insert(answers).values({ jobId: job.id, text }));
+    for (const [i, call] of reply.calls.entries()) {
+      const output = { type: "json", value: await callTool(run, call, `${turn}.${i}`) } as const;
+      messages.push({ role: "tool", content: [{ ...call, type: "tool-result", output }] });
+    }
+  }
+  throw new FailJob("The model has found no answer in 20 turns.");
+}
+
+async function ask({ output, log, signal }: Run, model: LanguageModel, prompt: ModelMessage[]) {
+  const settings = { abortSignal: signal, maxRetries: 0, onError() {} }; // the queue retries and logs
+  const stream = streamText({ model, tools, prompt, ...settings });
+  for await (const part of stream.fullStream) {
+    if (part.type === "error") throw part.error; // `textStream` would drop it
+    if (part.type === "text-delta") output.write(part.text);
+  }
+  const reason = await stream.finishReason; // throws after an abort
+  if (reason !== "stop" && reason !== "tool-calls") throw new Error(`Cut off: ${reason}`);
+  log.info("The model has replied", { tokens: (await stream.usage).totalTokens });
+  return {
+    text: await stream.text,
+    messages: (await stream.response).messages,
+    calls: await stream.staticToolCalls, // the SDK has answered invalid ones in `messages`
+    isLast: (await stream.toolCalls).length === 0,
+  };
+}
+
+async function callTool({ job, step, output }: Run, { toolName, input }: ToolCall, call: string) {
+  if (toolName === "findOrder") return step(`findOrder ${call}`, () => findOrder(input.orderId));
+  output.write({ call, asks: `Refund $${input.cents / 100} for order ${input.orderId}?` });
+  const decision = await step.waitFor("decided", `${job.id}/${call}`, { days: 1 });
+  const isApproved = decision?.isApproved ?? false;
+  output.write({ isApproved });
+  if (isApproved) await step.commit(`refund ${call}`, (tx) => tx.insert(refunds).values(input));
+  return { isRefunded: isApproved };
+}

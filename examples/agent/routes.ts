@@ -1,0 +1,36 @@
+import { readFileSync } from "node:fs";
+import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { createAdmin } from "drizzle-queue/admin";
+import { Hono } from "hono";
+import { queue } from "./queue.js";
+
+const page = readFileSync(new URL("page.html", import.meta.url), "utf8");
+const admin = createAdmin({ queue });
+
+/** The page and what it asks for. A real app checks first that the job is the visitor's own. */
+export function createRoutes<Schema extends Record<string, unknown>>(
+  db: NodePgDatabase<Schema>,
+): Hono {
+  const app = new Hono();
+  app.get("/", (c) => c.html(page));
+  app.post("/answers", async (c) => {
+    const question = new URLSearchParams(await c.req.text()).get("question") ?? "";
+    const job = await queue.enqueueNow(db, "answer", { question });
+    return c.redirect(`/?answer=${job.id}`, 303);
+  });
+  app.get("/answers/:id/events", (c) =>
+    queue.watch(db, Number(c.req.param("id")), { showOutput: true }).toResponse(c.req.raw),
+  );
+  app.post("/answers/:id/calls/:call/:decision", async (c) => {
+    const { id, call, decision } = c.req.param();
+    await db.transaction((tx) =>
+      queue.send(tx, "decided", `${id}/${call}`, { isApproved: decision === "approve" }),
+    );
+    return c.body(null, 204);
+  });
+  app.post("/answers/:id/stop", async (c) => {
+    await admin.cancel(db, Number(c.req.param("id")));
+    return c.body(null, 204);
+  });
+  return app;
+}

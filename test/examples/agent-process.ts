@@ -1,0 +1,42 @@
+/** The worker of examples/agent. If its model comes to the word of its argument, it says one wrong word and hangs. */
+import { once } from "node:events";
+import process from "node:process";
+import { wrapLanguageModel } from "ai";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { createWorker } from "drizzle-queue/worker";
+import { runAgent } from "../../examples/agent/agent.js";
+import { createModel, type ModelPart } from "../../examples/agent/model.js";
+import { queue } from "../../examples/agent/queue.js";
+import { report } from "../support/report.js";
+
+const hangsAt = `${process.argv[2]} `;
+
+const hanging = (signal: AbortSignal) =>
+  new TransformStream<ModelPart, ModelPart>({
+    async transform(part, stream) {
+      if (part.type !== "text-delta" || part.delta !== hangsAt) return stream.enqueue(part);
+      stream.enqueue({ ...part, delta: "<b>LOST</b>" });
+      await once(signal, "abort");
+      report({ type: "aborted" });
+      // As `fetch` does.
+      signal.throwIfAborted();
+    },
+  });
+
+const model = wrapLanguageModel({
+  model: createModel(5),
+  middleware: {
+    specificationVersion: "v3",
+    wrapStream: async ({ doStream, params }) => ({
+      stream: (await doStream()).stream.pipeThrough(hanging(params.abortSignal as AbortSignal)),
+    }),
+  },
+});
+
+const db = drizzle(process.env["DATABASE_URL"] ?? "");
+await createWorker({
+  queue,
+  db,
+  handlers: { answer: (run) => runAgent(run, model) },
+  instrumentation: [],
+}).start();
