@@ -15,8 +15,8 @@ const allBlocks = readPages().flatMap((page) =>
       }),
     ),
 );
-/** A block that begins with `// saas/…` is cut from that example app, which `npm run types` compiles. */
-const cuts = allBlocks.filter(({ code }) => code.startsWith("// saas/"));
+/** A block that begins with `// saas/…` or `// examples/…` is cut from that example, which `npm run types` compiles. */
+const cuts = allBlocks.filter(({ code }) => /^\/\/ (saas|examples)\//.test(code));
 const blocks = allBlocks.filter((block) => !cuts.includes(block));
 const examples = sourceFiles().flatMap(examplesIn);
 const wrong: Snippet = {
@@ -40,7 +40,8 @@ test("every block that is cut from the example app stands in its file", () => {
   expect(cuts.length).toBeGreaterThan(5);
   for (const { at, code } of cuts) {
     const [first = "", ...lines] = code.split("\n");
-    const file = readFileSync(join(projectFolder, "examples/apps", first.slice(3)), "utf8");
+    const path = first.slice(3).replace(/^saas/, "examples/apps/saas");
+    const file = readFileSync(join(projectFolder, path), "utf8");
     expect(unindented(file), at).toContain(unindented(lines.join("\n")));
   }
 });
