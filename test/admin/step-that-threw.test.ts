@@ -68,8 +68,7 @@ test("row, events, follow-up, command line and dashboard name the step that thre
   const { output } = await runCommand(["job", String(id)], { databaseUrl: room.url });
   expect(output).toContain('attempt 1, in step "<card>", ');
   const { text } = await browse(room).get(`/jobs/${id}`);
-  expect(text).toContain("Attempt 1 errored in step &lt;card&gt;");
-  expect(text).toContain("Attempt 2 in step &lt;card&gt;");
+  expect(text).toMatch(/&lt;card&gt; failed .* Declined\. Attempt 2 .* Declined\. Attempt 1 /);
 });
 
 test("an error is one group of failures, whichever step threw it, or none", async () => {

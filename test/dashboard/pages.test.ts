@@ -140,7 +140,7 @@ describe("a job", () => {
     expect(text).toContain("Attempts 3 of 10");
     expect(text).toContain("Idempotency key key 7");
     expect(text).toMatch(
-      /Attempt 2 2026-01-01 00:00:00 UTC \S+ \S+ ago Error: no paper 2 at print \(printer.ts:1:1\) Attempt 1/,
+      /Attempt 2 failed Error: no paper 2 Attempt 2, 2026-01-01 00:00:00 UTC \S+ \S+ ago at print \(printer.ts:1:1\)/,
     );
     expect(body).not.toContain("marker");
   });

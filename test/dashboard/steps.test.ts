@@ -42,9 +42,9 @@ test("a job's page shows its steps with their times, and of many jobs the first 
   const { parent, child } = await insertFamily(3_000);
   const { text, body } = await browse(room).get(`/jobs/${parent}`);
   expect(text).toMatch(/It waits for 3,000 of 3,000 jobs &quot;mail&quot;: \d+, /);
-  expect(text).toMatch(/customer done .* approval message approved, key ada timed out/);
-  expect(text).toMatch(/letters 3,000 jobs mail, 3,000 open: #\d+ queued/);
-  expect(text).toContain("and 2,980 more");
+  expect(text).toMatch(/customer done .* approval timed out .* Message approved , key ada/);
+  expect(text).toMatch(/letters 0 of 3,000 done .* mail #\d+ queued .* And 2,992 queued/);
+  expect(text).toContain("Progress 0 of 3,000");
   expect(body).toContain(`href="../jobs/${child}"`);
   expect(text).not.toContain("marker");
   expect(text).not.toContain("Due");
@@ -52,7 +52,7 @@ test("a job's page shows its steps with their times, and of many jobs the first 
 
 test("a step without jobs says so", async () => {
   const { parent } = await insertFamily(0);
-  expect((await browse(room).get(`/jobs/${parent}`)).text).toContain("letters no jobs mail");
+  expect((await browse(room).get(`/jobs/${parent}`)).text).toContain("letters no jobs");
 });
 
 test("values are shown where payloads are, unless they are large", async () => {
@@ -62,7 +62,7 @@ test("values are shown where payloads are, unless they are large", async () => {
   await room.rows(
     `update queue_steps set value = (select jsonb_agg(md5(n::text)) from generate_series(1, 10000) as n) where name = 'customer'`,
   );
-  expect((await browser.get(`/jobs/${parent}`)).text).toMatch(/customer value of [\d,]+ bytes/);
+  expect((await browser.get(`/jobs/${parent}`)).text).toMatch(/Its value of [\d,]+ bytes is too large/);
 });
 
 test("a job that a step has enqueued leads to the job that waits for it", async () => {

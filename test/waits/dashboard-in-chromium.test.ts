@@ -6,6 +6,7 @@ import type { Browser, Page } from "playwright-core";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { insertEnded, queue } from "../dashboard/fixture.js";
 import { chromiumPath, openBrowser } from "../support/browser.js";
+import { insertRun } from "../support/long-run.js";
 import { openRoom, type Room } from "../worker/room.js";
 
 let room: Room;
@@ -82,9 +83,10 @@ test.skipIf(chromiumPath === undefined)(
     const refreshed = () => page.waitForResponse((response) => response.url() === `${origin}/`);
     const before = statements;
     for (let passed = 0; passed < 60; passed += 10) {
-      const shown = await page.locator("main").elementHandle();
+      // A refresh removes what the server has not written.
+      await page.evaluate('document.querySelector("main").append(document.createElement("hr"))');
       await page.clock.runFor(10_000);
-      await shown?.waitForElementState("hidden");
+      await page.locator("main > hr").waitFor({ state: "detached" });
     }
     const sent = statements - before;
     expect(sent).toBeGreaterThan(6);
@@ -134,6 +136,33 @@ test.skipIf(chromiumPath === undefined).each([
       seen.bars.map(({ top }) => top).toSorted((a, b) => a - b),
     );
     expect(new Set(seen.bars.map(({ color }) => color)).size).toBe(3);
+    await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, the page of a run is live by itself, and keeps what is unfolded, focused and scrolled",
+  async () => {
+    const id = await insertRun(room.pool, { steps: 50, waits: 1, children: 20 });
+    const page = await open(`/jobs/${id}`, { viewport: { width: 380, height: 600 } });
+    const row = page.locator("summary", { hasText: "step 30" });
+    await row.click();
+    const place = async () => (await row.boundingBox())?.y;
+    const before = await place();
+    // The run gets so long that the row would be folded away.
+    await room.rows(
+      `insert into queue_steps (job_id, kind, name, position, started_at, ended_at)
+       select $1, 'step', 'later ' || n, 100 + n, now(), now() from generate_series(1, 50) as n`,
+      [id],
+    );
+    await page.getByText("later 50").waitFor();
+    expect(await page.getByText("more steps").count()).toBeGreaterThan(0);
+    expect(await page.evaluate(`({
+      focused: document.activeElement.textContent,
+      isOpen: document.activeElement.parentElement.open,
+      fits: document.documentElement.scrollWidth <= innerWidth,
+    })`)).toEqual({ focused: expect.stringContaining("step 30"), isOpen: true, fits: true });
+    expect(await place()).toBeCloseTo(Number(before), -1);
     await page.close();
   },
 );

@@ -4,6 +4,7 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin, type FailureGroup } from "drizzle-queue/admin";
 import { createDashboard, type Dashboard } from "drizzle-queue/dashboard";
 import { z } from "zod";
+import { insertRun } from "../../test/support/long-run.js";
 import { type Benchmark, figure, type Result } from "./benchmark.js";
 import { fillTables, RARE_NAME } from "./fill-tables.js";
 
@@ -72,14 +73,19 @@ export const dashboardPages: Benchmark = {
     bench.progress(
       `${size} rows written in ${Math.round((performance.now() - beganMs) / 1_000)} s`,
     );
+    const runs = {
+      "a run of 1,000 steps, one of which waits for 10,000 children": await insertRun(client, { steps: 999, waits: 1, children: 10_000 }),
+      "a run of 1,000 steps with 10 children each": await insertRun(client, { steps: 0, waits: 1_000, children: 10 }),
+    };
+    const ofRuns = Object.entries(runs).map(([label, id]) => [label, `/jobs/${id}`] as const);
     const { groups } = await createAdmin({ queue }).listFailures(db);
-    const dashboard = createDashboard({ queue, db, basePath: "/", authorize: () => true });
+    const dashboard = createDashboard({ queue, db, basePath: "/", authorize: () => true, showPayloads: true });
     const rows: Result["rows"][number][] = [];
-    for (const [label, path] of Object.entries(pagesOf(size, groups))) {
+    for (const [label, path] of [...Object.entries(pagesOf(size, groups)), ...ofRuns]) {
       statements = 0;
-      const runs: number[] = [];
-      for (let round = 0; round < rounds; round += 1) runs.push(await pageMs(dashboard, path));
-      rows.push({ label, cells: [figure(runs), String(Math.round(statements / rounds))] });
+      const times: number[] = [];
+      for (let round = 0; round < rounds; round += 1) times.push(await pageMs(dashboard, path));
+      rows.push({ label, cells: [figure(times), String(Math.round(statements / rounds))] });
     }
     await client.end();
     await server.drop(DATABASE);

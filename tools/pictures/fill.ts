@@ -1,4 +1,4 @@
-/** Fills a database by running the app's jobs. Only the past of the charts is made up, from what these jobs took. */
+/** Fills a database by running the app's jobs. Only the past of the charts and the length of one wait are made up. */
 import { setTimeout as sleep } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
@@ -105,13 +105,24 @@ async function runReport(db: Database, topic: string, fate: Fate): Promise<numbe
   };
   await until("message");
   if (fate === "waiting") return id;
-  await sleep(1_800);
+  await db.execute(beganEarlier(id));
   await db.transaction((tx) => queue.send(tx, "approved", topic, { by: "Grace" }, tenant));
   await until(fate);
   // The step that runs gets a bar that can be seen.
   if (fate === "running") await sleep(2_000);
   return id;
 }
+
+/** Moves all that a job has done so far into the past, so that it has waited for most of a day. */
+const beganEarlier = (id: number) => sql`
+  with ago as (select interval '19 hours' as by), step as (
+    update queue_steps set started_at = started_at - by, ended_at = ended_at - by, job_created_at = job_created_at - by
+    from ago where job_id = ${id} returning id
+  ), child as (
+    update queue_jobs set created_at = created_at - by, started_at = started_at - by, finished_at = finished_at - by
+    from ago where parent_id in (select id from step)
+  )
+  update queue_jobs set created_at = created_at - by from ago where id = ${id}`;
 
 /** Repeats what was counted in each minute of the last hour and each hour of the last day, with a wave and some noise. */
 const MAKE_UP_THE_PAST = sql`

@@ -77,7 +77,7 @@ function sectionsOf(spans: readonly Span[]): readonly Section[] {
 }
 
 /** The least distance between two ticks, and from a tick to the end of its section, in percent. */
-const TICK_WIDTH = 11;
+const TICK_WIDTH = 9;
 const MARGIN = 4;
 
 const DAY_MS = 86_400_000;

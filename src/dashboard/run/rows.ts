@@ -41,6 +41,8 @@ interface Records {
 interface Run {
   readonly job: StoredJobDetails;
   readonly endMs: number;
+  /** When the function last went on. A failure before that is one that it has handled. */
+  readonly wentOnMs: number;
 }
 
 /** A bar never ends before it begins, although `now` is of another clock than the stored times. */
@@ -56,7 +58,9 @@ export const endOf = (bars: readonly Bar[]): number => Math.max(...bars.map(({ t
 
 /** The rows in the order in which they began. */
 export function rowsOf(job: StoredJobDetails, steps: readonly StoredStep[], now: Date): readonly Row[] {
-  const run = { job, endMs: Number(job.finishedAt ?? now) };
+  const starts = [...steps, ...(job.runningSteps ?? [])].map(({ startedAt }) => Number(startedAt));
+  const wentOnMs = job.status === "done" ? Number.POSITIVE_INFINITY : Math.max(...starts);
+  const run = { job, endMs: Number(job.finishedAt ?? now), wentOnMs };
   const ofSteps = recordsOf(job, steps).map((records) => stepRow(run, records));
   const errored = job.errors.filter(({ step }) => step === undefined);
   const latest = ofSteps.length === 0 ? latestAttempt(run) : [];
@@ -95,7 +99,7 @@ function stepRow(run: Run, { kind, name, steps, errors, runningSince }: Records)
   const isToBlame = (last === undefined || last.hasFailed) && errors.some((error) => isBlamed(run.job, error));
   if (last === undefined) return { ...row, ...afterError(run.job, isToBlame) };
   if (last.endedAt === null && run.job.finishedAt !== null) return { ...row, tone: "over", state: "not ended" };
-  return { ...row, isToBlame, tone: isToBlame ? "failed" : toneOf(last), state: stepStateText(last) };
+  return { ...row, isToBlame, tone: isToBlame ? "failed" : toneOf(run, last), state: stateText(last) };
 }
 
 const isBlamed = (job: StoredJobDetails, error: StoredError): boolean =>
@@ -107,11 +111,20 @@ const afterError = (job: StoredJobDetails, isToBlame: boolean): Pick<Row, "tone"
   isToBlame,
 });
 
-function toneOf({ kind, endedAt, hasFailed, hasLost, isUnreached, attempts }: StoredStep): Tone {
+function toneOf({ wentOnMs }: Run, step: StoredStep): Tone {
+  const { kind, endedAt, hasFailed, hasLost, isUnreached, attempts } = step;
   if (endedAt === null) return "waiting";
   if ((hasLost ?? isUnreached) === true) return "over";
   if (!hasFailed) return "done";
-  return kind === "jobs" || attempts !== undefined ? "failed" : "caught";
+  const isFinal = kind === "jobs" || attempts !== undefined;
+  return isFinal && Number(endedAt) >= wentOnMs ? "failed" : "caught";
+}
+
+const ENDS_OF_WAITS: Readonly<Record<string, string>> = { sleep: "slept", message: "got its message" };
+
+function stateText(step: StoredStep): string {
+  const text = stepStateText(step);
+  return text === "done" ? (ENDS_OF_WAITS[step.kind] ?? text) : text;
 }
 
 function stepBar({ endMs }: Run, step: StoredStep): Bar {

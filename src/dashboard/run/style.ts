@@ -46,6 +46,7 @@ summary .what::after { content: ""; position: absolute; left: 2px; top: calc(50%
 .took { color: var(--soft); font-size: 12px; text-align: right; white-space: nowrap; }
 .lines > ol rect { fill: var(--tone); stroke: var(--tone); stroke-width: 2; stroke-linejoin: round; }
 .lines > ol rect.is-waiting { stroke-width: 0; }
+.lines line { stroke: var(--idle); stroke-dasharray: 2 3; }
 .whole .what { padding-left: 0; }
 .whole rect, .fold rect { opacity: .4; }
 .children rect.is-waiting { opacity: .5; }
@@ -68,8 +69,8 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .children .track { margin: -2px 0; }
 .why { grid-column: 1 / -1; padding: 0 0 4px 62px; color: var(--bad); font: 12px/1.4 ui-monospace, "SF Mono", Menlo, Consolas, monospace; overflow: hidden; text-overflow: ellipsis; white-space: nowrap; unicode-bidi: isolate; }
 .others { padding: 3px 12px 3px 74px; color: var(--soft); font-size: 12px; }
-.unfolded { margin: 4px 20px 8px 37px; padding: 4px 0 4px 14px; border-left: 1px solid var(--line); background: var(--card); display: grid; grid-template-columns: minmax(0, 1fr); gap: 8px; }
-.of-jobs > .unfolded { width: fit-content; border: 0; background: none; margin-top: 0; }
+.unfolded { position: relative; margin: 4px 20px 8px 37px; padding: 4px 0 4px 14px; border-left: 1px solid var(--line); background: var(--card); display: grid; grid-template-columns: minmax(0, 1fr); gap: 8px; }
+.of-jobs > .unfolded { width: fit-content; margin-block: 0; padding-block: 2px; border: 0; background: none; }
 .unfolded :is(p, pre, h3, form) { margin: 0; max-width: none; }
 .unfolded h3 { margin-bottom: -4px; font-size: 12px; font-weight: 500; color: var(--soft); }
 .unfolded pre { max-height: 280px; }

@@ -29,14 +29,16 @@ export function unfolded(request: PageRequest, row: Row, { details, lines }: Row
 ${stepErrors(row, tries)}
 ${request.showPayloads && value(row.steps, details)}
 ${lines.length > 0 && html`<h3>Log</h3>${logList(request, lines)}`}
-<p class="when">${row.bars.length > 0 && html`Began ${fullMoment(new Date(startOf(row.bars)), request.now)}`}${row.steps.map((step) => waitFacts(request, step))}</p>`;
+<p class="${row.kind === "jobs" ? "unseen" : "when"}">${row.bars.length > 0 && html`Began ${fullMoment(new Date(startOf(row.bars)), request.now)}`}${row.steps.map((step) => waitFacts(request, step))}</p>`;
 }
 
 function attemptError({ now }: PageRequest, error: StoredError): Markup {
   const { attempt, at, name, message, worker } = error;
   const causes = causesOf<StoredCause>(error);
   const stacks = [error, ...causes].flatMap(({ stack }) => stack || []);
-  const stack = stacks.join("\n\ncaused by ").replaceAll(/^ +/gm, "");
+  const whole = stacks.join("\n\ncaused by ").replaceAll(/^ +/gm, "");
+  const title = `${name}: ${message}\n`;
+  const stack = whole.startsWith(title) ? whole.slice(title.length) : whole;
   return html`<div class="thrown"><p><code>${name}: ${message}</code>
 ${causes.map((cause) => html`<br>caused by <code>${cause.name}: ${cause.message}</code>`)}</p>
 <small>Attempt ${attempt}${worker !== undefined && ` on ${worker}`}, ${Number.isNaN(Date.parse(at)) ? at : fullMoment(new Date(at), now)}</small>

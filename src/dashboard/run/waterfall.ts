@@ -73,7 +73,7 @@ function rowLine(request: PageRequest, run: Run, row: Row): Line {
   );
   const bars = [...tries, ...row.bars];
   const jobs = jobLines(request, row, details);
-  const isOpen = row.isToBlame || tone === "failed" || (kind === "jobs" && tone === "waiting");
+  const isOpen = standsOut(row) || (tone === "running" && lines.length > 0);
   const state = stateOf(row, details);
   const label = html`<span>${name}</span> <small${state === "done" && html` class="unseen"`}>${state}</small>`;
   const contents = html`${unfolded(request, row, { details, lines })}${run.actionOf(row)}`;
@@ -86,6 +86,10 @@ ${jobs.length > 0 && html`<ol class="children">${jobs.map(({ draw }) => draw(axi
 <div class="unfolded">${contents}</div></details></li>`,
   };
 }
+
+/** Whether a row is unfolded from the start. */
+const standsOut = ({ kind, tone }: Row): boolean =>
+  tone === "failed" || (kind === "jobs" && (tone === "waiting" || tone === "caught"));
 
 /** A step with jobs tells how far they are, and one that needed several tries how many. */
 function stateOf({ kind, state, tone, errors }: Row, details: StepDetails | undefined): string {
@@ -152,11 +156,13 @@ const BARS_SHOWN = 40;
 /** The name of a line, its length and its bars. Places are attributes of SVG, since the security policy allows no inline style. */
 function cells({ placeOf }: Axis, label: Markup, bars: readonly Bar[]): Markup {
   const hasLength = bars.some(({ from, to, tone }) => to > from || tone === "done");
+  const [first, last] = [percent(placeOf(startOf(bars))), percent(placeOf(endOf(bars)))];
+  const link = bars.length > 1 && html`<line x1="${first}" x2="${last}" y1="15" y2="15"></line>`;
   const shapes = bars.slice(-BARS_SHOWN).map(({ tone, from, to }) => {
     const left = placeOf(from);
     return html`<rect class="is-${tone}" x="${percent(left)}" width="${percent(Math.max(placeOf(to) - left, 0.1))}" y="${tone === "waiting" ? 12 : 9}" height="${tone === "waiting" ? 6 : 12}" rx="2"></rect>`;
   });
-  return html`<span class="what">${label}</span> <span class="took">${hasLength && preciseText(endOf(bars) - startOf(bars))}</span><svg class="track" aria-hidden="true">${shapes}</svg>`;
+  return html`<span class="what">${label}</span> <span class="took">${hasLength && preciseText(endOf(bars) - startOf(bars))}</span><svg class="track" aria-hidden="true">${link}${shapes}</svg>`;
 }
 
 /** A narrower cut has no room for its length, in percent. */
