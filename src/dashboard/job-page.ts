@@ -65,7 +65,8 @@ const factList = (request: PageRequest, facts: readonly Fact[]): Part =>
 
 /** A handler reports nothing while it waits for children, so its numbers would be old. */
 function withChildrenCounted(job: StoredJobDetails, steps: readonly StoredStep[]): StoredJobDetails {
-  if (job.waitsFor !== "children") return job;
+  const waits = steps.some(({ kind, endedAt }) => kind === "jobs" && endedAt === null);
+  if (!waits || job.status !== "queued") return job;
   const all = steps.flatMap(({ children }) => children ?? []);
   const of = all.reduce((sum, { count }) => sum + count, 0);
   const done = all.reduce((left, { open }) => left - open, of);

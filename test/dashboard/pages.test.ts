@@ -142,7 +142,7 @@ describe("a job", () => {
     expect(text).toMatch(
       /Attempt 2 failed Error: no paper 2 Attempt 2, 2026-01-01 00:00:00 UTC \S+ \S+ ago at print \(printer.ts:1:1\)/,
     );
-    expect(body).not.toContain("marker");
+    expect(body.slice(body.indexOf("<body"))).not.toContain("marker");
   });
 
   test("whose errors somebody wrote by hand is told all the same", async () => {

@@ -144,7 +144,7 @@ function erroredAttempt({ job }: Run, error: StoredError): Row {
   const began = error.startedAt ?? (isOfLatestAttempt(job, error) ? job.startedAt?.toISOString() : undefined);
   const [from, to] = [Date.parse(began ?? ""), Date.parse(error.at)];
   return {
-    id: idOf(`attempt ${began ?? error.at}`),
+    id: idOf(`attempt ${began ?? error.at + error.attempt}`),
     kind: "attempt",
     name: `Attempt ${error.attempt}`,
     // Nobody knows for how long a lost attempt has worked.

@@ -25,11 +25,14 @@ export interface RowContents {
 
 export function unfolded(request: PageRequest, row: Row, { details, lines }: RowContents): Markup {
   const tries = details?.failedTries ?? [];
+  // A failure without length tells only when it ended.
+  const hasStart = row.bars.some(({ from, to, tone }) => tone !== "failed" || to > from);
+  const startMs = Math.min(startOf(row.bars), ...tries.map(({ startedAt }) => Number(startedAt)));
   return html`${row.errors.toReversed().map((error) => attemptError(request, error))}
 ${stepErrors(row, tries)}
 ${request.showPayloads && value(row.steps, details)}
 ${lines.length > 0 && html`<h3>Log</h3>${logList(request, lines)}`}
-<p class="${row.kind === "jobs" ? "unseen" : "when"}">${row.bars.length > 0 && html`Began ${fullMoment(new Date(startOf(row.bars)), request.now)}`}${row.steps.map((step) => waitFacts(request, step))}</p>`;
+<p class="${row.kind === "jobs" ? "unseen" : "when"}">${hasStart && html`Began ${fullMoment(new Date(startMs), request.now)}`}${row.steps.map((step) => waitFacts(request, step))}</p>`;
 }
 
 function attemptError({ now }: PageRequest, error: StoredError): Markup {
