@@ -42,6 +42,7 @@ async function write(): Promise<OutputFigures> {
   }
   const ids = await open({ url: urls.writer, gatherMs }).write(jobs, model);
   const reader = fork(program, [modulePath, given, JSON.stringify(ids)]);
+  reader.once("exit", (code) => code === 0 || process.exit(1));
   await once(reader, "message");
   const watcher = new pg.Client({ connectionString: urls.watcher });
   await watcher.connect();
