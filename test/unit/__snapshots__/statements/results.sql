@@ -208,62 +208,65 @@ from (
 union all
 select null, null, null, page
 from (
-  select null::text as job_id, null::text as page
+  select null::text as page
   from (select generate_series(1, 1000000000000000) where (select false)) as nothing
   union all
   select *
   from (
-    select asked.id::text as job_id,
-    json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
-    from json_to_recordset($readers::text::json) as asked (key text, id bigint, version int, number int, written_us bigint)
-    cross join lateral (
-      select coalesce(
-        (select created_at from {jobs} where id = asked.id limit 1),
-        (select max(job_created_at) from {output} where job_id = asked.id)
-      ) as created_at offset 0
-    ) as job
-    left join lateral (
-      select lease_version, number
-      from {output}
-      where job_id = asked.id
-      and job_created_at = job.created_at
-      and lease_version = asked.version
-      and number = asked.number
-      and (extract(epoch from written_at) * 1000000)::bigint = asked.written_us
-      limit 1
-    ) as known on true
-    cross join lateral (
-      select bool_or(not fits) is true as has_more,
-      json_agg(
-        json_build_array(lease_version, number, (extract(epoch from written_at) * 1000000)::bigint, chunks_from, chunks, is_cut)
-        order by lease_version, number
-      ) filter (where fits) as taken
-      from (
-        select lease_version,
-        number,
-        written_at,
-        chunks_from,
-        chunks,
-        is_cut,
-        row_number() over so_far = 1
-        or row_number() over so_far <= $page_rows::int
-        and coalesce(sum(octet_length(chunks)) over so_far, 0) <= $page_bytes::int as fits
+    select page
+    from (
+      select asked.id as job_id,
+      json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
+      from json_to_recordset($readers::text::json) as asked (key text, id bigint, version int, number int, written_us bigint, max_rows int, max_bytes int)
+      cross join lateral (
+        select coalesce(
+          (select created_at from {jobs} where id = asked.id limit 1),
+          (select max(job_created_at) from {output} where job_id = asked.id)
+        ) as created_at offset 0
+      ) as job
+      left join lateral (
+        select lease_version, number
         from {output}
         where job_id = asked.id
         and job_created_at = job.created_at
-        and (lease_version, number) > (coalesce(known.lease_version, -1), coalesce(known.number, -1)) window so_far as (order by lease_version, number rows unbounded preceding)
-        order by lease_version, number
-        limit $page_rows::int + 1
-      ) as behind
-    ) as page
-    where page.taken is not null or (known is null and asked.version is not null)
+        and lease_version = asked.version
+        and number = asked.number
+        and (extract(epoch from written_at) * 1000000)::bigint = asked.written_us
+        limit 1
+      ) as known on true
+      cross join lateral (
+        select bool_or(not fits) is true as has_more,
+        json_agg(
+          json_build_array(lease_version, number, (extract(epoch from written_at) * 1000000)::bigint, chunks_from, chunks, is_cut)
+          order by lease_version, number
+        ) filter (where fits) as taken
+        from (
+          select lease_version,
+          number,
+          written_at,
+          chunks_from,
+          chunks,
+          is_cut,
+          row_number() over so_far = 1
+          or row_number() over so_far <= asked.max_rows
+          and coalesce(sum(octet_length(chunks)) over so_far, 0) <= asked.max_bytes as fits
+          from {output}
+          where job_id = asked.id
+          and job_created_at = job.created_at
+          and (lease_version, number) > (coalesce(known.lease_version, -1), coalesce(known.number, -1)) window so_far as (order by lease_version, number rows unbounded preceding)
+          order by lease_version, number
+          limit asked.max_rows + 1
+        ) as behind
+      ) as page
+      where page.taken is not null or (known is null and asked.version is not null)
+    ) as pages
+    where (
+      select case
+      when (select $known::text::jsonb) -> id::text ->> 1 is not null then (select (name, idempotency_key) is distin … 265 characters as in look_at_jobs) end is true
+      from {jobs} as job
+      where id = pages.job_id
+      limit 1
+    ) is not true
   ) as uncompiled
   limit 1000000
 ) as pages
-where (
-  select case
-  when (select $known::text::jsonb) -> id::text ->> 1 is not null then (select (name, idempotency_key) is distin … 265 characters as in look_at_jobs) end is true
-  from {jobs} as job
-  where id = pages.job_id::bigint
-  limit 1
-) is not true
