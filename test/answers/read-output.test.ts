@@ -17,7 +17,7 @@ import { openRoom, type Room } from "../worker/room.js";
 const queue = createQueue({
   jobs: defineJobs({
     answer: defineJob({ payload: z.void(), output: z.string() }),
-    count: defineJob({ payload: z.void(), output: z.number() }),
+    count: defineJob({ payload: z.void(), output: z.number(), idempotencyKey: () => "once" }),
   }),
 });
 const admin = createAdmin({ queue });
@@ -218,6 +218,19 @@ describe("a reader", () => {
     expect(await Promise.all(heard)).toMatchObject([
       [{ status: "deleted", output: { from: 0, chunks: ["a"] } }],
       [{ status: "done", output: { from: 0, chunks: [] } }],
+    ]);
+  });
+
+  test("of a job that only its processed key knows gets no output of a later job of its id", async () => {
+    const { id } = await enqueue();
+    await write(id, { from: 0, chunks: ["a"] });
+    await room.rows(
+      "insert into queue_processed_keys (job_id, name, idempotency_key) values ($1, 'count', 'once')",
+      [id],
+    );
+    const job = await queue.enqueueNow(room.db, "count", undefined);
+    expect(await allOf(queue.watch(room.db, job, { showOutput }))).toMatchObject([
+      { id, status: "done", output: { from: 0, chunks: [] } },
     ]);
   });
 
