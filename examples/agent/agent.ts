@@ -30,7 +30,7 @@ export async function runAgent(run: Run, model: LanguageModel): Promise<void> {
     text += reply.text;
     if (reply.isLast) return commit((tx) => tx.insert(answers).values({ jobId: job.id, text }));
     for (const [i, call] of reply.calls.entries()) {
-      const output = { type: "json", value: await callTool(run, call, `${turn}.${i}`) } as const;
+      const output = { type: "json", value: await useTool(run, call, `${turn}.${i + 1}`) } as const;
       messages.push({ role: "tool", content: [{ ...call, type: "tool-result", output }] });
     }
   }
@@ -55,7 +55,7 @@ async function ask({ output, log, signal }: Run, model: LanguageModel, prompt: M
   };
 }
 
-async function callTool({ job, step, output }: Run, { toolName, input }: ToolCall, call: string) {
+async function useTool({ job, step, output }: Run, { toolName, input }: ToolCall, call: string) {
   if (toolName === "findOrder") return step(`findOrder ${call}`, () => findOrder(input.orderId));
   output.write({ call, asks: `Refund $${input.cents / 100} for order ${input.orderId}?` });
   const decision = await step.waitFor("decided", `${job.id}/${call}`, { days: 1 });

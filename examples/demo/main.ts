@@ -91,6 +91,7 @@ async function stay(db: Database, worker: KeptWorker): Promise<never> {
     queue: { tables: queue.tables, jobs: { ...queue.jobs, ...agentQueue.jobs } },
     db,
     basePath: "/",
+    name: "Demo",
     authorize: () => true,
     showPayloads: true,
   });

@@ -61,7 +61,7 @@ describe("the agent", () => {
     });
     const { id } = await queue.enqueueNow(db, "answer", { question: "Broken." });
     if (isApproved !== undefined)
-      await db.transaction((tx) => queue.send(tx, "decided", `${id}/2.0`, { isApproved }));
+      await db.transaction((tx) => queue.send(tx, "decided", `${id}/2.1`, { isApproved }));
     const handlers = defineHandlers(queue, db, { answer: (run) => runAgent(run, model) });
     const report = await drainJobs({ queue, db, handlers, runsScheduled: true, timeoutMs: 30_000 });
     const { chunks } = await admin.readOutput(db, id);
