@@ -28,7 +28,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     );
   const { name, status } = job;
   const { steps, parent } = await stepsOfJob(admin, db, job, 0);
-  const asked = { from: Number(query.get("from")), ids: query.get("unfolded")?.split(",") ?? [] };
+  const asked = { from: Number(query.get("from")), ids: query.get("keep")?.split(",") ?? [] };
   const parts = foldRows(rowsOf(job, steps, now), asked);
   const details = await detailsOf(request, id, parts);
   const reasons = await remarks(request, job);

@@ -38,14 +38,19 @@ const patch = (old, next) => {
     else old.insertBefore(kept ?? node, place);
   }
 };
+const isInSight = (element) => {
+  const { top, bottom } = element.getBoundingClientRect();
+  return bottom > 0 && top < innerHeight;
+};
 const isInUse = () =>
   !getSelection().isCollapsed ||
   (!ownSeconds() && (main.matches(":focus-within") || main.querySelector("input:checked, details[open]")));
 const refresh = async () => {
   if (isInUse()) return;
   const asked = new URL(address);
-  const unfolded = [...main.querySelectorAll("li[id]:has(> [open])")].map(({ id }) => id);
-  if (unfolded.length > 0) asked.searchParams.set("unfolded", unfolded.slice(0, 100));
+  const rows = [...main.querySelectorAll("li[id^=row]")];
+  const kept = new Set([...rows.filter(isInSight), ...rows.filter((row) => row.firstChild.open)]);
+  if (kept.size > 0) asked.searchParams.set("keep", [...kept].slice(0, 100).map(({ id }) => id));
   const response = await fetch(asked, { redirect: "manual" });
   if (response.status >= 500) throw new Error();
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
@@ -53,7 +58,10 @@ const refresh = async () => {
   document.title = next.title;
   const notice = ownSeconds() && main.querySelector(".notice");
   if (notice) next.querySelector("main").prepend(notice.cloneNode(true));
+  const anchor = scrollY > 0 && [...main.querySelectorAll("li[id^=row], details[id]")].find(isInSight);
+  const top = anchor && anchor.getBoundingClientRect().top;
   patch(main, next.querySelector("main"));
+  if (anchor?.isConnected) scrollBy(0, anchor.getBoundingClientRect().top - top);
   showBox();
 };
 const pauseMs = () => 1000 * (ownSeconds() ?? 10);

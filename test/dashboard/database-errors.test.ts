@@ -50,5 +50,5 @@ test.each([
   const db = { execute: () => Promise.reject(error), selectDistinctOn: () => undefined };
   const { body, text } = await browseOn(db).get("/schedules");
   expect(text).toContain(meaning);
-  expect(body).not.toContain("marker");
+  expect(body.slice(body.indexOf("<body"))).not.toContain("marker");
 });

@@ -118,6 +118,8 @@ const beganEarlier = (id: number) => sql`
   with ago as (select interval '19 hours' as by), step as (
     update queue_steps set started_at = started_at - by, ended_at = ended_at - by, job_created_at = job_created_at - by
     from ago where job_id = ${id} returning id
+  ), written as (
+    update queue_output set job_created_at = job_created_at - by from ago where job_id = ${id}
   ), child as (
     update queue_jobs set created_at = created_at - by, started_at = started_at - by, finished_at = finished_at - by
     from ago where parent_id in (select id from step)

@@ -209,7 +209,7 @@ const SHOWN = { first: 8, last: 12, troubled: 30, slowest: 3, asked: 100 };
 /**
  * Folds the rows of a long run that nobody is likely to look for.
  *
- * @param asked The number of the first row that the reader has asked for, and the ids of those that are unfolded.
+ * @param asked The number of the first row that the reader has asked for, and the ids of those that are in sight or unfolded.
  */
 export function foldRows(
   rows: readonly Row[],

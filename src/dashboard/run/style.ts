@@ -29,7 +29,7 @@ export const RUN_STYLE = `
 .axis h2 { margin: 0; font-size: 12px; font-weight: 500; color: var(--soft); }
 .axis text { fill: var(--soft); font-size: 11px; text-anchor: middle; }
 .axis .cut { fill: var(--ink); font-weight: 600; }
-.lines { position: relative; padding: 4px 0; }
+.lines { position: relative; padding-top: 4px; }
 .lines > ol { position: relative; }
 .grid { position: absolute; inset: 0; grid-template-rows: 100%; }
 .grid .track { height: 100%; }
@@ -69,8 +69,8 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .children .track { margin: -2px 0; }
 .why { grid-column: 1 / -1; padding: 0 0 4px 62px; color: var(--bad); font: 12px/1.4 ui-monospace, "SF Mono", Menlo, Consolas, monospace; overflow: hidden; text-overflow: ellipsis; white-space: nowrap; unicode-bidi: isolate; }
 .others { padding: 3px 12px 3px 74px; color: var(--soft); font-size: 12px; }
-.unfolded { position: relative; margin: 4px 20px 8px 37px; padding: 4px 0 4px 14px; border-left: 1px solid var(--line); background: var(--card); display: grid; grid-template-columns: minmax(0, 1fr); gap: 8px; }
-.of-jobs > .unfolded { width: fit-content; margin-block: 0; padding-block: 2px; border: 0; background: none; }
+.unfolded { position: relative; padding: 8px 20px 10px 52px; background: var(--card); display: grid; grid-template-columns: minmax(0, 1fr); gap: 8px; }
+.of-jobs > .unfolded { padding-block: 2px; background: none; }
 .unfolded :is(p, pre, h3, form) { margin: 0; max-width: none; }
 .unfolded h3 { margin-bottom: -4px; font-size: 12px; font-weight: 500; color: var(--soft); }
 .unfolded pre { max-height: 280px; }
@@ -83,6 +83,7 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
 .log time { color: var(--soft); }
 .log b { flex: 0 0 5ch; color: var(--soft); font-weight: 400; }
 .log span { white-space: pre-wrap; overflow-wrap: anywhere; unicode-bidi: isolate; }
+.log .tag { font-family: system-ui, sans-serif; }
 .log .log-warn b { color: var(--warn); } .log .log-error b { color: var(--bad); }
 .run + .none { margin: 8px 0 0; font-size: 12px; }
 .part-of-job { margin-top: 20px; }
@@ -101,7 +102,7 @@ summary.line:hover, .children .line:hover { background: color-mix(in srgb, var(-
   .children .what { padding-left: 30px; }
   .why { padding-left: 30px; white-space: normal; overflow-wrap: anywhere; }
   .others { padding-left: 38px; }
-  .unfolded { margin: 4px 8px 8px 14px; padding-left: 10px; }
+  .unfolded { padding: 8px 12px 10px 26px; }
   .log li { display: block; }
 }
 @media (forced-colors: active) { .what::before { background: CanvasText; forced-color-adjust: none; } }

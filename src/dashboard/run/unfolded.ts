@@ -81,5 +81,5 @@ ${endedAt === null && dueAt !== null && html`<br>${due} ${fullMoment(dueAt, now)
 export const logList = ({ showPayloads }: PageRequest, lines: readonly StoredLogLine[], withSteps = false): Markup =>
   html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
     ({ at, level, message, fields, step }) =>
-      html`<li class="log-${level}"><time datetime="${at.toISOString()}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small>${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,
+      html`<li class="log-${level}"><time datetime="${at.toISOString()}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,
   )}</ol>`;

@@ -120,7 +120,10 @@ function jobLines(request: PageRequest, { steps }: Row, details: StepDetails | u
     const count = (details.counts[state as ChildDetails["status"]] ?? 0) - shown.filter(({ status }) => status === state).length;
     return count > 0 ? `${quantity(count)} ${state}` : [];
   });
-  const rest: Line = { bars: [], draw: () => html`<li class="others">And ${others.join(", ")}</li>` };
+  const failed = request.paths.toJobs({ status: "failed", name });
+  const hasMoreFailed = (details.counts.failed ?? 0) > shown.length;
+  const link = hasMoreFailed && html`. <a href="${failed}">All failed jobs of this name</a>`;
+  const rest: Line = { bars: [], draw: () => html`<li class="others">And ${others.join(", ")}${link}</li>` };
   return [...shown.map((child) => childLine(request, name, child)), ...(others.length > 0 ? [rest] : [])];
 }
 
