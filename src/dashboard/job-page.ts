@@ -1,5 +1,11 @@
 /** The page of one job: how it stands, what an operator can do, its run as a waterfall, and what it holds. */
-import type { JobReason, StepDetails, StoredJobDetails, StoredOutput, StoredStep } from "../admin/index.js";
+import type {
+  JobReason,
+  StepDetails,
+  StoredJobDetails,
+  StoredOutput,
+  StoredStep,
+} from "../admin/index.js";
 import { journalText, stepsOfJob } from "../admin/report/features.js";
 import { type Fact, jobFacts } from "../admin/report/job-facts.js";
 import { harmlessJson } from "../admin/report/texts.js";
@@ -24,7 +30,8 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     return messagePage(
       404,
       `There is no job ${id}`,
-      (await journalText(admin, db, id)) ?? "It may have been pruned: workers delete what ended long ago.",
+      (await journalText(admin, db, id)) ??
+        "It may have been pruned: workers delete what ended long ago.",
     );
   const { name, status } = job;
   const { steps, parent } = await stepsOfJob(admin, db, job, 0);
@@ -40,7 +47,8 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     ...jobFacts(withChildrenCounted(job, steps), parent, now),
     ...(tenant === undefined ? [] : [{ name: "tenant", text: tenant }]),
   ];
-  const isChief = (fact: Fact): boolean => CHIEF_FACTS.has(fact.name) || (fact.name === "due" && status === "queued");
+  const isChief = (fact: Fact): boolean =>
+    CHIEF_FACTS.has(fact.name) || (fact.name === "due" && status === "queued");
   return {
     status: 200,
     title: `${name} #${id}`,
@@ -53,18 +61,39 @@ ${waterfall(request, { job, parts, details, lines: output.lines, actionOf })}
 ${hasGaps(job) && html`<p class="none">Of earlier attempts only the latest ten that errored are kept.</p>`}
 ${written(request, output)}
 ${contents(request, job)}
-${section("Details", html`<dl class="facts">${factList(request, facts.filter((fact) => !isChief(fact)))}</dl>`)}`,
+${section(
+  "Details",
+  html`<dl class="facts">${factList(
+    request,
+    facts.filter((fact) => !isChief(fact)),
+  )}</dl>`,
+)}`,
   };
 }
 
 /** The facts that stand above the waterfall. */
-const CHIEF_FACTS = new Set(["queue", "tenant", "tags", "attempts", "progress", "enqueued", "waits for", "enqueued by"]);
+const CHIEF_FACTS = new Set([
+  "queue",
+  "tenant",
+  "tags",
+  "attempts",
+  "progress",
+  "enqueued",
+  "waits for",
+  "enqueued by",
+]);
 
 const factList = (request: PageRequest, facts: readonly Fact[]): Part =>
-  facts.map(({ name, text, word = text }) => html`<div><dt>${capital(name)}</dt><dd>${wordMarkup(request, word)}</dd></div>`);
+  facts.map(
+    ({ name, text, word = text }) =>
+      html`<div><dt>${capital(name)}</dt><dd>${wordMarkup(request, word)}</dd></div>`,
+  );
 
 /** A handler reports nothing while it waits for children, so its numbers would be old. */
-function withChildrenCounted(job: StoredJobDetails, steps: readonly StoredStep[]): StoredJobDetails {
+function withChildrenCounted(
+  job: StoredJobDetails,
+  steps: readonly StoredStep[],
+): StoredJobDetails {
   const waits = steps.some(({ kind, endedAt }) => kind === "jobs" && endedAt === null);
   if (!waits || job.status !== "queued") return job;
   const all = steps.flatMap(({ children }) => children ?? []);
@@ -84,19 +113,35 @@ async function detailsOf(
   id: number,
   parts: readonly (Row | Fold)[],
 ): Promise<readonly StepDetails[]> {
-  const names = parts.flatMap((part) => ("steps" in part && part.steps.length > 0 ? part.name : []));
+  const names = parts.flatMap((part) =>
+    "steps" in part && part.steps.length > 0 ? part.name : [],
+  );
   const maxValueBytes = showPayloads ? MAX_VALUE_BYTES : 0;
   return names.length === 0 ? [] : admin.getStepDetails(db, id, { names, maxValueBytes });
 }
 
-const NO_OUTPUT: StoredOutput = { chunks: [], moreChunks: 0, isCut: false, lines: [], earlierLines: 0 };
+const NO_OUTPUT: StoredOutput = {
+  chunks: [],
+  moreChunks: 0,
+  isCut: false,
+  lines: [],
+  earlierLines: 0,
+};
 
 /** A job that has never begun has written nothing. */
-const outputOf = async ({ admin, db }: PageRequest, job: StoredJobDetails): Promise<StoredOutput> =>
-  job.startedAt === null && job.errors.length === 0 && !job.hasSteps ? NO_OUTPUT : admin.readOutput(db, job.id);
+const outputOf = async (
+  { admin, db }: PageRequest,
+  job: StoredJobDetails,
+): Promise<StoredOutput> =>
+  job.startedAt === null && job.errors.length === 0 && !job.hasSteps
+    ? NO_OUTPUT
+    : admin.readOutput(db, job.id, { maxBytes: 100_000 });
 
 /** Explains why an unfinished job runs or waits, and what an operator should know before a requeue. */
-async function remarks({ admin, db }: PageRequest, job: StoredJobDetails): Promise<readonly JobReason[]> {
+async function remarks(
+  { admin, db }: PageRequest,
+  job: StoredJobDetails,
+): Promise<readonly JobReason[]> {
   const hasTies = job.orderingKey !== null || job.idempotencyKey !== null || job.hasSteps;
   if (job.finishedAt !== null && !(mayBeRequeued(job.status) && hasTies)) return [];
   return (await admin.explainJob(db, job.id)) ?? [];
@@ -112,18 +157,29 @@ const has = (reasons: readonly JobReason[], code: JobReason["reason"]): boolean 
 const mayBeRequeued = (status: JobState): boolean => status === "failed" || status === "cancelled";
 
 /** The buttons that would do something. */
-function actions({ id, status }: StoredJobDetails, steps: readonly StoredStep[], reasons: readonly JobReason[]): Part {
+function actions(
+  { id, status }: StoredJobDetails,
+  steps: readonly StoredStep[],
+  reasons: readonly JobReason[],
+): Part {
   const sleeps = steps.some(({ kind, endedAt }) => kind === "sleep" && endedAt === null);
   const isIdle: Readonly<Record<string, boolean>> = {
-    "run-now": !has(reasons, "scheduled") && !has(reasons, "unreadable") && !(sleeps && has(reasons, "waits")),
+    "run-now":
+      !has(reasons, "scheduled") &&
+      !has(reasons, "unreadable") &&
+      !(sleeps && has(reasons, "waits")),
     cancel: has(reasons, "cancelling"),
   };
   const hasOpenChildren = steps.some(({ children }) => children !== null && children.open > 0);
   const buttons = [
     ...STATE_ACTIONS[status].filter(([action]) => isIdle[action] !== true),
-    ...(has(reasons, "holds_key") ? [["skip", "Skip"] as const, ["cancel", "Cancel"] as const] : []),
+    ...(has(reasons, "holds_key")
+      ? [["skip", "Skip"] as const, ["cancel", "Cancel"] as const]
+      : []),
     ...(hasOpenChildren ? [["cancel-with-children", "Cancel with its jobs"] as const] : []),
-    ...(steps.length > 0 && mayBeRequeued(status) ? [["requeue-anew", "Requeue anew"] as const] : []),
+    ...(steps.length > 0 && mayBeRequeued(status)
+      ? [["requeue-anew", "Requeue anew"] as const]
+      : []),
   ].map(([action, text]) => button(action, text));
   return buttons.length > 0 && form(id, buttons);
 }
@@ -136,17 +192,24 @@ function runAgain({ id, status, errors }: StoredJobDetails, { kind, name, steps 
   const isKnown = steps.length > 0 || (kind === "step" && errors.at(-1)?.step === name);
   if (!isKnown || !mayBeRequeued(status)) return undefined;
   const text = "Run again from this step";
-  return form(id, html`<input type="hidden" name="step" value="${name}">${button("requeue-from", text, `${text}: ${name}`)}`);
+  return form(
+    id,
+    html`<input type="hidden" name="step" value="${name}">${button("requeue-from", text, `${text}: ${name}`)}`,
+  );
 }
 
 /** Whether attempts may have been made of which nothing is kept. */
-const hasGaps = ({ attempts, errors }: StoredJobDetails): boolean => errors.length >= 10 || attempts > errors.length + 1;
+const hasGaps = ({ attempts, errors }: StoredJobDetails): boolean =>
+  errors.length >= 10 || attempts > errors.length + 1;
 
 const section = (title: string, content: Part): Markup =>
   html`<details class="part-of-job" id="${title.toLowerCase()}" open><summary><h2>${title}</h2></summary>${content}</details>`;
 
 /** The output and the log. Chunks that are all texts are shown as the text that they make. */
-function written(request: PageRequest, { chunks, moreChunks, isCut, lines, earlierLines }: StoredOutput): Markup {
+function written(
+  request: PageRequest,
+  { chunks, moreChunks, isCut, lines, earlierLines }: StoredOutput,
+): Markup {
   const text = chunks.every((chunk) => typeof chunk === "string")
     ? chunks.join("")
     : chunks.map((chunk) => JSON.stringify(chunk)).join("\n");
@@ -156,12 +219,16 @@ function written(request: PageRequest, { chunks, moreChunks, isCut, lines, earli
 ${lines.length + earlierLines > 0 && section("Log", log)}`;
 }
 
-function contents({ showPayloads }: PageRequest, { payload, context, result, status }: StoredJobDetails): Markup {
+function contents(
+  { showPayloads }: PageRequest,
+  { payload, context, result, status }: StoredJobDetails,
+): Markup {
   if (!showPayloads)
     return section(
       "Payload",
       html`<p class="none">Hidden, and so are results, values and output. The option <code>showPayloads</code> shows them.</p>`,
     );
-  const json = (title: string, value: unknown): Markup => section(title, textBlock(harmlessJson(value), PAYLOAD_CHARACTERS));
+  const json = (title: string, value: unknown): Markup =>
+    section(title, textBlock(harmlessJson(value), PAYLOAD_CHARACTERS));
   return html`${json("Payload", payload)}${context !== null && json("Context", context)}${status === "done" && json("Result", result)}`;
 }

@@ -84,7 +84,9 @@ export interface WatchedOutput<Chunk = unknown> extends WatchedJob {
    * The change of the output: keep the first `from` chunks, and append these. `from` goes back when chunks are discarded.
    *
    * @example
-   * const apply = (all: unknown[], { output }: WatchedOutput) => all.splice(output.from, Infinity, ...output.chunks);
+   * const all: unknown[] = [];
+   * for await (const { output } of queue.watch(db, jobId, { showOutput: true }))
+   *   all.splice(output.from, Infinity, ...output.chunks);
    */
   readonly output: {
     readonly from: number;

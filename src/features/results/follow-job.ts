@@ -227,7 +227,14 @@ class FollowedJob {
     const { id, wantsAll, position } = this.follower;
     const { name, key } = this.#seen ?? this.follower;
     // The first answer is needed in any case: it tells which job this is.
-    return { id, name, key, position, isBehind: this.#isBehind, wantsAll: wantsAll || this.#seen?.createdUs === undefined };
+    return {
+      id,
+      name,
+      key,
+      position,
+      isBehind: this.#isBehind,
+      wantsAll: wantsAll || this.#seen?.createdUs === undefined,
+    };
   }
 
   /** Whether at least half of the time until the next look has passed. So looks come together. */

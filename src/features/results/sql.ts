@@ -14,7 +14,13 @@ import {
   presentProgress,
   readProgress,
 } from "../progress/sql.js";
-import { OUTPUT_PAGES, type OutputPage, pageValues, type Reader, readPages } from "./output-pages.js";
+import {
+  OUTPUT_PAGES,
+  type OutputPage,
+  pageValues,
+  type Reader,
+  readPages,
+} from "./output-pages.js";
 
 /** A job to look at. */
 export interface AskedJob extends Reader {
