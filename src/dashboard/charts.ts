@@ -45,6 +45,8 @@ interface Bar {
 
 interface Chart {
   readonly title: string;
+  /** What a bar stands for, if the scale does not say it. */
+  readonly unit?: string;
   readonly totals: Part;
   /** The labels of the scale, from top to bottom at equal distances. Each has a line. */
   readonly scale: readonly string[];
@@ -55,7 +57,7 @@ interface Chart {
 function figure(
   slices: readonly ActivitySlice[],
   period: ActivityPeriod,
-  { title, totals, scale, bars }: Chart,
+  { title, unit, totals, scale, bars }: Chart,
 ): Markup {
   const width = slices.length * SLICE;
   const lines = scale.map((_, nth) => `M0 ${(nth * HEIGHT) / (scale.length - 1)}h${width}`);
@@ -65,7 +67,7 @@ function figure(
   return html`<figure><figcaption><span class="title">${title}</span> ${totals}</figcaption>
 <div class="plot" aria-hidden="true"><div class="scale">${scale.map((label) => html`<span>${label}</span>`)}</div>
 <svg class="chart" viewbox="0 0 ${width} ${HEIGHT}" preserveaspectratio="none"><path class="line" d="${lines.join("")}"></path>${bars}</svg>
-<div class="axis"><span>${first}</span><span>${last} UTC</span></div></div></figure>`;
+<div class="axis"><span>${first}</span><span>${unit}</span><span>${last} UTC</span></div></div></figure>`;
 }
 
 const round = (length: number): number => Math.round(length * 10) / 10;
@@ -110,7 +112,8 @@ function ranChart({ slices, ...sum }: JobActivity, period: ActivityPeriod): Mark
     height: high(retried),
   }));
   return figure(slices, period, {
-    title: `Per ${SLICE_NAMES[period]}`,
+    title: "Jobs",
+    unit: `per ${SLICE_NAMES[period]}`,
     totals: (["done", "failed", "retried"] as const).map(
       (kind) =>
         (kind === "done" || sum[kind] > 0) &&

@@ -24,7 +24,7 @@ test("the overview tells what ran, how long it waited and took, each with a char
   const browser = browse(room);
   expect((await browser.get()).text).toContain("Hour Day Week Nothing ran in the last hour.");
   const { text, body } = await browser.get("?period=day");
-  expect(text).toContain("report default Per hour 1,200 done 3 failed 40 retried 1.2K 600 0 600 ");
+  expect(text).toContain("report default Jobs 1,200 done 3 failed 40 retried 1.2K 600 0 600 ");
   expect(text).toContain("Waited 1 ms median 1 ms p99 2 ms 1 ms 0 ");
   expect(text).toMatch(
     /Took 99 ms median 99 ms p99 100 ms 50 ms 0 \w{3} \d\d:00 \w{3} \d\d:00 UTC/,

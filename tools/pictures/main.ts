@@ -25,9 +25,9 @@ const LOOKS = {
 
 /** The pictures of the manual, each with the height at which it is cut off. */
 const OF_MANUAL: Readonly<Record<string, number>> = {
-  "run-light": 720,
-  "run-dark": 720,
-  "overview-light": 1_200,
+  "run-light": 924,
+  "run-dark": 924,
+  "overview-light": 1_404,
 };
 
 const [folder, word = ""] = process.argv.slice(2);
