@@ -23,9 +23,12 @@ export function labelOf({ at }: ActivitySlice, period: ActivityPeriod): string {
   return period === "week" ? `${weekday} ${Number(day)} ${month}` : at.toISOString().slice(11, 16);
 }
 
-/** With the day, or an axis of 24 hours would seem to run backwards, from 06:00 to 05:00. */
-const axisLabel = (slice: ActivitySlice, period: ActivityPeriod): string =>
-  `${period === "day" ? slice.at.toUTCString().slice(0, 3) : ""} ${labelOf(slice, period)}`;
+/** Without the weekday, an axis of 24 hours would seem to run backwards, from 06:00 to 05:00. */
+function axisLabel(slice: ActivitySlice, period: ActivityPeriod): string {
+  const weekday = slice.at.toUTCString().slice(0, 3);
+  const time = labelOf(slice, "hour");
+  return { hour: time, day: `${weekday} ${time}`, week: weekday }[period];
+}
 
 const SLICE_NAMES = { hour: "minute", day: "hour", week: "day" } as const;
 
@@ -67,7 +70,7 @@ function figure(
   return html`<figure><figcaption><span class="title">${title}</span> ${totals}</figcaption>
 <div class="plot" aria-hidden="true"><div class="scale">${scale.map((label) => html`<span>${label}</span>`)}</div>
 <svg class="chart" viewbox="0 0 ${width} ${HEIGHT}" preserveaspectratio="none"><path class="line" d="${lines.join("")}"></path>${bars}</svg>
-<div class="axis"><span>${first}</span><span>${unit}</span><span>${last} UTC</span></div></div></figure>`;
+<div class="axis"><span>${first}</span><span>${unit}</span><span>${last} <span class="zone">UTC</span></span></div></div></figure>`;
 }
 
 const round = (length: number): number => Math.round(length * 10) / 10;

@@ -78,7 +78,7 @@ tbody th { font-weight: 600; }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
 .queue { min-width: 120px; }
-.tenant { min-width: 6em; }
+.tenant { width: 22%; min-width: 6em; }
 .limits th:first-child { min-width: 6em; }
 .limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
 .limits div + div { margin-top: 8px; }
@@ -143,7 +143,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
 .large figcaption { font-size: 13px; }
 .large .chart { height: 132px; }
-.numbers :is(th, td):not(:first-child) { text-align: right; }
+.numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 
 .facts { display: grid; grid-template-columns: repeat(auto-fill, minmax(260px, 1fr)); gap: 10px 24px; margin: 16px 0 0; }
 summary { cursor: pointer; }
@@ -170,6 +170,8 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
   .activity h3, .activity h3 + figure { grid-column: 1 / -1; }
   .activity h3 small { display: inline; }
   figcaption .title { width: 100%; }
+  .activity figure + figure .zone { display: none; }
+  .numbers :is(th, td) { padding: 7px 4px; font-size: 12px; }
   .stuck li { align-items: start; }
   .filter label { flex: 1 0 40%; flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
   .filter label input[name] { width: 100%; font-size: 16px; }

@@ -56,6 +56,7 @@ const pages = {
   "run-failed": `jobs/${scene.reports.get("failed")}`,
   "run-done": `jobs/${scene.reports.get("done")}`,
   overview: "",
+  "activity-all": "activity?period=day",
   running: "jobs?status=running",
   failed: "jobs?status=failed",
   "limit-key": "jobs?status=queued&queue=sync&limitKey=initech",
