@@ -48,6 +48,7 @@ const places = [
       "queue.journal",
       "queue.limits",
       "queue.messages",
+      "queue.output",
       "queue.processed_keys",
       "queue.schedules",
       "queue.steps",
