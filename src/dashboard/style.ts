@@ -135,7 +135,7 @@ figure .mark::before { content: ""; display: inline-block; width: 8px; height: 9
 figure .mark:is(.retried, .median)::before { width: 4px; }
 .plot { display: grid; grid-template-columns: 38px minmax(0, 1fr); gap: 3px 6px; margin-top: 12px; color: var(--faint); font-size: 10px; line-height: 12px; white-space: nowrap; }
 .plot .scale { display: flex; flex-direction: column; align-items: end; justify-content: space-between; margin: -6px 0; }
-.plot .axis { grid-column: 2; display: flex; justify-content: space-between; }
+.plot .ends { grid-column: 2; display: flex; justify-content: space-between; }
 .chart { display: block; width: 100%; height: 54px; overflow: visible; }
 .chart path { fill: var(--mark); }
 .chart .line { stroke: var(--line); vector-effect: non-scaling-stroke; }
