@@ -17,7 +17,9 @@ afterEach(() => room.clear());
 afterAll(() => room.close());
 
 const queue = createQueue({
-  jobs: { report: defineJob({ payload: z.object({}), maxAttempts: 2, backoff: fixed({ delayMs: 5 }) }) },
+  jobs: {
+    report: defineJob({ payload: z.object({}), maxAttempts: 2, backoff: fixed({ delayMs: 5 }) }),
+  },
 });
 const admin = createAdmin({ queue });
 
@@ -32,29 +34,42 @@ async function insert(columns: string, values: string): Promise<number> {
 /** The rows that unfold: name and state, and the tone and width of each bar. */
 async function rowsOf(id: number, query = "") {
   const { body } = await browse(room).get(`/jobs/${id}${query}`);
-  return [...body.matchAll(/<summary class="line">(.*?)<span class="took">(.*?)<\/summary>/g)].map(([, label = "", rest = ""]) => {
-    const bars = [...rest.matchAll(/<rect class="is-(\w+)" x="[^"]*" width="([\d.]+)%"/g)];
-    return {
-      label: label.replaceAll(/<[^>]*>/g, "").trim(),
-      tones: bars.map(([, tone]) => tone),
-      widths: bars.map((bar) => Number(bar[2])),
-    };
-  });
+  return [...body.matchAll(/<summary class="line">(.*?)<span class="took">(.*?)<\/summary>/g)].map(
+    ([, label = "", rest = ""]) => {
+      const bars = [...rest.matchAll(/<rect class="is-(\w+)" x="[^"]*" width="([\d.]+)%"/g)];
+      return {
+        label: label.replaceAll(/<[^>]*>/g, "").trim(),
+        tones: bars.map(([, tone]) => tone),
+        widths: bars.map((bar) => Number(bar[2])),
+      };
+    },
+  );
 }
 
-const labelsOf = async (id: number, query = "") => (await rowsOf(id, query)).map(({ label }) => label);
+const labelsOf = async (id: number, query = "") =>
+  (await rowsOf(id, query)).map(({ label }) => label);
 
 async function start(report: HandlerFor<typeof queue, "report", Room["db"]>) {
   const { db, spy } = room;
-  const worker = createWorker({ queue, db, pollIntervalMs: 50, instrumentation: spy.listener, handlers: { report } });
+  const worker = createWorker({
+    queue,
+    db,
+    pollIntervalMs: 50,
+    instrumentation: spy.listener,
+    handlers: { report },
+  });
   await worker.start();
   return worker;
 }
 
-const ended = (id: number) => waitUntil("the job has ended", async () => (await room.job(id))?.outcome !== null);
+const ended = (id: number) =>
+  waitUntil("the job has ended", async () => (await room.job(id))?.outcome !== null);
 
 const insertLost = (maxAttempts: number): Promise<number> =>
-  insert("status, attempts, max_attempts, started_at, lease_until, locked_by", `'running', 1, ${maxAttempts}, now(), now(), 'gone:1:a'`);
+  insert(
+    "status, attempts, max_attempts, started_at, lease_until, locked_by",
+    `'running', 1, ${maxAttempts}, now(), now(), 'gone:1:a'`,
+  );
 
 test("a plain job has a row for each attempt, and the worker that only ends a lost job has made none", async () => {
   const [again, never] = [await insertLost(2), await insertLost(1)];
@@ -72,7 +87,9 @@ test("an attempt whose end is not stored has no length", async () => {
     "status, outcome, attempts, created_at, started_at, finished_at",
     "'cancelled', 'cancelled', 1, now() - interval '2 hours', now() - interval '1 hour', now()",
   );
-  expect(await rowsOf(id)).toEqual([{ label: "Latest attempt began", tones: ["over"], widths: [0.1] }]);
+  expect(await rowsOf(id)).toEqual([
+    { label: "Latest attempt began", tones: ["over"], widths: [0.1] },
+  ]);
 });
 
 test("each try of a step is a bar, the failed step is unfolded, and the job runs again from any step", async () => {
@@ -98,8 +115,12 @@ test("each try of a step is a bar, the failed step is unfolded, and the job runs
   expect(Math.min(...rows.slice(1).flatMap(({ widths }) => widths))).toBeGreaterThan(0.1);
   const browser = browse(room);
   const { body, text } = await browser.get(`/jobs/${id}`);
-  expect(body.match(/<details class="is-[^>]* open>/g)).toEqual(['<details class="is-failed of-step" open>']);
-  expect(text).toMatch(/load done .*? Log \S+ info &lt;b&gt;loaded Began .* Error: no &lt;card&gt; try 2/);
+  expect(body.match(/<details class="is-[^>]* open>/g)).toEqual([
+    '<details class="is-failed of-step" open>',
+  ]);
+  expect(text).toMatch(
+    /load done .*? Log \S+ info &lt;b&gt;loaded Began .* Error: no &lt;card&gt; try 2/,
+  );
   expect(text).not.toContain("marker");
   expect(body.match(/name="step" value="\w+"/g)).toHaveLength(3);
 
@@ -113,7 +134,10 @@ test("each try of a step is a bar, the failed step is unfolded, and the job runs
 test("a step that runs for long is shown, beside the progress of an earlier run, and quick steps write nothing", async () => {
   let finish = (): void => undefined;
   const finished = new Promise<void>((resolve) => (finish = resolve));
-  const [slow, quick] = [await queue.enqueueNow(room.db, "report", {}), await queue.enqueueNow(room.db, "report", {})];
+  const [slow, quick] = [
+    await queue.enqueueNow(room.db, "report", {}),
+    await queue.enqueueNow(room.db, "report", {}),
+  ];
   await using _worker = await start(async ({ job, step, progress }) => {
     if (job.id === quick.id) {
       await step("quick", () => undefined);
@@ -129,7 +153,9 @@ test("a step that runs for long is shown, beside the progress of an earlier run,
     const job = await admin.getJob(room.db, slow.id);
     expect(job?.progress).toEqual({ note: "Begun" });
     expect(Date.now() - Number(job?.runningSteps?.[0]?.startedAt)).toBeGreaterThanOrEqual(999);
-    expect(await room.rows("select progress from queue_jobs where id = $1", [quick.id])).toEqual([{ progress: null }]);
+    expect(await room.rows("select progress from queue_jobs where id = $1", [quick.id])).toEqual([
+      { progress: null },
+    ]);
   } finally {
     finish();
   }
@@ -140,9 +166,18 @@ test("a step that runs for long is shown, beside the progress of an earlier run,
 test("a note of steps is no progress, and counts only for its own run", async () => {
   const note = `'{"steps": {"run": 4, "named": [{"name": "think", "forMs": 1000}]}, "stepsAtMs": 5000}'`;
   const columns = "status, started_at, lease_until, progress, lease_version";
-  const own = await admin.getJob(room.db, await insert(columns, `'running', now(), now(), ${note}, 4`));
-  expect(own).toMatchObject({ progress: null, runningSteps: [{ name: "think", startedAt: new Date(4_000) }] });
-  const later = await admin.getJob(room.db, await insert(columns, `'running', now(), now(), ${note}, 5`));
+  const own = await admin.getJob(
+    room.db,
+    await insert(columns, `'running', now(), now(), ${note}, 4`),
+  );
+  expect(own).toMatchObject({
+    progress: null,
+    runningSteps: [{ name: "think", startedAt: new Date(4_000) }],
+  });
+  const later = await admin.getJob(
+    room.db,
+    await insert(columns, `'running', now(), now(), ${note}, 5`),
+  );
   expect(later).not.toHaveProperty("runningSteps");
 });
 
@@ -165,35 +200,48 @@ test("steps of 20 ms keep their width and their proportion beside a day's sleep"
 test.each([
   { steps: 999, waits: 1, children: 10_000, counts: "4,000 of 10,000 done, 1,000 failed" },
   { steps: 0, waits: 1_000, children: 10, counts: "4 of 10 done, 1 failed" },
-])("$steps steps and $waits waits for $children jobs make a small page of few statements", async ({ counts, ...size }) => {
-  const id = await insertRun(room.pool, size);
-  let statements = 0;
-  const db = {
-    execute(query: never) {
-      statements += 1;
-      return room.db.execute(query);
-    },
-    selectDistinctOn: () => undefined,
-  };
-  const { body, text } = await browse(room, { db, showPayloads: true }).get(`/jobs/${id}`);
-  expect(statements).toBeLessThanOrEqual(10);
-  expect(body.length).toBeLessThan(200_000);
-  expect(text).toMatch(new RegExp(`step 1000 ${counts} \\S+ \\S+ mail #\\d+ failed \\S+ ms Error: no stamp`));
-  expect(text).toContain("980 more steps all done");
-  expect(text).not.toMatch(/ages|Run now/);
-  const further = await labelsOf(id, "?from=9");
-  expect(further).toHaveLength(120);
-  expect(further[107]).toMatch(/^step 108 /);
-});
+])(
+  "$steps steps and $waits waits for $children jobs make a small page of few statements",
+  async ({ counts, ...size }) => {
+    const id = await insertRun(room.pool, size);
+    let statements = 0;
+    const db = {
+      execute(query: never) {
+        statements += 1;
+        return room.db.execute(query);
+      },
+      selectDistinctOn: () => undefined,
+    };
+    const { body, text } = await browse(room, { db, showPayloads: true }).get(`/jobs/${id}`);
+    expect(statements).toBeLessThanOrEqual(10);
+    expect(body.length).toBeLessThan(200_000);
+    expect(text).toMatch(
+      new RegExp(`step 1000 ${counts} \\S+ \\S+ mail #\\d+ failed \\S+ ms Error: no stamp`),
+    );
+    expect(text).toContain("980 more steps all done");
+    expect(text).not.toMatch(/ages|Run now/);
+    const further = await labelsOf(id, "?from=9");
+    expect(further).toHaveLength(120);
+    expect(further[107]).toMatch(/^step 108 /);
+  },
+);
 
 test('"Run now" is offered only to a job that waits for a time, and "Cancel" only once', async () => {
   const buttonsOf = async (columns: string, values: string) => {
     const { body } = await browse(room).get(`/jobs/${await insert(columns, values)}`);
-    return [...body.matchAll(/<button name="action" value="([\w-]+)"/g)].map(([, action]) => action);
+    return [...body.matchAll(/<button name="action" value="([\w-]+)"/g)].map(
+      ([, action]) => action,
+    );
   };
-  expect(await buttonsOf("available_at", "now() + interval '1 day'")).toEqual(["run-now", "cancel"]);
+  expect(await buttonsOf("available_at", "now() + interval '1 day'")).toEqual([
+    "run-now",
+    "cancel",
+  ]);
   expect(await buttonsOf("available_at", "now()")).toEqual(["cancel"]);
   expect(
-    await buttonsOf("status, lease_until, locked_by, cancel_requested_at", "'running', now() + interval '1 minute', 'a', now()"),
+    await buttonsOf(
+      "status, lease_until, locked_by, cancel_requested_at",
+      "'running', now() + interval '1 minute', 'a', now()",
+    ),
   ).toEqual([]);
 });

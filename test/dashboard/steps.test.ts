@@ -62,7 +62,9 @@ test("values are shown where payloads are, unless they are large", async () => {
   await room.rows(
     `update queue_steps set value = (select jsonb_agg(md5(n::text)) from generate_series(1, 10000) as n) where name = 'customer'`,
   );
-  expect((await browser.get(`/jobs/${parent}`)).text).toMatch(/Its value of [\d,]+ bytes is too large/);
+  expect((await browser.get(`/jobs/${parent}`)).text).toMatch(
+    /Its value of [\d,]+ bytes is too large/,
+  );
 });
 
 test("a job that a step has enqueued leads to the job that waits for it", async () => {

@@ -11,7 +11,10 @@ export interface RunSize {
  * Inserts a function that is in its last wait for jobs, and gives its id. Each step has a value of about a kilobyte. Of the
  * jobs of the last wait, every tenth has failed and every other one is queued. All others are done.
  */
-export async function insertRun(client: pg.Pool | pg.ClientBase, { steps, waits, children }: RunSize): Promise<number> {
+export async function insertRun(
+  client: pg.Pool | pg.ClientBase,
+  { steps, waits, children }: RunSize,
+): Promise<number> {
   const { rows } = await client.query<{ id: number }>(
     `with job as (
        insert into queue_jobs (queue, name, payload, created_at, started_at, available_at, waits_for, lease_version)

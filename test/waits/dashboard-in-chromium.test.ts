@@ -157,11 +157,13 @@ test.skipIf(chromiumPath === undefined)(
     );
     await page.getByText("later 50").waitFor();
     expect(await page.getByText("more steps").count()).toBeGreaterThan(0);
-    expect(await page.evaluate(`({
+    expect(
+      await page.evaluate(`({
       focused: document.activeElement.textContent,
       isOpen: document.activeElement.parentElement.open,
       fits: document.documentElement.scrollWidth <= innerWidth,
-    })`)).toEqual({ focused: expect.stringContaining("step 30"), isOpen: true, fits: true });
+    })`),
+    ).toEqual({ focused: expect.stringContaining("step 30"), isOpen: true, fits: true });
     expect(await place()).toBeCloseTo(Number(before), -1);
     await page.close();
   },

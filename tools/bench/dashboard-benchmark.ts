@@ -74,12 +74,26 @@ export const dashboardPages: Benchmark = {
       `${size} rows written in ${Math.round((performance.now() - beganMs) / 1_000)} s`,
     );
     const runs = {
-      "a run of 1,000 steps, one of which waits for 10,000 children": await insertRun(client, { steps: 999, waits: 1, children: 10_000 }),
-      "a run of 1,000 steps with 10 children each": await insertRun(client, { steps: 0, waits: 1_000, children: 10 }),
+      "a run of 1,000 steps, one of which waits for 10,000 children": await insertRun(client, {
+        steps: 999,
+        waits: 1,
+        children: 10_000,
+      }),
+      "a run of 1,000 steps with 10 children each": await insertRun(client, {
+        steps: 0,
+        waits: 1_000,
+        children: 10,
+      }),
     };
     const ofRuns = Object.entries(runs).map(([label, id]) => [label, `/jobs/${id}`] as const);
     const { groups } = await createAdmin({ queue }).listFailures(db);
-    const dashboard = createDashboard({ queue, db, basePath: "/", authorize: () => true, showPayloads: true });
+    const dashboard = createDashboard({
+      queue,
+      db,
+      basePath: "/",
+      authorize: () => true,
+      showPayloads: true,
+    });
     const rows: Result["rows"][number][] = [];
     for (const [label, path] of [...Object.entries(pagesOf(size, groups)), ...ofRuns]) {
       statements = 0;

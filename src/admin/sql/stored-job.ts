@@ -107,7 +107,10 @@ function readStoredJobDetails(row: Row): StoredJobDetails {
     hasSteps,
     startBy: instantOrNull(json.start_by),
     ...(json.running_steps && {
-      runningSteps: json.running_steps.map(({ name, startedMs }) => ({ name, startedAt: instant(startedMs) })),
+      runningSteps: json.running_steps.map(({ name, startedMs }) => ({
+        name,
+        startedAt: instant(startedMs),
+      })),
     }),
   };
   return { ...jobOf(json), ...details, sequenceNumber: json.sequence_number };

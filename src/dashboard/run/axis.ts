@@ -39,17 +39,24 @@ export function createAxis(spans: readonly Span[]): Axis {
   const scale = 100 / (sum(sections.map(({ weight }) => weight)) || 1);
   const placeOf = (ms: number): number =>
     scale *
-    sum(sections.map(({ from, to, weight }) => weight * Math.min(Math.max((ms - from) / (to - from), 0), 1)));
+    sum(
+      sections.map(
+        ({ from, to, weight }) => weight * Math.min(Math.max((ms - from) / (to - from), 0), 1),
+      ),
+    );
   const cuts = sections
     .filter(({ isCut }) => isCut)
     .map(({ from, to, weight }) => ({ left: placeOf(from), width: weight * scale, ms: to - from }));
   const { everyMs, unit, unitMs } = tickLength(TICK_WIDTH / scale);
   const ticks = sections.flatMap(({ from, to, isCut }, nth) =>
-    Array.from({ length: isCut ? 0 : Math.floor((to - from - MARGIN / scale) / everyMs) }, (_, passed) => {
-      const ms = (passed + 1) * everyMs;
-      const length = unit === "ms" && ms >= 1_000 ? `${ms / 1_000} s` : `${ms / unitMs} ${unit}`;
-      return { left: placeOf(from + ms), text: nth === 0 ? length : `+${length}` };
-    }),
+    Array.from(
+      { length: isCut ? 0 : Math.floor((to - from - MARGIN / scale) / everyMs) },
+      (_, passed) => {
+        const ms = (passed + 1) * everyMs;
+        const length = unit === "ms" && ms >= 1_000 ? `${ms / 1_000} s` : `${ms / unitMs} ${unit}`;
+        return { left: placeOf(from + ms), text: nth === 0 ? length : `+${length}` };
+      },
+    ),
   );
   return { placeOf, cuts, ticks };
 }
@@ -59,7 +66,12 @@ function sectionsOf(spans: readonly Span[]): readonly Section[] {
   const work = spans.filter(({ isWork }) => isWork);
   const gaps = times.slice(1).map((to, nth) => {
     const from = times[nth] ?? to;
-    return { from, to, ms: to - from, isWork: work.some((span) => span.from < to && span.to > from) };
+    return {
+      from,
+      to,
+      ms: to - from,
+      isWork: work.some((span) => span.from < to && span.to > from),
+    };
   });
   const longMs = Math.max(LEAST_CUT_MS, sum(gaps.map(({ ms, isWork }) => (isWork ? ms : 0))) / 2);
   const long = new Set(gaps.filter(({ ms, isWork }) => !isWork && ms > longMs));
@@ -88,7 +100,9 @@ const ROUND_LENGTHS = (
     ["min", 60_000, [1, 2, 5, 10, 15, 30]],
     ["h", 3_600_000, [1, 2, 3, 6, 12]],
   ] as const
-).flatMap(([unit, unitMs, counts]) => counts.map((count) => ({ unit, unitMs, everyMs: count * unitMs })));
+).flatMap(([unit, unitMs, counts]) =>
+  counts.map((count) => ({ unit, unitMs, everyMs: count * unitMs })),
+);
 
 /** The next round length of time. */
 const tickLength = (leastMs: number): { unit: string; unitMs: number; everyMs: number } =>

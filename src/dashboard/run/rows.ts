@@ -57,7 +57,11 @@ export const startOf = (bars: readonly Bar[]): number => Math.min(...bars.map(({
 export const endOf = (bars: readonly Bar[]): number => Math.max(...bars.map(({ to }) => to));
 
 /** The rows in the order in which they began. */
-export function rowsOf(job: StoredJobDetails, steps: readonly StoredStep[], now: Date): readonly Row[] {
+export function rowsOf(
+  job: StoredJobDetails,
+  steps: readonly StoredStep[],
+  now: Date,
+): readonly Row[] {
   const starts = [...steps, ...(job.runningSteps ?? [])].map(({ startedAt }) => Number(startedAt));
   const wentOnMs = job.status === "done" ? Number.POSITIVE_INFINITY : Math.max(...starts);
   const run = { job, endMs: Number(job.finishedAt ?? now), wentOnMs };
@@ -78,11 +82,17 @@ function recordsOf(job: StoredJobDetails, steps: readonly StoredStep[]): readonl
     return records;
   };
   // The pause between two tries is listed as a sleep.
-  for (const step of steps) of(step.error === undefined ? step.kind : "step", step.name).steps.push(step);
-  for (const error of job.errors) if (error.step !== undefined) of("step", error.step).errors.push(error);
+  for (const step of steps)
+    of(step.error === undefined ? step.kind : "step", step.name).steps.push(step);
+  for (const error of job.errors)
+    if (error.step !== undefined) of("step", error.step).errors.push(error);
   for (const { name, startedAt } of job.runningSteps ?? []) {
     const records = of("step", name);
-    if (records.steps.every((step) => step.error !== undefined && (step.endedAt ?? step.startedAt) <= startedAt))
+    if (
+      records.steps.every(
+        (step) => step.error !== undefined && (step.endedAt ?? step.startedAt) <= startedAt,
+      )
+    )
       records.runningSince = Number(startedAt);
   }
   return [...all.values()];
@@ -96,16 +106,26 @@ function stepRow(run: Run, { kind, name, steps, errors, runningSince }: Records)
     return { ...row, tone: "running", state: "running", bars: [...bars, running] };
   }
   const last = steps.at(-1);
-  const isToBlame = (last === undefined || last.hasFailed) && errors.some((error) => isBlamed(run.job, error));
+  const isToBlame =
+    (last === undefined || last.hasFailed) && errors.some((error) => isBlamed(run.job, error));
   if (last === undefined) return { ...row, ...afterError(run.job, isToBlame) };
-  if (last.endedAt === null && run.job.finishedAt !== null) return { ...row, tone: "over", state: "not ended" };
-  return { ...row, isToBlame, tone: isToBlame ? "failed" : toneOf(run, last), state: stateText(last) };
+  if (last.endedAt === null && run.job.finishedAt !== null)
+    return { ...row, tone: "over", state: "not ended" };
+  return {
+    ...row,
+    isToBlame,
+    tone: isToBlame ? "failed" : toneOf(run, last),
+    state: stateText(last),
+  };
 }
 
 const isBlamed = (job: StoredJobDetails, error: StoredError): boolean =>
   error === job.errors.at(-1) && (job.status === "failed" || job.waitsFor === "retry");
 
-const afterError = (job: StoredJobDetails, isToBlame: boolean): Pick<Row, "tone" | "state" | "isToBlame"> => ({
+const afterError = (
+  job: StoredJobDetails,
+  isToBlame: boolean,
+): Pick<Row, "tone" | "state" | "isToBlame"> => ({
   tone: isToBlame ? "failed" : "caught",
   state: isToBlame && job.status === "failed" ? "failed" : "errored",
   isToBlame,
@@ -120,7 +140,10 @@ function toneOf({ wentOnMs }: Run, step: StoredStep): Tone {
   return isFinal && Number(endedAt) >= wentOnMs ? "failed" : "caught";
 }
 
-const ENDS_OF_WAITS: Readonly<Record<string, string>> = { sleep: "slept", message: "got its message" };
+const ENDS_OF_WAITS: Readonly<Record<string, string>> = {
+  sleep: "slept",
+  message: "got its message",
+};
 
 function stateText(step: StoredStep): string {
   const text = stepStateText(step);
@@ -141,7 +164,8 @@ function tryBar({ at, stepRanMs: [began, threw] = [0, 0] }: StoredError): readon
 
 function erroredAttempt({ job }: Run, error: StoredError): Row {
   const isLost = errorTitle(error) === "LEASE_EXPIRED";
-  const began = error.startedAt ?? (isOfLatestAttempt(job, error) ? job.startedAt?.toISOString() : undefined);
+  const began =
+    error.startedAt ?? (isOfLatestAttempt(job, error) ? job.startedAt?.toISOString() : undefined);
   const [from, to] = [Date.parse(began ?? ""), Date.parse(error.at)];
   return {
     id: idOf(`attempt ${began ?? error.at + error.attempt}`),
@@ -190,7 +214,8 @@ function latestAttempt({ job, endMs }: Run): readonly Row[] {
 /** A short name for an element, which also fits an address: the hash FNV-1a. */
 function idOf(text: string): string {
   let hash = 0x81_1c_9d_c5;
-  for (let nth = 0; nth < text.length; nth += 1) hash = Math.imul(hash ^ text.charCodeAt(nth), 0x1_00_01_93);
+  for (let nth = 0; nth < text.length; nth += 1)
+    hash = Math.imul(hash ^ text.charCodeAt(nth), 0x1_00_01_93);
   return `row-${(hash >>> 0).toString(36)}`;
 }
 
@@ -223,7 +248,9 @@ export function foldRows(
     ...rows.filter(({ errors }) => errors.length > 0),
     ...rows.filter(({ tone }) => tone === "failed" || tone === "running").slice(-SHOWN.troubled),
     ...rows.filter(({ tone }) => tone === "caught" || tone === "waiting").slice(-SHOWN.troubled),
-    ...rows.toSorted((a, b) => (lengths.get(b) ?? 0) - (lengths.get(a) ?? 0)).slice(0, SHOWN.slowest),
+    ...rows
+      .toSorted((a, b) => (lengths.get(b) ?? 0) - (lengths.get(a) ?? 0))
+      .slice(0, SHOWN.slowest),
     ...(asked.from >= 1 ? rows.slice(asked.from - 1, asked.from - 1 + SHOWN.asked) : []),
     ...rows.filter(({ id }) => asked.ids.includes(id)).slice(0, SHOWN.asked),
   ]);
@@ -234,5 +261,7 @@ export function foldRows(
     else if (last !== undefined && "rows" in last) last.rows.push(row);
     else parts.push({ rows: [row], first: nth + 1 });
   }
-  return parts.flatMap<Row | Fold>((part) => ("rows" in part && part.rows.length === 1 ? part.rows : part));
+  return parts.flatMap<Row | Fold>((part) =>
+    "rows" in part && part.rows.length === 1 ? part.rows : part,
+  );
 }

@@ -1,5 +1,11 @@
 /** What a row of a run shows when it is unfolded: times, errors, value and log. */
-import type { StepDetails, StoredCause, StoredError, StoredLogLine, StoredStep } from "../../admin/index.js";
+import type {
+  StepDetails,
+  StoredCause,
+  StoredError,
+  StoredLogLine,
+  StoredStep,
+} from "../../admin/index.js";
 import { stepErrorText } from "../../admin/report/features.js";
 import { harmlessJson, preciseText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
@@ -55,7 +61,10 @@ function stepErrors({ steps }: Row, tries: StepDetails["failedTries"]): Part {
   if (tries.length > 0)
     return html`<ol class="thrown">${tries
       .toReversed()
-      .map(({ attempt, startedAt, endedAt, error }) => html`<li><code>${error}</code> <small>try ${attempt}, ${preciseText(Number(endedAt) - Number(startedAt))}</small></li>`)}</ol>`;
+      .map(
+        ({ attempt, startedAt, endedAt, error }) =>
+          html`<li><code>${error}</code> <small>try ${attempt}, ${preciseText(Number(endedAt) - Number(startedAt))}</small></li>`,
+      )}</ol>`;
   const errors = steps.flatMap(({ error }) => error ?? []).slice(-ERRORS_SHOWN);
   return (
     errors.length > 0 &&
@@ -78,7 +87,11 @@ ${endedAt === null && dueAt !== null && html`<br>${due} ${fullMoment(dueAt, now)
 }
 
 /** The fields of a line may hold what payloads hold, so they are shown with these. */
-export const logList = ({ showPayloads }: PageRequest, lines: readonly StoredLogLine[], withSteps = false): Markup =>
+export const logList = (
+  { showPayloads }: PageRequest,
+  lines: readonly StoredLogLine[],
+  withSteps = false,
+): Markup =>
   html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
     ({ at, level, message, fields, step }) =>
       html`<li class="log-${level}"><time datetime="${at.toISOString()}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,

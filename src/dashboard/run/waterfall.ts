@@ -1,5 +1,10 @@
 /** Draws a run: its steps, tries, waits and children as bars on one time axis (ADR 0060). */
-import type { ChildDetails, StepDetails, StoredJobDetails, StoredLogLine } from "../../admin/index.js";
+import type {
+  ChildDetails,
+  StepDetails,
+  StoredJobDetails,
+  StoredLogLine,
+} from "../../admin/index.js";
 import { lengthText, preciseText } from "../../admin/report/texts.js";
 import { html, type Markup, type Part } from "../html.js";
 import type { PageRequest } from "../request.js";
@@ -47,21 +52,35 @@ export function waterfall(request: PageRequest, run: Run): Markup {
 </section>`;
 }
 
-function jobLine({ now }: PageRequest, { name, status, createdAt, finishedAt }: StoredJobDetails): Line {
+function jobLine(
+  { now }: PageRequest,
+  { name, status, createdAt, finishedAt }: StoredJobDetails,
+): Line {
   const bars = [bar(TONES[status], Number(createdAt), Number(finishedAt ?? now), false)];
   const label = html`<b>${name}</b> <small>since its enqueue</small>`;
   return {
     bars,
-    draw: (axis) => html`<li class="line whole is-${TONES[status]}">${cells(axis, label, bars)}</li>`,
+    draw: (axis) =>
+      html`<li class="line whole is-${TONES[status]}">${cells(axis, label, bars)}</li>`,
   };
 }
 
 function foldLine({ rows, first }: Fold): Line {
   const all = rows.flatMap((row) => row.bars);
-  const bars = [bar("over", all[0]?.from ?? 0, all.reduce((to, each) => Math.max(to, each.to), 0), false)];
+  const bars = [
+    bar(
+      "over",
+      all[0]?.from ?? 0,
+      all.reduce((to, each) => Math.max(to, each.to), 0),
+      false,
+    ),
+  ];
   const notDone = rows.filter(({ tone }) => tone !== "done").length;
   const label = html`<a href="?from=${first}#${rows[0]?.id}">${quantity(rows.length)} more steps</a> <small>${notDone === 0 ? "all done" : `${quantity(notDone)} not done`}</small>`;
-  return { bars, draw: (axis) => html`<li class="line fold" id="fold-${first}">${cells(axis, label, bars)}</li>` };
+  return {
+    bars,
+    draw: (axis) => html`<li class="line fold" id="fold-${first}">${cells(axis, label, bars)}</li>`,
+  };
 }
 
 function rowLine(request: PageRequest, run: Run, row: Row): Line {
@@ -80,7 +99,9 @@ function rowLine(request: PageRequest, run: Run, row: Row): Line {
   return {
     bars,
     inner: jobs.flatMap((line) => line.bars),
-    draw: (axis) => html`<li id="${id}"><details class="is-${tone} of-${kind}"${isOpen && html` open`}>
+    draw: (
+      axis,
+    ) => html`<li id="${id}"><details class="is-${tone} of-${kind}"${isOpen && html` open`}>
 <summary class="line">${cells(axis, label, bars)}</summary>
 ${jobs.length > 0 && html`<ol class="children">${jobs.map(({ draw }) => draw(axis))}</ol>`}
 <div class="unfolded">${contents}</div></details></li>`,
@@ -96,10 +117,13 @@ function stateOf({ kind, state, tone, errors }: Row, details: StepDetails | unde
   const { counts, failedTries } = details ?? { counts: {}, failedTries: [] };
   if (kind === "jobs" && tone !== "over") return countsText(counts);
   const failures = (failedTries.at(-1)?.attempt ?? 0) || errors.length;
-  return failures > 0 && (tone === "done" || tone === "running") ? `${state}, try ${failures + 1}` : state;
+  return failures > 0 && (tone === "done" || tone === "running")
+    ? `${state}, try ${failures + 1}`
+    : state;
 }
 
-const totalOf = (counts: StepDetails["counts"]): number => Object.values(counts).reduce((a, b) => a + b, 0);
+const totalOf = (counts: StepDetails["counts"]): number =>
+  Object.values(counts).reduce((a, b) => a + b, 0);
 
 function countsText(counts: StepDetails["counts"]): string {
   const { done = 0, failed = 0 } = counts;
@@ -112,19 +136,33 @@ function countsText(counts: StepDetails["counts"]): string {
 const JOBS_SHOWN = 8;
 
 /** The first jobs of a step, and a line that counts the others. */
-function jobLines(request: PageRequest, { steps }: Row, details: StepDetails | undefined): readonly Line[] {
+function jobLines(
+  request: PageRequest,
+  { steps }: Row,
+  details: StepDetails | undefined,
+): readonly Line[] {
   const name = steps[0]?.children?.name;
   if (name === undefined || details === undefined) return [];
-  const shown = details.children.filter(({ status }, nth) => nth < JOBS_SHOWN || status === "failed");
+  const shown = details.children.filter(
+    ({ status }, nth) => nth < JOBS_SHOWN || status === "failed",
+  );
   const others = Object.keys(TONES).flatMap((state) => {
-    const count = (details.counts[state as ChildDetails["status"]] ?? 0) - shown.filter(({ status }) => status === state).length;
+    const count =
+      (details.counts[state as ChildDetails["status"]] ?? 0) -
+      shown.filter(({ status }) => status === state).length;
     return count > 0 ? `${quantity(count)} ${state}` : [];
   });
   const failed = request.paths.toJobs({ status: "failed", name });
   const hasMoreFailed = (details.counts.failed ?? 0) > shown.length;
   const link = hasMoreFailed && html`. <a href="${failed}">All failed jobs of this name</a>`;
-  const rest: Line = { bars: [], draw: () => html`<li class="others">And ${others.join(", ")}${link}</li>` };
-  return [...shown.map((child) => childLine(request, name, child)), ...(others.length > 0 ? [rest] : [])];
+  const rest: Line = {
+    bars: [],
+    draw: () => html`<li class="others">And ${others.join(", ")}${link}</li>`,
+  };
+  return [
+    ...shown.map((child) => childLine(request, name, child)),
+    ...(others.length > 0 ? [rest] : []),
+  ];
 }
 
 function childLine({ paths, now }: PageRequest, name: string, child: ChildDetails): Line {
@@ -132,15 +170,20 @@ function childLine({ paths, now }: PageRequest, name: string, child: ChildDetail
   const bars = childBars(child, now);
   const title = html`${name} <small>#${id}</small>`;
   const label = html`${createdAt === null ? html`<span>${title}</span>` : html`<a href="${paths.to({ page: "job", id })}">${title}</a>`} <small${status === "done" && html` class="unseen"`}>${status}</small>`;
-  const error = status !== "done" && lastError !== null && html`<span class="why">${lastError}</span>`;
+  const error =
+    status !== "done" && lastError !== null && html`<span class="why">${lastError}</span>`;
   return {
     bars,
-    draw: (axis) => html`<li class="line is-${TONES[status]}">${cells(axis, label, bars)}${error}</li>`,
+    draw: (axis) =>
+      html`<li class="line is-${TONES[status]}">${cells(axis, label, bars)}${error}</li>`,
   };
 }
 
 /** The time until a job began, and the time since. The attempt of a queued or cancelled job has no stored end. */
-function childBars({ status, createdAt, startedAt, finishedAt }: ChildDetails, now: Date): readonly Bar[] {
+function childBars(
+  { status, createdAt, startedAt, finishedAt }: ChildDetails,
+  now: Date,
+): readonly Bar[] {
   if (createdAt === null) return [];
   const endMs = Number(finishedAt ?? now);
   if (startedAt === null || status === "queued" || status === "cancelled")
@@ -174,7 +217,10 @@ const LABELLED_CUT = 6;
 const scale = ({ ticks, cuts }: Axis): Markup =>
   html`<svg class="track" aria-hidden="true">${ticks.map(({ left, text }) => html`<text class="tick" x="${percent(left)}" y="20">${text}</text>`)}${cuts
     .filter(({ width }) => width >= LABELLED_CUT)
-    .map(({ left, width, ms }) => html`<text class="cut" x="${percent(left + width / 2)}" y="20">${lengthText(ms)}</text>`)}</svg>`;
+    .map(
+      ({ left, width, ms }) =>
+        html`<text class="cut" x="${percent(left + width / 2)}" y="20">${lengthText(ms)}</text>`,
+    )}</svg>`;
 
 const grid = ({ ticks, cuts }: Axis): Markup =>
   html`<div class="line grid" aria-hidden="true"><svg class="track">

@@ -117,7 +117,8 @@ export function callStep(
   const takenAfter = errors.count;
   const pauseId = idOf("retry", name);
 
-  const lastPause = (): StoredFailure | undefined => waits.ended(pauseId)?.value as StoredFailure | undefined;
+  const lastPause = (): StoredFailure | undefined =>
+    waits.ended(pauseId)?.value as StoredFailure | undefined;
 
   const tryOnce = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
     const attempt = (lastPause()?.attempts ?? 0) + 1;
@@ -157,7 +158,10 @@ export function callStep(
     emit?.({ type: "step.errored", ...eventAttempt(held), ...told });
     const noted = tries && withTry(lastPause(), { attempt, startedAtMs, error });
     if (retryInMs !== null)
-      return pause({ error: copyError(error, errorClasses), attempts: attempt, tries: noted }, retryInMs);
+      return pause(
+        { error: copyError(error, errorClasses), attempts: attempt, tries: noted },
+        retryInMs,
+      );
     if (tries !== undefined) waits.drop(pauseId);
     return errors.add(
       name,
@@ -281,7 +285,9 @@ function withTry(
   const { name, code = name, message } = attemptEventError(error);
   const tookMs = Math.round(monotonicMs() - startedAtMs);
   const line = clean(`${code}: ${message.split("\n", 1)[0]}`, KEPT.characters);
-  return [...(earlier?.tries ?? []), { attempt, atMs: Date.now(), tookMs, error: line }].slice(-KEPT.tries);
+  return [...(earlier?.tries ?? []), { attempt, atMs: Date.now(), tookMs, error: line }].slice(
+    -KEPT.tries,
+  );
 }
 
 /** Whether an error comes from the attempt's end or from the queue's tables. The step might well succeed in another run. */

@@ -2,7 +2,12 @@
 
 import { type AdminQueue, checkId, checkIds, executorOf } from "../../admin/arguments.js";
 import { timeText } from "../../admin/report/texts.js";
-import { checkInteger, invalidOption, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
+import {
+  checkInteger,
+  invalidOption,
+  MAX_INT32,
+  refuseUnknownOptions,
+} from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import { integerList, readIntegers, statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
