@@ -1369,7 +1369,9 @@ left join lateral (
   else value::text end end as value,
   date_part('epoch', due_at - statement_timestamp()) * 1000 as due,
   case
-  when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took
+  when kind = 'step' then date_part('epoch', ended_at - started_at) * 1000 end as took,
+  case
+  when kind <> 'start' then date_part('epoch', statement_timestamp() - started_at) * 1000 end as age
   from {steps} as step
   where job_id = job.id
   and not (
