@@ -69,7 +69,7 @@ function figure(
   );
   return html`<figure><figcaption><span class="title">${title}</span> ${totals}</figcaption>
 <div class="plot" aria-hidden="true"><div class="scale">${scale.map((label) => html`<span>${label}</span>`)}</div>
-<svg class="chart" viewbox="0 0 ${width} ${HEIGHT}" preserveaspectratio="none"><path class="line" d="${lines.join("")}"></path>${bars}</svg>
+<svg class="chart" viewbox="0 0 ${width} ${HEIGHT}" preserveaspectratio="none"><path class="rule" d="${lines.join("")}"></path>${bars}</svg>
 <div class="ends"><span>${first}</span><span>${unit}</span><span>${last} <span class="zone">UTC</span></span></div></div></figure>`;
 }
 

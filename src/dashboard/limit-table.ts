@@ -49,7 +49,7 @@ function row(request: PageRequest, of: LimitRow): Markup {
   const link = (status: "queued" | "running", text: string): Markup =>
     html`<a href="${request.paths.toJobs({ status, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
   return html`<tr>
-<th scope="row"${limitKey === null && html` class="whole"`}>${link("queued", limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
+<th scope="row"${limitKey === null && html` class="of-queue"`}>${link("queued", limitKey ?? "whole queue")}<small class="narrow">${queue}</small></th>
 <td class="wide">${queue}</td>
 <td>${changes(request, of)}</td>
 <td class="end">${full && link("running", `${full.running} of ${full.maxRunning}`)}</td>

@@ -82,7 +82,7 @@ tbody th { font-weight: 600; }
 .limits th:first-child { min-width: 6em; }
 .limits div { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 10px; }
 .limits div + div { margin-top: 8px; }
-.limits .whole { font-style: italic; font-weight: 400; }
+.limits .of-queue { font-style: italic; font-weight: 400; }
 .choice { width: 34px; padding-right: 0; }
 .choice input { margin: 2px 0 0; width: 16px; height: 16px; }
 
@@ -138,7 +138,7 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .plot .ends { grid-column: 2; display: flex; justify-content: space-between; }
 .chart { display: block; width: 100%; height: 54px; overflow: visible; }
 .chart path { fill: var(--mark); }
-.chart .line { stroke: var(--line); vector-effect: non-scaling-stroke; }
+.chart .rule { stroke: var(--line); vector-effect: non-scaling-stroke; }
 .large { display: grid; gap: 12px; }
 .large figure { background: var(--card); border: 1px solid var(--line); border-radius: 6px; padding: 12px; }
 .large figcaption { font-size: 13px; }

@@ -1,4 +1,4 @@
-/** Fills a database by running the app's jobs. Only the past of the charts and the length of one wait are made up. */
+/** Fills a database by running the jobs of the app. Only the past of the charts and the length of one wait are made up. */
 import { setTimeout as sleep } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";

@@ -25,8 +25,8 @@ const LOOKS = {
 
 /** The pictures of the manual, each with the height at which it is cut off. */
 const OF_MANUAL: Readonly<Record<string, number>> = {
-  "run-light": 924,
-  "run-dark": 924,
+  "run-light": 846,
+  "run-dark": 846,
   "overview-light": 1_404,
 };
 
