@@ -1,3 +1,4 @@
+import { once } from "node:events";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { sql } from "drizzle-orm";
@@ -94,4 +95,39 @@ test("a worker lets go of its attempts, whatever their handlers have used", asyn
     return payloads.flatMap((ref) => ref.deref()?.way ?? []);
   };
   await expect.poll(keptWays).toSatisfy((ways: readonly string[]) => ways.length <= MOST_KEPT);
+});
+
+test("a handler that goes on after its lease was lost keeps none of the jobs that ran beside it", async () => {
+  const count = 3 * MOST_KEPT;
+  const leaseMs = 1_000;
+  const brief = createQueue({ jobs: defineJobs({ brief: defineJob({ payload, leaseMs }) }) });
+  const signals: WeakRef<AbortSignal>[] = [];
+  let letGo = (): void => {};
+  const hanging = new Promise<void>((resolve) => {
+    letGo = resolve;
+  });
+  const item = { name: "brief" as const, payload: { way: "lost" } };
+  const items = Array.from({ length: count }, () => item);
+  await room.db.transaction((tx) => brief.enqueueMany(tx, items));
+  await using worker = createWorker({
+    queue: brief,
+    db: room.db,
+    concurrency: count,
+    instrumentation: { event: () => undefined },
+    handlers: {
+      async brief({ signal }) {
+        const nth = signals.push(new WeakRef(signal));
+        if (nth <= count) await (nth === 1 ? hanging : once(signal, "abort"));
+      },
+    },
+  });
+  await worker.start();
+  await waitUntil("all handlers run", () => signals.length === count);
+  // The process stands still until every lease has run out.
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, leaseMs);
+  const kept = (): number => {
+    collectGarbage();
+    return signals.filter((ref) => ref.deref() !== undefined).length;
+  };
+  await expect.poll(kept, { timeout: 5_000 }).toBeLessThanOrEqual(MOST_KEPT).finally(letGo);
 });

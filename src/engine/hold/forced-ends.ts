@@ -212,11 +212,12 @@ function createDeferred(): Deferred {
       for (const each of begun) await each;
     },
     giveUp() {
-      if (rest === undefined) {
+      hasEnded = true;
+      if (rest === undefined && calls.length > 0) {
         rest = callAll();
         begun.push(rest);
       }
-      return rest;
+      return rest ?? Promise.resolve();
     },
   };
 }

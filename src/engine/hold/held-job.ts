@@ -239,7 +239,11 @@ export function attemptError(
 ): AttemptError {
   const { id, name, attempts } = held.job;
   const of = { jobId: id, jobName: name, attempt: attempts };
-  return new AttemptError(code, of, message, cause === undefined ? {} : { cause });
+  const error = new AttemptError(code, of, message, cause === undefined ? {} : { cause });
+  // Until its stack is read, an error keeps the objects of all calls in it, such as a list of all held jobs.
+  // A stuck handler keeps its error for ever.
+  void error.stack;
+  return error;
 }
 
 /** What every event about this attempt says. */

@@ -1,5 +1,5 @@
 import process from "node:process";
-import { getHeapCodeStatistics, queryObjects } from "node:v8";
+import { getHeapCodeStatistics, queryObjects, writeHeapSnapshot } from "node:v8";
 import type { RestEntry } from "../ledger/entries.js";
 
 /** Node's own class of timers, which has no other name. */
@@ -11,6 +11,27 @@ clearTimeout(probe);
  * promise that waits for it, a timer.
  */
 const CLASSES = { AbortSignal, Promise, Timeout: probe.constructor };
+
+/**
+ * A worker at rest has 12 timer objects with Node's own, about 100 promises, and a signal for each handler that never
+ * ended, after 300 attempts as after 4,500. The bounds leave room for a connection that is being made, and for what a
+ * later Node keeps; one object per job is beyond them after a hundred jobs.
+ */
+export const mostObjects = (stuck: number): Readonly<Record<string, number>> => ({
+  AbortSignal: 10 + stuck,
+  Promise: 130,
+  Timeout: 60,
+});
+
+/** Writes a snapshot of the heap if there are too many objects. It shows who keeps them. */
+export function saveHeapIfTooMany(
+  { objects }: Pick<RestEntry, "objects">,
+  stuck: number,
+  file: string,
+): void {
+  const bounds = Object.entries(mostObjects(stuck));
+  if (bounds.some(([name, most]) => (objects[name] ?? 0) > most)) writeHeapSnapshot(file);
+}
 
 /** The heap without garbage, and without compiled code, which grows until every function that runs is optimised. */
 export function heapBytes(): number {

@@ -10,7 +10,7 @@ import { createHandlers } from "./handlers.js";
 import { createCrashQueue } from "./jobs.js";
 import { runNaiveQueue } from "./naive-queue.js";
 import { isStatementUnderWay, openPool, type Surroundings } from "./surroundings.js";
-import { heapBytes, whatIsLeft } from "./what-is-left.js";
+import { heapBytes, saveHeapIfTooMany, whatIsLeft } from "./what-is-left.js";
 
 /** Told too often to be kept. */
 const FREQUENT = new Set(["job.claimed", "job.started", "job.done", "leases.renewed"]);
@@ -23,6 +23,7 @@ export async function runWorker(surroundings: Surroundings): Promise<void> {
   const queue = createCrashQueue(level);
   const versions = new Map<number, number>();
   let starts = 0;
+  let stuck = 0;
   const handlers = createHandlers({
     queue,
     outside: pools.outside,
@@ -41,8 +42,11 @@ export async function runWorker(surroundings: Surroundings): Promise<void> {
   // What is asked for at the end of an idle while.
   process.on("SIGUSR2", function tellWhatIsLeft(): void {
     // A statement under way holds 20 to 40 promises, which are left of nothing.
-    if (isStatementUnderWay()) setTimeout(tellWhatIsLeft, 5);
-    else journal.write({ what: "rest", who, starts, firstHeapBytes, ...whatIsLeft() });
+    if (isStatementUnderWay()) return void setTimeout(tellWhatIsLeft, 5);
+    const left = whatIsLeft();
+    // The naive queue is meant to keep too much.
+    if (contender !== "naive") saveHeapIfTooMany(left, stuck, join(folder, `${who}.heapsnapshot`));
+    journal.write({ what: "rest", who, starts, firstHeapBytes, ...left });
   });
   if (contender === "naive") {
     // Nothing of it is worth a stop in good order.
@@ -57,6 +61,7 @@ export async function runWorker(surroundings: Surroundings): Promise<void> {
   const instrumentation: Instrumentation = {
     event(event) {
       if (event.type === "job.started") versions.set(event.jobId, event.leaseVersion);
+      if (event.type === "handler.stuck") stuck = event.stuck;
       if (!FREQUENT.has(event.type)) journal.write({ what: "event", who, event });
     },
   };

@@ -1,6 +1,7 @@
 import type { IdleWorker } from "../../fleet/watch-idle.js";
 import type { AttemptEntry, RestEntry } from "../../ledger/entries.js";
 import type { Ledger } from "../../ledger/read-ledger.js";
+import { mostObjects } from "../../programs/what-is-left.js";
 import { inquire, type Verdict } from "../verdict.js";
 
 /**
@@ -19,18 +20,8 @@ const OF_ROUND = /^(find_old_|prune_|wake_forgotten)/;
  */
 const SLACK = 6;
 
-/**
- * A worker at rest has 3 sockets, 3 or 4 timers, 7 timer objects with Node's own, about
- * 95 promises, and a signal for each handler that never ended, after 300 attempts as after 4,500.
- * The bounds leave room for a connection that is being made, and for what a later Node
- * keeps; one object per job is beyond them after a hundred jobs.
- */
+/** A worker at rest has 3 sockets and up to 8 timers. The bounds leave room for a connection that is being made. */
 const MOST_RESOURCES: Readonly<Record<string, number>> = { TCPSocketWrap: 6, Timeout: 10 };
-const mostObjects = (stuck: number): Readonly<Record<string, number>> => ({
-  AbortSignal: 10 + stuck,
-  Promise: 130,
-  Timeout: 60,
-});
 
 /**
  * What a heap gains by working at all, compiled code aside: prepared statements, pools, what was loaded when first
