@@ -100,7 +100,7 @@ test("each way in which an attempt can end counts as the manual says", async () 
 
 test("a durable function is timed once, from its first step to its end", async () => {
   const worker = await start();
-  const [{ id = 0 } = {}] = await enqueue("falters");
+  const { id } = await queue.enqueueNow(room.db, "falters", {});
   await room.spy.next("job.waits");
   await room.rows(
     "update queue_steps set started_at = started_at - interval '1 day', due_at = due_at - interval '1 day'",
