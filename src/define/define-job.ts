@@ -64,7 +64,9 @@ export type MustBeJson<S extends Schema> =
 type MustGiveJson<W> =
   SchemaOutput<W> extends JsonCheck<SchemaOutput<W>>
     ? unknown
-    : { readonly __outputMustBeJson: "drizzle-queue: readers get a chunk as JSON; use a string or a number" };
+    : {
+        readonly __outputMustBeJson: "drizzle-queue: readers get a chunk as JSON; use a string or a number";
+      };
 
 /** The options of {@link defineJob}. */
 export interface JobSpec<S extends Schema, R extends Schema | undefined, T extends string = string>
@@ -269,10 +271,8 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
   const { sharedKeys = false } = spec;
   checkBoolean("defineJob(): sharedKeys", sharedKeys);
   checkSchema("defineJob(): payload", payload);
-  for (const [option, schema] of Object.entries({ result, output }))
-    if (schema !== undefined) checkSchema(`defineJob(): ${option}`, schema);
-  for (const [option, derive] of Object.entries({ idempotencyKey, orderingKey, limitKey, tags }))
-    if (derive !== undefined) checkFunction(`defineJob(): ${option}`, derive);
+  checkGiven({ result, output }, checkSchema);
+  checkGiven({ idempotencyKey, orderingKey, limitKey, tags }, checkFunction);
   if (debounce !== undefined && !(debounce?.statement && orderingKey && !idempotencyKey))
     throw new QueueError(
       "INVALID_OPTION",
@@ -296,6 +296,12 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     ...earlierNamesOf(spec.earlierNames),
     ...settingsOf(spec),
   });
+}
+
+/** Checks those of the options that are given. */
+function checkGiven(options: object, check: (what: string, value: unknown) => void): void {
+  for (const [option, value] of Object.entries(options))
+    if (value !== undefined) check(`defineJob(): ${option}`, value);
 }
 
 type FollowUps = Pick<JobDefinition, "whenFailed" | "whenCancelled">;

@@ -19,7 +19,7 @@ export type ChunkOutput<D> = D extends { readonly output: infer W }
  * Where a handler writes what others may read while it runs. The chunks of a step or an attempt that errors are taken
  * back, and a replay repeats none.
  *
- * A job's output may have 250,000 chunks and 8 MiB as JSON. Further chunks are left out, and readers are told so.
+ * A job, or each round of a function that restarts, may write 250,000 chunks and 8 MiB as JSON. Further chunks are left out, and readers are told so.
  */
 export interface Output<Chunk = unknown> {
   /**
@@ -30,7 +30,7 @@ export interface Output<Chunk = unknown> {
    */
   readonly write: (chunk: Chunk) => void;
   /**
-   * Appends each chunk of an async iterable or a web stream. It reads no faster than the database stores.
+   * Appends each chunk of an async iterable or a web stream.
    *
    * @throws what the source or `write` throws, or the reason of `signal` once that aborts. The source is closed then.
    */

@@ -23,6 +23,7 @@ const ask = defineJob({
   limitKey: (tenant) => tenant,
   tags: (tenant) => ({ tenant }),
 });
+const chat = defineJob({ payload: z.void(), output: z.string(), backoff: () => 0 });
 const HOUR_MS = 3_600_000;
 
 const missing = hasPgBouncer() ? "" : " (skipped: PgBouncer is missing, apt-get install pgbouncer)";
@@ -88,6 +89,40 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
       expect(await room.rows("select n from effects order by n")).toEqual(
         Array.from({ length: 200 }, (_, n) => ({ n })),
       );
+    });
+
+    test("a reader ends with the chunks that counted, from steps and from commits", async () => {
+      const queue = createQueue({ jobs: { chat }, instrumentation: room.spy.listener });
+      const { db, close } = open(bouncer.url, { max: 4, throughPooler: true });
+      const job = await queue.enqueueNow(db, "chat", undefined);
+      const chunks: string[] = [];
+      const worker = createWorker({
+        queue,
+        db,
+        throughPooler: true,
+        pollIntervalMs: 50,
+        handlers: {
+          async chat({ output, log, step, commit, job: { attempt } }) {
+            await step.commit("first", () => output.write('a "b" \\ \0'));
+            await step("second", async () => {
+              log.info("tried");
+              output.write(`try ${attempt}`);
+              await waitUntil("the reader has it", () => chunks.includes(`try ${attempt}`));
+              if (attempt === 1) throw new Error("once");
+            });
+            await commit(() => output.write("last"));
+          },
+        },
+      });
+      await worker.start();
+      for await (const { output } of queue.watch(db, job, { showOutput: true }))
+        chunks.splice(output.from, Infinity, ...output.chunks);
+      await worker.stop();
+      const { lines } = await createAdmin({ queue }).readOutput(db, job.id);
+      await close();
+      expect(chunks).toEqual(['a "b" \\ \0', "try 2", "last"]);
+      expect(lines).toMatchObject([{ attempt: 1 }, { attempt: 2 }]);
+      expect(room.spy.all("statement.errored")).toEqual([]);
     });
 
     test("rates and holds keep jobs back until an app changes them, and tags count these jobs", async () => {

@@ -20,6 +20,8 @@ const MOST_ROWS_OF: Readonly<Record<string, number>> = {
   "claim in turns with a page of unchecked jobs": MOST_ROWS + 3 * 2_000,
   // Of each priority 100 jobs with a limit key and 100 without, and one blocked job.
   "find what is due next": 10 * 200 + 1,
+  // Of each of 2,000 jobs: its first row of output, its last one and its own row. It deletes 10,000 rows.
+  "prune output": 3 * 2_000 + 2 * 10_000,
 };
 
 /** A million rows take their time, and the server is not ours alone. */
@@ -32,6 +34,7 @@ beforeAll(async () => {
   // Statistics are as stale as this test makes them.
   await database.pool.query("alter table queue_jobs set (autovacuum_enabled = false)");
   await database.pool.query("alter table queue_processed_keys set (autovacuum_enabled = false)");
+  await database.pool.query("alter table queue_output set (autovacuum_enabled = false)");
   // What somebody may have tried out on the database, and forgotten.
   for (const scan of ["indexscan", "tidscan"])
     await database.pool.query(`alter database ${database.name} set enable_${scan} = off`);
@@ -162,6 +165,12 @@ async function fill(): Promise<void> {
     `insert into queue_processed_keys (name, idempotency_key, job_id, input_hash, expires_at)
        select name, idempotency_key, id, input_hash, finished_at from queue_jobs where idempotency_key is not null and status = 'done'`,
   );
+  // The output of all jobs that run, and of some that are done.
+  await database.pool.query(
+    `insert into queue_output (job_id, job_created_at, lease_version, number, chunks_from, chunk_count, is_cut, chunks)
+       select id, created_at, 0, number, number, 1, false, '[1]' from queue_jobs, generate_series(0, 19) as number
+       where status = 'running' or id <= 2000`,
+  );
   // Cancelled jobs that have had their follow-ups, and others whose name has none.
   await database.pool.query(
     `insert into queue_processed_keys (name, idempotency_key, job_id, processed_at) values ('note', '', 0, now() - interval '1 day');
@@ -182,7 +191,9 @@ describe("with a million rows no statement of a worker reads a whole table or wa
   let early: Session;
 
   test("when it was planned on an empty, analysed table", LONG, async () => {
-    await database.pool.query("analyze queue_jobs, queue_processed_keys, queue_workers");
+    await database.pool.query(
+      "analyze queue_jobs, queue_processed_keys, queue_workers, queue_output",
+    );
     early = open();
     expect(await offenders(early)).toEqual([]);
     await fill();
@@ -194,7 +205,7 @@ describe("with a million rows no statement of a worker reads a whole table or wa
   });
 
   test("when it is planned under fresh statistics", LONG, async () => {
-    await database.pool.query("analyze queue_jobs, queue_processed_keys");
+    await database.pool.query("analyze queue_jobs, queue_processed_keys, queue_output");
     expect(await offenders(early)).toEqual([]);
     expect(await offenders(open())).toEqual([]);
   });

@@ -19,6 +19,12 @@ import { surveyLines } from "../../src/features/limits/survey-sql.js";
 import type { UncheckedSearch } from "../../src/features/limits/turns-sql.js";
 import { unblockHeads } from "../../src/features/ordering/sql.js";
 import { withSuccessors } from "../../src/features/ordering/successors.js";
+import {
+  loadOutput,
+  mayUseOutput,
+  pruneOutput,
+  writeOutput,
+} from "../../src/features/output/sql.js";
 import { AVOIDING } from "../../src/features/unreadable/worker.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
@@ -207,6 +213,20 @@ export const STATEMENTS: readonly (readonly [
         ids.map((id) => ({ id, leaseVersion: 1, claimedUs: 0 })),
       ),
   ],
+  ...[false, true].map(
+    (isInTransaction) =>
+      [
+        isInTransaction ? "write output in a transaction" : "write output",
+        (executor: Executor, ids: readonly number[]) =>
+          writeOutput(executor, tables, ids.map(flushOf), isInTransaction),
+      ] as const,
+  ),
+  [
+    "load output",
+    (executor, [id = 0]) => loadOutput(executor, tables, { id, leaseVersion: 1, claimedUs: 0 }),
+  ],
+  ["may use output", (executor) => mayUseOutput(executor, tables, "select", "delete")],
+  ["prune output", (executor) => pruneOutput(executor, tables, 0)],
   [
     "renew",
     (executor, ids) =>
@@ -332,6 +352,11 @@ const item = (id: number, settlement: Settlement) => ({
   claimedUs: 0,
   settlement,
   recordsIdempotencyKey: settlement.way === "complete" || settlement.way === "remove",
+});
+const flushOf = (id: number) => ({
+  attempt: { id, leaseVersion: 1, claimedUs: 0 },
+  rows: [{ number: 0, from: 0, count: 1, isCut: false, chunks: "[1]", log: null, notes: null }],
+  replacesEarlier: id % 10 === 0,
 });
 const followUpOf = (id: number): NewJob => ({
   name: "note",

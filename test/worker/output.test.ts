@@ -166,6 +166,53 @@ test("a restart keeps the output and the log of earlier rounds", async () => {
   });
 });
 
+test("a function that restarts for ever keeps its latest output and log, in few rows", async () => {
+  let round = 0;
+  const end = await run(async ({ output, log, step }) => {
+    await step("talk", () => {
+      round += 1;
+      // The first round reaches both limits.
+      const times = round === 1 ? 300 : 100;
+      for (let count = 0; count < times; count += 1) log.info(`${round} `.padEnd(4_000));
+      for (let count = 0; count < times; count += 1)
+        output.write(`${round} `.padEnd(round === 1 ? 30_000 : 4_000));
+    });
+    if (round < 10) return step.restart(undefined);
+  });
+  for (const texts of [end.chunks, end.log]) {
+    const rounds = texts.map((text) => Number.parseInt(text, 10));
+    expect(rounds.slice(-300)).toEqual([8, 9, 10].flatMap((nth) => Array(100).fill(nth)));
+    expect(rounds.length).toBeLessThan(600);
+  }
+  expect(end.isCut).toBe(false);
+  expect(end.rows).toBeLessThan(50);
+});
+
+test("the log of a function that restarts begins anew also if its last run logs nothing", async () => {
+  const { id } = await plain.enqueueNow(room.db, "note", undefined);
+  let round = 0;
+  await using worker = createWorker({
+    queue: plain,
+    db: room.db,
+    pollIntervalMs: 20,
+    handlers: {
+      async note({ log, step }) {
+        await step("poll", () => {
+          round += 1;
+          for (let count = 0; count < 200; count += 1) log.info(`${round} `.padEnd(4_000));
+        });
+        await step.sleep("nap", { seconds: 0.02 });
+        if (round < 5) return step.restart(undefined);
+      },
+    },
+  });
+  await worker.start();
+  await ends(id);
+  const rounds = (await written(id)).log.map((text) => Number.parseInt(text, 10));
+  expect(rounds.slice(-400)).toEqual([4, 5].flatMap((nth) => Array(200).fill(nth)));
+  expect(rounds.length).toBeLessThan(700);
+});
+
 test.for([
   [{}, "a 1,between,b 1"],
   [{ from: "b" }, "a 1,between,b 2"],
@@ -257,6 +304,49 @@ test("a job that is lost in its last attempt fails without that attempt's chunks
   await using _ = await start(() => NEVER);
   await ends(id, "failed");
   expect(await written(id)).toMatchObject({ chunks: [], rows: 2 });
+});
+
+test.for([
+  ["a step", "head,step"],
+  ["a wait", "head,step,before the wait"],
+] as const)(
+  "a function that is lost in its last attempt keeps what it wrote up to %s",
+  async ([last, kept]) => {
+    const gate = createGate();
+    const id = await enqueue();
+    await using _ = await start(async ({ output, step }) => {
+      output.write("head");
+      await step("talk", () => output.write("step"));
+      if (last === "a wait") {
+        output.write("before the wait");
+        await shows(id, kept);
+        await step.sleep("nap", { seconds: 0.03 });
+      }
+      output.write("half");
+      await gate.opened;
+    });
+    await shows(id, kept, "half");
+    await room.rows(
+      "update queue_jobs set attempts = 3, lease_version = lease_version + 1, locked_by = 'dead', lease_until = now()",
+    );
+    gate.open();
+    await ends(id, "failed");
+    expect((await written(id)).chunks.join()).toBe(kept);
+  },
+);
+
+test("a step.commit is not recorded before a pipe that it has not awaited", async () => {
+  async function* words() {
+    yield "a";
+    await setTimeout(50);
+    yield "b";
+  }
+  let atRecord: unknown;
+  await run(async ({ output, step, job }) => {
+    await step.commit("talk", () => void output.pipe(words()));
+    atRecord = (await written(job.id)).chunks;
+  });
+  expect(atRecord).toEqual(["a", "b"]);
 });
 
 test("after any mix of crashes and errors, the output is that of the tries that counted", async () => {
@@ -372,20 +462,25 @@ test("each job of a handler batch has a log, and output is refused", async () =>
     handlers: { note: { batch, run: ({ jobs }) => jobs.forEach(({ log }) => log.info("seen")) } },
   });
   expect((await written(id)).log).toEqual(["seen"]);
+  // @ts-expect-error -- The job has an output schema.
   expect(() => defineHandlers(queue, { tell: { batch, run() {} } })).toThrow(/output schema/);
 });
 
-test("on PGlite a commit may write output", async () => {
+test("on PGlite a commit may write output, also through a long pipe", async () => {
   const lite = await openPglite();
   onTestFinished(lite.close);
   const db = drizzle(lite.client);
   const { id } = await queue.enqueueNow(db, "tell", undefined);
+  const texts = ["a".repeat(300_000), "b"];
+  async function* source() {
+    yield* texts;
+  }
   await drainJobs({
     queue,
     db,
-    handlers: { tell: ({ output, commit }) => commit(() => output.write("a")) },
+    handlers: { tell: ({ output, commit }) => commit(() => output.pipe(source())) },
   });
-  expect(read((await db.$client.query<Row>(ROWS, [id])).rows).chunks).toEqual(["a"]);
+  expect(read((await db.$client.query<Row>(ROWS, [id])).rows).chunks).toEqual(texts);
 });
 
 describe("runHandler", () => {

@@ -108,11 +108,17 @@ export interface BatchHandler<D, N extends string, Tx, X = unknown> {
      * request ids never share a batch. Jobs of different tenants never do
      */
     readonly per?: readonly FieldOfContext<X>[] | undefined;
-  };
+  } & WithoutOutput<D>;
   readonly run: (
     context: BatchContext<D, N, Tx, OnlyContext<X>> & X,
   ) => BatchResults<D> | Promise<BatchResults<D>> | KeepLiterals<D>;
 }
+
+type WithoutOutput<D> = D extends { readonly output: object }
+  ? {
+      readonly __noOutput: "drizzle-queue: a batch handler writes no output; give this job a function";
+    }
+  : unknown;
 
 type OnlyContext<X> = X extends { readonly context: infer C } ? { readonly context: C } : unknown;
 

@@ -4,9 +4,10 @@
  * Invariant: the rows that `takeRows` has given, spliced one after the other, make this list. So a reader knows nothing of steps.
  */
 import { readJson } from "../../db/statement.js";
+import { endsRound, latestOf } from "./rounds.js";
 import type { Earlier, EarlierRow, OutputRow } from "./sql.js";
 
-/** The most that a job's output may have. */
+/** The most that a job may write, or a round of a function that restarts. */
 const MOST_BYTES = 8 * 1024 * 1024;
 const MOST_CHUNKS = 250_000;
 /** A row takes no further chunk once it has so many characters, so that readers can go in small steps. */
@@ -15,7 +16,7 @@ const ROW_LENGTH = 64_000;
 /** Who has written a chunk: the name of a step, {@link OUTSIDE} or {@link EARLIER_ROUND}. */
 type Author = string | null;
 const OUTSIDE = null;
-/** Whatever was written before a restart stays for good. No step has this name. */
+/** Whatever was written before a restart is not taken back. No step has this name. */
 const EARLIER_ROUND = "";
 
 interface Chunk {
@@ -29,18 +30,14 @@ interface Notes {
   readonly authors?: readonly (readonly [author: Author, count: number])[];
   /** The authors whose chunks are left out at the limit. */
   readonly cut?: readonly Author[];
-  readonly restarts?: true;
+  /** The last so many chunks from outside of steps are lost with the run, unless the job gets more records than it had then. */
+  readonly unrecorded?: { readonly count: number; readonly records: number };
 }
-
-/** The last row of a run that restarts. */
-export const RESTART_ROW = { notes: JSON.stringify({ restarts: true } satisfies Notes) };
-
-/** Whether a restart has followed this row. The worker may have died between the two. */
-export const endsRound = ({ notes, isBeforeStart }: EarlierRow): boolean =>
-  isBeforeStart && notes === RESTART_ROW.notes;
 
 export class ChunkList {
   #chunks: Chunk[] = [];
+  /** How many of the first chunks are of earlier rounds. They count for no limit. */
+  #earlier = 0;
   #bytes = 0;
   #cut = new Set<Author>();
   /** The first index at which the list differs from the rows. */
@@ -56,21 +53,25 @@ export class ChunkList {
 
   /** Takes back what earlier runs have left of tries that did not count. */
   constructor({ rows, steps }: Earlier) {
-    for (const row of rows) this.#read(row);
+    let unrecorded: Notes["unrecorded"];
+    for (const row of rows) {
+      if (endsRound(row)) this.#endRound();
+      if (row.from !== null) ({ unrecorded } = this.#read(row.from, row));
+    }
     this.#ahead = new Set(steps);
-    this.#recorded = new Set([EARLIER_ROUND, ...this.#ahead]);
+    this.#recorded = new Set(steps);
     // Without steps the handler begins anew, and replays nothing.
-    this.#dropAuthors((author) => (author === OUTSIDE ? !steps : !this.#recorded.has(author)));
-    this.#bytes = bytesOf(this.#chunks);
+    this.#dropAuthors((author) => (author === OUTSIDE ? !steps : this.#isUnrecordedStep(author)));
     this.#expected = this.#chunks.filter(({ author }) => author === OUTSIDE).reverse();
+    if (unrecorded !== undefined && this.#ahead.size <= unrecorded.records) {
+      const lost = new Set(this.#expected.splice(0, unrecorded.count));
+      this.#drop((chunk) => lost.has(chunk));
+    }
+    this.#measure();
   }
 
   get hasChanged(): boolean {
     return this.#changedFrom !== undefined;
-  }
-
-  get isEmpty(): boolean {
-    return this.#chunks.length === 0;
   }
 
   /** Adds a chunk, unless it is replayed. If a replay writes other chunks than the earlier run, the new ones count. */
@@ -79,8 +80,9 @@ export class ChunkList {
       return void this.#expected.pop();
     this.endReplay();
     const bytes = this.#bytes + Buffer.byteLength(text);
+    const count = this.#chunks.length - this.#earlier;
     // After a gap, no smaller chunk is let in.
-    if (this.#cut.size > 0 || bytes > MOST_BYTES || this.#chunks.length >= MOST_CHUNKS) {
+    if (this.#cut.size > 0 || bytes > MOST_BYTES || count >= MOST_CHUNKS) {
       if (!this.#cut.has(author)) this.#change(this.#chunks.length);
       return void this.#cut.add(author);
     }
@@ -117,9 +119,24 @@ export class ChunkList {
 
   /** Takes back what is lost with an attempt: the chunks of steps at work, and those behind the last record. */
   dropAttempt(): void {
-    this.#dropAuthors((author) => author !== OUTSIDE && !this.#recorded.has(author));
+    this.#dropAuthors((author) => this.#isUnrecordedStep(author));
     this.#drop((chunk) => this.#unrecorded.has(chunk));
-    if (this.isEmpty) this.#dropAuthors((author) => author === OUTSIDE);
+    this.#unrecorded.clear();
+    if (this.#chunks.length === this.#earlier) this.#dropAuthors((author) => author === OUTSIDE);
+  }
+
+  /** Notes that all chunks count, although the run ends before the job does. */
+  keepAll(): void {
+    if (this.#unrecorded.size > 0) this.#change(this.#chunks.length);
+    this.#unrecorded.clear();
+  }
+
+  /** Lets the oldest chunks of earlier rounds go. The next rows have all others. */
+  dropOldest(): void {
+    const kept = latestOf(this.#chunks.slice(0, this.#earlier), bytesOf);
+    this.#chunks.splice(0, this.#earlier - kept.length);
+    this.#earlier = kept.length;
+    this.#change(0);
   }
 
   /** Gives the rows that bring readers up to date. Chunks behind one that was taken back are in them again. */
@@ -148,30 +165,32 @@ export class ChunkList {
       else authors.push([author, 1]);
     }
     const isCut = this.#cut.size > 0;
-    const isPlain = !isCut && authors.every(([author]) => author === OUTSIDE);
-    const notes: Notes = { authors, ...(isCut && { cut: [...this.#cut] }) };
-    const chunks = `[${texts.join(",")}]`;
-    return {
-      from,
-      count: texts.length,
-      isCut,
-      chunks,
-      notes: isPlain ? null : JSON.stringify(notes),
+    const count = this.#unrecorded.size;
+    const notes: Notes = {
+      ...(authors.some(([author]) => author !== OUTSIDE) && { authors }),
+      ...(isCut && { cut: [...this.#cut] }),
+      ...(count > 0 && { unrecorded: { count, records: this.#recorded.size } }),
     };
+    const chunks = `[${texts.join(",")}]`;
+    return { from, count: texts.length, isCut, chunks, notes: JSON.stringify(notes) };
   }
 
-  #read(row: EarlierRow): void {
-    if (endsRound(row)) {
-      this.#chunks = this.#chunks.map(({ text }) => ({ text, author: EARLIER_ROUND }));
-      if (this.#cut.size > 0) this.#cut = new Set([EARLIER_ROUND]);
-    }
-    if (row.from === null) return;
-    const { authors = [], cut } = readJson<Notes>(row.notes) ?? {};
+  #endRound(): void {
+    const from = this.#chunks.findLastIndex(({ author }) => author === EARLIER_ROUND) + 1;
+    for (const { text } of this.#chunks.splice(from))
+      this.#chunks.push({ text, author: EARLIER_ROUND });
+    this.#cut.clear();
+  }
+
+  #read(from: number, row: EarlierRow): Notes {
+    const notes = readJson<Notes>(row.notes) ?? {};
+    const { authors = [], cut } = notes;
     const ofChunks = authors.flatMap(([author, count]) => Array<Author>(count).fill(author));
-    this.#chunks.splice(row.from);
+    this.#chunks.splice(from);
     for (const [at, chunk] of (readJson<unknown[]>(row.chunks) ?? []).entries())
       this.#chunks.push({ text: JSON.stringify(chunk), author: ofChunks[at] ?? OUTSIDE });
     this.#cut = new Set(cut);
+    return notes;
   }
 
   /** Where a chunk from outside of steps belongs: before those of steps that the function takes later. */
@@ -179,6 +198,10 @@ export class ChunkList {
     const at =
       this.#ahead.size === 0 ? -1 : this.#chunks.findIndex(({ author }) => this.#ahead.has(author));
     return at === -1 ? this.#chunks.length : at;
+  }
+
+  #isUnrecordedStep(author: Author): boolean {
+    return author !== OUTSIDE && author !== EARLIER_ROUND && !this.#recorded.has(author);
   }
 
   #dropAuthors(isDropped: (author: Author) => boolean): void {
@@ -191,8 +214,14 @@ export class ChunkList {
     const first = this.#chunks.findIndex(isDropped);
     if (first === -1) return;
     this.#chunks = this.#chunks.filter((chunk) => !isDropped(chunk));
-    this.#bytes = bytesOf(this.#chunks);
+    this.#measure();
     this.#change(first);
+  }
+
+  #measure(): void {
+    const ofRound = this.#chunks.filter(({ author }) => author !== EARLIER_ROUND);
+    this.#earlier = this.#chunks.length - ofRound.length;
+    this.#bytes = ofRound.reduce((sum, chunk) => sum + bytesOf(chunk), 0);
   }
 
   #change(at: number): void {
@@ -200,5 +229,4 @@ export class ChunkList {
   }
 }
 
-const bytesOf = (chunks: readonly Chunk[]): number =>
-  chunks.reduce((sum, { text }) => sum + Buffer.byteLength(text), 0);
+const bytesOf = ({ text }: Chunk): number => Buffer.byteLength(text);

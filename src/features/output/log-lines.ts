@@ -2,7 +2,7 @@
 import { attemptEventError, clean } from "../../base/read-error.js";
 import { readJson } from "../../db/statement.js";
 import type { LogLine } from "../../define/output.js";
-import { endsRound } from "./chunk-list.js";
+import { addedRows, endsRound, latestOf } from "./rounds.js";
 import type { EarlierRow } from "./sql.js";
 
 const MOST_BYTES = 1024 * 1024;
@@ -26,12 +26,12 @@ export class LogLines {
     return this.#new.length > 0;
   }
 
-  get isFull(): boolean {
+  get #isFull(): boolean {
     return this.#bytes >= MOST_BYTES;
   }
 
   add({ message, fields, ...rest }: Given): void {
-    if (this.isFull) return;
+    if (this.#isFull) return;
     const text = typeof message === "string" ? message : jsonOf(message);
     const at = new Date().toISOString();
     const more = fields == null ? undefined : { fields: fieldsOf(fields) };
@@ -45,11 +45,15 @@ export class LogLines {
    */
   beginAfter(rows: readonly EarlierRow[], isDurable: boolean): void {
     const early = this.#new.splice(0);
-    const lines = rows.map(({ log }) => readJson<LogLine[]>(log) ?? []);
-    this.#bytes = lines.flat().reduce((sum, line) => sum + bytesOf(line), 0);
+    const added = addedRows(rows);
+    const ofRound = added.slice(added.findLastIndex(endsRound) + 1);
+    // A run that logs nothing notes no restart, and a requeue gives new room too.
+    const sinceStart = linesOf(ofRound.filter(({ isBeforeStart }) => !isBeforeStart));
+    this.#bytes = sinceStart.reduce((sum, line) => sum + bytesOf(line), 0);
+    const lines = linesOf(ofRound);
     // A function whose first step has errored has no step yet, but its log may name one.
-    const isReplay = isDurable || lines.flat().some(({ step }) => step !== undefined);
-    const replayed = isReplay ? lines.slice(rows.findLastIndex(endsRound) + 1).flat() : [];
+    const isReplay = isDurable || lines.some(({ step }) => step !== undefined);
+    const replayed = isReplay ? lines : [];
     for (const likeness of replayed.filter(({ step }) => step === undefined).map(likenessOf))
       this.#expected.set(likeness, (this.#expected.get(likeness) ?? 0) + 1);
     for (const line of early) this.#keep(line);
@@ -63,13 +67,20 @@ export class LogLines {
   #keep(line: LogLine): void {
     const expected = line.step === undefined ? this.#expected.get(likenessOf(line)) : 0;
     if (expected) return void this.#expected.set(likenessOf(line), expected - 1);
-    if (this.isFull) return;
+    if (this.#isFull) return;
     this.#new.push(line);
     this.#bytes += bytesOf(line);
-    if (this.isFull && line.message !== FULL)
+    if (this.#isFull && line.message !== FULL)
       this.#new.push({ at: line.at, level: "warn", attempt: line.attempt, message: FULL });
   }
 }
+
+/** Gives the lines that stay of these rows, as JSON. */
+export const latestLines = (rows: readonly EarlierRow[]): string =>
+  JSON.stringify(latestOf(linesOf(rows), bytesOf));
+
+const linesOf = (rows: readonly EarlierRow[]): readonly LogLine[] =>
+  rows.flatMap(({ log }) => readJson<LogLine[]>(log) ?? []);
 
 const bytesOf = (line: LogLine): number => Buffer.byteLength(JSON.stringify(line));
 

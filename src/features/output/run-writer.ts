@@ -9,9 +9,10 @@ import type { RunOutput, TryOfStep } from "../../engine/hold/run-output.js";
 import { QueueError } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import { resend, tryAtHand } from "../steps/step-rules.js";
-import { ChunkList, RESTART_ROW } from "./chunk-list.js";
-import { LogLines } from "./log-lines.js";
+import { ChunkList } from "./chunk-list.js";
+import { LogLines, latestLines } from "./log-lines.js";
 import { chunksOf } from "./read-source.js";
+import { REPLACES, RESTARTS, shouldReplace } from "./rounds.js";
 import type { Earlier, Flush, FlushAnswer, OutputRow } from "./sql.js";
 
 /** What the writers of all runs share, in a worker or in a test. */
@@ -27,7 +28,10 @@ export interface WriterParts {
 
 const NOTHING: Earlier = { rows: [], steps: null };
 const EMPTY_ROW = { from: null, count: 0, isCut: false, chunks: null, log: null, notes: null };
-/** A pipe waits for the database after so many characters. */
+/**
+ * A pipe pauses until the next flush after so many characters. It does not wait for the database, whose only connection
+ * may be in the commit that pipes.
+ */
 const PIPE_LENGTH = 256_000;
 
 interface Pipe {
@@ -125,9 +129,10 @@ export class RunWriter implements RunOutput {
     if (this.#held.commit !== "none") return;
     if (["done", "wait", "restart"].includes(outcome.kind)) this.#chunks.endReplay();
     else if (!("handOver" in outcome)) this.#chunks.dropAttempt();
-    if (outcome.kind !== "restart" || (this.#chunks.isEmpty && this.#lines.isFull)) return;
+    if (outcome.kind !== "done") this.#chunks.keepAll();
+    if (outcome.kind !== "restart") return;
     this.#takeFlush();
-    this.#addRows([RESTART_ROW]);
+    this.#addRows([{ notes: RESTARTS }]);
   }
 
   /** No step and no commit may come through without its chunks. A handler that was given up has lost these. */
@@ -166,7 +171,6 @@ export class RunWriter implements RunOutput {
         if (length < PIPE_LENGTH) continue;
         length = 0;
         await this.#parts.nextFlush();
-        await this.stored();
       }
       this.#held.signal.throwIfAborted();
     } catch (error) {
@@ -210,6 +214,10 @@ export class RunWriter implements RunOutput {
     const earlier = await this.#resend(() => this.#parts.load(this.#held.job));
     if (this.#hasSchema()) this.#chunks = new ChunkList(earlier);
     this.#lines.beginAfter(earlier.rows, earlier.steps !== null || this.#held.isDurable);
+    if (!shouldReplace(earlier.rows)) return;
+    if (this.#hasSchema()) this.#chunks.dropOldest();
+    const log = latestLines(earlier.rows);
+    this.#addRows([...this.#chunks.takeRows(), { log, notes: REPLACES }]);
   }
 
   async #send(): Promise<void> {
@@ -230,7 +238,8 @@ export class RunWriter implements RunOutput {
     const [first, ...others] = this.#chunks.takeRows();
     const log = this.#lines.take();
     if (first !== undefined || log !== null) this.#addRows([{ ...first, log }, ...others]);
-    return { attempt: this.#held.job, rows: this.#rows };
+    const replacesEarlier = this.#rows.some(({ notes }) => notes === REPLACES);
+    return { attempt: this.#held.job, rows: this.#rows, replacesEarlier };
   }
 
   #addRows(rows: readonly Partial<OutputRow>[]): void {

@@ -25,6 +25,8 @@ export interface OutputRow {
 export interface Flush {
   readonly attempt: Attempt;
   readonly rows: readonly (OutputRow & { readonly number: number })[];
+  /** Whether the rows of the job's earlier runs are deleted, since these hold all that stays of them. */
+  readonly replacesEarlier: boolean;
 }
 
 /** `cancelled`: the rows are stored, and somebody has asked to cancel the job. `lost`: nothing is stored. */
@@ -38,7 +40,7 @@ const WRITE_OUTPUT = statementByShape<boolean>(
   (isInTransaction) => `
   with tried as materialized (
     select item.*, job.*
-    from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb)
+    from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb, replaces boolean)
     left join lateral (
       select created_at, cancel_requested_at is not null as is_cancelled from {jobs} where ${IS_WRITER}
       -- A transaction of the app may wait: it holds up no other job.
@@ -52,6 +54,14 @@ const WRITE_OUTPUT = statementByShape<boolean>(
     where created_at is not null
     -- The row was sent before, and its answer was lost.
     on conflict (job_id, job_created_at, lease_version, number) do nothing
+  ),
+  replaced as (
+    delete from {output} where id = any(array(
+      select old.id from tried cross join lateral (
+        select id from {output} where job_id = tried.id and job_created_at = tried.created_at and lease_version < version offset 0
+      ) as old
+      where replaces
+    ))
   )
   select nth, case when is_cancelled then 'cancelled'
     -- A scalar subquery with a limit: "exists" may be planned as a hash of the whole table.
@@ -66,10 +76,11 @@ export async function writeOutput(
   flushes: readonly Flush[],
   isInTransaction = false,
 ): Promise<Answers<FlushAnswer>> {
-  const items = flushes.map(({ attempt, rows }, nth) => ({
+  const items = flushes.map(({ attempt, rows, replacesEarlier }, nth) => ({
     ...fenceValues(attempt),
     nth,
     flushed: rows,
+    replaces: replacesEarlier,
   }));
   const values = { items: JSON.stringify(items) };
   const rows = await executor.run(WRITE_OUTPUT(tables, isInTransaction, values));

@@ -1,6 +1,7 @@
 /** The output table in memory, for handlers that run in a test without tables. */
 import type { LogLine } from "../../define/output.js";
-import type { EarlierRow, Flush } from "./sql.js";
+import { RESTARTS } from "./rounds.js";
+import type { Flush, OutputRow } from "./sql.js";
 import { createWriters, type OutputWorker } from "./worker.js";
 
 /** What a job has written in all its runs so far. */
@@ -14,22 +15,24 @@ interface Steps {
   steps(): readonly { readonly kind: string; readonly name: string }[];
 }
 
-const tables = new WeakMap<Steps, Map<number, EarlierRow[]>>();
+const tables = new WeakMap<Steps, Map<number, OutputRow[]>>();
 
 /** Gives runs their writers, and tells what each job has written. */
 export function outputInTest(store: Steps): OutputWorker & { writtenBy(jobId: number): Written } {
-  const table = tables.get(store) ?? new Map<number, EarlierRow[]>();
+  const table = tables.get(store) ?? new Map<number, OutputRow[]>();
   tables.set(store, table);
-  const rowsOf = (jobId: number): EarlierRow[] => table.get(jobId) ?? [];
+  const rowsOf = (jobId: number): OutputRow[] => table.get(jobId) ?? [];
   const writers = createWriters({
     async load({ id }) {
       const steps = store.steps();
       const recorded = steps.filter(({ kind }) => kind === "step").map(({ name }) => name);
-      return { rows: rowsOf(id), steps: steps.length === 0 ? null : recorded };
-    },
-    async write({ attempt: { id }, rows }: Flush) {
       // In a test, each run that restarts gets its restart.
-      table.set(id, [...rowsOf(id), ...rows.map((row) => ({ ...row, isBeforeStart: true }))]);
+      const restart = rowsOf(id).findLastIndex(({ notes }) => notes === RESTARTS);
+      const rows = rowsOf(id).map((row, at) => ({ ...row, isBeforeStart: at <= restart }));
+      return { rows, steps: steps.length === 0 ? null : recorded };
+    },
+    async write({ attempt: { id }, rows, replacesEarlier }: Flush) {
+      table.set(id, [...(replacesEarlier ? [] : rowsOf(id)), ...rows]);
       return "stored";
     },
     // The rows come again with the next flush.

@@ -91,9 +91,11 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
       let unanswered: { readonly text: string | null } | undefined;
       const end = await parts.transact(held, {
         limitMs: inTry?.timeoutMs,
-        effect(tx) {
+        async effect(tx) {
           const called = (): unknown => callEffect(held, tx, () => callIn(of, effect, tx, inTry));
-          return inTry?.inTime(called, true) ?? called();
+          const value = await (inTry?.inTime(called, true) ?? called());
+          if (held.output !== undefined) await held.output.piped(of);
+          return value;
         },
         async guard(executor, value) {
           unanswered = { text: textOf(name, keptOf(value)) };
