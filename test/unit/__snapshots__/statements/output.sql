@@ -144,7 +144,7 @@ limit 1000000
 -- write_output
 with tried as materialized (
   select item.*, job.*
-  from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb)
+  from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb, replaces boolean)
   left join lateral (
     select created_at, cancel_requested_at is not null as is_cancelled
     from {jobs}
@@ -173,6 +173,21 @@ written as (
   jsonb_to_recordset(flushed) as entry(number int, "from" int, count int, "isCut" boolean, chunks text, log text, notes text)
   where created_at is not null
   on conflict (job_id, job_created_at, lease_version, number) do nothing
+),
+replaced as (
+  delete from {output}
+  where id = any(
+    array(
+      select old.id
+      from tried
+      cross join lateral (
+        select id
+        from {output}
+        where job_id = tried.id and job_created_at = tried.created_at and lease_version < version offset 0
+      ) as old
+      where replaces
+    )
+  )
 )
 select nth,
 case
@@ -194,7 +209,7 @@ where is_cancelled is not false
 -- write_output_in_transaction
 with tried as materialized (
   select item.*, job.*
-  from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb)
+  from jsonb_to_recordset($items::text::jsonb) as item(nth int, id bigint, version int, claimed_us float8, flushed jsonb, replaces boolean)
   left join lateral (
     select created_at, cancel_requested_at is not null as is_cancelled
     from {jobs}
@@ -204,7 +219,8 @@ with tried as materialized (
     for no key update
   ) as job on true
 ),
-written as (insert into {output} (job_id, job_create … 476 characters as in write_output)
+written as (insert into {output} (job_id, job_create … 476 characters as in write_output),
+replaced as (delete from {output} where id = any(arra … 238 characters as in write_output)
 select nth,
 case
 when is_cancelled then 'cancelled'
