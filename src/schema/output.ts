@@ -34,7 +34,8 @@ export type QueueOutputTable<Name extends string = string> = ReturnType<
 
 /**
  * Defines the output table: what handlers have written to `output` and `log`, in a row for each flush. Only apps that
- * use these need it. Rows never change, and workers delete them after the job's own (ADR 0059).
+ * use these need it. Rows never change, and workers delete them after the job's own, or to bound those of a function that
+ * restarts (ADR 0059).
  */
 export function defineOutputTable<Name extends string>(
   table: typeof pgTable,

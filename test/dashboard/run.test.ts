@@ -179,6 +179,12 @@ test("a note of steps is no progress, and counts only for its own run", async ()
     await insert(columns, `'running', now(), now(), ${note}, 5`),
   );
   expect(later).not.toHaveProperty("runningSteps");
+  // After a wait, the progress of earlier runs counts too.
+  const afterWait = await insert(
+    `${columns}, available_at`,
+    `'running', now(), now(), ${note}, 4, '2200-01-01Z'`,
+  );
+  expect((await admin.getJob(room.db, afterWait))?.progress).toBeNull();
 });
 
 test("steps of 20 ms keep their width and their proportion beside a day's sleep", async () => {

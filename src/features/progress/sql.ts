@@ -21,6 +21,8 @@ export const presentProgress = `
 /** Reads the stored JSON, which may have been written by hand. */
 export function readProgress(json: unknown): Progress | null {
   if (typeof json !== "object" || json === null) return null;
+  // A worker has noted running steps, and the handler has reported nothing.
+  if ("steps" in json && !("run" in json)) return null;
   const { done, of, note } = json as Readonly<Record<string, unknown>>;
   return {
     ...(typeof done === "number" && { done }),
