@@ -8,11 +8,11 @@ import type {
 } from "../admin/index.js";
 import { journalText, stepsOfJob } from "../admin/report/features.js";
 import { type Fact, jobFacts } from "../admin/report/job-facts.js";
-import { harmlessJson } from "../admin/report/texts.js";
+import { harmlessJson, outputText } from "../admin/report/texts.js";
 import type { JobState } from "../row/types.js";
 import { html, type Markup, type Part } from "./html.js";
 import type { Page, PageRequest } from "./request.js";
-import { type Fold, foldRows, type Row, rowsOf } from "./run/rows.js";
+import { ERRORS_KEPT, type Fold, foldRows, type Row, rowsOf } from "./run/rows.js";
 import { logList, textBlock } from "./run/unfolded.js";
 import { waterfall } from "./run/waterfall.js";
 import { button, capital, messagePage, quantity, STATE_ACTIONS, wordMarkup } from "./widgets.js";
@@ -177,12 +177,17 @@ function actions(
       ? [["skip", "Skip"] as const, ["cancel", "Cancel"] as const]
       : []),
     ...(hasOpenChildren ? [["cancel-with-children", "Cancel with its jobs"] as const] : []),
-    ...(steps.length > 0 && mayBeRequeued(status)
-      ? [["requeue-anew", "Requeue anew"] as const]
-      : []),
   ].map(([action, text]) => button(action, text));
-  return buttons.length > 0 && form(id, buttons);
+  const anew =
+    steps.length > 0 &&
+    mayBeRequeued(status) &&
+    askFirst("Requeue anew", "All steps", form(id, button("requeue-anew", "Repeat all steps")));
+  return html`${buttons.length > 0 && form(id, buttons)}${anew}`;
 }
+
+/** Puts a form that repeats steps behind a fold, which says what that means. */
+const askFirst = (title: string, steps: string, fields: Markup): Markup =>
+  html`<details class="asks"><summary>${title}</summary><p>${steps} run again with new keys, also those that are done. A payment or a mail may happen twice.</p>${fields}</details>`;
 
 const form = (id: number, fields: Part): Markup =>
   html`<form method="post" class="actions"><input type="hidden" name="job" value="${id}">${fields}</form>`;
@@ -191,29 +196,24 @@ const form = (id: number, fields: Part): Markup =>
 function runAgain({ id, status, errors }: StoredJobDetails, { kind, name, steps }: Row): Part {
   const isKnown = steps.length > 0 || (kind === "step" && errors.at(-1)?.step === name);
   if (!isKnown || !mayBeRequeued(status)) return undefined;
-  const text = "Run again from this step";
-  return form(
-    id,
-    html`<input type="hidden" name="step" value="${name}">${button("requeue-from", text, `${text}: ${name}`)}`,
-  );
+  const text = "Repeat these steps";
+  const fields = html`<input type="hidden" name="step" value="${name}">${button("requeue-from", text, `${text}: from ${name}`)}`;
+  return askFirst("Run again from this step", "This step and all after it", form(id, fields));
 }
 
 /** Whether attempts may have been made of which nothing is kept. */
 const hasGaps = ({ attempts, errors }: StoredJobDetails): boolean =>
-  errors.length >= 10 || attempts > errors.length + 1;
+  errors.length >= ERRORS_KEPT || attempts > errors.length + 1;
 
 const section = (title: string, content: Part): Markup =>
   html`<details class="part-of-job" id="${title.toLowerCase()}" open><summary><h2>${title}</h2></summary>${content}</details>`;
 
-/** The output and the log. Chunks that are all texts are shown as the text that they make. */
+/** The output and the log. */
 function written(
   request: PageRequest,
   { chunks, moreChunks, isCut, lines, earlierLines }: StoredOutput,
 ): Markup {
-  const text = chunks.every((chunk) => typeof chunk === "string")
-    ? chunks.join("")
-    : chunks.map((chunk) => JSON.stringify(chunk)).join("\n");
-  const output = html`${textBlock(text, PAYLOAD_CHARACTERS)}${moreChunks > 0 && html`<p class="none">And ${quantity(moreChunks)} chunks more.</p>`}${isCut && html`<p class="none">The job has written more than its output may hold.</p>`}`;
+  const output = html`${textBlock(outputText(chunks), PAYLOAD_CHARACTERS)}${moreChunks > 0 && html`<p class="none">And ${quantity(moreChunks)} chunks more.</p>`}${isCut && html`<p class="none">The job has written more than its output may hold.</p>`}`;
   const log = html`${earlierLines > 0 && html`<p class="none">And ${quantity(earlierLines)} earlier lines.</p>`}${logList(request, lines, true)}`;
   return html`${request.showPayloads && chunks.length + moreChunks > 0 && section("Output", output)}
 ${lines.length + earlierLines > 0 && section("Log", log)}`;

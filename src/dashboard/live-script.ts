@@ -1,7 +1,8 @@
 /**
  * The script of a page. If "Live" is ticked, it reads the page again every ten seconds, and changes only what differs. So
- * what is unfolded, focused or scrolled stays. While the page is hidden it does nothing at all, not even wait: an idle
- * database may go to sleep.
+ * what is unfolded, focused or scrolled stays. A button or a box with another value is a new one, so that no focus or tick
+ * passes to another action or job. While the page is hidden it does nothing at all, not even wait: an idle database may go
+ * to sleep.
  *
  * The page of a job says in `data-live` after how many seconds it is read again, and is live unless the reader says
  * otherwise. Any other page is left alone while somebody is using it. A slow page is read less often, so that it keeps the
@@ -21,7 +22,8 @@ const showBox = () => {
   label.hidden = ownSeconds() === "0";
   box.checked = !label.hidden && (sessionStorage.getItem("live") ?? (ownSeconds() ? "on" : "off")) === "on";
 };
-const keyOf = (node) => node.attributes && node.nodeName + (node.id || (node.matches("details") ? "" : node.classList[0]));
+const keyOf = (node) =>
+  node.attributes && node.nodeName + node.getAttribute("value") + (node.id || (node.matches("details") ? "" : node.classList[0]));
 const patch = (old, next) => {
   if (old.nodeName === "DETAILS") next.open = old.open || (next.open && old.className !== next.className);
   if (old.isEqualNode(next)) return;
@@ -55,6 +57,7 @@ const refresh = async () => {
   if (response.status >= 500) throw new Error();
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!next.querySelector("#live")) return location.reload();
+  if (isInUse()) return;
   document.title = next.title;
   const notice = ownSeconds() && main.querySelector(".notice");
   if (notice) next.querySelector("main").prepend(notice.cloneNode(true));

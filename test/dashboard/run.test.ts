@@ -251,3 +251,47 @@ test('"Run now" is offered only to a job that waits for a time, and "Cancel" onl
     ),
   ).toEqual([]);
 });
+
+test("a button that repeats steps is behind a fold that says so", async () => {
+  const id = await insertRun(room.pool, { steps: 2, waits: 1, children: 1 });
+  await admin.cancel(room.db, id);
+  const { body } = await browse(room).get(`/jobs/${id}`);
+  const asking =
+    /<details class="asks"><summary>[^<]*<\/summary><p>[^<]*may happen twice.*?<\/details>/gs;
+  expect(body.match(asking)).toHaveLength(4);
+  expect(body.replaceAll(asking, "")).not.toMatch(/requeue-(from|anew)/);
+});
+
+test("the number of a try is not made up of the ten errors that are kept", async () => {
+  const id = await insertRun(room.pool, { steps: 1, waits: 1, children: 1 });
+  const errors = Array.from({ length: 10 }, (_, nth) => ({
+    attempt: nth + 6,
+    at: new Date().toISOString(),
+    step: "step 1",
+  }));
+  await room.rows("update queue_jobs set error_history = $2 where id = $1", [
+    id,
+    JSON.stringify(errors),
+  ]);
+  expect(await labelsOf(id)).toContain("step 1 done, try 11 or later");
+});
+
+test("texts in the output are joined, also between chunks of other kinds", async () => {
+  const writing = createQueue({
+    jobs: { report: defineJob({ payload: z.object({}), output: z.unknown() }) },
+  });
+  const { id } = await writing.enqueueNow(room.db, "report", {});
+  await using worker = createWorker({
+    queue: writing,
+    db: room.db,
+    handlers: {
+      report({ output }) {
+        for (const chunk of ["Hel", "lo", { tool: 1 }, { tool: 2 }, "By", "e"]) output.write(chunk);
+      },
+    },
+  });
+  await worker.start();
+  await ended(id);
+  const { body } = await browse(room, { showPayloads: true }).get(`/jobs/${id}`);
+  expect(body.replaceAll("&quot;", '"')).toContain('>Hello\n{"tool":1}\n{"tool":2}\nBye<');
+});

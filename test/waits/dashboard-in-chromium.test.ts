@@ -168,3 +168,44 @@ test.skipIf(chromiumPath === undefined)(
     await page.close();
   },
 );
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, a refresh never gives a focused button another action",
+  async () => {
+    const [job] = await room.rows<{ id: number }>(
+      "insert into queue_jobs (queue, name, payload, available_at) values ('default', 'report', '{}', now() + interval '9 seconds') returning id::int",
+    );
+    const page = await open(`/jobs/${job?.id}`);
+    const runNow = page.getByRole("button", { name: "Run now" });
+    await runNow.focus();
+    await room.rows("update queue_jobs set available_at = now()");
+    await runNow.waitFor({ state: "detached" });
+    expect(await page.locator("button:focus").allTextContents()).toEqual([]);
+    await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, a job that is chosen while a refresh is under way stays the chosen one",
+  async () => {
+    await insertEnded(room, "failed", 3);
+    const page = await browser.newPage();
+    await page.clock.install({ time: 0 });
+    await page.clock.pauseAt(60_000);
+    await page.goto(`${origin}/jobs?status=failed`);
+    await page.getByLabel("Live").check();
+    const box = page.getByLabel("Choose job").first();
+    const chosen = await box.getAttribute("value");
+    await page.route("**/jobs?*", async (route) => {
+      await box.check();
+      await room.rows("delete from queue_jobs where id = $1", [chosen]);
+      await route.continue();
+    });
+    // The script takes this mark away when a refresh has ended.
+    await page.evaluate('document.querySelector("#live").classList.add("lost")');
+    await page.clock.runFor(10_000);
+    await page.locator("#live:not(.lost)").waitFor();
+    expect(await page.locator("main input:checked").getAttribute("value")).toBe(chosen);
+    await page.close();
+  },
+);

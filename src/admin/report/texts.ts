@@ -128,3 +128,13 @@ export const shellWord = (name: string): string =>
  * "limit must be …" in place of "countJobs(): limit must be …".
  */
 export const refusalText = ({ message }: Error): string => message.replace(/^\w+\(\): /, "");
+
+/** The output of a job: texts one behind the other, and any other chunk as JSON in a line of its own. */
+export const outputText = (chunks: readonly unknown[]): string =>
+  chunks
+    .map((chunk, nth) => {
+      const isText = typeof chunk === "string";
+      const goesOn = nth === 0 || (isText && typeof chunks[nth - 1] === "string");
+      return `${goesOn ? "" : "\n"}${isText ? chunk : JSON.stringify(chunk)}`;
+    })
+    .join("");

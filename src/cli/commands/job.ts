@@ -16,7 +16,7 @@ import {
   stepsOfJob,
 } from "../../admin/report/features.js";
 import { type Fact, jobFacts } from "../../admin/report/job-facts.js";
-import { preciseText, timeText } from "../../admin/report/texts.js";
+import { outputText, preciseText, timeText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
 import { type Answer, defineCommand, integerOf, UsageError } from "../command.js";
@@ -133,7 +133,6 @@ function logText(output: Output, log: readonly StoredLogLine[]): readonly string
   return ["", output.styled("bold", "Log"), ...earlierText(log.length), ...lines];
 }
 
-/** Writes texts one behind the other, and any other chunk in a line of its own. */
 function chunksText(
   output: Output,
   { chunks, isCut }: StoredOutput,
@@ -141,9 +140,9 @@ function chunksText(
 ): readonly string[] {
   if (chunks.length === 0) return [];
   const text = isShown
-    ? chunks.map((chunk) => (typeof chunk === "string" ? chunk : `\n${JSON.stringify(chunk)}\n`))
-    : [`${chunks.length} ${chunks.length === 1 ? "chunk" : "chunks"}: --payload shows them`];
-  const lines = printable(text.join(""), false).trim().split("\n");
+    ? outputText(chunks)
+    : `${chunks.length} ${chunks.length === 1 ? "chunk" : "chunks"}: --payload shows them`;
+  const lines = printable(text, false).trim().split("\n");
   const head = output.styled("bold", isCut ? "Output, cut at its limit" : "Output");
   return ["", head, ...lines.map((line) => `  ${line}`)];
 }

@@ -4,6 +4,9 @@ import { stepStateText } from "../../admin/report/features.js";
 import { errorTitle } from "../../errors.js";
 import type { Span } from "./axis.js";
 
+/** A job keeps so many errors, the latest. */
+export const ERRORS_KEPT = 10;
+
 /** The colour and the sign of a row or a bar. `caught`: a failure that need not be the job's. `over`: it ended in no result. */
 export type Tone = "done" | "failed" | "caught" | "running" | "waiting" | "over";
 

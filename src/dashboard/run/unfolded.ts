@@ -7,7 +7,7 @@ import type {
   StoredStep,
 } from "../../admin/index.js";
 import { stepErrorText } from "../../admin/report/features.js";
-import { harmlessJson, preciseText } from "../../admin/report/texts.js";
+import { harmlessJson, preciseText, utcText } from "../../admin/report/texts.js";
 import { causesOf } from "../../errors.js";
 import { html, type Markup, type Part } from "../html.js";
 import type { PageRequest } from "../request.js";
@@ -94,5 +94,5 @@ export const logList = (
 ): Markup =>
   html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
     ({ at, level, message, fields, step }) =>
-      html`<li class="log-${level}"><time datetime="${at.toISOString()}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,
+      html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${utcText(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,
   )}</ol>`;

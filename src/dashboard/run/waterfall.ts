@@ -10,7 +10,16 @@ import { html, type Markup, type Part } from "../html.js";
 import type { PageRequest } from "../request.js";
 import { quantity } from "../widgets.js";
 import { type Axis, createAxis } from "./axis.js";
-import { type Bar, bar, endOf, type Fold, type Row, startOf, type Tone } from "./rows.js";
+import {
+  type Bar,
+  bar,
+  ERRORS_KEPT,
+  endOf,
+  type Fold,
+  type Row,
+  startOf,
+  type Tone,
+} from "./rows.js";
 import { unfolded } from "./unfolded.js";
 
 /** What is drawn. */
@@ -93,7 +102,7 @@ function rowLine(request: PageRequest, run: Run, row: Row): Line {
   const bars = [...tries, ...row.bars];
   const jobs = jobLines(request, row, details);
   const isOpen = standsOut(row) || (tone === "running" && lines.length > 0);
-  const state = stateOf(row, details);
+  const state = stateOf(run.job, row, details);
   const label = html`<span>${name}</span> <small${state === "done" && html` class="unseen"`}>${state}</small>`;
   const contents = html`${unfolded(request, row, { details, lines })}${run.actionOf(row)}`;
   return {
@@ -113,13 +122,17 @@ const standsOut = ({ kind, tone }: Row): boolean =>
   tone === "failed" || (kind === "jobs" && (tone === "waiting" || tone === "caught"));
 
 /** A step with jobs tells how far they are, and one that needed several tries how many. */
-function stateOf({ kind, state, tone, errors }: Row, details: StepDetails | undefined): string {
+function stateOf(
+  job: StoredJobDetails,
+  { kind, state, tone, errors }: Row,
+  details: StepDetails | undefined,
+): string {
   const { counts, failedTries } = details ?? { counts: {}, failedTries: [] };
   if (kind === "jobs" && tone !== "over") return countsText(counts);
-  const failures = (failedTries.at(-1)?.attempt ?? 0) || errors.length;
-  return failures > 0 && (tone === "done" || tone === "running")
-    ? `${state}, try ${failures + 1}`
-    : state;
+  const failures = failedTries.at(-1)?.attempt ?? errors.length;
+  if (failures === 0 || !["done", "running"].includes(tone)) return state;
+  const isKnown = failedTries.length > 0 || job.errors.length < ERRORS_KEPT;
+  return `${state}, try ${failures + 1}${isKnown ? "" : " or later"}`;
 }
 
 const totalOf = (counts: StepDetails["counts"]): number =>
