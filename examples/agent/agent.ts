@@ -40,11 +40,8 @@ export async function runAgent(run: Run, model: LanguageModel): Promise<void> {
 async function ask({ output, log, signal }: Run, model: LanguageModel, prompt: ModelMessage[]) {
   const settings = { abortSignal: signal, maxRetries: 0, onError() {} }; // the queue retries and logs
   const stream = streamText({ model, tools, prompt, ...settings });
-  for await (const part of stream.fullStream) {
-    if (part.type === "error") throw part.error; // `textStream` would drop it
-    if (part.type === "text-delta") output.write(part.text);
-  }
-  const reason = await stream.finishReason; // throws after an abort
+  await output.pipe(stream);
+  const reason = await stream.finishReason;
   if (reason !== "stop" && reason !== "tool-calls") throw new Error(`Cut off: ${reason}`);
   log.info("The model has replied", { tokens: (await stream.usage).totalTokens });
   return {

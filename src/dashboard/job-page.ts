@@ -57,7 +57,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
 ${reasons.filter((each) => !isUsual(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
 ${mayAct && actions(job, steps, reasons)}</div>
 <dl class="facts chief">${factList(request, facts.filter(isChief))}</dl>
-${waterfall(request, { job, parts, details, lines: output.lines, actionOf })}
+${waterfall(request, { job, parts, details, lines: output.log, actionOf })}
 ${hasGaps(job) && html`<p class="none">Of earlier attempts only the latest ten that errored are kept.</p>`}
 ${written(request, output)}
 ${contents(request, job)}
@@ -124,7 +124,7 @@ const NO_OUTPUT: StoredOutput = {
   chunks: [],
   moreChunks: 0,
   isCut: false,
-  lines: [],
+  log: [],
   earlierLines: 0,
 };
 
@@ -211,7 +211,7 @@ const section = (title: string, content: Part): Markup =>
 /** The output and the log. */
 function written(
   request: PageRequest,
-  { chunks, moreChunks, isCut, lines, earlierLines }: StoredOutput,
+  { chunks, moreChunks, isCut, log: lines, earlierLines }: StoredOutput,
 ): Markup {
   const output = html`${textBlock(outputText(chunks), PAYLOAD_CHARACTERS)}${moreChunks > 0 && html`<p class="none">And ${quantity(moreChunks)} chunks more.</p>`}${isCut && html`<p class="none">The job has written more than its output may hold.</p>`}`;
   const log = html`${earlierLines > 0 && html`<p class="none">And ${quantity(earlierLines)} earlier lines.</p>`}${logList(request, lines, true)}`;

@@ -17,7 +17,7 @@ export type ChunkOutput<D> = D extends { readonly output: infer W }
 
 /**
  * Where a handler writes what others may read while it runs. The chunks of a step or an attempt that errors are taken
- * back, and a replay repeats none.
+ * back, unless the job fails with that error. A replay repeats none.
  *
  * A job, or each round of a function that restarts, may write 250,000 chunks and 8 MiB as JSON. Further chunks are left out, and readers are told so.
  */
@@ -30,11 +30,21 @@ export interface Output<Chunk = unknown> {
    */
   readonly write: (chunk: Chunk) => void;
   /**
-   * Appends each chunk of an async iterable or a web stream.
+   * Appends each chunk of an async iterable or a web stream, or the text of the AI SDK's `streamText`. Pass its result
+   * itself: its `textStream` hides the model's errors.
    *
    * @throws what the source or `write` throws, or the reason of `signal` once that aborts. The source is closed then.
    */
-  readonly pipe: (source: AsyncIterable<Chunk> | ChunkStream<Chunk>) => Promise<void>;
+  readonly pipe: (
+    source: AsyncIterable<Chunk> | ChunkStream<Chunk> | ModelReply<Chunk>,
+  ) => Promise<void>;
+}
+
+/** What `pipe` needs of the result of the AI SDK's `streamText`. */
+export interface ModelReply<Chunk> {
+  readonly fullStream: AsyncIterable<{ readonly type: string }>;
+  /** It is not read. It tells the compiler that the chunks are texts. */
+  readonly textStream: AsyncIterable<Chunk>;
 }
 
 /** What `pipe` needs of a `ReadableStream`, which is not async iterable in the types of each runtime. */
@@ -49,12 +59,14 @@ export type LogLevel = "debug" | "info" | "warn" | "error";
 
 /**
  * A job's own log, which its page in the dashboard shows. It keeps the lines of attempts that errored, and a replay
- * repeats none. No call throws.
+ * repeats none. No call throws. Message and fields may come in either order, and an error may stand for the fields.
  *
  * A message and its fields are each cut at 4,000 characters. Once the log has 1 MiB, a last line says that the rest is left out.
  */
 export type Log = {
-  readonly [Level in LogLevel]: (message: string, fields?: object) => void;
+  readonly [Level in LogLevel]: (
+    ...given: [message: string, fields?: unknown] | [fields: unknown, message?: string]
+  ) => void;
 };
 
 /** A line of a job's log. */
@@ -64,6 +76,8 @@ export interface LogLine {
   readonly level: LogLevel;
   readonly message: string;
   readonly fields?: Readonly<Record<string, unknown>>;
+  /** The error that was given as the fields or among them, as a text: its message, its stack and its causes. */
+  readonly error?: string;
   /** The step whose function has logged it. */
   readonly step?: string;
   readonly attempt: number;

@@ -305,7 +305,7 @@ test("the admin reads the first chunks and the latest lines", async () => {
     chunks: ["a"],
     moreChunks: 1,
     isCut: false,
-    lines: [{ at: new Date(AT), level: "info", message: "second", step: null, attempt: 2 }],
+    log: [{ at: new Date(AT), level: "info", message: "second", step: null, attempt: 2 }],
     earlierLines: 1,
   });
 });
@@ -323,6 +323,6 @@ test("without the table, only who asks for output gets an error", async () => {
   expect(heard).toMatchObject([
     { value: [{ status: "done" }] },
     { reason: { code: "TABLES_MISSING" } },
-    { value: { chunks: [], lines: [] } },
+    { value: { chunks: [], log: [] } },
   ]);
 });

@@ -118,10 +118,10 @@ describe.skipIf(!hasPgBouncer()).each(DRIVERS)(
       for await (const { output } of queue.watch(db, job, { showOutput: true }))
         chunks.splice(output.from, Infinity, ...output.chunks);
       await worker.stop();
-      const { lines } = await createAdmin({ queue }).readOutput(db, job.id);
+      const { log } = await createAdmin({ queue }).readOutput(db, job.id);
       await close();
       expect(chunks).toEqual(['a "b" \\ \0', "try 2", "last"]);
-      expect(lines).toMatchObject([{ attempt: 1 }, { attempt: 2 }]);
+      expect(log).toMatchObject([{ attempt: 1 }, { attempt: 2 }]);
       expect(room.spy.all("statement.errored")).toEqual([]);
     });
 

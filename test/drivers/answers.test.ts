@@ -66,7 +66,7 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
     expect(chunks).toEqual([text]);
     expect(await createAdmin({ queue }).readOutput(db, job.id)).toMatchObject({
       chunks,
-      lines: [{ attempt: 1 }, { attempt: 2 }],
+      log: [{ attempt: 1 }, { attempt: 2 }],
     });
   });
 

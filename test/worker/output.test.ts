@@ -1,6 +1,16 @@
 import { setTimeout } from "node:timers/promises";
+import { simulateReadableStream, streamText } from "ai";
+import { MockLanguageModelV3 } from "ai/test";
 import { drizzle } from "drizzle-orm/pglite";
-import { createQueue, defineJob, defineJobs, fixed, type LogLine, type TxOf } from "drizzle-queue";
+import {
+  createQueue,
+  defineJob,
+  defineJobs,
+  FailJob,
+  fixed,
+  type LogLine,
+  type TxOf,
+} from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Handlers } from "drizzle-queue/worker";
@@ -15,6 +25,7 @@ import {
   test,
 } from "vitest";
 import { z } from "zod";
+import type { ModelPart } from "../../examples/agent/model.js";
 import { examine } from "../../src/admin/doctor/examine.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
@@ -109,8 +120,98 @@ test("the chunks of an attempt that errors are taken back, and its log stays", a
   expect(end).toMatchObject({ chunks: [], log: ["begun", "begun", "begun"] });
   expect(end.lines[1]).toMatchObject({
     attempt: 2,
-    fields: { size: "1", error: { message: "why" } },
+    fields: { size: "1" },
+    error: expect.stringContaining("Error: why"),
   });
+});
+
+test("what the last attempt wrote stays with the failed job, and goes with a requeue", async () => {
+  let isMended = false;
+  const id = await enqueue();
+  await using _ = await start(({ output, job }) => {
+    if (isMended) return;
+    output.write(`sorry ${job.attempt}`);
+    throw new Error("no");
+  });
+  await ends(id, "failed");
+  expect((await written(id)).chunks).toEqual(["sorry 3"]);
+  isMended = true;
+  await admin.requeue(room.db, id);
+  await ends(id);
+  expect((await written(id)).chunks).toEqual([]);
+});
+
+test.for([{}, { maxAttempts: 1 }])(
+  "a step with %j keeps its chunks if its error fails the job, and not if the function goes on",
+  async (options) => {
+    let isMended = false;
+    const id = await enqueue();
+    await using _ = await start(async ({ output, step }) => {
+      const talk = (name: string) => () => {
+        if (isMended) return;
+        output.write(name);
+        throw new FailJob("no");
+      };
+      await step("head", () => output.write("head"));
+      await step("first", talk("first"), options).catch(() => undefined);
+      await step("second", talk("second"), options).catch(async (error) => {
+        output.write("sorry");
+        await shows(id, "head", "sorry");
+        throw new FailJob("no", { cause: error });
+      });
+    });
+    await ends(id, "failed");
+    expect((await written(id)).chunks).toEqual(["head", "second", "sorry"]);
+    isMended = true;
+    await admin.requeue(room.db, id);
+    await ends(id);
+    expect((await written(id)).chunks).toEqual(["head"]);
+  },
+);
+
+test.for(["errors", "is lost"])(
+  "if an attempt %s, the next logs again what is behind the last record or wait",
+  async (how) => {
+    const end = await run(async ({ log, step, job }) => {
+      log.info("begun");
+      await step("a", () => 1);
+      log.info("tired");
+      await step.sleep("nap", { seconds: 0.03 });
+      log.info("calling");
+      if (job.attempt === 3) return;
+      if (how === "errors") throw new Error("503");
+      const isStored = async () => (await written(job.id)).log.length === 2 + job.attempt;
+      await waitUntil("the line is stored", isStored);
+      await room.rows(TAKE_AWAY, [job.id]);
+    });
+    expect(end.log).toEqual(["begun", "tired", "calling", "calling", "calling"]);
+  },
+);
+
+test("what a replay writes outside of steps takes the place of what differs", async () => {
+  let runs = 0;
+  const end = await run(async ({ output, step }) => {
+    output.write("same");
+    output.write(`run ${(runs += 1)}`);
+    await step.sleep("nap", { seconds: 0.05 });
+  });
+  expect(end.chunks).toEqual(["same", `run ${runs}`]);
+  expect(runs).toBeGreaterThan(1);
+});
+
+test("a clean-up after a cancel is logged, and adds no chunk behind the end", async () => {
+  const id = await enqueue();
+  await using _ = await start(async ({ output, log }) => {
+    output.write("so far");
+    await ends(id, "cancelled");
+    await room.spy.next("job.cancelled");
+    output.write("late");
+    log.info("cleaned up");
+  });
+  await shows(id, "so far");
+  await admin.cancel(room.db, id);
+  await waitUntil("the line is stored", async () => (await written(id)).log.length > 0);
+  expect(await written(id)).toMatchObject({ chunks: ["so far"], log: ["cleaned up"] });
 });
 
 test("a replay repeats nothing, and of steps side by side only the failed try goes", async () => {
@@ -292,7 +393,7 @@ test("a stale worker appends nothing", async () => {
   expect((await written(id)).rows).toBe(0);
 });
 
-test("a job that is lost in its last attempt fails without that attempt's chunks", async () => {
+test("a job that is lost in its last attempt keeps that attempt's chunks", async () => {
   const id = await enqueue();
   await room.rows(`
     with lost as (
@@ -303,32 +404,31 @@ test("a job that is lost in its last attempt fails without that attempt's chunks
     select id, created_at, 1, 0, 0, 1, false, '["half"]' from lost`);
   await using _ = await start(() => NEVER);
   await ends(id, "failed");
-  expect(await written(id)).toMatchObject({ chunks: [], rows: 2 });
+  expect(await written(id)).toMatchObject({ chunks: ["half"], rows: 1 });
 });
 
 test.for([
   ["a step", "head,step"],
   ["a wait", "head,step,before the wait"],
 ] as const)(
-  "a function that is lost in its last attempt keeps what it wrote up to %s",
+  "the run after a lost one takes back what that wrote behind %s",
   async ([last, kept]) => {
     const gate = createGate();
     const id = await enqueue();
-    await using _ = await start(async ({ output, step }) => {
+    await using _ = await start(async ({ output, step, job }) => {
       output.write("head");
       await step("talk", () => output.write("step"));
       if (last === "a wait") {
         output.write("before the wait");
-        await shows(id, kept);
+        if (job.attempt === 1) await shows(id, kept);
         await step.sleep("nap", { seconds: 0.03 });
       }
+      if (job.attempt > 1) throw new FailJob("no");
       output.write("half");
       await gate.opened;
     });
     await shows(id, kept, "half");
-    await room.rows(
-      "update queue_jobs set attempts = 3, lease_version = lease_version + 1, locked_by = 'dead', lease_until = now()",
-    );
+    await room.rows(TAKE_AWAY, [id]);
     gate.open();
     await ends(id, "failed");
     expect((await written(id)).chunks.join()).toBe(kept);
@@ -515,6 +615,92 @@ describe("runHandler", () => {
     // @ts-expect-error -- Readers would get a string.
     defineJob({ ...settings, output: z.object({ at: z.date() }) });
     expectTypeOf(end.output).toEqualTypeOf<readonly string[] | undefined>();
+  });
+
+  test("an error is logged as a text, in whatever place it is given", async () => {
+    const err = new Error("why", { cause: new Error("deeper") });
+    const handlers = defineHandlers(queue, {
+      tell({ log }) {
+        log.error("text", err);
+        log.error(err, "text");
+        log.error({ err, user: 1 }, "text");
+        log.error(err);
+        log.info({ user: 1 }, "text");
+      },
+    });
+    const error = expect.stringMatching(/^Error: why\n +at .*\nCaused by Error: deeper\n +at /s);
+    const { log = [] } = await runHandler({ ...job, handlers });
+    expect(log.map((line) => [line.message, line.fields, line.error])).toEqual([
+      ["text", undefined, error],
+      ["text", undefined, error],
+      ["text", { user: 1 }, error],
+      ["why", undefined, error],
+      ["text", { user: 1 }, undefined],
+    ]);
+  });
+
+  describe("with the AI SDK", () => {
+    const ask = (last: ModelPart[], abortSignal = new AbortController().signal) => {
+      const chunks: ModelPart[] = [
+        { type: "text-start", id: "text" },
+        { type: "text-delta", id: "text", delta: "half" },
+        ...last,
+      ];
+      const model = new MockLanguageModelV3({
+        doStream: { stream: simulateReadableStream({ chunks }) },
+      });
+      return streamText({ model, prompt: "Hi", abortSignal, onError() {} });
+    };
+    const finish = (unified: "stop" | "error") =>
+      ({
+        type: "finish",
+        finishReason: { unified, raw: unified },
+        usage: { inputTokens: {}, outputTokens: {} },
+      }) as ModelPart;
+    const overloaded: ModelPart = { type: "error", error: new Error("overloaded") };
+    const errored = (text: string) => ({
+      kind: "retry",
+      output: [],
+      error: { message: expect.stringContaining(text) },
+    });
+
+    test.for([
+      ["ends well", () => ask([finish("stop")]), { kind: "done", output: ["half"] }],
+      ["has an error part", () => ask([overloaded]), errored("overloaded")],
+      ["ends for an error", () => ask([finish("error")]), errored("cut off")],
+      [
+        "is aborted by the app",
+        () => ask([finish("stop")], AbortSignal.abort()),
+        errored("cut off"),
+      ],
+    ] as const)("pipe knows of a reply that %s", async ([, reply, end]) => {
+      const handlers = defineHandlers(queue, { tell: ({ output }) => output.pipe(reply()) });
+      expect(await runHandler({ ...job, handlers })).toMatchObject(end);
+    });
+
+    test("a stream of UI messages fails by its own onError", async () => {
+      const ui = createQueue({ jobs: { tell: defineJob({ ...settings, output: z.any() }) } });
+      const onError = (error: unknown): never => {
+        throw error;
+      };
+      const handlers = defineHandlers(ui, {
+        tell: ({ output }) => output.pipe(ask([overloaded]).toUIMessageStream({ onError })),
+      });
+      expect(await runHandler({ ...job, queue: ui, handlers })).toMatchObject(
+        errored("overloaded"),
+      );
+    });
+  });
+
+  test("around can pass the lines of its own log on to that of the job", async () => {
+    const lines: string[] = [];
+    const end = await runHandler({
+      ...job,
+      around: ({ log }, call) =>
+        call({ log: { ...log, info: (text: string) => (lines.push(text), log.info(text)) } }),
+      handlers: { tell: ({ log }) => (log.info("both"), log.warn("one")) },
+    });
+    expect([lines, end.log?.map(({ message }) => message)]).toEqual([["both"], ["both", "one"]]);
   });
 
   test("a dependency that is called log wins", async () => {

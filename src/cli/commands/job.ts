@@ -80,7 +80,7 @@ function answerOf(found: Found, hasContents: boolean): Answer {
   const { details, reasons, steps, parent, written } = found;
   const { payload, context, result, hasSteps: _, ...shown } = details;
   const contents = hasContents ? { payload, ...(context !== null && { context }), result } : {};
-  const log = hasContents ? written.lines : written.lines.map(withoutFields);
+  const log = hasContents ? written.log : written.log.map(withoutFields);
   return {
     data: {
       ...shown,
@@ -126,9 +126,10 @@ function jobText(output: Output, found: Found, contents: object): string {
 
 function logText(output: Output, log: readonly StoredLogLine[]): readonly string[] {
   if (log.length === 0) return [];
-  const lines = log.slice(-MOST_SHOWN).map(({ at, level, step, message, fields }) => {
+  const lines = log.slice(-MOST_SHOWN).map(({ at, level, step, message, fields, error }) => {
     const text = [step !== null && `[${step}]`, message, fields && JSON.stringify(fields)];
-    return `  ${output.styled("dim", at.toISOString())}  ${printable(level).padEnd(5)}  ${printable(text.filter(Boolean).join(" "))}`;
+    const head = `  ${output.styled("dim", at.toISOString())}  ${printable(level).padEnd(5)}  ${printable(text.filter(Boolean).join(" "))}`;
+    return [head, ...(error?.split("\n") ?? []).map((line) => `    ${printable(line)}`)].join("\n");
   });
   return ["", output.styled("bold", "Log"), ...earlierText(log.length), ...lines];
 }

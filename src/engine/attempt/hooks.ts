@@ -1,5 +1,6 @@
 /** The app's two hooks, `around` and `beforeCommit`, and what they add to the argument of a handler (ADR 0051). */
 import { checkFunction } from "../../base/options.js";
+import type { Log } from "../../define/output.js";
 import type { HandlerJob } from "../hold/held-job.js";
 
 /** Only for the compiler: no object has this property. */
@@ -13,6 +14,8 @@ export interface HookedRun<C = unknown, N extends string = string> {
   readonly job: HandlerJob<N>;
   /** The job, or all jobs of a handler batch. */
   readonly jobs: readonly HandlerJob<N>[];
+  /** Writes to the log of each of these jobs. A dependency that is called `log` can pass its lines on to it. */
+  readonly log: Log;
 }
 
 /** The names of what a handler gets from the worker. No dependency may have one. */

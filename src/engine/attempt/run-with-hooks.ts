@@ -2,6 +2,7 @@
 import { invalidOption, isObject } from "../../base/options.js";
 import { sendingAsFirstRole } from "../../db/transaction-settings.js";
 import { asRunningJob, type JobContext, refuseOtherTenant } from "../../define/job-context.js";
+import type { Log, LogLevel } from "../../define/output.js";
 import { readStored } from "../../define/parse-payload.js";
 import { type AttemptError, QueueError } from "../../errors.js";
 import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
@@ -9,9 +10,15 @@ import { describeJob, type HeldJob } from "../hold/held-job.js";
 import type { RunJob } from "../hold/holdings.js";
 import { type CheckedHooks, type HookedRun, type RunEnd, TAKEN_NAMES } from "./hooks.js";
 import type { Outcome } from "./outcome.js";
-import { type AttemptOptions, endOfThrown, startAttempt, unreadable } from "./run-job.js";
+import {
+  type AttemptOptions,
+  endOfThrown,
+  type RunJobOptions,
+  startAttempt,
+  unreadable,
+} from "./run-job.js";
 
-export interface HookOptions extends AttemptOptions, CheckedHooks {
+export interface HookOptions extends AttemptOptions, CheckedHooks, Pick<RunJobOptions, "output"> {
   readonly jobContext: JobContext | undefined;
 }
 
@@ -65,6 +72,15 @@ function addBeforeCommit(
       });
 }
 
+function logOf({ output }: HookOptions, jobs: Jobs): Log {
+  const at =
+    (level: LogLevel) =>
+    (...given: readonly unknown[]): void => {
+      for (const held of jobs) output(held).log(level, given);
+    };
+  return { debug: at("debug"), info: at("info"), warn: at("warn"), error: at("error") };
+}
+
 /** Never rejects. */
 async function runHooked(
   options: HookOptions,
@@ -83,7 +99,12 @@ async function runHooked(
   if (first === undefined) return refused;
   const jobs: Jobs = [first, ...others];
   const context = first.added?.context;
-  const hooked: HookedRun = { context, job: describeJob(first), jobs: jobs.map(describeJob) };
+  const hooked: HookedRun = {
+    context,
+    job: describeJob(first),
+    jobs: jobs.map(describeJob),
+    log: logOf(options, jobs),
+  };
   addBeforeCommit(options, jobs, hooked);
   const run = (): Promise<Ends> =>
     around === undefined

@@ -162,7 +162,7 @@ export function createHoldings(
     if (outcome.kind === "lost") tellLost(held, "commit");
     if (outcome.kind === "snooze" && outcome.holds !== undefined)
       for (const feature of features) feature.onHold?.(held, outcome);
-    if (held.output === undefined && held.definition.output === undefined) passOn(held, outcome);
+    if (held.output === undefined) passOn(held, outcome);
     else holdBack(held, outcome);
   };
 

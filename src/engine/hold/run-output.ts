@@ -10,7 +10,7 @@ export interface TryOfStep {
 
 /** The output and the log of one run. `features/output/run-writer.ts` implements it. */
 export interface RunOutput extends Output {
-  log(level: keyof Log, message: string, fields?: object): void;
+  log(level: keyof Log, given: readonly unknown[]): void;
   /**
    * Resolves when all that was written so far is stored.
    *
@@ -73,6 +73,6 @@ export class HandlerLog implements Log {
   }
 
   #at(level: keyof Log): Log[keyof Log] {
-    return (message, fields) => this.#open().log(level, message, fields);
+    return (...given) => this.#open().log(level, given);
   }
 }

@@ -144,11 +144,8 @@ export function followUpsWorker(
     if (key !== null) unblock({ queue, key });
     context.loops.expect(monotonicMs());
   };
-  // The output of a lost attempt has to be taken back before its job fails, so such jobs go the same way.
-  const isSettled = (name: string): boolean =>
-    (jobs[name]?.whenFailed ?? jobs[name]?.output) !== undefined;
   const ofFailed: WorkerFeature = {
-    beforeClaim: failLostJobs(names.filter(isSettled)),
+    beforeClaim: failLostJobs(names.filter((name) => jobs[name]?.whenFailed !== undefined)),
     settleRules: {
       followUpOf: (held, error) => context.inContext(() => followUpOf(context, held, error)),
     },

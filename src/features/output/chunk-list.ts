@@ -50,6 +50,10 @@ export class ChunkList {
   #expected: Chunk[];
   /** What this run has added outside of steps since its last record of a step. */
   readonly #unrecorded = new Set<Chunk>();
+  /** The step that has errored last, and the list before its chunks were taken back. */
+  #errored:
+    | { readonly step: string; readonly chunks: Chunk[]; readonly isCut: boolean }
+    | undefined;
 
   /** Takes back what earlier runs have left of tries that did not count. */
   constructor({ rows, steps }: Earlier) {
@@ -105,8 +109,22 @@ export class ChunkList {
   }
 
   dropStep(step: string): void {
+    this.#errored = { step, chunks: this.#chunks, isCut: this.#cut.has(step) };
     this.#recorded.delete(step);
     this.#dropAuthors((author) => author === step);
+  }
+
+  /** Puts back the chunks of a step whose error fails the job. When it errored, nobody knew that. */
+  restoreStep(step: string | undefined): void {
+    if (step === undefined || this.#errored?.step !== step) return;
+    const left = new Set(this.#chunks);
+    const before = this.#errored.chunks.filter(
+      (chunk) => left.delete(chunk) || chunk.author === step,
+    );
+    this.#chunks = [...before, ...left];
+    if (this.#errored.isCut) this.#cut.add(step);
+    const from = before.findIndex(({ author }) => author === step);
+    if (from !== -1) this.#change(from);
   }
 
   /** Takes back what earlier runs wrote outside of steps, and this one has not. */

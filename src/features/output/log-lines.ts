@@ -1,17 +1,15 @@
 /** The lines that one run adds to the log of its job. */
-import { attemptEventError, clean } from "../../base/read-error.js";
+import { isObject } from "../../base/options.js";
+import { attemptEventError, clean, type EventError, tried } from "../../base/read-error.js";
 import { readJson } from "../../db/statement.js";
 import type { LogLine } from "../../define/output.js";
-import { addedRows, endsRound, latestOf } from "./rounds.js";
+import { addedRows, latestOf } from "./rounds.js";
 import type { EarlierRow } from "./sql.js";
 
 const MOST_BYTES = 1024 * 1024;
 /** The most characters of a message, and of the JSON of its fields. */
 const MOST_LENGTH = 4_000;
 const FULL = "The log has reached its limit of 1 MiB. Further lines are left out.";
-
-/** A line as a handler gives it, who may not keep to the types. */
-type Given = Omit<LogLine, "at" | "fields"> & { readonly fields: object | undefined };
 
 /** Fields are no part of it: they often hold a time, which differs in each replay. */
 const likenessOf = ({ level, message }: LogLine): string => `${level} ${message}`;
@@ -21,6 +19,8 @@ export class LogLines {
   #bytes = 0;
   /** How often earlier runs have logged each line outside of steps, and this run has not yet. */
   readonly #expected = new Map<string, number>();
+  /** How many lines this run has added outside of steps since `pass`. */
+  #unpassed = 0;
 
   get hasChanged(): boolean {
     return this.#new.length > 0;
@@ -30,32 +30,36 @@ export class LogLines {
     return this.#bytes >= MOST_BYTES;
   }
 
-  add({ message, fields, ...rest }: Given): void {
-    if (this.#isFull) return;
-    const text = typeof message === "string" ? message : jsonOf(message);
-    const at = new Date().toISOString();
-    const more = fields == null ? undefined : { fields: fieldsOf(fields) };
-    this.#keep({ at, ...rest, message: clean(text, MOST_LENGTH), ...more });
+  add(about: Pick<LogLine, "level" | "attempt" | "step">, given: readonly unknown[]): void {
+    if (!this.#isFull) this.#keep({ at: new Date().toISOString(), ...about, ...contentOf(given) });
   }
 
   /**
-   * Learns what earlier runs have logged. The lines that came meanwhile are judged again.
+   * The function has come to a record or a wait, so later runs only replay its lines so far. Those behind it are logged
+   * again by a retry.
    *
-   * @param isDurable Whether the job is known to take steps. The next attempt of a plain job logs all anew.
+   * @returns The `notes` of a row that says so. Null if there is no new line.
    */
-  beginAfter(rows: readonly EarlierRow[], isDurable: boolean): void {
+  pass(): string | null {
+    const passed = this.#unpassed;
+    this.#unpassed = 0;
+    return passed === 0 ? null : JSON.stringify({ passed });
+  }
+
+  /** Learns what earlier runs have logged. The lines that came meanwhile are judged again. */
+  beginAfter(rows: readonly EarlierRow[]): void {
     const early = this.#new.splice(0);
-    const added = addedRows(rows);
-    const ofRound = added.slice(added.findLastIndex(endsRound) + 1);
-    // A run that logs nothing notes no restart, and a requeue gives new room too.
-    const sinceStart = linesOf(ofRound.filter(({ isBeforeStart }) => !isBeforeStart));
-    this.#bytes = sinceStart.reduce((sum, line) => sum + bytesOf(line), 0);
-    const lines = linesOf(ofRound);
-    // A function whose first step has errored has no step yet, but its log may name one.
-    const isReplay = isDurable || lines.some(({ step }) => step !== undefined);
-    const replayed = isReplay ? lines : [];
-    for (const likeness of replayed.filter(({ step }) => step === undefined).map(likenessOf))
-      this.#expected.set(likeness, (this.#expected.get(likeness) ?? 0) + 1);
+    // A requeue gives new room, as a restart does.
+    const sinceStart = addedRows(rows).filter(({ isBeforeStart }) => !isBeforeStart);
+    this.#bytes = linesOf(sinceStart).reduce((sum, line) => sum + bytesOf(line), 0);
+    this.#unpassed = 0;
+    const outside: LogLine[] = [];
+    for (const row of sinceStart) {
+      for (const line of linesOf([row])) if (line.step === undefined) outside.push(line);
+      const passed = readJson<{ passed?: number }>(row.notes)?.passed;
+      for (const likeness of passed ? outside.splice(-passed).map(likenessOf) : [])
+        this.#expected.set(likeness, (this.#expected.get(likeness) ?? 0) + 1);
+    }
     for (const line of early) this.#keep(line);
   }
 
@@ -70,6 +74,7 @@ export class LogLines {
     if (this.#isFull) return;
     this.#new.push(line);
     this.#bytes += bytesOf(line);
+    if (line.step === undefined) this.#unpassed += 1;
     if (this.#isFull && line.message !== FULL)
       this.#new.push({ at: line.at, level: "warn", attempt: line.attempt, message: FULL });
   }
@@ -84,8 +89,41 @@ const linesOf = (rows: readonly EarlierRow[]): readonly LogLine[] =>
 
 const bytesOf = (line: LogLine): number => Buffer.byteLength(JSON.stringify(line));
 
+/** Reads the arguments of a call, in the order of `console` or of pino. */
+function contentOf([first, second]: readonly unknown[]): Pick<
+  LogLine,
+  "message" | "fields" | "error"
+> {
+  const [text, rest] = typeof first === "string" ? [first, second] : [second, first];
+  // A getter of the fields may throw.
+  const { error, fields } = tried(() => takeError(rest)) ?? { fields: rest };
+  const message = typeof text === "string" ? text : (error?.message ?? jsonOf(first));
+  return {
+    message: clean(message, MOST_LENGTH),
+    ...(fields != null && { fields: fieldsOf(fields) }),
+    ...(error && { error: clean(errorText(error), MOST_LENGTH) }),
+  };
+}
+
+/** Parts the fields from the first error among them. */
+function takeError(given: unknown): { readonly error?: EventError; readonly fields?: unknown } {
+  if (given instanceof Error) return { error: attemptEventError(given) };
+  const entries = Object.entries(isObject(given) ? given : {});
+  const at = entries.findIndex(([, value]) => value instanceof Error);
+  if (at === -1) return { fields: given };
+  const error = attemptEventError(entries.splice(at, 1)[0]?.[1]);
+  return { error, ...(entries.length > 0 && { fields: Object.fromEntries(entries) }) };
+}
+
+function errorText({ name, message, stack, cause, errors = [] }: EventError): string {
+  const causes = [...(cause ? [cause] : []), ...errors].map(
+    (each) => `Caused by ${errorText(each)}`,
+  );
+  return [`${name}: ${message}`, ...(stack ? [stack] : []), ...causes].join("\n");
+}
+
 /** A copy, since the handler may change its object. What is too long or no object is kept as a text. */
-function fieldsOf(given: object): NonNullable<LogLine["fields"]> {
+function fieldsOf(given: unknown): NonNullable<LogLine["fields"]> {
   const text = jsonOf(given);
   const fits = text.length <= MOST_LENGTH && text.startsWith("{");
   return fits ? JSON.parse(text) : { text: clean(text, MOST_LENGTH) };

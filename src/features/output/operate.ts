@@ -25,8 +25,8 @@ export interface StoredOutput {
   /** Whether the handler has written more than a job's output may have. */
   readonly isCut: boolean;
   /** The log, up to its latest line, with the lines of attempts that errored. */
-  readonly lines: readonly StoredLogLine[];
-  /** How many earlier ones `maxBytes` has left out. */
+  readonly log: readonly StoredLogLine[];
+  /** How many earlier lines `maxBytes` has left out. */
   readonly earlierLines: number;
 }
 
@@ -38,7 +38,7 @@ export interface OutputAdmin {
    *
    * @throws {QueueError} `INVALID_OPTION` when `id` is no id, or an option is unknown or out of its range.
    * @example
-   * const { chunks, lines } = await admin.readOutput(db, jobId);
+   * const { chunks, log } = await admin.readOutput(db, jobId);
    */
   readonly readOutput: (
     db: PgExecutor,
@@ -93,7 +93,7 @@ export const outputAdmin = ({ tables }: AdminQueue): OutputAdmin => ({
     const executor = executorOf("readOutput", db);
     // A refused statement would abort the caller's transaction.
     if (!(await mayUseOutput(executor, tables, "select")))
-      return { chunks: [], moreChunks: 0, isCut: false, lines: [], earlierLines: 0 };
+      return { chunks: [], moreChunks: 0, isCut: false, log: [], earlierLines: 0 };
     const [row] = await executor.run(READ_OUTPUT(tables, { id, bytes: maxBytes }));
     return storedOutput(JSON.parse(String(row?.["output"])), maxBytes);
   },
@@ -102,12 +102,12 @@ export const outputAdmin = ({ tables }: AdminQueue): OutputAdmin => ({
 function storedOutput({ count, isCut, rows, logs }: OutputJson, maxBytes: number): StoredOutput {
   const read = rows.flatMap(([text, kept]): unknown[] => JSON.parse(text).slice(0, kept));
   const chunks = firstWithin(maxBytes, read);
-  const log = logs.flatMap((text): LogLine[] => JSON.parse(text));
-  const lines = firstWithin(maxBytes, log.toReversed())
+  const lines = logs.flatMap((text): LogLine[] => JSON.parse(text));
+  const log = firstWithin(maxBytes, lines.toReversed())
     .toReversed()
     .map((line) => ({ ...line, at: new Date(line.at), step: line.step ?? null }));
-  const earlierLines = log.length - lines.length;
-  return { chunks, moreChunks: count - chunks.length, isCut, lines, earlierLines };
+  const earlierLines = lines.length - log.length;
+  return { chunks, moreChunks: count - chunks.length, isCut, log, earlierLines };
 }
 
 /** Gives as many of the first values as fit into so many bytes of JSON, each with its comma. */

@@ -1,8 +1,35 @@
 /** Reads what a handler gives to `output.pipe`. */
 import { invalidOption } from "../../base/options.js";
-import type { ChunkStream, Output } from "../../define/output.js";
+import type { ChunkStream, ModelReply, Output } from "../../define/output.js";
 
 type Source = Parameters<Output["pipe"]>[0];
+
+/** A part of a model's reply. `streamObject` has its text in `textDelta`. */
+type Part = Partial<
+  Record<"type" | "text" | "textDelta" | "error" | "reason" | "finishReason", unknown>
+>;
+
+const isReply = (source: Source): source is ModelReply<unknown> => "fullStream" in Object(source);
+
+/**
+ * Gives the chunks of a source, and closes it if they are not read to the end.
+ *
+ * @throws the reason of `signal` as soon as that aborts, also if the source is silent or ends quietly for it.
+ */
+export const chunksOf = (source: Source, signal: AbortSignal): AsyncIterable<unknown> =>
+  isReply(source) ? textOf(read(source.fullStream, signal)) : read(source, signal);
+
+/** The AI SDK tells of an error or an abort by a part, and then ends its streams as if all were well. */
+async function* textOf(parts: AsyncIterable<unknown>): AsyncGenerator {
+  for await (const part of parts as AsyncIterable<Part>) {
+    if (part.type === "error") throw part.error;
+    if (part.type === "abort" || part.finishReason === "error")
+      throw new Error(
+        `The model's reply was cut off: ${part.reason ?? part.finishReason ?? "abort"}`,
+      );
+    if (part.type === "text-delta") yield part.text ?? part.textDelta;
+  }
+}
 
 /** The reader of a stream, or an iterator in that shape. */
 function readerOf(source: Source): ReturnType<ChunkStream<unknown>["getReader"]> {
@@ -21,12 +48,7 @@ function readerOf(source: Source): ReturnType<ChunkStream<unknown>["getReader"]>
   };
 }
 
-/**
- * Gives the chunks of a source, and closes it if they are not read to the end.
- *
- * @throws the reason of `signal` as soon as that aborts, also if the source is silent or ends quietly for it.
- */
-export async function* chunksOf(source: Source, signal: AbortSignal): AsyncGenerator {
+async function* read(source: Source, signal: AbortSignal): AsyncGenerator {
   const reader = readerOf(source);
   // No race with one promise for the abort, which would keep each chunk in memory.
   let interrupt: ((reason: unknown) => void) | undefined;

@@ -71,11 +71,12 @@ export class RunWriter implements RunOutput {
     return pipe.ended;
   }
 
-  log(level: LogLevel, message: string, fields?: object): void {
-    const { phase, job } = this.#held;
-    if (phase === "over") return;
+  /** A job that has ended still takes lines, such as those of a clean-up after a cancel. The fence ends that at its next claim. */
+  log(level: LogLevel, given: readonly unknown[]): void {
+    const { phase, hasLostLease, job } = this.#held;
+    if (phase === "over" && hasLostLease) return;
     const step = tryAtHand(this.#held)?.name;
-    this.#lines.add({ level, message, fields, attempt: job.attempts, ...(step && { step }) });
+    this.#lines.add({ level, attempt: job.attempts, ...(step && { step }) }, given);
     this.#flushSoon();
   }
 
@@ -97,6 +98,8 @@ export class RunWriter implements RunOutput {
 
   noteRecord(step: string): void {
     this.#chunks.noteRecord(step);
+    this.#notePassedLines();
+    this.#flushSoon();
   }
 
   noteValue(step: string): void {
@@ -127,12 +130,27 @@ export class RunWriter implements RunOutput {
     if (outcome.kind === "cancel") return;
     // A commit that is under way may still come through.
     if (this.#held.commit !== "none") return;
-    if (["done", "wait", "restart"].includes(outcome.kind)) this.#chunks.endReplay();
-    else if (!("handOver" in outcome)) this.#chunks.dropAttempt();
-    if (outcome.kind !== "done") this.#chunks.keepAll();
-    if (outcome.kind !== "restart") return;
+    // No retry follows, so nothing would take the place of these chunks. The run after a requeue takes them back.
+    if (outcome.kind === "fail")
+      return this.#chunks.restoreStep(this.#held.stepsOf(outcome.error).step);
+    const isInOrder = ["done", "wait", "restart"].includes(outcome.kind);
+    if (!isInOrder && !("handOver" in outcome)) return this.#chunks.dropAttempt();
+    if (isInOrder) this.#chunks.endReplay();
+    if (outcome.kind === "done") return;
+    this.#chunks.keepAll();
+    this.#notePassedLines();
+    if (outcome.kind === "restart") this.#addNotes(RESTARTS);
+  }
+
+  #notePassedLines(): void {
+    const notes = this.#lines.pass();
+    if (notes !== null) this.#addNotes(notes);
+  }
+
+  /** Adds a row for later runs, behind all that was written so far. */
+  #addNotes(notes: string): void {
     this.#takeFlush();
-    this.#addRows([{ notes: RESTARTS }]);
+    this.#addRows([{ notes }]);
   }
 
   /** No step and no commit may come through without its chunks. A handler that was given up has lost these. */
@@ -184,7 +202,7 @@ export class RunWriter implements RunOutput {
   }
 
   #flushSoon(): void {
-    const hasNews = this.#chunks.hasChanged || this.#lines.hasChanged;
+    const hasNews = this.#chunks.hasChanged || this.#lines.hasChanged || this.#rows.length > 0;
     if (!hasNews || this.#isFlushing || this.#failure !== undefined) return;
     this.#isFlushing = true;
     void this.#parts.nextFlush().then(async () => {
@@ -213,7 +231,7 @@ export class RunWriter implements RunOutput {
   async #load(): Promise<void> {
     const earlier = await this.#resend(() => this.#parts.load(this.#held.job));
     if (this.#hasSchema()) this.#chunks = new ChunkList(earlier);
-    this.#lines.beginAfter(earlier.rows, earlier.steps !== null || this.#held.isDurable);
+    this.#lines.beginAfter(earlier.rows);
     if (!shouldReplace(earlier.rows)) return;
     if (this.#hasSchema()) this.#chunks.dropOldest();
     const log = latestLines(earlier.rows);

@@ -35,9 +35,7 @@ export function createWriters(given: Omit<WriterParts, "nextFlush">): OutputWork
     (held.output ??= new RunWriter(held, parts)) as RunWriter;
   return {
     ofRun,
-    // A job whose last attempt was lost fails without a run, and the chunks of that attempt go too.
-    beforeOutcome: (held, outcome) =>
-      held.output !== undefined || outcome.kind === "fail" ? ofRun(held).end(outcome) : undefined,
+    beforeOutcome: (held, outcome) => ofRun(held).end(outcome),
   };
 }
 

@@ -44,7 +44,7 @@ export type JobEnd<D> =
 export interface WatchOptions {
   /** Whether the job's result is sent when it is done. @default false */
   readonly showResult?: boolean | undefined;
-  /** Whether its latest error is sent, in one line. @default false */
+  /** Whether its latest error is sent, in one line. It stays when a retry succeeds: `status` tells how the job has ended. @default false */
   readonly showError?: boolean | undefined;
   /** Whether the job's output is sent. Its log never is. @default false */
   readonly showOutput?: boolean | undefined;
