@@ -46,8 +46,8 @@ export interface DashboardOptions {
    * 5_000 }`.
    *
    * A page takes one connection and sends one to ten statements. A page that refreshes itself does
-   * so every ten seconds, or less often if it takes longer than 0.2 s: it uses 2 % of the time at
-   * most. While its tab is hidden it sends nothing.
+   * so every ten seconds, and that of a running job every second. If it keeps taking longer than
+   * 0.2 s, the pause grows in proportion. While its tab is hidden it sends nothing.
    */
   readonly db: PgExecutor;
   /**

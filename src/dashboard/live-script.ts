@@ -5,8 +5,8 @@
  * to sleep.
  *
  * The page of a job says in `data-live` after how many seconds it is read again, and is live unless the reader says
- * otherwise. Any other page is left alone while somebody is using it. A slow page is read less often, so that it keeps the
- * database busy for 2 % of the time at most.
+ * otherwise. Any other page is left alone while somebody is using it. If two answers in a row take longer than 0.2 s, the
+ * pause grows in proportion. A text or a log that is scrolled to its end follows what is added.
  *
  * It is a text that runs in the browser, so no build step touches it.
  */
@@ -27,6 +27,7 @@ const keyOf = (node) =>
 const patch = (old, next) => {
   if (old.nodeName === "DETAILS") next.open = old.open || (next.open && old.className !== next.className);
   if (old.isEqualNode(next)) return;
+  const follows = old.matches("#output pre, .log") && old.scrollHeight - old.scrollTop - old.clientHeight < 2;
   for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const left = new Map();
@@ -39,6 +40,7 @@ const patch = (old, next) => {
     if (kept && kept === place) place = place.nextSibling;
     else old.insertBefore(kept ?? node, place);
   }
+  if (follows) old.scrollTop = old.scrollHeight;
 };
 const isInSight = (element) => {
   const { top, bottom } = element.getBoundingClientRect();
@@ -70,6 +72,7 @@ const refresh = async () => {
 const pauseMs = () => 1000 * (ownSeconds() ?? 10);
 let timer;
 let isBusy = false;
+let tookBeforeMs = 0;
 let dueMs = performance.now() + pauseMs();
 const wait = () => {
   clearTimeout(timer);
@@ -80,7 +83,9 @@ const again = async () => {
   isBusy = true;
   label.classList.toggle("lost", await refresh().then(() => false, () => true));
   isBusy = false;
-  dueMs = performance.now() + Math.max(pauseMs(), 50 * (performance.now() - startMs));
+  const tookMs = performance.now() - startMs;
+  dueMs = performance.now() + pauseMs() * Math.max(1, Math.min(tookMs, tookBeforeMs) / 200);
+  tookBeforeMs = tookMs;
   wait();
 };
 box.onchange = () => {

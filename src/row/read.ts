@@ -70,7 +70,7 @@ export interface StoredJobDetails extends StoredJob {
   readonly hasSteps: boolean;
   /**
    * The steps that its worker has last reported as running. A step is reported once it has run for a second or two. One
-   * that `listSteps` has as done has ended since. Undefined if there are none.
+   * that `listSteps` has as done has ended since. A job that was cancelled while it ran keeps them. Undefined if there are none.
    */
   readonly runningSteps?: readonly { readonly name: string; readonly startedAt: Date }[];
 }

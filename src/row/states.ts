@@ -149,6 +149,9 @@ export const SHOWN_IDEMPOTENCY_KEY = "coalesce(idempotency_key, freed_key)";
 /** The job's limit key. Null if it has none. */
 export const shownLimitKey = (job = ""): string => trueLimitKey(job);
 
+/** The job was cancelled while a worker held it. Any other job ends in the statement that asks for its end. */
+export const WAS_STOPPED = `(${hasOutcome("cancelled")} and cancel_requested_at < finished_at)`;
+
 /** The job's progress is a durable function's. The mark is in the value, since a role that follows progress may not read steps. */
 export const keepsProgress = (): string =>
   `(progress -> 'isDurable' = 'true' or ${hasDurableProgress()})`;

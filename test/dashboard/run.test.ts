@@ -295,3 +295,44 @@ test("texts in the output are joined, also between chunks of other kinds", async
   const { body } = await browse(room, { showPayloads: true }).get(`/jobs/${id}`);
   expect(body.replaceAll("&quot;", '"')).toContain('>Hello\n{"tool":1}\n{"tool":2}\nBye<');
 });
+
+test("a job that is cancelled while it runs shows how long it ran, and in which step", async () => {
+  const { id } = await queue.enqueueNow(room.db, "report", {});
+  await using _worker = await start(async ({ step, signal }) => {
+    await step("load", () => undefined);
+    await step("think", () => sleep(60_000, undefined, { signal }));
+  });
+  await waitUntil("the step is noted", async () => (await labelsOf(id)).length === 2);
+  await admin.cancel(room.db, id);
+  await ended(id);
+  expect(await labelsOf(id)).toEqual(["load done", "think stopped"]);
+  expect((await browse(room).get(`/jobs/${id}`)).body).not.toContain('<rect class="cut"');
+
+  await room.rows("update queue_jobs set progress = null");
+  expect(await labelsOf(id)).toEqual(["Attempt 1 stopped", "load done"]);
+  await room.rows("delete from queue_steps");
+  expect(await rowsOf(id)).toMatchObject([{ label: "Attempt 1 stopped", tones: ["over"] }]);
+});
+
+test("the time in which a function works outside of steps is not drawn as a wait", async () => {
+  const id = await insert(
+    "status, outcome, created_at, started_at, finished_at",
+    "'done', 'done', '2026-01-01 08:00Z', '2026-01-01 08:00Z', '2026-01-01 08:00:20Z'",
+  );
+  await room.rows(
+    `insert into queue_steps (job_id, kind, name, position, started_at, ended_at)
+     values ($1, 'step', 'load', 1, '2026-01-01 08:00Z', '2026-01-01 08:00:01Z')`,
+    [id],
+  );
+  expect(await rowsOf(id)).toEqual([{ label: "load done", tones: ["done"], widths: [5] }]);
+});
+
+test("a child that was cancelled has a bar of work only if it was running then", async () => {
+  const id = await insertRun(room.pool, { steps: 0, waits: 1, children: 2 });
+  await room.rows(
+    `update queue_jobs set status = 'cancelled', outcome = 'cancelled', started_at = created_at, finished_at = now(),
+       cancel_requested_at = now() - id % 2 * interval '1 second' where name = 'mail'`,
+  );
+  const { body } = await browse(room).get(`/jobs/${id}`);
+  expect(body.match(/<rect class="is-over"/g)).toHaveLength(1);
+});

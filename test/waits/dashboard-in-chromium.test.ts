@@ -209,3 +209,28 @@ test.skipIf(chromiumPath === undefined)(
     await page.close();
   },
 );
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, one slow answer does not hold up the page of a run, and several do in proportion",
+  async () => {
+    const id = await insertRun(room.pool, { steps: 1, waits: 1, children: 1 });
+    const page = await browser.newPage();
+    await page.clock.install({ time: 0 });
+    await page.clock.pauseAt(60_000);
+    await page.goto(`${origin}/jobs/${id}`);
+    await page.route("**/jobs/*", async (route) => {
+      await page.clock.runFor(600);
+      await route.continue();
+    });
+    const pauseAfter = async (ms: number): Promise<number> => {
+      // The script takes this mark away when a refresh has ended.
+      await page.evaluate('document.querySelector("#live").classList.add("lost")');
+      await page.clock.runFor(ms);
+      await page.locator("#live:not(.lost)").waitFor();
+      return Number(await page.evaluate("dueMs - performance.now()"));
+    };
+    expect(await pauseAfter(1_000)).toBeCloseTo(1_000, -2);
+    expect(await pauseAfter(1_000)).toBeCloseTo(3_000, -2);
+    await page.close();
+  },
+);

@@ -34,8 +34,8 @@ const missing: Meaning = {
 export const CANCEL_MEANINGS: Meanings<CancelAnswer> = {
   cancelled: { text: "it will not run", counted: "cancelled" },
   requested: {
-    text: "it is running; its worker learns of it at its next renewal",
-    counted: "asked to end: the worker notices at its next renewal",
+    text: "it is running; its handler is told to stop",
+    counted: "asked to end: the handler is told to stop",
   },
   ended: {
     text: "nothing was changed: it had ended before",

@@ -164,7 +164,7 @@ function held({ job, now }: JobCircumstances, until: Date): readonly JobReason[]
     running,
     {
       reason: "cancelling",
-      text: `Its end was asked for at ${asked}; its worker will learn of it with its next renewal.`,
+      text: `Its end was asked for at ${asked}; it ends when its handler stops.`,
     },
   ];
 }

@@ -59,6 +59,25 @@ export const bar = (tone: Tone, from: number, to: number, isWork: boolean): Bar 
 export const startOf = (bars: readonly Bar[]): number => Math.min(...bars.map(({ from }) => from));
 export const endOf = (bars: readonly Bar[]): number => Math.max(...bars.map(({ to }) => to));
 
+/** Whether a job was cancelled while a worker held it. Any other job ends at the instant of the request. */
+const wasStopped = ({ status, cancelRequestedAt, finishedAt }: StoredJobDetails): boolean =>
+  status === "cancelled" && Number(cancelRequestedAt ?? finishedAt) < Number(finishedAt);
+
+const STOPPED = { tone: "over", state: "stopped" } as const;
+
+/** How the latest run stands. Undefined if its end is not stored: a job may be cancelled long after it, or have snoozed. */
+function latestState(job: StoredJobDetails): Pick<Row, "tone" | "state"> | undefined {
+  const { status } = job;
+  if (status === "running" || status === "done") return { tone: status, state: status };
+  return wasStopped(job) ? STOPPED : undefined;
+}
+
+/** The time of the latest run, if it is known. A function also works between its steps, so this time is no wait. */
+export function latestWork(job: StoredJobDetails, now: Date): readonly Span[] {
+  if (job.startedAt === null || latestState(job) === undefined) return [];
+  return [bar("running", Number(job.startedAt), Number(job.finishedAt ?? now), true)];
+}
+
 /** The rows in the order in which they began. */
 export function rowsOf(
   job: StoredJobDetails,
@@ -70,7 +89,9 @@ export function rowsOf(
   const run = { job, endMs: Number(job.finishedAt ?? now), wentOnMs };
   const ofSteps = recordsOf(job, steps).map((records) => stepRow(run, records));
   const errored = job.errors.filter(({ step }) => step === undefined);
-  const latest = ofSteps.length === 0 ? latestAttempt(run) : [];
+  // A step that is stopped in its first second was never noted.
+  const isUntold = wasStopped(job) && ofSteps.every(({ state }) => state !== STOPPED.state);
+  const latest = ofSteps.length === 0 || isUntold ? latestAttempt(run) : [];
   return [...errored.map((error) => erroredAttempt(run, error)), ...ofSteps, ...latest]
     .map((row) => ({ row, atMs: Math.min(startOf(row.bars), Number.MAX_VALUE) }))
     .toSorted((a, b) => a.atMs - b.atMs)
@@ -105,8 +126,8 @@ function stepRow(run: Run, { kind, name, steps, errors, runningSince }: Records)
   const bars = [...errors.flatMap(tryBar), ...steps.map((step) => stepBar(run, step))];
   const row = { id: idOf(`${kind} ${name}`), kind, name, steps, errors, bars, isToBlame: false };
   if (runningSince !== undefined) {
-    const running = bar("running", runningSince, run.endMs, true);
-    return { ...row, tone: "running", state: "running", bars: [...bars, running] };
+    const { tone, state } = latestState(run.job) ?? STOPPED;
+    return { ...row, tone, state, bars: [...bars, bar(tone, runningSince, run.endMs, true)] };
   }
   const last = steps.at(-1);
   const isToBlame =
@@ -196,17 +217,16 @@ function latestAttempt({ job, endMs }: Run): readonly Row[] {
   const { startedAt, finishedAt, status, attempts, errors } = job;
   if (startedAt === null || errors.some((error) => isOfLatestAttempt(job, error))) return [];
   if (status !== "done" && Number(startedAt) === Number(finishedAt)) return [];
-  // A job may be cancelled long after its attempt, and a snooze does not store when it was.
-  const hasEnd = status === "running" || status === "done";
-  const tone = hasEnd ? status : "over";
+  const known = latestState(job);
+  const { tone, state } = known ?? { tone: "over", state: "began" };
   return [
     {
       id: idOf(`attempt ${startedAt.toISOString()}`),
       kind: "attempt",
-      name: hasEnd ? `Attempt ${Math.max(attempts, 1)}` : "Latest attempt",
+      name: known ? `Attempt ${Math.max(attempts, 1)}` : "Latest attempt",
       tone,
-      state: hasEnd ? status : "began",
-      bars: [bar(tone, Number(startedAt), hasEnd ? endMs : 0, true)],
+      state,
+      bars: [bar(tone, Number(startedAt), known ? endMs : 0, true)],
       steps: [],
       errors: [],
       isToBlame: false,

@@ -16,6 +16,7 @@ import {
   ERRORS_KEPT,
   endOf,
   type Fold,
+  latestWork,
   type Row,
   startOf,
   type Tone,
@@ -54,7 +55,10 @@ export function waterfall(request: PageRequest, run: Run): Markup {
     jobLine(request, run.job),
     ...run.parts.map((part) => ("rows" in part ? foldLine(part) : rowLine(request, run, part))),
   ];
-  const axis = createAxis(lines.flatMap(({ bars, inner = [] }) => [...bars, ...inner]));
+  // Folded steps may be shortened, or those that are shown would have no width.
+  const work = run.parts.some((part) => "rows" in part) ? [] : latestWork(run.job, request.now);
+  const drawn = lines.flatMap(({ bars, inner = [] }) => [...bars, ...inner]);
+  const axis = createAxis([...work, ...drawn]);
   return html`<section class="run" aria-labelledby="timeline">
 <div class="line axis"><h2 id="timeline">Timeline</h2>${scale(axis)}</div>
 <div class="lines">${grid(axis)}<ol>${lines.map(({ draw }) => draw(axis))}</ol></div>
@@ -192,14 +196,14 @@ function childLine({ paths, now }: PageRequest, name: string, child: ChildDetail
   };
 }
 
-/** The time until a job began, and the time since. The attempt of a queued or cancelled job has no stored end. */
+/** The time until a job began, and the time since. The attempt of a job that is queued, or was when it was cancelled, has no stored end. */
 function childBars(
-  { status, createdAt, startedAt, finishedAt }: ChildDetails,
+  { status, createdAt, startedAt, finishedAt, wasStopped }: ChildDetails,
   now: Date,
 ): readonly Bar[] {
   if (createdAt === null) return [];
   const endMs = Number(finishedAt ?? now);
-  if (startedAt === null || status === "queued" || status === "cancelled")
+  if (startedAt === null || status === "queued" || (status === "cancelled" && !wasStopped))
     return [bar("waiting", Number(createdAt), endMs, false)];
   return [
     bar("waiting", Number(createdAt), Number(startedAt), false),

@@ -4,7 +4,7 @@ import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
-import { hasStatus, isOpen, keepsProgress } from "../../row/states.js";
+import { hasStatus, isOpen, keepsProgress, WAS_STOPPED } from "../../row/states.js";
 import { childCount, openChildrenOf, openJobsOf } from "../../row/steps.js";
 import type { Progress, StoredProgress } from "../../row/types.js";
 
@@ -108,9 +108,9 @@ export interface StepsNote {
   readonly named: readonly { readonly name: string; readonly forMs: number }[];
 }
 
-/** SQL for the steps that the job at hand is running, as JSON: each with `name` and `startedMs`. Null if none is known. */
+/** SQL for the steps that the job at hand is running or was stopped in, as JSON: each with `name` and `startedMs`. Null if none is known. */
 export const RUNNING_STEPS = `
-  case when ${hasStatus("running")} and progress #> '{steps,run}' = to_jsonb(lease_version) then (
+  case when (${hasStatus("running")} or ${WAS_STOPPED}) and progress #> '{steps,run}' = to_jsonb(lease_version) then (
     select json_agg(json_build_object('name', noted ->> 'name', 'startedMs', (progress ->> 'stepsAtMs')::float8 - (noted ->> 'forMs')::float8))
     from pg_catalog.jsonb_array_elements(progress #> '{steps,named}') as noted
   ) end`;

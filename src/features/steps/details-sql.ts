@@ -4,6 +4,7 @@ import { statement, textList } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { instant, instantOrNull } from "../../row/read.js";
+import { WAS_STOPPED } from "../../row/states.js";
 import {
   childEnds,
   childIdempotencyKeys,
@@ -25,6 +26,8 @@ export interface ChildDetails {
   /** When its first step began, or its latest attempt if it has no steps. */
   readonly startedAt: Date | null;
   readonly finishedAt: Date | null;
+  /** Whether it was cancelled while it ran. */
+  readonly wasStopped: boolean;
   /** The beginning of its latest error. */
   readonly lastError: string | null;
 }
@@ -62,13 +65,14 @@ const ms = (time: string): string => `date_part('epoch', ${time}) * 1000`;
 
 /** All jobs of `step`. Where a row is gone, the step may know how that job ended. */
 const children = `
-  select listed.id, place, created_at, started_at, finished_at,
+  select listed.id, place, created_at, started_at, finished_at, was_stopped,
     coalesce(child.status, ended ->> 'status', 'deleted') as status, coalesce(last_error, ended ->> 'error') as last_error
   from rows from (
     unnest(${childIds("step")}), ${childIdempotencyKeys("step")}, jsonb_array_elements(${childEnds("step.value")})
   ) with ordinality as listed(id, key, ended, place)
   left join lateral (
-    select status, created_at, started_at, finished_at, last_error from {jobs} where ${isListedChild("step")} limit 1
+    select status, created_at, started_at, finished_at, last_error, ${WAS_STOPPED} as was_stopped
+    from {jobs} where ${isListedChild("step")} limit 1
   ) as child on true`;
 
 const ORDER =
@@ -84,7 +88,7 @@ const family = `
     'first', (
       select json_agg(json_build_object(
         'id', id, 'status', status, 'createdAt', ${ms("created_at")}, 'startedAt', ${ms(firstStart)},
-        'finishedAt', ${ms("finished_at")}, 'lastError', left(last_error, 300)
+        'finishedAt', ${ms("finished_at")}, 'wasStopped', was_stopped is true, 'lastError', left(last_error, 300)
       ) order by ${ORDER}) from (select * from found order by ${ORDER} limit 20) as child
     )
   )`;

@@ -1201,7 +1201,7 @@ from (
   when (payload_version = 0 and trace_context is null) is not true then date_part('epoch', start_by) * 1000 end as start_by,
   context,
   case
-  when status = 'running'
+  when (status = 'running' or (outcome = 'cancelled' and cancel_requested_at < finished_at))
   and progress #> '{steps,run}' = to_jsonb(lease_version) then (
     select json_agg(
       json_build_object('name', noted ->> 'name', 'startedMs', (progress ->> 'stepsAtMs')::float8 - (noted ->> 'forMs')::float8)

@@ -965,6 +965,7 @@ from (
         created_at,
         started_at,
         finished_at,
+        was_stopped,
         coalesce(child.status, ended ->> 'status', 'deleted') as status,
         coalesce(last_error, ended ->> 'error') as last_error
         from rows
@@ -974,7 +975,12 @@ from (
           jsonb_array_elements((step.value #>> '{}')::jsonb)
         ) with ordinality as listed(id, key, ended, place)
         left join lateral (
-          select status, created_at, started_at, finished_at, last_error
+          select status,
+          created_at,
+          started_at,
+          finished_at,
+          last_error,
+          (outcome = 'cancelled' and cancel_requested_at < finished_at) as was_stopped
           from {jobs}
           where id = listed.id
           and (
@@ -1018,6 +1024,8 @@ from (
               ) * 1000,
               'finishedAt',
               date_part('epoch', finished_at) * 1000,
+              'wasStopped',
+              was_stopped is true,
               'lastError',
               left(last_error, 300)
             )
