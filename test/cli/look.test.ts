@@ -254,16 +254,19 @@ describe("job", () => {
        select id, created_at, 1, 0, 0, 3, false, $1, $2 from queue_jobs`,
       [
         JSON.stringify(["Dear ", "Ada\x1b", { tool: "mail" }]),
-        JSON.stringify([{ ...line, message: "slow\x1b", fields: { token: 7 } }]),
+        JSON.stringify([
+          { ...line, message: "slow\x1b", fields: { token: 7 }, error: "Error: why\n at x" },
+        ]),
       ],
     );
     const log = "Log\n  2026-01-02T03:04:05.000Z  warn   [ask] slow\uFFFD";
+    const error = "\n    Error: why\n     at x";
     expect((await run("job", `${id}`)).output).toContain(
-      `${log}\n\nOutput\n  3 chunks: --payload shows them`,
+      `${log}${error}\n\nOutput\n  3 chunks: --payload shows them`,
     );
     expect(JSON.stringify(await json("job", `${id}`))).not.toMatch(/Ada|token/);
     expect((await run("job", `${id}`, "--payload")).output).toContain(
-      `${log} {"token":7}\n\nOutput\n  Dear Ada\uFFFD\n  {"tool":"mail"}`,
+      `${log} {"token":7}${error}\n\nOutput\n  Dear Ada\uFFFD\n  {"tool":"mail"}`,
     );
   });
 

@@ -101,7 +101,7 @@ test("each try of a step is a bar, the failed step is unfolded, and the job runs
   };
   const { id } = await queue.enqueueNow(room.db, "report", {});
   await using _worker = await start(async ({ step, log }) => {
-    await step("load", () => log.info("<b>loaded", { secret: "marker" }));
+    await step("load", () => log.info("<b>loaded", { secret: "marker", err: new Error("<why>") }));
     await step("card", call("card", 2), { maxAttempts: 3 });
     await step("mail", call("mail", 2));
   });
@@ -119,7 +119,7 @@ test("each try of a step is a bar, the failed step is unfolded, and the job runs
     '<details class="is-failed of-step" open>',
   ]);
   expect(text).toMatch(
-    /load done .*? Log \S+ info &lt;b&gt;loaded Began .* Error: no &lt;card&gt; try 2/,
+    /load done .*? Log \S+ info &lt;b&gt;loaded Error: &lt;why&gt; at .*? Began .* Error: no &lt;card&gt; try 2/,
   );
   expect(text).not.toContain("marker");
   expect(body.match(/name="step" value="\w+"/g)).toHaveLength(3);

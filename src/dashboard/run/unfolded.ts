@@ -93,6 +93,6 @@ export const logList = (
   withSteps = false,
 ): Markup =>
   html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
-    ({ at, level, message, fields, step }) =>
-      html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${utcText(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}</span></li>`,
+    ({ at, level, message, fields, error, step }) =>
+      html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${utcText(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}${error !== undefined && html`<br><small>${error}</small>`}</span></li>`,
   )}</ol>`;

@@ -5,9 +5,14 @@ import type { ChunkStream, ModelReply, Output } from "../../define/output.js";
 type Source = Parameters<Output["pipe"]>[0];
 
 /** A part of a model's reply. `streamObject` has its text in `textDelta`. */
-type Part = Partial<
-  Record<"type" | "text" | "textDelta" | "error" | "reason" | "finishReason", unknown>
->;
+interface Part {
+  readonly type: string;
+  readonly text?: string;
+  readonly textDelta?: string;
+  readonly error?: unknown;
+  readonly reason?: string;
+  readonly finishReason?: string;
+}
 
 const isReply = (source: Source): source is ModelReply<unknown> => "fullStream" in Object(source);
 
