@@ -336,3 +336,15 @@ test("a child that was cancelled has a bar of work only if it was running then",
   const { body } = await browse(room).get(`/jobs/${id}`);
   expect(body.match(/<rect class="is-over"/g)).toHaveLength(1);
 });
+
+test("a logged error is text with its stack and its cause, also where fields are hidden", async () => {
+  const { id } = await queue.enqueueNow(room.db, "report", {});
+  await using _worker = await start(({ log }) => {
+    const error = new Error("<no> ink", { cause: new Error("dry") });
+    log.error("failed", { secret: "hunter2", error });
+  });
+  await ended(id);
+  const { body } = await browse(room).get(`/jobs/${id}`);
+  expect(body).toMatch(/failed<br><small>Error: &lt;no&gt; ink\n +at [^<]*Error: dry/);
+  expect(body).not.toContain("hunter2");
+});
