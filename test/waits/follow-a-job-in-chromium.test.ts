@@ -13,7 +13,7 @@ import { chromiumPath, openBrowser } from "../support/browser.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
 
 /** The recipe as the manual shows it: the job, the route, and the page with the bar. */
-const blocks = codeBlocks(readPage("docs/progress.md"));
+const blocks = codeBlocks(readPage("docs/results.md"));
 const files = blocks.filter(({ code }) =>
   ["import.ts", "events.ts"].includes(fileNameOf(code) ?? ""),
 );
