@@ -21,7 +21,7 @@ const queue = createQueue({
 
 /** So many ordering keys take turns that no two jobs of one share a page. */
 const KEYS = 40;
-/** How many jobs each ordering key runs behind the snapshot. The table in docs/ordering.md has the pages for 10, 100 and 1,000. */
+/** How many jobs each ordering key runs behind the snapshot. The table in tools/bench/findings.md has the pages for 10, 100 and 1,000. */
 const RUN = 100;
 
 let database: TestDatabase;
