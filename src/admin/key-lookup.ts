@@ -41,6 +41,12 @@ export interface KeyLookup<N extends string, T = TagFilter> {
    * Lists the jobs that have all of these tags, the newest first: in any state, unless you name a `status`. Only
    * the last page has fewer jobs than `limit`.
    *
+   * An index finds the page, however many jobs have the tags. A search for a rare `name`, `queue` or `error` reads all
+   * jobs that have the tags and the `status`, as a count and a change do. Under a policy of row-level security other
+   * than `using (true)`, each search reads the whole table.
+   *
+   * While a tenant is current, the filter must have the tag `tenant`, unless its `name` is a job with `sharedKeys`.
+   *
    * @throws {QueueError} `INVALID_OPTION` when there is no tag, a tag has no value, or an option is unknown or
    * out of its range.
    * @example

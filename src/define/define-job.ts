@@ -104,7 +104,7 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * When the idempotency key is free again: with `"while open"` as soon as the job is done, has failed
    * or is cancelled, and with a duration such as `{ minutes: 5 }` so long after that. Until then an
    * enqueue returns the job that has the key, whatever its payload. A failed or cancelled job that is
-   * pruned earlier frees its key earlier.
+   * pruned earlier frees its key earlier. Only the latest job of a key can be requeued, or found by the key.
    *
    * Needs an `idempotencyKey`, and excludes `on` and `holdKeyWhenFailed`. A handler that enqueues the
    * key of its own job gets an `IDEMPOTENCY_CONFLICT`. @default the key stays taken
@@ -138,6 +138,9 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
   /**
    * Derives tags from the parsed payload, beside the tag `tenant` for its tenant, by which the admin finds, counts and cancels
    * jobs. At most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes.
+   *
+   * The tag `tenant` counts as one of the 16. It is not added if the job has `sharedKeys`, or gives that tag itself.
+   * The tags change with the payload, at a debounced enqueue and at `step.restart`.
    *
    * A job gets no tags from the job that enqueues it. @default no tags
    * @example
@@ -181,7 +184,9 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
   /**
    * Subscribes the job to one or several messages of `createQueue({ messages })`. Each `queue.send`
    * of one of them enqueues the job in the sender's transaction, with the message's value as its
-   * payload. So the payload's schema must take that value, and may leave fields out. @default none
+   * payload. So the payload's schema must take that value, and may leave fields out.
+   *
+   * Subscribers that share a queue and an ordering key run in the order of `defineJobs`. @default none
    */
   readonly on?: string | readonly string[] | undefined;
   /**

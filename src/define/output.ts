@@ -19,6 +19,8 @@ export type ChunkOutput<D> = D extends { readonly output: infer W }
  * Where a handler writes what others may read while it runs. The chunks of a step or an attempt that errors are taken
  * back, unless the job fails with that error. A replay repeats none.
  *
+ * Output and log are deleted with their job, but no sooner than ten minutes after the last write.
+ *
  * A job, or each round of a function that restarts, may write 250,000 chunks and 8 MiB as JSON. Further chunks are left out, and readers are told so.
  */
 export interface Output<Chunk = unknown> {

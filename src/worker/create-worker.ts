@@ -38,7 +38,8 @@ export interface Worker {
    * Starts the worker.
    *
    * If the database cannot be reached, this resolves after the first try, and the worker goes on
-   * trying in the background.
+   * trying in the background. If it then finds tables or grants missing, it emits `statement.errored` until they
+   * are there.
    *
    * @throws {QueueError} `WORKER_STATE` when it has been started already, `TABLES_MISSING` when the
    * queue's tables do not exist.

@@ -63,10 +63,24 @@ export interface HandlerContext<
    * Aborted when the attempt must end. Its `reason` says why. Pass it on to `fetch` and the like.
    *
    * A step that uses it and returns after the abort is not recorded. Use outside of steps counts for all steps.
+   * Any other step is recorded if it ends within five seconds of the abort, or within one second at a stop or a
+   * drain's deadline.
+   *
+   * Bun, Deno and Cloudflare do not show who uses a signal. There it counts as used wherever it is taken from the
+   * context. Write `context.signal` inside the steps that need it, and the others are still recorded.
    */
   readonly signal: AbortSignal;
   readonly commit: Commit<D, Tx>;
-  /** Makes the handler a durable function: what a step has done is not done again, and a wait may last for days. */
+  /**
+   * Makes the handler a durable function: what a step has done is not done again, and a wait may last for days.
+   *
+   * A step begins only if there is time for it. Otherwise it throws `RUN_ENDED`, and the job is handed over to
+   * another run. That uses no attempt, and the job keeps its ordering key.
+   *
+   * - At a stop or a drain's deadline, 1.25 times the job's longest step must be left.
+   * - Before the job's `timeout`, half of the timeout must be left as well. This never holds back a run's first step.
+   * - If four fifths of the whole timeout or of the drain's call are left, any step begins.
+   */
   readonly step: Step<M, S, Tx, PayloadInput<D>>;
   /**
    * Reports how far the job has come. `queue.watch`, the dashboard and the command line show it.
@@ -89,6 +103,9 @@ export interface HandlerContext<
    * The functions are awaited one after the other, the last first, before the outcome is written. If one
    * throws, the event `defer.errored` tells so, and the outcome stays. They can take no step, and cannot
    * `commit`. A function that is given after the end of the run is called at once.
+   *
+   * A stop and a drain wait for them as for the handler. If the handler or a deferred function ignores an abort, the
+   * remaining functions are called after five seconds. At a stop they are called after one second, and have half a second.
    *
    * @throws {QueueError} `INVALID_OPTION` when `cleanUp` is no function.
    */

@@ -120,6 +120,13 @@ export interface Answers<M extends JobMap> {
    * What counts is the job's row: retries, lost workers and lost connections only make the wait longer. The waits
    * on one pool share a statement, sent up to 18 times a second at first, and later once a second.
    *
+   * On Cloudflare, and on a pool that the app has wrapped, each wait sends its own statements. The answer may then be
+   * late by a fifth of the job's duration, and by a second at most.
+   *
+   * If the job's row is gone, its processed key has the end and the result. The journal has only the end, and needs a
+   * grant. A rolled-back enqueue and a wrong `db` look like a deleted job. On a read replica, a wait for a deleted job
+   * lasts until it times out.
+   *
    * In a handler use `step.job`, which holds no worker while it waits.
    *
    * @returns The end, or undefined if the job has not ended after `timeoutMs`.

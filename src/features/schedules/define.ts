@@ -88,7 +88,10 @@ function checkMissed(where: string, { missed = "latest", maxMissed }: ScheduleRu
 export interface Occurrence {
   /** The name of the schedule. */
   readonly schedule: string;
-  /** The time that the pattern names, even if the job is enqueued later. */
+  /**
+   * The time that the pattern names, even if the job is enqueued later. If daylight saving time skips that time, it is
+   * the end of the gap, which in Greenland is on the next day.
+   */
   readonly dueAt: Date;
 }
 
@@ -145,7 +148,8 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
   /**
    * A cron pattern: minute, hour, day of the month, month, day of the week, such as `"30 2 * *
    * 1-5"`. A sixth field in front is for seconds, a seventh at the end for the year. `@daily` and
-   * the like work too. If both days are given, one of them is enough.
+   * the like work too. If both days are given, one of them is enough. A pattern in the form of AWS, such as
+   * `"0 8 * * ? *"`, is refused, and the error names the one to write.
    *
    * If you change a pattern, the new one counts from the start of the new version. If one of its
    * times has passed since the last occurrence, that time counts as missed and is made up for.
@@ -155,7 +159,10 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
   /**
    * The time zone of `cron`, such as `"Europe/Berlin"`. A time that is skipped in spring is due
    * right after the skipped hour, and one that comes twice in autumn is due once. A pattern for
-   * every hour keeps its spacing. @default "UTC"
+   * every hour keeps its spacing.
+   *
+   * Abbreviations that would be misread, such as `BST`, are refused. `IST` is India and `CST` is Chicago. `EST` and
+   * `MST` have no daylight saving time. @default "UTC"
    */
   readonly timeZone?: string | undefined;
   /**
