@@ -12,7 +12,10 @@ import { NOBODY, ownerOf, type Tenancy } from "./tenant.js";
 export interface ContextOptions<C extends Schema> {
   /**
    * Checks the context when a job is enqueued, and again before its handler runs. As JSON, a
-   * context may have 8,192 bytes.
+   * context may have 8,192 bytes. If stored jobs have an earlier shape, make the schema with `changedShape`.
+   *
+   * Apart from its tenant, a context does not count for an idempotency key: a second enqueue finds the
+   * first job, with the first context.
    *
    * For a job without a context the schema gets `undefined`. Make it optional, or give it a
    * default, if you have such jobs: from schedules, or from before you added the option.
@@ -24,6 +27,7 @@ export interface ContextOptions<C extends Schema> {
    *
    * Each tenant has its own idempotency keys, ordering keys and keys of user schedules, so that none gets
    * or replaces the job of another. No job hears a message of another tenant. A job with `sharedKeys` is the exception.
+   * The tenant is stored as a prefix of these keys, and counts toward their 512 bytes.
    */
   readonly tenant:
     | ((context: NoInfer<NonNullable<SchemaOutput<C>>>) => string | number | null | undefined)

@@ -60,7 +60,12 @@ export interface Hooks<Tx, C = unknown, D = unknown, N extends string = string> 
    * handler's argument. If your handlers are written in the same object, put it before them.
    *
    * What it throws counts as if the handler had thrown it, so `FailJob` and `SnoozeJob` work. It
-   * cannot take back an error of the handler, a commit or a wait. @default none
+   * cannot take back an error of the handler, a commit or a wait. If it throws after a commit, a wait or
+   * an abort, the outcome stays, and an event reports the error. A second call of `run` rejects.
+   *
+   * The outcome is written after this hook has ended. If it outlasts a stop or a timeout, the job is not
+   * done, unless it has committed. For a handler batch it is called once, and `run` rejects only if all
+   * jobs of the batch have errored. @default none
    *
    * @example
    * createWorker({ queue, db, handlers, around: ({ job }, run) => run({ tag: `job ${job.id}` }) });
@@ -74,7 +79,8 @@ export interface Hooks<Tx, C = unknown, D = unknown, N extends string = string> 
   /**
    * Called and awaited at the start of each `commit` and `step.commit`, in its transaction. Set the
    * tenant's role here. The queue's own statements in that transaction, such as those of `enqueue`,
-   * run under the role with which it began. If the hook throws, so does the commit.
+   * run under the role with which it began, which costs two small statements each. If the hook throws, so
+   * does the commit.
    *
    * Return or await each query, since Drizzle sends no other. @default none
    */

@@ -63,6 +63,9 @@ export interface LimitsAdmin {
    * Each call replaces the last one. What it leaves out is as in the code, and with `null` everything is. `perKey` is only
    * for a whole queue.
    *
+   * A new rate counts the starts from then on. Behind a pooler, a higher rate of a whole queue may take a minute to
+   * apply. If a deploy removes the limit from the code, workers ignore the override and report it.
+   *
    * @returns Whether anything has changed.
    * @throws {QueueError} `INVALID_OPTION` when the limit is not valid, or when `createQueue` gives the queue no limit to change:
    * `running`, `starts` or `perKey` for a queue, and `perKey` for a limit key. `starts` alone is not enough to change `running`.

@@ -9,13 +9,18 @@ export interface OrderRules<Payload> {
   /**
    * Whether the job holds its ordering key when it has failed for good, whatever failed it. No other
    * job of the key starts until this one is requeued, cancelled or skipped, and it is not pruned
-   * meanwhile. Needs an `orderingKey`, and excludes `debounce`. @default false
+   * meanwhile. That includes jobs of other names, and jobs that are enqueued later. Deleting its row by
+   * hand releases the key. Needs an `orderingKey`, and excludes `debounce`. @default false
    */
   readonly holdKeyWhenFailed?: boolean | undefined;
   /**
    * Derives the producer's sequence number from the parsed payload: a safe integer, or null for no
    * number. Of the waiting jobs of an ordering key, the one with the smallest number starts next. No
    * job waits for a number that is missing. Needs an `orderingKey`, and excludes `debounce`.
+   *
+   * Equal numbers run in the order of their enqueues. A job without a number starts after all jobs of its key that
+   * were enqueued before it. Once a job is due, it overtakes a larger number that waits for its time or for a
+   * retry. It never overtakes a claimed job, or a job that has taken a step.
    * @default jobs run in the order in which they were enqueued
    */
   readonly sequenceNumber?: ((payload: Payload) => number | null) | undefined;
