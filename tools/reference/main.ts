@@ -1,0 +1,22 @@
+/**
+ * Writes the API reference from the doc comments, and lists what has no comment.
+ *
+ *     npm run reference
+ */
+import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import process from "node:process";
+import { projectFolder } from "../../test/docs/pages.js";
+import { gapsOf } from "./gaps.js";
+import { REFERENCE_FOLDER, referencePages } from "./pages.js";
+import { readApi } from "./read-api.js";
+
+const api = await readApi();
+const pages = referencePages(api);
+rmSync(join(projectFolder, REFERENCE_FOLDER), { recursive: true, force: true });
+mkdirSync(join(projectFolder, REFERENCE_FOLDER));
+for (const [path, text] of pages) writeFileSync(join(projectFolder, path), text);
+
+const gaps = gapsOf(api, pages);
+for (const gap of gaps) console.error(gap);
+if (gaps.length > 0) process.exitCode = 1;

@@ -1,0 +1,93 @@
+/** What a type is made of: its members, its variants and its signatures, wherever they are declared. */
+import {
+  DeclarationReflection,
+  type ReferenceType,
+  type Reflection,
+  ReflectionKind,
+  type SignatureReflection,
+  type SomeType,
+} from "typedoc";
+import { isExported } from "./read-api.js";
+
+/** Generic types that stand for their first argument, as far as a reader cares. */
+export const WRAPPERS: ReadonlySet<string> = new Set([
+  "Awaited",
+  "NoInfer",
+  "NonNullable",
+  "Omit",
+  "Readonly",
+]);
+
+/** The declaration of src/ that a type names. */
+export function targetOf(type: SomeType | undefined): DeclarationReflection | undefined {
+  if (type?.type !== "reference" || type.refersToTypeParameter) return undefined;
+  return type.reflection instanceof DeclarationReflection ? type.reflection : undefined;
+}
+
+/** Whether a declaration has `@deprecated`, or all its signatures have. */
+export const isDeprecated = (declaration: Reflection): boolean =>
+  declaration.comment?.getTag("@deprecated") !== undefined ||
+  (declaration instanceof DeclarationReflection &&
+    declaration.signatures?.every(isDeprecated) === true);
+
+/** The properties and methods that a user reads or writes. Those with a symbol or `never` only steer the compiler. */
+export function membersOf(declaration: DeclarationReflection): readonly DeclarationReflection[] {
+  const members = declaration.children ?? membersOfType(declaration.type);
+  return members.filter(
+    ({ name, type, kind }) =>
+      !/^(\[|__|~)/.test(name) &&
+      kind !== ReflectionKind.Constructor &&
+      !(type?.type === "intrinsic" && ["never", "undefined"].includes(type.name)),
+  );
+}
+
+/** The members of an object type, an intersection, or a `Pick` or `Omit` of these. */
+export function membersOfType(type: SomeType | undefined): readonly DeclarationReflection[] {
+  if (type?.type === "reflection") return membersOf(type.declaration);
+  if (type?.type === "intersection") {
+    const all = type.types.flatMap(membersOfType);
+    return all.filter(({ name }, index) => all.findIndex((one) => one.name === name) === index);
+  }
+  if (type?.type !== "reference") return [];
+  const target = targetOf(type);
+  return target === undefined ? membersOfGeneric(type) : membersOf(target);
+}
+
+function membersOfGeneric(type: ReferenceType): readonly DeclarationReflection[] {
+  const [object, keys] = type.typeArguments ?? [];
+  const named = ({ name }: Reflection): boolean => String(keys).includes(`"${name}"`);
+  if (type.name === "Pick") return membersOfType(object).filter(named);
+  if (!WRAPPERS.has(type.name) && type.name !== "Partial") return [];
+  return membersOfType(object).filter((member) => !named(member));
+}
+
+/** The members that a type spells out in braces, also in a list, a union or a promise. They have no heading to link to. */
+export function inlineMembersOf(type: SomeType | undefined): readonly DeclarationReflection[] {
+  if (type?.type === "reflection") return membersOf(type.declaration);
+  if (type?.type === "union" || type?.type === "intersection")
+    return type.types.flatMap(inlineMembersOf);
+  if (type?.type === "array") return inlineMembersOf(type.elementType);
+  if (type?.type === "typeOperator") return inlineMembersOf(type.target);
+  if (type?.type === "reference" && type.name === "Promise")
+    return inlineMembersOf(type.typeArguments?.[0]);
+  return [];
+}
+
+/** The alternatives of a union, with those of the unexported unions in it. */
+export function variantsOf(type: SomeType): readonly SomeType[] {
+  if (type.type === "union") return type.types.flatMap(variantsOf);
+  const target = targetOf(type);
+  return target?.type?.type === "union" && !isExported(target) ? variantsOf(target.type) : [type];
+}
+
+/** The ways to call a function, a method, or a property that holds a function. */
+export function signaturesOf(declaration: DeclarationReflection): readonly SignatureReflection[] {
+  const { signatures, type, children } = declaration;
+  const construct = children?.find(({ kind }) => kind === ReflectionKind.Constructor);
+  const inline = type?.type === "reflection" ? type.declaration.signatures : undefined;
+  return signatures ?? inline ?? construct?.signatures ?? [];
+}
+
+/** Whether a member is a function that the library provides, in contrast to an optional callback. */
+export const isMethod = (member: DeclarationReflection): boolean =>
+  !member.flags.isOptional && signaturesOf(member).length > 0;
