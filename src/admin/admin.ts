@@ -184,6 +184,9 @@ export interface JobChanges<N extends string, T> {
    * waits for this job, that job goes on after your commit. If workers hear no notifications, as
    * behind a pooler, that can take a minute.
    *
+   * If the job was running, look for its children again after its end, since it may have enqueued
+   * more. A job that several steps share by its idempotency key is the child of the first.
+   *
    * In a transaction that is stricter than READ COMMITTED, the call errors (40001) if the job has
    * changed meanwhile.
    *
@@ -234,6 +237,21 @@ export interface JobChanges<N extends string, T> {
    * If the handler of a cancelled job ignores its `signal`, it may still run when the job starts
    * again. What it then writes in `commit` is refused.
    *
+   * In a durable function:
+   *
+   * - A step that has not succeeded gets all its tries again, with the same key.
+   * - An error that the function has caught stays caught. A timeout, a failed child or the final
+   *   failure of a step with options stays as it is if the function recorded a further step after
+   *   it.
+   * - A wait or a pausing step that has lost a `step.race` stays lost, and the wait's children are
+   *   `handled`. If the winner runs again, losing sleeps and waits for messages begin again too.
+   * - A child that is requeued alone does not resume its failed parent. Its row stays until the
+   *   parent has its result, whatever the retention.
+   * - If all children of a failed step were deleted and none was done, the step enqueues them
+   *   again.
+   * - If jobs with crossed ordering keys would now wait for each other, one fails with
+   *   `STEP_MISUSED`. Requeue it again when the others have ended.
+   *
    * @throws {QueueError} `INVALID_OPTION` when `job` is no id and no key. Errors of the database pass
    * through.
    */
@@ -249,6 +267,16 @@ export interface JobChanges<N extends string, T> {
    *
    * Unlike `requeue`, it skips jobs whose run could be a second effect: their answer is `handled` or
    * `gave_up`, and `note` says why. So it is safe to pass all that `listJobIds` gives.
+   *
+   * It also skips these jobs:
+   *
+   * - A job below a parent that is `handled` or `outdated`.
+   * - A child that several parents share by its idempotency key, if one of them went on without it.
+   * - A parent that needs a child which is `handled` or `gave_up`.
+   *
+   * It does not skip a job for having had its `whenFailed` job, since nothing tells an alert from a
+   * replacement. For a fallback, such as an invoice in place of a charge, run the charge by
+   * `step.job`.
    */
   requeueMany(
     db: PgExecutor,

@@ -80,7 +80,10 @@ const PAGE = { jobs: 1_000, bytes: 64 * 1024 * 1024 };
  * Tells whether this version of the app could run the jobs that wait or run, and those that user
  * schedules will enqueue. Call it before a deploy. The answer holds no values of payloads.
  *
- * It only reads, in pages of at most 1,000 jobs, and locks no row.
+ * It only reads, in pages of at most 1,000 jobs, and locks no row. A job that is enqueued or
+ * changes its time meanwhile may be missed, or counted twice. User schedules are also tried with
+ * the keys of their job. With `queues`, schedules of unknown jobs are taken to belong to another
+ * app.
  *
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or wrong, `TABLES_MISSING` before
  * the migration. Errors of the database pass through.

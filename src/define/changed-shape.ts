@@ -31,6 +31,12 @@ export interface ShapeChange<From extends Schema, To extends Schema> {
  *
  * Only the present shape can be enqueued, and handlers get only that. Stored rows stay as they are.
  *
+ * - `from` and `to` may be schemas of different libraries.
+ * - If an idempotency key was taken with the earlier shape, an enqueue with the present shape is an
+ *   `IDEMPOTENCY_CONFLICT`, and makes no second job.
+ * - A worker with the old code still runs the follow-up of a job with the new shape. The failed
+ *   job's payload is then null.
+ *
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or missing.
  * @example
  * const mail = defineJob({

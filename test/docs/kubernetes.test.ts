@@ -3,7 +3,7 @@ import { openRoom, type Room } from "../worker/room.js";
 import { codeBlocks, readPage } from "./pages.js";
 
 const blocks = codeBlocks(readPage("docs/kubernetes.md"));
-const QUERY = blocks.flatMap(({ code }) => code.split("query: |\n").slice(1)).join("");
+const [, QUERY = ""] = readPage("examples/kubernetes/scaled-object.yaml").text.split("query: |\n");
 const GRANTS = blocks.find(({ language }) => language === "sql")?.code ?? "";
 
 let room: Room;

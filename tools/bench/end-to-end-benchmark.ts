@@ -39,7 +39,7 @@ const WAYS: readonly Way[] = [
   },
 ];
 
-/** What one machine carries when it enqueues, stores and runs the jobs: the table of docs/when-postgresql-is-enough.md. */
+/** What one machine carries when it enqueues, stores and runs the jobs. docs/scaling.md links to its table. */
 export const endToEnd: Benchmark = {
   name: "end-to-end",
   title: "Jobs from their enqueue to their end, with producer, server and worker on one machine",

@@ -25,14 +25,36 @@ import { type ChangeSet, type JobAction, type RequeueAnswer, writeChanges } from
 /** What `requeue` takes beside the job. */
 export interface RequeueOptions {
   /**
-   * Whether the job begins anew: all its steps run again, with other keys. Without it, what has
-   * succeeded stays. @default false
+   * Whether the job starts over: all its steps run again, with other keys. Without it, what has
+   * succeeded stays.
+   *
+   * The job hears no message that was sent before the requeue. A function that has called
+   * `step.restart` is the exception: it begins its present round again, and hears that round's
+   * messages and all unread ones.
+   *
+   * Its children, and theirs, are replaced unless they are done. A replaced job is cancelled,
+   * releases its ordering key, and is never requeued. A done child runs again as a new job.
+   * Children with an idempotency key differ:
+   *
+   * - If the child failed or was cancelled, it is replaced and its key is freed. If another parent
+   *   shares it, it is requeued instead.
+   * - If it is queued or running, it goes on, and the new step waits for it.
+   * - If it is done, the new step gets its old result. See `reuseResults`.
+   *
+   * @default false
    */
   readonly anew?: boolean | undefined;
   /**
-   * The name of a step, as `listSteps` gives it. This step and all that began after its end run again, with
-   * other keys. Earlier steps stay, and so do those that ran beside it. Not with `anew`. @default the job
-   * resumes where it has failed
+   * The name of a step, as `listSteps` gives it. This step and all that began after its end run
+   * again, with other keys. Earlier steps stay, and so do those that ran beside it. Not with
+   * `anew`.
+   *
+   * - If steps of several kinds have the name, all of them run again.
+   * - A step that has only thrown so far gets a new key too.
+   * - A wait that begins again needs a message that the job has not taken yet.
+   * - The children of the forgotten steps are treated as with `anew`.
+   *
+   * @default the job resumes where it has failed
    */
   readonly from?: string | undefined;
   /**
@@ -41,8 +63,18 @@ export interface RequeueOptions {
    */
   readonly evenIfHandled?: boolean | undefined;
   /**
-   * With `anew` or `from`: whether the job also runs if the answer would be `keys_taken`. Its new steps get
-   * the old results of the children that are done under an idempotency key. @default false
+   * With `anew` or `from`: whether the job also runs if the answer would be `keys_taken`. Its new
+   * steps get the old results of the children that are done under an idempotency key.
+   *
+   * The answer is `keys_taken` if there is such a child, and one of these may have undone its work:
+   *
+   * - The function took steps after a failure.
+   * - It took steps between that child and a `FailJob`.
+   * - The job has had its `whenCancelled` job.
+   *
+   * If the work was undone, enqueue another job whose children have other keys.
+   *
+   * @default false
    */
   readonly reuseResults?: boolean | undefined;
 }

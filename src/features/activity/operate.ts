@@ -88,6 +88,13 @@ export interface ActivityAdmin {
    * Workers write these figures once a minute. A minute is shown when it has been over for ten
    * seconds. The last hour of a day, and the last day of a week, are not over yet.
    *
+   * - A worker that is killed loses its last minute.
+   * - An attempt that finds its idempotency key processed counts as done.
+   * - An attempt is not counted if it snoozes, waits in a step, restarts, is cancelled, is
+   *   interrupted by a shutdown, or has an unreadable payload.
+   * - After `step.restart`, a function's time begins again.
+   * - The table keeps minutes for 75 minutes, hours for 25 hours, and days for 8 days.
+   *
    * @throws {QueueError} `INVALID_OPTION` when `period` is none of the three, `TABLES_MISSING` when
    * this role may not read the activity table.
    * @example

@@ -35,6 +35,9 @@ export type FailedJob<P = unknown> = {
  * The handler gets a {@link FailedJob}. The failed job's payload in it is parsed by the schema that
  * you pass here, and is null if it does not fit.
  *
+ * If the follow-up is debounced, the failures of one ordering key share a run, which gets the
+ * latest.
+ *
  * @example
  * const charge = z.object({ orderId: z.uuid() });
  * const jobs = defineJobs({
@@ -90,6 +93,15 @@ export type DoneStep = {
  *
  * The handler gets a {@link CancelledJob}. The cancelled job's payload in it is parsed by the schema
  * that you pass here, and is null if it does not fit.
+ *
+ * - A worker or drain that serves the cancelled job's name enqueues the follow-up, even if the
+ *   queue is paused. Until then the job is not deleted.
+ * - A running job ends when its handler does. A handler that ignores its `signal` is waited for
+ *   until the job's `timeout`, or for 15 minutes without one.
+ * - A failed job that is then cancelled gets the follow-ups of both options.
+ * - `whenCancelled` holds from the first start of a worker that has it, also for jobs that are
+ *   under way. Of earlier cancels, only those of the hour before get a follow-up, and only if the
+ *   job had not started. After 30 days without such a worker, the next start counts as the first.
  *
  * @example
  * import { cancelledJob } from "drizzle-queue";

@@ -59,6 +59,17 @@ export interface JournalAdmin<T = TagFilter> {
    * Lists jobs that have ended, the latest first: those that workers with `retention: { done: "journal" }`
    * have moved to the journal, and those that are still in the jobs table.
    *
+   * Some done jobs move to the journal later than at their completion:
+   *
+   * - A job that ends by `commit` moves a moment later, or after 7 days if its worker crashes in
+   *   between.
+   * - A child job moves when it is deleted, after its parent has stored the result.
+   * - A job that your foreign key references moves when the reference is gone, after 7 days at the
+   *   earliest.
+   *
+   * Such a late entry names no worker if `commit`, an operator or a worker without a journal ended
+   * the job.
+   *
    * @throws {QueueError} `INVALID_OPTION` when the filter is wrong, `TABLES_MISSING` when this role
    * may not read the journal.
    * @example
