@@ -1,3 +1,4 @@
+export type { Duration } from "./base/duration.js";
 export type {
   AttemptEndEvent,
   ConnectionRole,

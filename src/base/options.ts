@@ -1,8 +1,8 @@
 /** Checks of the options that an app gives, with errors that name the option. */
-import { MAX_DELAY_MS, QueueError } from "../errors.js";
+import { QueueError } from "../errors.js";
 
 /** The longest job or queue name, in bytes of UTF-8. */
-const MAX_NAME_BYTES = 128;
+export const MAX_NAME_BYTES = 128;
 /** The largest number that a 32-bit column, or a timer of Node, can hold. */
 export const MAX_INT32 = 2_147_483_647;
 
@@ -67,13 +67,17 @@ export function refuseUnknownOptions<
   if (!isObject(given)) throw invalidOption(caller, "an object", given);
   for (const option of Object.keys(given)) {
     if ((known as readonly string[]).includes(option)) continue;
-    const hint = hints?.get(option) ?? `Known are ${known.join(", ")}.`;
+    const hint = hints?.get(option) ?? `Known are ${withoutDeprecated(known).join(", ")}.`;
     throw new QueueError(
       "INVALID_OPTION",
       `${caller}: unknown option ${JSON.stringify(option.slice(0, MAX_NAME_BYTES))}. ${hint}`,
     );
   }
 }
+
+/** Leaves out `delayMs` if `delay` is in the list, so that an error advises only the present name. */
+const withoutDeprecated = (names: readonly string[]): readonly string[] =>
+  names.filter((name) => !(name.endsWith("Ms") && names.includes(name.slice(0, -2))));
 
 /** @throws {QueueError} `INVALID_OPTION` when `value` is not a number in the range. */
 export function checkNumber(option: string, value: unknown, min: number, max: number): void {
@@ -139,74 +143,4 @@ export function checkListeners(who: string, given: unknown, option = "instrument
   const listeners = given === undefined ? [] : [given].flat();
   for (const listener of listeners as ({ readonly event?: unknown } | null)[])
     checkFunction(`${who}: ${option}.event`, listener?.event);
-}
-
-/** A length of time: the sum of its parts, more than 0 and up to ten years. That of a sleep or a wait may be 0 or less. */
-export interface Duration {
-  readonly days?: number | undefined;
-  readonly hours?: number | undefined;
-  readonly minutes?: number | undefined;
-  readonly seconds?: number | undefined;
-}
-
-const PARTS = { days: 86_400_000, hours: 3_600_000, minutes: 60_000, seconds: 1_000 } as const;
-
-const isPart = (name: string): name is keyof typeof PARTS => Object.hasOwn(PARTS, name);
-
-/**
- * Adds up the parts of a duration, in milliseconds; undefined where it has none.
- *
- * @param others The names of what else may stand beside them.
- * @throws {QueueError} `INVALID_OPTION` that names the part.
- */
-export function durationMs(
-  of: string,
-  given: Duration,
-  others: readonly string[] = [],
-): number | undefined {
-  const sum = sumOf(of, given, others, (name, part, most) => checkNumber(name, part, 0, most));
-  if (sum !== undefined) checkNumber(`${of}, in milliseconds,`, sum, 1, MAX_DELAY_MS);
-  return sum;
-}
-
-/**
- * The same for a wait, whose time may be what is left until a deadline. So it may be negative, which counts as 0.
- *
- * @throws {QueueError} `INVALID_OPTION` that names the part.
- */
-export function timeLeftMs(
-  of: string,
-  given: Duration,
-  others: readonly string[],
-): number | undefined {
-  const sum = sumOf(of, given, others, (name, part) => {
-    if (!Number.isFinite(part)) throw invalidOption(name, "a finite number", part);
-  });
-  if (sum === undefined) return undefined;
-  const leftMs = Math.max(0, sum);
-  checkNumber(`${of}, in milliseconds,`, leftMs, 0, MAX_DELAY_MS);
-  return leftMs;
-}
-
-function sumOf(
-  of: string,
-  given: Duration,
-  others: readonly string[],
-  checkPart: (name: string, part: unknown, most: number) => void,
-): number | undefined {
-  if (!isObject(given)) throw invalidOption(of, "an object such as { days: 14 }", given);
-  const parts = Object.entries(given).filter(
-    ([name, part]) => part !== undefined && !others.includes(name),
-  );
-  if (parts.length === 0) return undefined;
-  return parts.reduce((ms, [name, part]) => {
-    if (!isPart(name))
-      throw invalidOption(
-        `${of}.${name.slice(0, MAX_NAME_BYTES)}`,
-        `one of ${[...Object.keys(PARTS), ...others].join(", ")}`,
-        part,
-      );
-    checkPart(`${of}.${name}`, part, MAX_DELAY_MS / PARTS[name]);
-    return ms + (part as number) * PARTS[name];
-  }, 0);
 }

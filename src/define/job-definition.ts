@@ -1,11 +1,10 @@
 /** What a job definition holds. A setting is declared, given its default and checked here. */
+import { type Duration, durationMs } from "../base/duration.js";
 import {
   checkFunction,
   checkInteger,
   checkNumber,
   checkText,
-  type Duration,
-  durationMs,
   invalidOption,
   isObject,
   MAX_INT32,

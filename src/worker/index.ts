@@ -1,7 +1,7 @@
 /** Public entry "drizzle-queue/worker": runs jobs. */
 
+export type { Duration } from "../base/duration.js";
 export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";
-export type { Duration } from "../base/options.js";
 export type { Log, Output } from "../define/output.js";
 export {
   type AnyHandlers,

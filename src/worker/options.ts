@@ -1,4 +1,6 @@
 /** The options of a worker, and their checks. */
+
+import { type Duration } from "../base/duration.js";
 import type { Instrumentation, Listeners } from "../base/instrumentation.js";
 import { consoleWarnings } from "../base/logging.js";
 import {
@@ -6,7 +8,6 @@ import {
   checkInteger,
   checkListeners,
   checkText,
-  type Duration,
   invalidOption,
   isObject,
   MAX_INT32,

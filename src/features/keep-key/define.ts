@@ -1,5 +1,6 @@
 /** The option `keepKey` of a job. */
-import { type Duration, durationMs, invalidOption, isObject } from "../../base/options.js";
+import { type Duration, durationMs } from "../../base/duration.js";
+import { invalidOption, isObject } from "../../base/options.js";
 import { QueueError } from "../../errors.js";
 
 /** How long a job keeps its idempotency key: until it has ended, or for this time after its end. */

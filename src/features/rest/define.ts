@@ -1,4 +1,5 @@
-import { type Duration, durationMs, invalidOption } from "../../base/options.js";
+import { type Duration, durationMs } from "../../base/duration.js";
+import { invalidOption } from "../../base/options.js";
 
 const LEAST_MS = 1_000;
 const MOST_MS = 86_400_000;

@@ -1,11 +1,11 @@
 /** `createScheduler`: its options, its start and its stop. */
 import { captureContext, listeningIn } from "../../base/async-context.js";
+import { type Duration } from "../../base/duration.js";
 import { emitter, followed, follower, type Listeners } from "../../base/instrumentation.js";
 import { consoleWarnings } from "../../base/logging.js";
 import {
   checkBoolean,
   checkListeners,
-  type Duration,
   invalidOption,
   isObject,
   refuseUnknownOptions,

@@ -1,11 +1,11 @@
 /** Calls the function of a step, with its tries and its time-out. */
+
+import { type Duration, durationMs } from "../../base/duration.js";
 import { followed } from "../../base/instrumentation.js";
 import {
   checkFunction,
   checkInteger,
   checkNumber,
-  type Duration,
-  durationMs,
   invalidOption,
   MAX_INT32,
   refuseUnknownOptions,

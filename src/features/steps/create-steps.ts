@@ -1,6 +1,7 @@
 /** The `step` that a handler is given: each of its functions checks its arguments, and takes a step of the run. */
 import { createHash } from "node:crypto";
-import { type Duration, invalidOption, timeLeftMs } from "../../base/options.js";
+import { type Duration, timeLeftMs } from "../../base/duration.js";
+import { invalidOption } from "../../base/options.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { firstNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition, JobKey, JobMap, JobOwner } from "../../define/job-definition.js";

@@ -1,5 +1,6 @@
 /** The types of `step`, and of the values that steps give back. `worker.ts` tells how a job waits and comes back. */
-import { type Duration, isObject } from "../../base/options.js";
+import { type Duration } from "../../base/duration.js";
+import { isObject } from "../../base/options.js";
 import type { JsonCheck, NotJson } from "../../define/define-job.js";
 import type {
   Backoff,

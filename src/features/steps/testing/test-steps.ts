@@ -1,10 +1,6 @@
 /** `createTestSteps`, by which a test lets time pass, sends messages and ends children. */
-import {
-  type Duration,
-  durationMs,
-  invalidOption,
-  refuseUnknownOptions,
-} from "../../../base/options.js";
+import { type Duration, durationMs } from "../../../base/duration.js";
+import { invalidOption, refuseUnknownOptions } from "../../../base/options.js";
 import type { EventError, ReadError } from "../../../base/read-error.js";
 import { definitionOf } from "../../../define/define-jobs.js";
 import type { JobKey, JobMap, PayloadInput, ResultInput } from "../../../define/job-definition.js";

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import type { Duration } from "../../../../src/base/options.js";
+import type { Duration } from "../../../../src/base/duration.js";
 import { checkDatabaseSleep } from "../../../../src/features/rest/define.js";
 
 test("letDatabaseSleep is a time from a second to a day", () => {

@@ -1,7 +1,7 @@
 import { JobFailedError } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import { durationMs } from "../../../../src/base/options.js";
+import { durationMs } from "../../../../src/base/duration.js";
 import { defineJob } from "../../../../src/define/define-job.js";
 import {
   childResult,
@@ -37,7 +37,7 @@ describe("a duration", () => {
   });
 
   test.each([
-    [{ weeks: 1 }, "x.weeks must be one of days, hours, minutes, seconds, got 1."],
+    [{ weeks: 1 }, "x.weeks must be one of days, hours, minutes, seconds, milliseconds, got 1."],
     [{ days: "1" }, "x.days must be a number from 0 to 3652.5, got string."],
     [{ days: -1 }, "x.days must be a number from 0"],
     [{ days: Number.NaN }, "x.days must be a number from 0"],
