@@ -19,8 +19,8 @@ test("every link in the docs leads to a file and a heading that are there", () =
   expect(pages.flatMap(brokenLinks)).toEqual([]);
 });
 
-test("docs/guarantees.md names every test of test/guarantees", () => {
-  const named = linksOf(readPage("docs/guarantees.md"));
+test("docs/proof.md names every test of test/guarantees", () => {
+  const named = linksOf(readPage("docs/proof.md"));
   const tests = readdirSync(join(projectFolder, "test/guarantees"))
     .filter((name) => name.endsWith(".test.ts"))
     .map((name) => `../test/guarantees/${name}`);
