@@ -1,5 +1,5 @@
 /** Marks the errors of this library, also across two installed copies, where `instanceof` fails. */
-const BRAND = Symbol.for("drizzle-queue.error");
+export const BRAND: unique symbol = Symbol.for("drizzle-queue.error");
 // Set in the constructors: a class field with a computed name would keep unused classes in an app's
 // bundle.
 
@@ -148,47 +148,6 @@ export class StepFailedError extends FailJob {
     );
     this.step = step;
     this.attempts = attempts;
-  }
-}
-
-/** What a snooze holds beside its own job: all jobs of its limit key, or of its queue. */
-export type SnoozeHold = "limitKey" | "queue";
-
-/**
- * Throw it in a handler to run the job again after `delayMs`. The attempt does not count.
- *
- * With `holds`, no other job of its limit key or of its queue is claimed before then either. Jobs that run go on, and so do
- * those that another worker has prefetched.
- * `"queue"` stops jobs of every name, so give such a job a queue of its own.
- *
- * @example
- * throw new SnoozeJob({ delayMs: 60_000 });
- */
-export class SnoozeJob extends Error {
-  override readonly name: string = "SnoozeJob";
-  /** How long to wait, in milliseconds: 0 to 315,576,000,000, ten years. */
-  readonly delayMs: number;
-  /** What else waits for so long. `"limitKey"` needs a `limitKey` in the job's definition. If that gave null, only this job waits. @default only this job */
-  declare readonly holds?: SnoozeHold;
-  declare readonly [BRAND]: "SnoozeJob";
-
-  /** @throws {QueueError} `INVALID_OPTION` when `delayMs` is not a number from 0 to ten years, or `holds` is neither of its two words. */
-  constructor(options: { readonly delayMs: number; readonly holds?: SnoozeHold | undefined }) {
-    const delayMs: unknown = (options as Partial<typeof options> | null | undefined)?.delayMs;
-    if (typeof delayMs !== "number" || !(delayMs >= 0 && delayMs <= MAX_DELAY_MS)) {
-      const got = typeof delayMs === "number" ? delayMs : typeof delayMs;
-      throw new QueueError(
-        "INVALID_OPTION",
-        `SnoozeJob takes { delayMs }, a number from 0 to ${MAX_DELAY_MS}, got ${got}.`,
-      );
-    }
-    const { holds } = options;
-    if (![undefined, "limitKey", "queue"].includes(holds))
-      throw new QueueError("INVALID_OPTION", 'SnoozeJob: holds must be "limitKey" or "queue".');
-    super(`Run again in ${delayMs} ms.`);
-    this.delayMs = delayMs;
-    if (holds) this.holds = holds;
-    this[BRAND] = "SnoozeJob";
   }
 }
 

@@ -15,6 +15,7 @@ export type {
   TraceContext,
 } from "./base/instrumentation.js";
 export type { EventError } from "./base/read-error.js";
+export { type SnoozeHold, SnoozeJob, type SnoozeOptions } from "./base/snooze-job.js";
 export { createQueue, type Queue, type QueueOptions } from "./create-queue.js";
 export type {
   PgDatabase,
@@ -26,10 +27,13 @@ export type {
 } from "./db/executor.js";
 export type { TableNames, TablePlace } from "./db/table-names.js";
 export {
+  type Backoff,
+  type BackoffOption,
   type ExponentialOptions,
   exponential,
   type FixedOptions,
   fixed,
+  type GrowingBackoff,
 } from "./define/backoff.js";
 export { changedShape, type ShapeChange } from "./define/changed-shape.js";
 export { type Combined, combine } from "./define/combine.js";
@@ -37,7 +41,6 @@ export { defineJob, type JobSpec } from "./define/define-job.js";
 export { defineJobs } from "./define/define-jobs.js";
 export type { ContextOf, ContextOptions, JobContext } from "./define/job-context.js";
 export type {
-  Backoff,
   Debounce,
   JobDefinition,
   JobKey,
@@ -62,6 +65,7 @@ export type {
   QueueLimit,
   QueueLimits,
   StartLimit,
+  StartRate,
 } from "./define/queue-limits.js";
 export type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 export type { EnqueueOptions } from "./enqueue/options.js";
@@ -84,8 +88,6 @@ export {
   JobFailedError,
   QueueError,
   type QueueErrorCode,
-  type SnoozeHold,
-  SnoozeJob,
   StepFailedError,
 } from "./errors.js";
 export { type AtMostOptions, atMost } from "./features/backlog/define.js";

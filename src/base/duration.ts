@@ -62,6 +62,9 @@ function refuseNegative(name: string, part: unknown): void {
 /** The milliseconds that an option allows. With `isWhole`, its deprecated name takes no fraction. */
 export type TimeRange = readonly [minMs: number, maxMs: number, isWhole?: boolean];
 
+/** Options in which a time may stand under either of its names. */
+type TimeOptions<Name extends string> = { readonly [Key in NoInfer<Name | `${Name}Ms`>]?: unknown };
+
 /**
  * Reads an option that has two names: `name` takes a duration, and the deprecated `nameMs` takes milliseconds.
  *
@@ -71,7 +74,7 @@ export type TimeRange = readonly [minMs: number, maxMs: number, isWhole?: boolea
  */
 export function readTimeOption<Name extends string>(
   where: string,
-  options: { readonly [Key in NoInfer<Name | `${Name}Ms`>]?: unknown },
+  options: TimeOptions<Name>,
   name: Name,
   [minMs, maxMs, isWhole]: TimeRange,
 ): number | undefined {
@@ -87,6 +90,18 @@ export function readTimeOption<Name extends string>(
   (isWhole ? checkInteger : checkNumber)(`${where}${name}Ms`, ms, minMs, maxMs);
   return ms as number;
 }
+
+/**
+ * Reads such an option that has no default.
+ *
+ * @throws {QueueError} `INVALID_OPTION` also when neither name is given.
+ */
+export const requireTimeOption = <Name extends string>(
+  where: string,
+  options: TimeOptions<Name>,
+  name: Name,
+  range: TimeRange,
+): number => readTimeOption(where, options, name, range) ?? readDuration(where + name, undefined);
 
 /**
  * Adds up the parts of a duration that must be more than 0, in milliseconds. Gives undefined if it has none, for a

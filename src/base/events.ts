@@ -183,7 +183,7 @@ export type QueueEvent =
       readonly type: "job.released";
       /**
        * Set if the job was given back between two steps, since the next one might not have ended in time: before
-       * `timeoutMs`, or before the deadline of a stop or a drain.
+       * `timeout`, or before the deadline of a stop or a drain.
        */
       readonly handOver?: "timeout" | "deadline";
     })

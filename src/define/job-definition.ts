@@ -1,24 +1,15 @@
 /** What a job definition holds. A setting is declared, given its default and checked here. */
-import { type Duration, durationMs } from "../base/duration.js";
+
+import { type Duration, readDuration, readTimeOption } from "../base/duration.js";
 import {
   checkFunction,
   checkInteger,
-  checkNumber,
   checkText,
   invalidOption,
-  isObject,
   MAX_INT32,
 } from "../base/options.js";
+import { type Backoff, type BackoffOption, backoffOf } from "./backoff.js";
 import type { AnySchema, Schema, SchemaInput, SchemaOutput } from "./schema.js";
-
-/**
- * Gives the delay before the next attempt, in milliseconds. `attempt` is the number of the attempt
- * that errored, counted from 1.
- *
- * The delay is limited to ten years. If the function throws, is async or gives no number, the
- * default backoff is used, and the event `option.errored` reports it.
- */
-export type Backoff = (attempt: number) => number;
 
 /** A key: a string, or a list of parts. Different parts always give different keys. */
 export type JobKey = string | readonly (string | number)[];
@@ -73,22 +64,26 @@ export interface JobSettings {
    */
   readonly maxAttempts?: number | undefined;
   /**
-   * How long a worker may hold the job without renewing its lease, in milliseconds: 500 to
-   * 2,147,483,647. After a crash, another worker takes the job over when this time is up. @default
-   * 30_000
+   * How long a worker may hold the job without renewing its lease: from 500 milliseconds to 24 days. After a crash,
+   * another worker takes the job over when this time is up. @default { seconds: 30 }
    */
+  readonly lease?: Duration | undefined;
+  /** @deprecated Use `lease`, which takes a duration. This one takes milliseconds. */
   readonly leaseMs?: number | undefined;
   /**
-   * How long one attempt may take, in milliseconds: 1 to 2,147,483,647, or `null` for no limit.
+   * How long one attempt may take: from a millisecond to 24 days, or `null` for no limit.
    *
    * In a durable function it limits one run. Once half of it is used, the job is handed over before its next step, and
-   * goes on in a new run. So any step shorter than half is safe. @default 900_000
+   * goes on in a new run. So any step shorter than half is safe. @default { minutes: 15 }
    */
+  readonly timeout?: Duration | null | undefined;
+  /** @deprecated Use `timeout`, which takes a duration. This one takes milliseconds. */
   readonly timeoutMs?: number | null | undefined;
   /**
-   * The delay before the next attempt. @default exponential({ baseMs: 5_000, maxMs: 3_600_000 })
+   * The delay before the next attempt: a duration, `{ base, max }` for one that grows, or a function.
+   * @default { base: { seconds: 5 }, max: { hours: 1 } }
    */
-  readonly backoff?: Backoff | undefined;
+  readonly backoff?: BackoffOption | undefined;
   /**
    * Decides whether to try again after an error, including the library's own errors
    * `ATTEMPT_TIMED_OUT` and `RESULT_INVALID`. Not called after a crash, nor after the last attempt.
@@ -108,36 +103,41 @@ export const SETTINGS = [
   "queue",
   "priority",
   "maxAttempts",
+  "lease",
   "leaseMs",
+  "timeout",
   "timeoutMs",
   "backoff",
   "retryIf",
   "startWithin",
 ] as const satisfies readonly (keyof JobSettings)[];
 
+const WHERE = "defineJob(): ";
+
+/** The settings that a definition holds in milliseconds, under another name. */
+type Converted = "lease" | "timeout" | "startWithin";
+
 /** The shortest lease. With a shorter one, workers would do little but renew. */
 const MIN_LEASE_MS = 500;
 
 /**
  * Fills in defaults, but only for options that are left out. Null is a mistake, except for
- * `timeoutMs`, where it means no limit.
+ * `timeout`, where it means no limit.
  */
 export function settingsOf({
   queue = "default",
   priority = 5,
   maxAttempts = 10,
-  leaseMs = 30_000,
-  timeoutMs = 900_000,
-  backoff,
   retryIf = () => true,
   ...others
-}: Given): Pick<JobDefinition, Exclude<keyof JobSettings, "startWithin"> | "startWithinMs"> {
+}: Given): Pick<JobDefinition, Exclude<keyof JobSettings, Converted> | "startWithinMs"> {
   checkText("defineJob(): queue", queue);
   checkInteger("defineJob(): priority", priority, 0, 9);
   checkInteger("defineJob(): maxAttempts", maxAttempts, 1, MAX_INT32);
-  checkNumber("defineJob(): leaseMs", leaseMs, MIN_LEASE_MS, MAX_INT32);
-  if (timeoutMs !== null) checkNumber("defineJob(): timeoutMs", timeoutMs, 1, MAX_INT32);
-  if (backoff !== undefined) checkFunction("defineJob(): backoff", backoff);
+  const leaseMs = readTimeOption(WHERE, others, "lease", [MIN_LEASE_MS, MAX_INT32]) ?? 30_000;
+  const timeoutMs = timeoutMsOf(others);
+  const backoff =
+    others.backoff === undefined ? undefined : backoffOf("defineJob(): backoff", others.backoff);
   checkFunction("defineJob(): retryIf", retryIf);
   const startWithinMs = startWithinMsOf(others);
   return { queue, priority, maxAttempts, leaseMs, timeoutMs, backoff, retryIf, startWithinMs };
@@ -146,12 +146,16 @@ export function settingsOf({
 /** The settings, and the option that one of them excludes. */
 type Given = JobSettings & { readonly holdKeyWhenFailed?: boolean | undefined };
 
+function timeoutMsOf(given: Given): number | null {
+  const named = [given.timeout, given.timeoutMs].filter((time) => time !== undefined);
+  if (named.length === 1 && named[0] === null) return null;
+  return readTimeOption(WHERE, given, "timeout", [1, MAX_INT32]) ?? 900_000;
+}
+
 function startWithinMsOf({ startWithin, holdKeyWhenFailed }: Given): number | null {
   if (startWithin === undefined) return null;
   const option = "defineJob(): startWithin";
-  const ms = isObject(startWithin) ? durationMs(option, startWithin) : undefined;
-  if (ms === undefined)
-    throw invalidOption(option, "a duration, such as { minutes: 5 }", startWithin);
+  const ms = readDuration(option, startWithin, 1);
   // A blocked job that fails could hold its ordering key only against the jobs before it too.
   if (holdKeyWhenFailed)
     throw invalidOption(option, "left out beside holdKeyWhenFailed", startWithin);
@@ -177,13 +181,17 @@ export interface JobDefinition<
   O extends string = string,
   T extends string = string,
   W extends Schema | undefined = AnySchema,
-> extends FilledIn<Omit<JobSettings, "backoff" | "startWithin">> {
+> extends FilledIn<Omit<JobSettings, Converted | "leaseMs" | "timeoutMs" | "backoff">> {
   readonly [DEFINITION]: true;
   readonly payload: S;
   readonly result: R;
   /** The schema of the chunks that its handler writes. */
   readonly output: W;
-  /** Undefined for the default backoff, which only workers load. */
+  /** `lease` in milliseconds. */
+  readonly leaseMs: number;
+  /** `timeout` in milliseconds. Null for no limit. */
+  readonly timeoutMs: number | null;
+  /** `backoff` as a function. One that the app has given is kept as it is. Undefined for the default backoff. */
   readonly backoff: Backoff | undefined;
   /** `startWithin` in milliseconds. Null if the job may start at any time. */
   readonly startWithinMs: number | null;

@@ -1,4 +1,5 @@
 /** What an app declares as `limits` of its queues. `features/limits` and `features/backlog` check and hold them. */
+import type { Duration } from "../base/duration.js";
 
 /**
  * The limit of a queue, across all workers. Give one of the four, or several.
@@ -11,7 +12,7 @@ export interface QueueLimit {
   /** How many jobs may run at once: 1 to 1,000. @default any number, with `perKey` 1_000 */
   readonly running?: number | undefined;
   /** How many jobs may start in a time. Retries count. @default any number */
-  readonly starts?: StartLimit | undefined;
+  readonly starts?: StartRate | StartRateInMs | undefined;
   /**
    * What each key may use of the queue, whatever the others enqueue. Keys are what the `limitKey` of
    * job definitions gives, mostly customers. Keys that have jobs take turns. Jobs without a key
@@ -37,13 +38,31 @@ export interface KeyLimit {
   /** How many jobs of a key may run at once: 1 to 1,000, and no more than `running` of the queue. @default as many as of the queue */
   readonly running?: number | undefined;
   /** How many jobs of a key may start in a time. Retries count. The queue's `starts` holds too. @default any number */
-  readonly starts?: StartLimit | undefined;
+  readonly starts?: StartRate | StartRateInMs | undefined;
 }
 
 /** What `setLimit` puts in place of the limit in the code. What it leaves out is as in the code. */
 export type LimitOverride = Pick<QueueLimit, "running" | "starts" | "perKey">;
 
-/** At most `count` starts in any period of `perMs`, wherever it begins. */
+/** At most `count` starts in any period of the length `per`, wherever it begins. */
+export interface StartRate {
+  /** 1 to 1,000. For more, choose a shorter period. */
+  readonly count: number;
+  /** The length of the period: from a millisecond to a day. */
+  readonly per: Duration;
+  /** @deprecated Use `per`, which takes a duration. */
+  readonly perMs?: undefined;
+}
+
+/** A rate with the deprecated name of its period. */
+interface StartRateInMs {
+  readonly count: number;
+  readonly per?: undefined;
+  /** @deprecated Use `per`, which takes a duration. This one takes milliseconds. */
+  readonly perMs: number;
+}
+
+/** A rate as the library returns it: at most `count` starts in any period of `perMs`. */
 export interface StartLimit {
   /** 1 to 1,000. For more, choose a shorter period. */
   readonly count: number;
@@ -54,10 +73,25 @@ export interface StartLimit {
 /** The limits of an app's queues, by queue name. */
 export type QueueLimits = Readonly<Record<string, QueueLimit>>;
 
-/** The same as a queue object has them: each `perKey` has its `running`. */
-export type CheckedLimits = Readonly<
-  Record<string, QueueLimit & { readonly perKey?: { readonly running: number } | undefined }>
->;
+/** The limit of a queue or a limit key as the library returns and stores it: each period is in milliseconds. */
+export interface StoredLimit extends LimitOverride {
+  readonly starts?: StartLimit | undefined;
+  readonly perKey?: StoredKeyLimit | undefined;
+}
+
+/** The same for `perKey`. */
+export interface StoredKeyLimit extends KeyLimit {
+  readonly starts?: StartLimit | undefined;
+}
+
+/** The limit of a queue as a queue object has it: `perKey` has its `running`. */
+interface CheckedLimit extends QueueLimit {
+  readonly starts?: StartLimit | undefined;
+  readonly perKey?: (StoredKeyLimit & { readonly running: number }) | undefined;
+}
+
+/** The limits as a queue object has them. */
+export type CheckedLimits = Readonly<Record<string, CheckedLimit>>;
 
 /**
  * The highest number in a limit. Each claim of a limited queue reads and writes the ids and times

@@ -1,8 +1,10 @@
 /** `createDrain`: its options, its wiring, and its answers to requests. */
+
 import { captureContext, listeningIn, workEndsWithRequest } from "../base/async-context.js";
+import { type Duration, requireTimeOption } from "../base/duration.js";
 import { emitter, followedInBackground, follower } from "../base/instrumentation.js";
 import type { AnswerRequest } from "../base/node-listener.js";
-import { checkFunction, checkInteger, MAX_INT32, refuseUnknownOptions } from "../base/options.js";
+import { checkFunction, MAX_INT32, refuseUnknownOptions } from "../base/options.js";
 import { eventError } from "../base/read-error.js";
 import { createAlarm } from "../base/time.js";
 import { driverOf } from "../db/drivers/driver-of.js";
@@ -28,8 +30,8 @@ import {
 import { createDrainRun, type DrainRun } from "./drain-run.js";
 import { createTally, type Tally } from "./tally.js";
 
-/** The options of {@link createDrain}. */
-export interface CreateDrainOptions<
+/** The options of a drain, beside how long a call may take. */
+interface DrainParts<
   M extends JobMap,
   DB extends PgDatabase,
   N extends keyof M & string,
@@ -49,15 +51,6 @@ export interface CreateDrainOptions<
     >,
     Hooks<TxOf<DB>, C, D, N> {
   readonly queue: WorkerQueue<M, S, C> & SchedulerOptions<M>["queue"];
-  /**
-   * How long a call may take, in milliseconds: 5,000 to 2,147,483,647. Choose some seconds less than
-   * your platform allows.
-   *
-   * Three to five seconds before the end, no new job starts. Then the handlers that still run are
-   * aborted, and their jobs are given back without using an attempt. A durable function is handed over
-   * earlier, between two steps.
-   */
-  readonly maxDurationMs: number;
   /** The schedules to run, as `createScheduler` takes them. @default none */
   readonly schedules?: Schedules<NoInfer<M>> | undefined;
   /** Whether to run the schedules that `queue.schedule` has stored. @default false */
@@ -67,6 +60,46 @@ export interface CreateDrainOptions<
    * your server. @default no request may, and only `now()` runs the drain
    */
   readonly authorize?: ((request: Request) => boolean | Promise<boolean>) | undefined;
+}
+
+/** The options of {@link createDrain}. */
+export interface DrainConfig<
+  M extends JobMap,
+  DB extends PgDatabase,
+  N extends keyof M & string,
+  S extends MessageMap = NoMessages,
+  C = unknown,
+  D = unknown,
+> extends DrainParts<M, DB, N, S, C, D> {
+  /**
+   * How long a call may take: from 5 seconds to 24 days. Choose some seconds less than
+   * your platform allows.
+   *
+   * Three to five seconds before the end, no new job starts. Then the handlers that still run are
+   * aborted, and their jobs are given back without using an attempt. A durable function is handed over
+   * earlier, between two steps.
+   */
+  readonly maxDuration: Duration;
+  /** @deprecated Use `maxDuration`, which takes a duration. */
+  readonly maxDurationMs?: undefined;
+}
+
+/**
+ * The options of {@link createDrain}, with the time of a call in milliseconds.
+ *
+ * @deprecated Use {@link DrainConfig}, which has `maxDuration`.
+ */
+export interface CreateDrainOptions<
+  M extends JobMap,
+  DB extends PgDatabase,
+  N extends keyof M & string,
+  S extends MessageMap = NoMessages,
+  C = unknown,
+  D = unknown,
+> extends DrainParts<M, DB, N, S, C, D> {
+  readonly maxDuration?: undefined;
+  /** @deprecated Use `maxDuration`, which takes a duration. This one takes milliseconds. */
+  readonly maxDurationMs: number;
 }
 
 /** What a call of a drain did. As the answer to a request it is JSON, with the time as a text. */
@@ -111,6 +144,7 @@ const OPTIONS = [
   "only",
   "queues",
   "concurrency",
+  "maxDuration",
   "maxDurationMs",
   "schedules",
   "userSchedules",
@@ -138,7 +172,7 @@ const LEAST_MS = 5_000;
  *   queue,
  *   db,
  *   handlers,
- *   maxDurationMs: 55_000,
+ *   maxDuration: { seconds: 55 },
  *   authorize: ({ headers }) => headers.get("authorization") === `Bearer ${process.env["CRON_SECRET"]}`,
  * });
  */
@@ -149,12 +183,16 @@ export function createDrain<
   S extends MessageMap = NoMessages,
   C = unknown,
   D = unknown,
->(options: CreateDrainOptions<M, DB, N, S, C, D>): Drain {
+>(options: DrainConfig<M, DB, N, S, C, D> | CreateDrainOptions<M, DB, N, S, C, D>): Drain {
   refuseUnknownOptions("createDrain()", options, OPTIONS);
-  checkInteger("createDrain(): maxDurationMs", options.maxDurationMs, LEAST_MS, MAX_INT32);
+  const maxDurationMs = requireTimeOption("createDrain(): ", options, "maxDuration", [
+    LEAST_MS,
+    MAX_INT32,
+    true,
+  ]);
   if (options.authorize !== undefined) checkFunction("createDrain(): authorize", options.authorize);
   inNameOfDrain(() => checkRequired(options));
-  const wire = (): WiredDrain => inNameOfDrain(() => wireDrain(options));
+  const wire = (): WiredDrain => inNameOfDrain(() => wireDrain(options, maxDurationMs));
   // A build loads all routes, often without the address of the database. Then the first call tells.
   const hasClient = (options.db as { readonly $client?: unknown }).$client !== undefined;
   let wired = hasClient ? wire() : undefined;
@@ -223,8 +261,8 @@ function wireDrain<
   S extends MessageMap,
   C,
   D,
->(options: CreateDrainOptions<M, DB, N, S, C, D>): WiredDrain {
-  const { queue, db, schedules, userSchedules = false, maxDurationMs } = options;
+>(options: DrainParts<M, DB, N, S, C, D>, maxDurationMs: number): WiredDrain {
+  const { queue, db, schedules, userSchedules = false } = options;
   const alarm = createAlarm();
   const tally = createTally(alarm.ring);
   const listeners = listenersOf(options);
@@ -242,7 +280,7 @@ function wireDrain<
       queues: options.queues,
       concurrency: options.concurrency,
       retention: options.retention,
-      pollIntervalMs: POLL_INTERVAL_MS,
+      pollInterval: { milliseconds: POLL_INTERVAL_MS },
       // Any connection string works then, and a short drain opens one connection.
       throughPooler: driver.hasOwnConnections ? true : undefined,
       instrumentation,

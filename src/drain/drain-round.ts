@@ -92,7 +92,10 @@ export async function runRound(
     isInVain &&= !isOver();
   } finally {
     tally.beginStop();
-    await Promise.all([scheduler?.stop(), worker.worker.stop({ gracePeriodMs: parts.graceMs })]);
+    await Promise.all([
+      scheduler?.stop(),
+      worker.worker.stop({ gracePeriod: { milliseconds: parts.graceMs } }),
+    ]);
     stopped = tally.endStop();
   }
   return { ...stopped, startMs, isInVain };

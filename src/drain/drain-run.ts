@@ -213,7 +213,7 @@ const isAgain = ({ attempt, isAbandoned }: CutOff): boolean =>
 
 function adviceFor({ attempt: { jobId, jobName }, ranMs, isAbandoned }: CutOff): string {
   const what = `Job ${jobId} ("${jobName}") was cut off again, after ${Math.round(ranMs / 1_000)} s.`;
-  const remedy = "Raise maxDurationMs, split the job into steps, or run it in a worker.";
+  const remedy = "Raise maxDuration, split the job into steps, or run it in a worker.";
   const ignored = "Its handler ignores its signal, so this attempt counts: pass the signal on.";
   return [what, remedy, ...(isAbandoned ? [ignored] : [])].join(" ");
 }

@@ -6,4 +6,5 @@ export {
   createDrain,
   type Drain,
   type DrainAnswer,
+  type DrainConfig,
 } from "./create-drain.js";

@@ -1,7 +1,7 @@
 /** The options and keys of one enqueue, and their checks. */
+import { type Duration, readTimeOption, type TimeRange } from "../base/duration.js";
 import {
   checkInteger,
-  checkNumber,
   checkText,
   invalidOption,
   MAX_INT32,
@@ -16,14 +16,15 @@ import { MAX_DELAY_MS, QueueError } from "../errors.js";
 export interface EnqueueOptions<C = never> {
   /**
    * The earliest start, in the years 1 to 9999. A time in the past means at once. The database's
-   * clock decides when the time has come. Not together with `delayMs`. @default at once
+   * clock decides when the time has come. Not together with `delay`. @default at once
    */
   readonly runAt?: Date | undefined;
   /**
-   * The earliest start, in milliseconds from now on the database's clock: 0 to 315,576,000,000, ten
-   * years. Not together with `runAt`. @default the delay of the definition's `debounce`, otherwise
-   * 0
+   * The earliest start, counted from now on the database's clock: from 0 to ten years. Not together with `runAt`.
+   * @default the delay of the definition's `debounce`, otherwise 0
    */
+  readonly delay?: Duration | undefined;
+  /** @deprecated Use `delay`, which takes a duration. This one takes milliseconds. */
   readonly delayMs?: number | undefined;
   /** 0 (first) to 9 (last). @default the job definition's `priority` */
   readonly priority?: number | undefined;
@@ -59,8 +60,11 @@ export interface CheckedOptions {
   readonly delayMs: number;
 }
 
+const DELAYS: TimeRange = [0, MAX_DELAY_MS];
+
 const OPTIONS = [
   "runAt",
+  "delay",
   "delayMs",
   "priority",
   "idempotencyKey",
@@ -82,12 +86,11 @@ export function checkOptions(
     queue = definition.queue,
     priority = definition.priority,
     maxAttempts = definition.maxAttempts,
-    delayMs = definition.debounce?.delayMs ?? 0,
   } = options;
   checkText("queue", queue);
   checkInteger("priority", priority, 0, 9);
   checkInteger("maxAttempts", maxAttempts, 1, MAX_INT32);
-  checkNumber("delayMs", delayMs, 0, MAX_DELAY_MS);
+  const delayMs = readTimeOption("", options, "delay", DELAYS) ?? definition.debounce?.delayMs ?? 0;
   return { queue, priority, maxAttempts, runAt: startOf(options), delayMs };
 }
 
@@ -109,10 +112,13 @@ export function databaseTime(time: Date, of: "job" | "wait"): string {
   return (toStore === undefined ? time : new Date(toStore(time.getTime(), of))).toISOString();
 }
 
-function startOf({ runAt, delayMs }: EnqueueOptions<unknown>): string | null {
+function startOf({ runAt, delay, delayMs }: EnqueueOptions<unknown>): string | null {
   if (runAt === undefined) return null;
-  if (delayMs !== undefined)
-    throw new QueueError("INVALID_OPTION", "runAt and delayMs exclude each other.");
+  if ((delay ?? delayMs) !== undefined)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `runAt and delay${delay ? "" : "Ms"} exclude each other.`,
+    );
   const year = runAt instanceof Date ? runAt.getUTCFullYear() : 0;
   if (year >= 1 && year <= 9999) return databaseTime(runAt, "job");
   throw invalidOption("runAt", "a valid Date in the years 1 to 9999", runAt);

@@ -42,7 +42,7 @@ export type PayloadOf<M extends JobMap, N extends keyof M> =
  * import type { EnqueueItem, TxOf } from "drizzle-queue";
  *
  * export async function enqueueLater(tx: TxOf<typeof db>, items: readonly EnqueueItem<typeof jobs>[]) {
- *   const later = items.map((item) => ({ ...item, options: { ...item.options, delayMs: 60_000 } }));
+ *   const later = items.map((item) => ({ ...item, options: { ...item.options, delay: { minutes: 1 } } }));
  *   return queue.enqueueMany(tx, later);
  * }
  */

@@ -1,11 +1,6 @@
 /** `drainJobs`: a real worker runs all due jobs for a test, within a time limit. */
-import {
-  checkBoolean,
-  checkInteger,
-  invalidOption,
-  MAX_INT32,
-  refuseUnknownOptions,
-} from "../base/options.js";
+import { type Duration, readTimeOption } from "../base/duration.js";
+import { checkBoolean, invalidOption, MAX_INT32, refuseUnknownOptions } from "../base/options.js";
 import { type Alarm, createAlarm, within } from "../base/time.js";
 import {
   drizzleExecutor,
@@ -60,10 +55,11 @@ export interface DrainOptions<
    */
   readonly runsScheduled?: boolean | undefined;
   /**
-   * How long the call may take, in milliseconds: 1 to 2,147,483,647. Then handlers are aborted, and
-   * get one more second to end.
-   * @default 2_500, so that the call ends before the time limit of most test runners
+   * How long the call may take: from a millisecond to 24 days. Then handlers are aborted, and get one more second to end.
+   * @default { seconds: 2.5 }, so that the call ends before the time limit of most test runners
    */
+  readonly timeout?: Duration | undefined;
+  /** @deprecated Use `timeout`, which takes a duration. This one takes milliseconds. */
   readonly timeoutMs?: number | undefined;
 }
 
@@ -75,6 +71,7 @@ const OPTIONS = [
   "queues",
   "concurrency",
   "runsScheduled",
+  "timeout",
   "timeoutMs",
   ...HOOK_OPTIONS,
 ] as const;
@@ -120,9 +117,16 @@ export async function drainJobs<
   refuseUnknownOptions("drainJobs()", options, OPTIONS);
   const misuse = fakeTimers("drainJobs()");
   if (misuse !== undefined) throw misuse;
-  const { runsScheduled = false, timeoutMs = 2_500, concurrency = 1, ...served } = options;
+  const {
+    runsScheduled = false,
+    timeout: _timeout,
+    timeoutMs: _timeoutMs,
+    concurrency = 1,
+    ...served
+  } = options;
   checkBoolean("drainJobs(): runsScheduled", runsScheduled);
-  checkInteger("drainJobs(): timeoutMs", timeoutMs, 1, MAX_INT32);
+  const timeoutMs =
+    readTimeOption("drainJobs(): ", options, "timeout", [1, MAX_INT32, true]) ?? 2_500;
   if (isTransaction(options.db))
     throw invalidOption(
       "drainJobs(): db",
@@ -139,7 +143,7 @@ export async function drainJobs<
       ...served,
       queue,
       concurrency,
-      pollIntervalMs: POLL_INTERVAL_MS,
+      pollInterval: { milliseconds: POLL_INTERVAL_MS },
       retention: KEEP_ALL,
       instrumentation: [log, time, ...[options.queue?.instrumentation ?? []].flat()],
     },
@@ -161,7 +165,7 @@ export async function drainJobs<
       await runInTime(timeoutMs, drain);
     } finally {
       drain.end();
-      await worker.stop({ gracePeriodMs: 0 });
+      await worker.stop({ gracePeriod: { seconds: 0 } });
     }
   });
   // Made after the stop, when the worker has sent all its events.
@@ -267,7 +271,7 @@ export function createTestDrain(parts: TestDrainParts): TestDrain {
       const held = log.held();
       const known = left?.count ? left : { first: held, count: held.length };
       return timedOut(
-        `drainJobs(): not drained after ${afterMs} ms: ${listed(known)}. End what hangs, let go of rows that a transaction has locked, or raise timeoutMs.${adviceOnRestart(log)}`,
+        `drainJobs(): not drained after ${afterMs} ms: ${listed(known)}. End what hangs, let go of rows that a transaction has locked, or raise timeout.${adviceOnRestart(log)}`,
         log.lastFault(),
       );
     },

@@ -60,7 +60,7 @@ type Ending<D> =
       readonly followUp?: { readonly name: string; readonly payload: unknown };
     })
   | { readonly kind: "snooze"; readonly delayMs: number; readonly holds?: "limitKey" | "queue" }
-  /** It is given back, its attempt with it: the worker stops, or `timeoutMs` leaves no time for its next step. */
+  /** It is given back, its attempt with it: the worker stops, or `timeout` leaves no time for its next step. */
   | { readonly kind: "release" }
   | {
       readonly kind: "cancel";

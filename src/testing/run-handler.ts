@@ -73,7 +73,7 @@ export interface RunHandlerOptions<
   readonly attempt?: number | undefined;
   /**
    * Aborts the handler's `signal` for this reason as soon as it has started, or when the promise
-   * resolves. The job's own `timeoutMs` aborts it too. @default not aborted
+   * resolves. The job's own `timeout` aborts it too. @default not aborted
    */
   readonly abort?: AbortCode | PromiseLike<AbortCode> | undefined;
 }
@@ -230,7 +230,7 @@ function firstTimes(
   // time gets a fraction of a millisecond, which `job.createdAt` drops.
   if (steps !== undefined) begun += 1;
   const fraction = steps === undefined ? 0 : (begun % 1_024) / 1_024;
-  const isDelayed = options?.delayMs !== undefined || options?.runAt !== undefined;
+  const isDelayed = (options?.delay ?? options?.delayMs ?? options?.runAt) !== undefined;
   return { createdMs: nowMs + fraction, dueAtMs: isDelayed ? dueAtMsOf(job, nowMs) : 0 };
 }
 

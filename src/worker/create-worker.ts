@@ -20,6 +20,7 @@ import {
   listenersOf,
   MISPLACED,
   OPTIONS,
+  type StopOptions,
   servedNames,
   type WorkerOptions,
 } from "./options.js";
@@ -48,7 +49,7 @@ export interface Worker {
   start(): Promise<void>;
   /**
    * Stops the worker. It claims no more jobs, gives jobs back that have not started, and waits up
-   * to `gracePeriodMs` for running handlers. Then it aborts them.
+   * to `gracePeriod` for running handlers. Then it aborts them.
    *
    * It always resolves, at the latest three seconds after the grace period, even if the database does
    * not answer. A second call waits for the same stop. Your pool stays open.
@@ -58,10 +59,7 @@ export interface Worker {
    *
    * @throws {QueueError} `INVALID_OPTION` as a rejection. Then nothing is stopped.
    */
-  stop(options?: {
-    /** How long handlers may still run, in milliseconds: 0 to 2,147,483,647. @default 30_000 */
-    readonly gracePeriodMs?: number | undefined;
-  }): Promise<StopReport>;
+  stop(options?: StopOptions): Promise<StopReport>;
   /**
    * Tells how the worker is doing, for the probes of a platform. It sends no statement, never
    * throws, and can be called at any time.
@@ -84,7 +82,7 @@ export interface Worker {
  * the option.
  * @example
  * const worker = createWorker({ queue, db, concurrency: 10, handlers });
- * process.on("SIGTERM", () => worker.stop({ gracePeriodMs: 30_000 }));
+ * process.on("SIGTERM", () => worker.stop({ gracePeriod: { seconds: 30 } }));
  * await worker.start();
  */
 export function createWorker<
@@ -212,7 +210,7 @@ export function createWorkerFor<
     try {
       await followed(follow, begin, (work) => ({ type: "worker", run: work }));
     } catch (error) {
-      await stop({ gracePeriodMs: 0 });
+      await stop({ gracePeriod: { seconds: 0 } });
       throw error;
     }
     if (earlier !== undefined)

@@ -38,6 +38,6 @@ export type {
 export type { Progress } from "../row/types.js";
 export { createWorker, type Worker } from "./create-worker.js";
 export type { WorkerHealth } from "./health.js";
-export type { WorkerOptions, WorkerSettings } from "./options.js";
+export type { StopOptions, WorkerOptions, WorkerSettings } from "./options.js";
 export { defineWorker, handlersFor, type WorkerSetup } from "./setup.js";
 export type { StopReport } from "./stop.js";

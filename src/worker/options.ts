@@ -1,6 +1,6 @@
 /** The options of a worker, and their checks. */
 
-import { type Duration } from "../base/duration.js";
+import { type Duration, readTimeOption } from "../base/duration.js";
 import type { Instrumentation, Listeners } from "../base/instrumentation.js";
 import { consoleWarnings } from "../base/logging.js";
 import {
@@ -37,10 +37,12 @@ export interface WorkerSettings {
    */
   readonly queues?: readonly string[] | undefined;
   /**
-   * How often to look for jobs when none is due, in milliseconds: 10 to 3,600,000. An enqueue
-   * notifies idle workers, so its job starts at once. Other jobs, such as those of a killed worker,
-   * are found at this interval. @default 1_000
+   * How often to look for jobs when none is due: from 10 milliseconds to an hour. An enqueue notifies idle workers,
+   * so its job starts at once. Other jobs, such as those of a killed worker, are found at this interval.
+   * @default { seconds: 1 }
    */
+  readonly pollInterval?: Duration | undefined;
+  /** @deprecated Use `pollInterval`, which takes a duration. This one takes milliseconds. */
   readonly pollIntervalMs?: number | undefined;
   /**
    * Lets a database sleep that is billed by the hour (scale to zero), such as Neon's. A worker that has had nothing to
@@ -126,6 +128,7 @@ export const OPTIONS = [
   "only",
   "concurrency",
   "queues",
+  "pollInterval",
   "pollIntervalMs",
   "letDatabaseSleep",
   "retention",
@@ -137,10 +140,9 @@ export const OPTIONS = [
 
 /** Options of a job, which do not belong to the worker. */
 export const MISPLACED: ReadonlyMap<string, string> = new Map(
-  ["leaseMs", "timeoutMs", "maxAttempts", "backoff", "retryIf", "priority"].map((option) => [
-    option,
-    `It is an option of defineJob().`,
-  ]),
+  ["lease", "leaseMs", "timeout", "timeoutMs", "maxAttempts", "backoff", "retryIf", "priority"].map(
+    (option) => [option, `It is an option of defineJob().`],
+  ),
 );
 
 /**
@@ -177,12 +179,12 @@ export function checkSettings(
 ): CheckedSettings {
   const {
     concurrency = 10,
-    pollIntervalMs = 1_000,
     throughPooler,
     queues = names.map((name) => jobs[name]?.queue ?? "default"),
   } = given;
   checkInteger("createWorker(): concurrency", concurrency, 1, 10_000);
-  checkInteger("createWorker(): pollIntervalMs", pollIntervalMs, 10, 3_600_000);
+  const pollIntervalMs =
+    readTimeOption("createWorker(): ", given, "pollInterval", [10, 3_600_000, true]) ?? 1_000;
   if (throughPooler !== undefined) checkBoolean("createWorker(): throughPooler", throughPooler);
   checkListeners("createWorker()", given.instrumentation);
   checkListeners("createWorker()", given.addInstrumentation, "addInstrumentation");
@@ -241,20 +243,27 @@ interface ServedOptions {
   readonly queues?: readonly string[] | undefined;
 }
 
+/** The options of `worker.stop`. */
+export interface StopOptions {
+  /**
+   * How long handlers may still run: from 0 to 24 days. @default { seconds: 30 }
+   */
+  readonly gracePeriod?: Duration | undefined;
+  /** @deprecated Use `gracePeriod`, which takes a duration. This one takes milliseconds. */
+  readonly gracePeriodMs?: number | undefined;
+}
+
 /** How long `stop` waits for handlers by default, in milliseconds. */
 const DEFAULT_GRACE_MS = 30_000;
 
 /**
- * @throws {QueueError} `INVALID_OPTION` when the grace period is not a number from 0 to
- * 2,147,483,647.
+ * @throws {QueueError} `INVALID_OPTION` when the grace period is no time from 0 to 24 days.
  */
-export function checkGrace(
-  given: { readonly gracePeriodMs?: number | undefined } | undefined,
-): number {
+export function checkGrace(given: StopOptions | undefined): number {
   // If `stop` is a signal handler, its argument is the name of the signal.
   const options = typeof given === "object" ? given : {};
-  refuseUnknownOptions("stop()", options, ["gracePeriodMs"]);
-  const { gracePeriodMs = DEFAULT_GRACE_MS } = options;
-  checkInteger("stop(): gracePeriodMs", gracePeriodMs, 0, MAX_INT32);
-  return gracePeriodMs;
+  refuseUnknownOptions("stop()", options, ["gracePeriod", "gracePeriodMs"]);
+  return (
+    readTimeOption("stop(): ", options, "gracePeriod", [0, MAX_INT32, true]) ?? DEFAULT_GRACE_MS
+  );
 }

@@ -45,7 +45,7 @@ test("a job that no drain is long enough for is reported with the remedy, one th
   ]);
   expect(second).toMatchObject({
     cutOff: 2,
-    advice: [expect.stringMatching(/was cut off again, after [45] s\. Raise maxDurationMs/)],
+    advice: [expect.stringMatching(/was cut off again, after [45] s\. Raise maxDuration, /)],
   });
 });
 

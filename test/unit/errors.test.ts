@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import { SnoozeJob } from "../../src/errors.js";
+import { SnoozeJob } from "../../src/base/snooze-job.js";
 
 describe("SnoozeJob", () => {
   test.each([0, 0.5, 315_576_000_000])("takes %d ms", (delayMs) => {

@@ -35,9 +35,12 @@ const listen = (signal: AbortSignal, value: object): void =>
 const WAYS: Record<string, Flow> = {
   "a listener": ({ signal, payload }) => listen(signal, payload),
   "a listener in a step": ({ step, payload }) =>
-    step("call", (_key, { signal }) => listen(signal, payload), { timeoutMs: 60_000 }),
+    step("call", (_key, { signal }) => listen(signal, payload), { timeout: { minutes: 1 } }),
   "a step that times out": ({ step }) =>
-    step("call", () => new Promise<void>(() => {}), { timeoutMs: 1, maxAttempts: 2 }),
+    step("call", () => new Promise<void>(() => {}), {
+      timeout: { milliseconds: 1 },
+      maxAttempts: 2,
+    }),
   async commits({ step, commit }) {
     await step.commit("write", async (tx) => void (await tx.execute(sql`select`)));
     await commit((tx) => tx.execute(sql`select`));

@@ -248,7 +248,7 @@ test("a try that has timed out writes nothing beside the next one", async () => 
       await gate.opened;
       output.write(`try ${attempt}`);
     };
-    await step("slow", write, { timeoutMs: 50, maxAttempts: 2 });
+    await step("slow", write, { timeout: { milliseconds: 50 }, maxAttempts: 2 });
   });
   expect(end.chunks).toEqual(["try 2"]);
 });

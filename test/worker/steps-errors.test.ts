@@ -417,7 +417,7 @@ describe("a step with options", () => {
           attempt > 1
             ? "whole"
             : new Promise<string>((end) => signal.addEventListener("abort", () => end("half"))),
-        { timeoutMs: { seconds: 0.02 }, backoff },
+        { timeout: { seconds: 0.02 }, backoff },
       ),
     );
     expect(words).toBe("whole");
@@ -434,7 +434,7 @@ describe("a step with options", () => {
           if (attempt === 1) await tx.execute(sql`select pg_sleep(20)`);
           return null;
         },
-        { timeoutMs: 500, backoff, maxAttempts: 10 },
+        { timeout: { milliseconds: 500 }, backoff, maxAttempts: 10 },
       ),
     );
     expect(await app.room.rows("select from tries where attempt > 1")).toHaveLength(1);
@@ -454,7 +454,7 @@ describe("a step with options", () => {
     [{ maxAttempts: 0 }, 'step("card"): maxAttempts must be a number from 1'],
     [{ retries: 3 }, "retries"],
     [{ backoff: 5 }, 'step("card"): backoff must be'],
-    [{ timeoutMs: {} }, 'step("card"): timeoutMs must be a time such as { seconds: 10 }'],
+    [{ timeout: {} }, 'step("card"): timeout must be a duration, such as { seconds: 30 }'],
   ] as const)("%j is refused before its function is called", async ([options, message]) => {
     await using _worker = await app.start(({ step }) =>
       step("card", call("card"), options as never),

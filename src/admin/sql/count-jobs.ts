@@ -23,7 +23,7 @@ export interface JobCounts {
   /** When the oldest due job became due. Null if none is due. */
   readonly oldestDueAt: Date | null;
   /**
-   * Queued and due later: because of `runAt` or `delayMs`, since a retry waits for its backoff, or
+   * Queued and due later: because of `runAt` or `delay`, since a retry waits for its backoff, or
    * since a step waits for a time, a message or other jobs.
    */
   readonly scheduled: number;

@@ -1,7 +1,7 @@
 /** The commands that show and change limits, and end holds. */
 import type { LimitTarget } from "../../admin/index.js";
 import { holdText, overrideText, subjectText } from "../../admin/report/features.js";
-import type { LimitOverride, StartLimit } from "../../define/queue-limits.js";
+import type { LimitOverride } from "../../define/queue-limits.js";
 import {
   type Answer,
   defineCommand,
@@ -23,13 +23,22 @@ function targetOf(args: readonly string[], limitKey: string | undefined): LimitT
   return limitKey === undefined ? { queue } : { queue, limitKey };
 }
 
-/** @throws {UsageError} When it is not two numbers with a slash. */
-function startsOf(what: string, text: string | undefined): StartLimit | undefined {
+const UNITS = { ms: "milliseconds", s: "seconds", m: "minutes", h: "hours", d: "days" } as const;
+
+/**
+ * Reads a rate such as `10/1m`. A time without a unit is in milliseconds.
+ *
+ * @throws {UsageError} When it is not a count and a time with a slash.
+ */
+function startsOf(what: string, text: string | undefined): LimitOverride["starts"] {
   if (text === undefined) return undefined;
-  const [, count, perMs] = /^(\d+)\/(\d+)$/.exec(text) ?? [];
+  const [, count, time, unit] = /^(\d+)\/(\d+)(ms|[smhd])?$/.exec(text) ?? [];
   if (count === undefined)
-    throw new UsageError(`${what} must be a count and milliseconds, as 10/60000, got "${text}".`);
-  return { count: Number(count), perMs: Number(perMs) };
+    throw new UsageError(
+      `${what} must be a count and a time in ms, s, m, h or d, as 10/1m, got "${text}".`,
+    );
+  if (unit === undefined) return { count: Number(count), perMs: Number(time) };
+  return { count: Number(count), per: { [UNITS[unit as keyof typeof UNITS]]: Number(time) } };
 }
 
 const runningOf = (what: string, text: string | undefined): number | undefined =>
@@ -101,11 +110,15 @@ It replaces the last change. What you leave out is as in the code.`,
   options: {
     ...ofLimitKey,
     running: { type: "string", value: "n", about: "how many jobs may run at once" },
-    starts: { type: "string", value: "n/ms", about: "how many may start in so many milliseconds" },
+    starts: {
+      type: "string",
+      value: "n/time",
+      about: "how many may start in a time: ms, s, m, h or d",
+    },
     "per-key-running": { type: "string", value: "n", about: "how many of each limit key may run" },
-    "per-key-starts": { type: "string", value: "n/ms", about: "how many of each may start" },
+    "per-key-starts": { type: "string", value: "n/time", about: "how many of each may start" },
   },
-  examples: ["set-limit llm --starts 50/1000", "set-limit llm --limit-key acme --running 20"],
+  examples: ["set-limit llm --starts 50/1s", "set-limit llm --limit-key acme --running 20"],
   async run({ args, options, open }) {
     const target = targetOf(args, options["limit-key"]);
     const perKey = {

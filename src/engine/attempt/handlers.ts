@@ -32,7 +32,7 @@ import type { Added } from "./hooks.js";
  * all. So the effect happens once, even if the handler runs again.
  *
  * Each statement of `effect`, and each pause between two, may last as long as the rest of the
- * lease, about two thirds of `leaseMs`. Then the server ends the transaction.
+ * lease, about two thirds of `lease`. Then the server ends the transaction.
  *
  * What `effect` returns is awaited in the transaction, even a query of Drizzle. If the job has a
  * `result` schema, it is the job's result and what `commit` returns. Otherwise it is ignored.

@@ -1,5 +1,6 @@
 import { refusePromise } from "../../base/options.js";
 import { clean, type ReadError, readError } from "../../base/read-error.js";
+import { type SnoozeHold, type SnoozeJob } from "../../base/snooze-job.js";
 import { isSequenceBehind } from "../../db/sql-errors.js";
 import { retryDelayMs } from "../../define/backoff.js";
 import type { RetryContext, RetryDecision } from "../../define/job-definition.js";
@@ -10,15 +11,13 @@ import {
   errorTitle,
   isQueueError,
   QueueError,
-  type SnoozeHold,
-  type SnoozeJob,
 } from "../../errors.js";
 import { IN_STEP } from "../../row/error-kind.js";
 import { isSuspectedCrasher } from "../claim/answer.js";
 import type { HeldJob } from "../hold/held-job.js";
 import type { Restart } from "../settle/sql.js";
 
-/** Why a job is given back between two steps: the next one might not end before `timeoutMs`, or before its worker does. */
+/** Why a job is given back between two steps: the next one might not end before `timeout`, or before its worker does. */
 export type HandOver = "timeout" | "deadline";
 
 /** The ways in which an attempt can end. */

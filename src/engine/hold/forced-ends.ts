@@ -99,7 +99,7 @@ export function createForcedEnds({ end, isBounded, canSettle }: ForcedEndsOption
   return {
     timeOut(held) {
       const { timeoutMs } = held.definition;
-      held.abort("ATTEMPT_TIMED_OUT", `it ran longer than timeoutMs, ${timeoutMs} ms.`);
+      held.abort("ATTEMPT_TIMED_OUT", `it ran longer than its timeout, ${timeoutMs} ms.`);
       if (!waitsForHandler(held)) endNow(held);
     },
     cancel(held) {

@@ -1,16 +1,21 @@
+import { type Duration, readDuration } from "../../base/duration.js";
 import { invalidOption, refuseUnknownOptions } from "../../base/options.js";
 import { QueueError } from "../../errors.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { DoneRetention } from "../settle/endings.js";
 
-/** A time that rows are kept for. */
+/**
+ * A time that rows are kept for.
+ *
+ * @deprecated Use {@link Duration}.
+ */
 export interface Days {
   /** More than 0, up to 36,500; fractions are allowed. */
   readonly days: number;
 }
 
 /**
- * How long rows are kept that nobody works on any more; `"keep"` is for ever.
+ * How long rows are kept that nobody works on any more: a duration of more than 0 and up to 36,500 days, or `"keep"` for ever.
  *
  * Where workers differ, the shortest time holds: each prunes all jobs of the tables.
  */
@@ -20,18 +25,18 @@ export interface Retention {
    * what is there all the same, such as rows that an app's foreign key held.
    * `"journal"` does the same, and writes an entry into the journal for every job that it deletes. @default { days: 7 }
    */
-  readonly done?: "keep" | 0 | "journal" | Days | undefined;
+  readonly done?: "keep" | 0 | "journal" | Duration | undefined;
   /** Entries of the journal, counted from the end of their jobs. Needs `done: "journal"`. @default { days: 90 } */
-  readonly journal?: "keep" | Days | undefined;
+  readonly journal?: "keep" | Duration | undefined;
   /** Failed jobs. A key of such a job is free again once its row is gone. @default { days: 30 } */
-  readonly failed?: "keep" | Days | undefined;
+  readonly failed?: "keep" | Duration | undefined;
   /** Cancelled jobs, the same. @default { days: 30 } */
-  readonly cancelled?: "keep" | Days | undefined;
+  readonly cancelled?: "keep" | Duration | undefined;
   /**
    * Processed keys: how long a key stays taken after its job was done. It is
    * written with the key, so a change counts for later ones. @default "keep"
    */
-  readonly processedKeys?: "keep" | Days | undefined;
+  readonly processedKeys?: "keep" | Duration | undefined;
 }
 
 /** The retention with every default filled in. */
@@ -51,9 +56,9 @@ export interface CheckedRetention {
 
 const DAY_MS = 86_400_000;
 const MAX_DAYS = 36_500;
-const WEEK: Days = { days: 7 };
-const MONTH: Days = { days: 30 };
-const QUARTER: Days = { days: 90 };
+const WEEK: Duration = { days: 7 };
+const MONTH: Duration = { days: 30 };
+const QUARTER: Duration = { days: 90 };
 const KNOWN = ["done", "failed", "cancelled", "processedKeys", "journal"] as const;
 
 /** @throws {QueueError} `INVALID_OPTION` that names the option. */
@@ -85,11 +90,12 @@ function journalMs({ done, journal }: Retention): number | null {
   );
 }
 
-function ageMs(of: string, given: "keep" | Days, must = '"keep" or { days }'): number | null {
+function ageMs(of: string, given: "keep" | Duration, must = '"keep" or { days }'): number | null {
   const option = `createWorker(): retention.${of}`;
   if (given === "keep") return null;
   if (typeof given !== "object" || given === null) throw invalidOption(option, must, given);
-  refuseUnknownOptions(option, given, ["days"]);
+  if (Object.keys(given).some((unit) => unit !== "days"))
+    return readDuration(option, given, 1, MAX_DAYS * DAY_MS);
   const { days } = given;
   if (typeof days === "number" && days > 0 && days <= MAX_DAYS) return days * DAY_MS;
   throw invalidOption(`${option}.days`, `a number of more than 0, up to ${MAX_DAYS}`, days);

@@ -3,11 +3,12 @@
  * `status = 'running'`. Whether the lease has run out does not matter: whoever takes the job over raises the version, and
  * until then the outcome stands. A row that somebody has locked is not waited for but answered "busy".
  */
+
+import type { SnoozeHold } from "../../base/snooze-job.js";
 import { type Piece, runPieces, type Said } from "../../db/compose.js";
 import type { Executor, Value } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/wake.js";
-import type { SnoozeHold } from "../../errors.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import type { NewJob } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";

@@ -61,7 +61,7 @@ export type BatchResults<D> = [ResultSchema<D>] extends [undefined]
  * nobody can take them over until the transaction has ended. The writes of `effect`, the processed
  * keys and the end of exactly these jobs are committed together, or not at all.
  *
- * Leases cannot be renewed meanwhile. So all of it has to end within about two thirds of `leaseMs`,
+ * Leases cannot be renewed meanwhile. So all of it has to end within about two thirds of `lease`,
  * or nothing is written.
  *
  * If the job has a `result` schema, `effect` returns a result for each job of `held`.

@@ -11,6 +11,7 @@
  * - `holds.ts` gives back the jobs that were claimed before their hold.
  * - `operate.ts` shows how far a limit is used (`state-sql.ts`), and changes limits and ends holds (`overrides-sql.ts`).
  */
+import { requireTimeOption } from "../../base/duration.js";
 import { checkInteger, invalidOption, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { JobMap } from "../../define/job-definition.js";
 import {
@@ -20,6 +21,7 @@ import {
   type QueueLimit,
   type QueueLimits,
   type StartLimit,
+  type StoredKeyLimit,
 } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";
 
@@ -72,39 +74,57 @@ function checkLimit(option: string, limit: QueueLimit): CheckedLimits[string] {
       "INVALID_OPTION",
       `${option} limits nothing. Give it running, starts, perKey or waiting.`,
     );
-  checkParts(option, running, starts);
-  if (perKey !== undefined) checkKeyLimit(`${option}.perKey`, perKey, running);
+  const rate = checkParts(option, running, starts);
+  const ofKey =
+    perKey === undefined ? undefined : checkKeyLimit(`${option}.perKey`, perKey, running);
   checkBacklogLimit(`${option}.waiting`, waiting);
   return Object.freeze({
     running,
     waiting,
-    starts: starts && Object.freeze({ ...starts }),
-    perKey: perKey && frozenKeyLimit(perKey),
+    starts: rate,
+    perKey: ofKey && frozenKeyLimit(ofKey),
   });
 }
 
-const frozenKeyLimit = ({ running = HIGHEST_LIMIT, starts }: KeyLimit) =>
-  Object.freeze({ running, ...(starts && { starts: Object.freeze({ ...starts }) }) });
+const frozenKeyLimit = ({ running = HIGHEST_LIMIT, starts }: StoredKeyLimit) =>
+  Object.freeze({ running, ...(starts && { starts }) });
 
-/** @throws {QueueError} `INVALID_OPTION` when `running` or `starts` is given and not valid. */
+/**
+ * @returns `starts` with its period in milliseconds.
+ * @throws {QueueError} `INVALID_OPTION` when `running` or `starts` is given and not valid.
+ */
 export function checkParts(
   option: string,
   running: number | undefined,
-  starts: StartLimit | undefined,
+  starts: KeyLimit["starts"],
   highest = HIGHEST_LIMIT,
-): void {
+): StartLimit | undefined {
   if (running !== undefined) checkInteger(`${option}.running`, running, 1, highest);
-  if (starts === undefined) return;
-  refuseUnknownOptions(`${option}.starts`, starts, ["count", "perMs"]);
+  if (starts === undefined) return undefined;
+  refuseUnknownOptions(`${option}.starts`, starts, ["count", "per", "perMs"]);
   checkInteger(`${option}.starts.count`, starts.count, 1, HIGHEST_LIMIT);
-  checkInteger(`${option}.starts.perMs`, starts.perMs, 1, DAY_MS);
+  return rateOf(starts, `${option}.starts.`);
 }
 
+/** Gives a rate with its period in milliseconds, in whichever form it was written. */
+export const rateOf = (starts: NonNullable<KeyLimit["starts"]>, where = "starts."): StartLimit =>
+  Object.freeze({
+    count: starts.count,
+    perMs: requireTimeOption(where, starts, "per", [1, DAY_MS, true]),
+  });
+
 /** @throws {QueueError} `INVALID_OPTION` when the limit is not valid, or limits nothing. */
-export function checkKeyLimit(option: string, limit: KeyLimit, highest = HIGHEST_LIMIT): void {
+export function checkKeyLimit(
+  option: string,
+  limit: KeyLimit,
+  highest = HIGHEST_LIMIT,
+): StoredKeyLimit {
   refuseUnknownOptions(option, limit, ["running", "starts"]);
   if (limit.starts === undefined) checkInteger(`${option}.running`, limit.running, 1, highest);
-  else checkParts(option, limit.running, limit.starts, highest);
+  return {
+    running: limit.running,
+    starts: checkParts(option, limit.running, limit.starts, highest),
+  };
 }
 
 function checkBacklogLimit(option: string, limit: QueueLimit["waiting"]): void {

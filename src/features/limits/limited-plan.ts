@@ -3,8 +3,8 @@ import { jittered } from "../../base/time.js";
 import {
   HIGHEST_LIMIT,
   type KeyLimit,
-  type QueueLimit,
   type QueueLimits,
+  type StoredLimit,
 } from "../../define/queue-limits.js";
 import type { ClaimAnswer } from "../../engine/claim/answer.js";
 import {
@@ -82,7 +82,7 @@ const CLOSE_POLL_MS = 100;
 
 /** The limit of a queue under an override, which is JSON. What that says of limit keys, the claim reads itself. */
 function overridden(inCode: ClaimLimit, override: string | null): ClaimLimit {
-  const { running, starts }: QueueLimit = JSON.parse(override ?? "{}");
+  const { running, starts }: StoredLimit = JSON.parse(override ?? "{}");
   const rate = starts && { starts: starts.count, perMs: starts.perMs };
   // Without `running` in the code, a job that has timed out frees its room while its handler still runs.
   return { ...inCode, running: inCode.running && (running ?? inCode.running), ...rate, override };

@@ -10,7 +10,12 @@ import {
 } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import type { JobKey } from "../../define/job-definition.js";
-import { type LimitOverride, limitsClaims, type QueueLimit } from "../../define/queue-limits.js";
+import {
+  type LimitOverride,
+  limitsClaims,
+  type QueueLimit,
+  type StoredLimit,
+} from "../../define/queue-limits.js";
 import { messageKeyOf as requiredKeyOf } from "../../enqueue/options.js";
 import { QueueError } from "../../errors.js";
 import { checkKeyLimit, checkParts } from "./define.js";
@@ -129,11 +134,9 @@ export const limitsAdmin = (queue: AdminQueue): LimitsAdmin => ({
   async setLimit(db, target, limit) {
     const executor = executorOf("setLimit", db);
     const subject = subjectOf("setLimit()", target);
-    if (limit !== null) {
-      checkOverride(subject, limit);
-      await refuseWithoutLimit(executor, queue, subject, limit);
-    }
-    return setOverride(executor, queue.tables, subject, limit);
+    const stored = limit === null ? null : checkOverride(subject, limit);
+    if (stored !== null) await refuseWithoutLimit(executor, queue, subject, stored);
+    return setOverride(executor, queue.tables, subject, stored);
   },
   listOverrides: async (db, filter) =>
     listOverrides(
@@ -176,7 +179,7 @@ function requestOf(who: string, filter: LimitFilter = {}): SubjectsRequest {
   return { queue: queue ?? null, limitKey: limitKeyOf(who, filter), limit };
 }
 
-function checkOverride({ limitKey }: Subject, limit: LimitOverride): void {
+function checkOverride({ limitKey }: Subject, limit: LimitOverride): StoredLimit {
   const option = "setLimit(): limit";
   refuseUnknownOptions(option, limit, ["running", "starts", "perKey"]);
   const { running, starts, perKey } = limit;
@@ -190,8 +193,11 @@ function checkOverride({ limitKey }: Subject, limit: LimitOverride): void {
       "INVALID_OPTION",
       `${option} changes nothing. Give it running or starts, or pass null for the limit of the code.`,
     );
-  checkParts(option, running, starts);
-  if (perKey !== undefined) checkKeyLimit(`${option}.perKey`, perKey);
+  return {
+    running,
+    starts: checkParts(option, running, starts),
+    perKey: perKey === undefined ? undefined : checkKeyLimit(`${option}.perKey`, perKey),
+  };
 }
 
 const partsOf = (limit: QueueLimit | undefined): KnownLimit | undefined =>
@@ -230,7 +236,7 @@ export const holdText = (hold: StoredHold, now: Date): string =>
   `${subjectText(hold)} is held until ${timeText(hold.until, now)}`;
 
 /** Says what a limit allows: `20 at once`. */
-export const limitText = ({ running, starts, perKey }: LimitOverride): string =>
+export const limitText = ({ running, starts, perKey }: StoredLimit): string =>
   [
     running && `${running} at once`,
     starts && `${starts.count} starts in ${starts.perMs} ms`,

@@ -6,7 +6,7 @@
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { LimitOverride } from "../../define/queue-limits.js";
+import type { StoredLimit } from "../../define/queue-limits.js";
 import { NOTIFY_ALL } from "../../engine/listen/sql.js";
 import { instant } from "../../row/read.js";
 import { overrideName, WHOLE_QUEUE } from "./key-sql.js";
@@ -20,8 +20,8 @@ export interface Subject {
 
 /** A limit that `setLimit` has changed. */
 export interface StoredOverride extends Subject {
-  /** What `setLimit` was given. */
-  readonly limit: LimitOverride;
+  /** What `setLimit` was given, with each period in milliseconds. */
+  readonly limit: StoredLimit;
 }
 
 /** A queue or limit key that a `SnoozeJob` holds. */
@@ -63,7 +63,7 @@ export async function setOverride(
   executor: Executor,
   tables: TableNames,
   subject: Subject,
-  limit: LimitOverride | null,
+  limit: StoredLimit | null,
 ): Promise<boolean> {
   const change = limit === null ? REMOVE_OVERRIDE : SET_OVERRIDE;
   const values = { ...valuesOf(subject), limits: JSON.stringify(limit) };

@@ -5,6 +5,7 @@
  * of. Each claim holds the queue's row, which names the jobs that earlier claims have started, and when. The rows of these
  * jobs tell whether they still run, so there is no count that could go wrong (ADR 0024).
  */
+
 import type { Executor } from "../../db/executor.js";
 import { readJson, statement, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -20,6 +21,7 @@ import type { ClaimRequest, ClaimShape, RoomInSql } from "../../engine/claim/req
 import { SCAN } from "../../engine/claim/scan-sql.js";
 import { PLAIN_CLAIM } from "../../engine/claim/sql.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
+import { rateOf } from "./define.js";
 import { NOW_US, overrideOf, WHOLE_QUEUE } from "./key-sql.js";
 import { CALL_BY_US, pendingKeyStarts, storeKeyStartsParts } from "./key-starts-sql.js";
 import {
@@ -63,7 +65,7 @@ export const claimLimits = (
       queue,
       running,
       starts: starts?.count ?? null,
-      perMs: starts?.perMs ?? null,
+      perMs: starts ? rateOf(starts).perMs : null,
       ...(perKey && claimKeyLimit(perKey)),
       isFixed: "isFixed" in rest,
     }));
@@ -72,7 +74,10 @@ export const claimLimits = (
 export const claimKeyLimit = ({
   running = HIGHEST_LIMIT,
   starts,
-}: KeyLimit): Pick<ClaimLimit, "perKey" | "keyStarts"> => ({ perKey: running, keyStarts: starts });
+}: KeyLimit): Pick<ClaimLimit, "perKey" | "keyStarts"> => ({
+  perKey: running,
+  keyStarts: starts && rateOf(starts),
+});
 
 /** The values by which statements name a limit. */
 export const limitValues = (limit: ClaimLimit): Values => ({

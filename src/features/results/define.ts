@@ -1,5 +1,7 @@
 /** The types of `queue.waitForJob` and `queue.watch`. */
+
 import type { InContext } from "../../base/async-context.js";
+import { type Duration } from "../../base/duration.js";
 import type { QueueEvent } from "../../base/events.js";
 import type { QueueWork } from "../../base/instrumentation.js";
 import type { PgExecutor } from "../../db/executor.js";
@@ -18,9 +20,11 @@ export interface JobReference<N extends string = string> {
 /** The options of `waitForJob`. */
 export interface WaitOptions {
   /**
-   * How long to wait, in milliseconds: 1 to 2,147,483,647. A server that answers requests should always set it.
+   * How long to wait: from a millisecond to 24 days. A server that answers requests should always set it.
    * @default as long as it takes
    */
+  readonly timeout?: Duration | undefined;
+  /** @deprecated Use `timeout`, which takes a duration. This one takes milliseconds. */
   readonly timeoutMs?: number | undefined;
   /** Ends the wait, such as the `signal` of a request whose sender has gone. @default none */
   readonly signal?: AbortSignal | undefined;
@@ -129,14 +133,14 @@ export interface Answers<M extends JobMap> {
    *
    * In a handler use `step.job`, which holds no worker while it waits.
    *
-   * @returns The end, or undefined if the job has not ended after `timeoutMs`.
+   * @returns The end, or undefined if the job has not ended after `timeout`.
    * @throws {QueueError} `INVALID_OPTION` or `UNKNOWN_JOB` for a wrong argument, also if the job has another name.
    * `JOB_DELETED` when the job's row was deleted, and no table has its end or its result. `INVALID_PAYLOAD` when its result does
    * not fit the schema. `TABLES_HIDDEN` when row-level security hides all jobs.
    * @throws The signal's reason, when it is aborted. Errors of the database that no retry can cure.
    * @example
    * const job = await queue.enqueueNow(db, "report", { reportId });
-   * const end = await queue.waitForJob(db, job, { timeoutMs: 20_000 });
+   * const end = await queue.waitForJob(db, job, { timeout: { seconds: 20 } });
    * if (end?.status === "done") console.log("The report is ready.");
    */
   readonly waitForJob: <N extends keyof M & string>(

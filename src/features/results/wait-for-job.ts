@@ -1,5 +1,6 @@
 /** `queue.waitForJob`. Loaded at the first call. */
-import { checkFunction, checkNumber, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
+import { readTimeOption } from "../../base/duration.js";
+import { checkFunction, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
 import { after } from "../../base/time.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import { refuseHidden } from "../../db/row-security.js";
@@ -21,13 +22,13 @@ export async function waitForJob(
   job: JobReference,
   options: WaitOptions = {},
 ): Promise<JobEnd<JobDefinition> | undefined> {
-  checkWait(options);
+  const wait = checkWait(options);
   const { id, name, definition, asked, refusalOf } = namedJob(parts.jobs, WHO, job);
   const refuseMissing = async (): Promise<never> => {
     await refuseHidden(drizzleExecutor(db), parts.tables, "jobs", "unreadable");
     throw notKnown(id, name);
   };
-  const seen = await untilHeard(options, (resolve, fail) =>
+  const seen = await untilHeard(wait, (resolve, fail) =>
     followJob(parts, WHO, db, {
       ...asked,
       wantsAll: false,
@@ -50,7 +51,7 @@ export async function waitForJob(
  * @param follow Returns a function that ends it.
  */
 async function untilHeard(
-  { timeoutMs, signal }: WaitOptions,
+  { timeoutMs, signal }: CheckedWait,
   follow: (resolve: (seen: SeenJob) => void, reject: (error: unknown) => void) => () => void,
 ): Promise<SeenJob | undefined> {
   signal?.throwIfAborted();
@@ -69,12 +70,19 @@ async function untilHeard(
   }
 }
 
-function checkWait(options: WaitOptions): void {
-  refuseUnknownOptions(WHO, options, ["timeoutMs", "signal"]);
-  const { timeoutMs, signal } = options;
-  if (timeoutMs !== undefined) checkNumber(`${WHO}: timeoutMs`, timeoutMs, 1, MAX_INT32);
+/** The options of a wait, with its time in milliseconds. */
+interface CheckedWait {
+  readonly timeoutMs: number | undefined;
+  readonly signal: AbortSignal | undefined;
+}
+
+function checkWait(options: WaitOptions): CheckedWait {
+  refuseUnknownOptions(WHO, options, ["timeout", "timeoutMs", "signal"]);
+  const { signal } = options;
+  const timeoutMs = readTimeOption(`${WHO}: `, options, "timeout", [1, MAX_INT32]);
   if (signal !== undefined)
     checkFunction(`${WHO}: signal.addEventListener`, signal?.addEventListener);
+  return { timeoutMs, signal };
 }
 
 /**

@@ -42,8 +42,10 @@ export async function schedule(
 ): Promise<Scheduled> {
   const { jobs, executor, tables, mark } = call;
   refuseUnknownOptions("schedule()", options, OPTIONS, NOT_HERE);
-  const { key, cron, timeZone = "UTC", ...settings } = options;
-  checkRules("schedule()", settings);
+  const { key, cron, timeZone = "UTC", maxLate, ...others } = options;
+  const { maxLateMs } = checkRules("schedule()", options);
+  // The row holds milliseconds, which schedulers of every version read.
+  const settings = { ...others, ...(maxLate && { maxLateMs }) };
   const occurrences = occurrencesOf("schedule()", cron, timeZone);
   const nextDueMs = occurrences.nextAfter(mark.nowMs) ?? null;
   const triedMs = nextDueMs ?? mark.nowMs;

@@ -1,7 +1,7 @@
 /** The options and types of schedules. A schedule is *in code* if a scheduler is created with it, and a *user schedule* if the app stores it. */
+import { type Duration, readTimeOption } from "../../base/duration.js";
 import {
   checkInteger,
-  checkNumber,
   checkText,
   invalidOption,
   isObject,
@@ -23,7 +23,7 @@ export interface ScheduleRules {
   /**
    * Which occurrences are made up for after no scheduler has run for a while:
    *
-   * - `"none"`: an occurrence is left out if it is later than `maxLateMs`, a minute by default.
+   * - `"none"`: an occurrence is left out if it is later than `maxLate`, a minute by default.
    * - `"latest"`: one job stands for all of them.
    * - `"all"`: each gets its job, the oldest first, up to `maxMissed`.
    *
@@ -36,9 +36,11 @@ export interface ScheduleRules {
    */
   readonly maxMissed?: number | undefined;
   /**
-   * How late an occurrence may still be enqueued, in milliseconds: 1,000 or more.
-   * @default 60_000 with `missed: "none"`, otherwise however late
+   * How late an occurrence may still be enqueued: a second or more.
+   * @default { minutes: 1 } with `missed: "none"`, otherwise however late
    */
+  readonly maxLate?: Duration | undefined;
+  /** @deprecated Use `maxLate`, which takes a duration. This one takes milliseconds. */
   readonly maxLateMs?: number | undefined;
   /**
    * `"skip"` leaves an occurrence out while the job of the one before has not ended. Not together
@@ -56,15 +58,16 @@ export interface CheckedRules {
 }
 
 /** The names of these options. */
-export const RULES = ["overlap", "maxLateMs", "missed", "maxMissed"] as const;
+export const RULES = ["overlap", "maxLate", "maxLateMs", "missed", "maxMissed"] as const;
 
 /** @throws {QueueError} `INVALID_OPTION` when a rule is out of its range, or clashes with another. */
 export function checkRules(where: string, given: ScheduleRules): CheckedRules {
   const { missed, overlap = "allow" } = given;
-  const { maxLateMs = missed === "none" ? 60_000 : Number.MAX_SAFE_INTEGER } = given;
   if (overlap !== "allow" && overlap !== "skip")
     throw invalidOption(`${where}.overlap`, '"allow" or "skip"', overlap);
-  checkNumber(`${where}.maxLateMs`, maxLateMs, 1_000, Number.MAX_SAFE_INTEGER);
+  const maxLateMs =
+    readTimeOption(`${where}.`, given, "maxLate", [1_000, Number.MAX_SAFE_INTEGER]) ??
+    (missed === "none" ? 60_000 : Number.MAX_SAFE_INTEGER);
   if (missed === "all" && overlap === "skip")
     throw new QueueError(
       "INVALID_OPTION",
@@ -97,7 +100,7 @@ export interface Occurrence {
 
 /** The options of a scheduled job, as in `enqueue`. */
 export interface OccurrenceOptions
-  extends Omit<EnqueueOptions, "runAt" | "delayMs" | "idempotencyKey" | "context"> {
+  extends Omit<EnqueueOptions, "runAt" | "delay" | "delayMs" | "idempotencyKey" | "context"> {
   /**
    * Null for no key. Any other key would be the same at each occurrence. @default the key that the
    * job's definition derives from the payload
@@ -202,6 +205,7 @@ export const ENQUEUE_OPTIONS = ["priority", "idempotencyKey", "maxAttempts", "qu
 /** What to say about options that are not allowed where they were given. */
 export const NOT_HERE = new Map([
   ["runAt", "Its job is due at its occurrence."],
+  ["delay", "Its job is due at its occurrence."],
   ["delayMs", "Its job is due at its occurrence."],
   ...ENQUEUE_OPTIONS.map(
     (option) => [option, "It belongs into the schedule's `options`."] as const,

@@ -1,24 +1,22 @@
 /** Calls the function of a step, with its tries and its time-out. */
 
-import { type Duration, durationMs } from "../../base/duration.js";
+import { readDuration } from "../../base/duration.js";
 import { followed } from "../../base/instrumentation.js";
 import {
   checkFunction,
   checkInteger,
-  checkNumber,
-  invalidOption,
   MAX_INT32,
   refuseUnknownOptions,
 } from "../../base/options.js";
 import { attemptEventError, clean, eventError } from "../../base/read-error.js";
 import { after, monotonicMs } from "../../base/time.js";
 import { isSequenceBehind } from "../../db/sql-errors.js";
-import { DEFAULT_BACKOFF, delayOf } from "../../define/backoff.js";
-import type { Backoff, RetryDecision } from "../../define/job-definition.js";
+import { type Backoff, backoffOf, DEFAULT_BACKOFF, delayOf } from "../../define/backoff.js";
+import type { RetryDecision } from "../../define/job-definition.js";
 import { decisionOf } from "../../engine/attempt/outcome.js";
 import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
 import type { TryOfStep } from "../../engine/hold/run-output.js";
-import { errorKind, isAttemptError, isQueueError, MAX_DELAY_MS } from "../../errors.js";
+import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
 import type { StepOptions, StepTry } from "./define.js";
 import type { TryNote } from "./details-sql.js";
 import { copyError } from "./error-copy.js";
@@ -83,10 +81,7 @@ export class Try {
     const endMs = monotonicMs() + timeoutMs;
     const end = (): void =>
       this.#timeout.abort(
-        new DOMException(
-          `The step ran longer than its timeoutMs, ${timeoutMs} ms.`,
-          "TimeoutError",
-        ),
+        new DOMException(`The step ran longer than its timeout, ${timeoutMs} ms.`, "TimeoutError"),
       );
     const callOff = after(timeoutMs, end);
     const timedOut = new Promise((resolve) => signal.addEventListener("abort", resolve));
@@ -299,26 +294,15 @@ const saysNothingOfStep = (error: unknown, { abortReason, job }: HeldJob): boole
 /** @throws {QueueError} `INVALID_OPTION` that names the step and the option. */
 function triesOf(name: string, options: StepOptions, { job, definition }: HeldJob): Tries {
   const of = `step("${name}")`;
-  refuseUnknownOptions(of, options, ["maxAttempts", "backoff", "retryIf", "timeoutMs"]);
-  const { maxAttempts = job.maxAttempts, retryIf = definition.retryIf, timeoutMs } = options;
+  refuseUnknownOptions(of, options, ["maxAttempts", "backoff", "retryIf", "timeout"]);
+  const { maxAttempts = job.maxAttempts, retryIf = definition.retryIf, timeout } = options;
   const { backoff = definition.backoff ?? DEFAULT_BACKOFF } = options;
   checkInteger(`${of}: maxAttempts`, maxAttempts, 1, MAX_INT32);
   checkFunction(`${of}: retryIf`, retryIf);
-  const pauseMs = typeof backoff === "function" ? 0 : msOf(`${of}: backoff`, backoff);
-  if (typeof timeoutMs === "number") checkNumber(`${of}: timeoutMs`, timeoutMs, 1, MAX_DELAY_MS);
   return {
     maxAttempts,
     retryIf,
-    backoff: typeof backoff === "function" ? backoff : () => pauseMs,
-    timeoutMs:
-      timeoutMs === undefined || typeof timeoutMs === "number"
-        ? timeoutMs
-        : msOf(`${of}: timeoutMs`, timeoutMs),
+    backoff: backoffOf(`${of}: backoff`, backoff),
+    timeoutMs: timeout === undefined ? undefined : readDuration(`${of}: timeout`, timeout, 1),
   };
-}
-
-function msOf(option: string, time: Duration): number {
-  const ms = durationMs(option, time);
-  if (ms === undefined) throw invalidOption(option, "a time such as { seconds: 10 }", time);
-  return ms;
 }

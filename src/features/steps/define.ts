@@ -1,14 +1,10 @@
 /** The types of `step`, and of the values that steps give back. `worker.ts` tells how a job waits and comes back. */
+
 import { type Duration } from "../../base/duration.js";
 import { isObject } from "../../base/options.js";
+import { type BackoffOption } from "../../define/backoff.js";
 import type { JsonCheck, NotJson } from "../../define/define-job.js";
-import type {
-  Backoff,
-  JobKey,
-  JobMap,
-  ResultOutput,
-  RetryDecision,
-} from "../../define/job-definition.js";
+import type { JobKey, JobMap, ResultOutput, RetryDecision } from "../../define/job-definition.js";
 import type { HeardInTime, MessageMap, MessageOutput } from "../../define/messages.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import type { PayloadOf } from "../../enqueue/types.js";
@@ -50,18 +46,18 @@ export interface StepOptions {
   /** How often the step is tried. @default as in the job's definition */
   readonly maxAttempts?: number | undefined;
   /** The pause before the next try. It is a wait, so it holds no slot. @default as in the job's definition */
-  readonly backoff?: Backoff | Duration | undefined;
+  readonly backoff?: BackoffOption | undefined;
   /** Decides whether to try again after an error. `false` makes the failure final. @default as in the job's definition */
   readonly retryIf?: RetryDecision | undefined;
-  /** How long one try may take: milliseconds, or a time such as `{ minutes: 5 }`. @default no limit of its own */
-  readonly timeoutMs?: number | Duration | undefined;
+  /** How long one try may take: from a millisecond to ten years. @default no limit of its own */
+  readonly timeout?: Duration | undefined;
 }
 
 /** What the function of a step with {@link StepOptions} is told of its try. */
 export interface StepTry {
   /** The number of this try, counted from 1. */
   readonly attempt: number;
-  /** Aborts when the step's `timeoutMs` is up, and whenever the handler's `signal` does. */
+  /** Aborts when the step's `timeout` is up, and whenever the handler's `signal` does. */
   readonly signal: AbortSignal;
 }
 
@@ -86,7 +82,7 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * @example
    * await step("page", async (_key, { signal }) => (await fetch("https://example.com", { signal })).text(), {
    *   maxAttempts: 3,
-   *   timeoutMs: { seconds: 10 },
+   *   timeout: { seconds: 10 },
    * });
    */
   <R>(

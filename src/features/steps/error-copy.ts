@@ -1,5 +1,6 @@
 /** Stores a step's error as JSON, and makes an error of that in later runs (ADR 0047). */
 import { clean, type ReadError, readError, tried } from "../../base/read-error.js";
+import { SnoozeJob } from "../../base/snooze-job.js";
 import { DRIZZLE_ERROR_CLASSES } from "../../db/statement-error.js";
 import type { ErrorClasses } from "../../define/messages.js";
 import {
@@ -7,7 +8,6 @@ import {
   FailJob,
   JobFailedError,
   QueueError,
-  SnoozeJob,
   StepFailedError,
 } from "../../errors.js";
 

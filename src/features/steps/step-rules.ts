@@ -106,7 +106,7 @@ export interface StepTimes {
 const MARGIN = 1.25;
 /** With this share of the whole time ahead, any step begins: a later run would have little more. */
 const NEARLY_WHOLE = 0.8;
-/** No step begins with less than this share of `timeoutMs` ahead, so any shorter step is safe. */
+/** No step begins with less than this share of `timeout` ahead, so any shorter step is safe. */
 const SAFE_SHARE = 0.5;
 
 const timesOutAtMs = ({ startedAtMs, definition }: HeldJob): number =>

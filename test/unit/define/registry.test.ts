@@ -59,7 +59,8 @@ describe("defineJob", () => {
     ["result", { result: {} }],
     ["whenFailed", { whenFailed: "" }],
     ["whenCancelled", { whenCancelled: 7 }],
-    ['"lease"', { lease: 5 }],
+    ['"leaseTime"', { leaseTime: 5 }],
+    ["lease", { lease: 5 }],
     ["payload", { payload: { parse: () => 1 } }],
   ])("refuses a wrong %s by name: %j", (named, options) => {
     expect(() => defineJob({ payload, ...(options as object) })).toThrow(invalid(named));

@@ -1,10 +1,11 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
+import { SnoozeJob } from "../../../src/base/snooze-job.js";
 import { fixed } from "../../../src/define/backoff.js";
 import { defineJob } from "../../../src/define/define-job.js";
 import { outcomeOf } from "../../../src/engine/attempt/outcome.js";
 import { attemptError, HeldJob } from "../../../src/engine/hold/held-job.js";
-import { AttemptError, type AttemptErrorCode, FailJob, SnoozeJob } from "../../../src/errors.js";
+import { AttemptError, type AttemptErrorCode, FailJob } from "../../../src/errors.js";
 import { claimedJob } from "../../support/claims.js";
 
 const asked: unknown[][] = [];

@@ -33,7 +33,7 @@ export function open(options: ContenderOptions): Contender {
             signal.addEventListener("abort", () => data);
             if (n % 10 === 0 && attempt === 1) throw new Error("The service is busy.");
           },
-          { timeoutMs: 10_000 },
+          { timeout: { seconds: 10 } },
         );
         const write = sql`insert into effects (n) values (${n})`;
         await step.commit("write", async (tx) => {

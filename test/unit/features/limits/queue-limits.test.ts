@@ -27,8 +27,11 @@ test.each<[string, unknown]>([
   ["limits.calls.running must be an integer", { calls: { running: 1.5 } }],
   ["limits.calls.starts must be an object", { calls: { starts: 100 } }],
   ["limits.calls.starts.count must be", { calls: { starts: { count: 1_001, perMs: 1_000 } } }],
-  ["limits.calls.starts.perMs must be", { calls: { starts: { count: 1 } } }],
-  ['limits.calls.starts: unknown option "per"', { calls: { starts: { count: 1, per: 1_000 } } }],
+  ["limits.calls.starts.per must be", { calls: { starts: { count: 1 } } }],
+  [
+    'limits.calls.starts: unknown option "every"',
+    { calls: { starts: { count: 1, every: 1_000 } } },
+  ],
 ])("%s", (message, limits) => {
   expect(() => createQueue({ jobs, limits: limits as QueueLimits })).toThrow(
     expect.objectContaining({
