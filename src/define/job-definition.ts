@@ -93,7 +93,12 @@ export interface JobSettings {
   /**
    * How long after it is first due the job may start at the latest, such as `{ minutes: 5 }`. Later
    * it fails unrun with `START_DEADLINE_MISSED`, also in a paused queue. A job that has started goes
-   * on, with its retries and sleeps. Excludes `holdKeyWhenFailed`. @default at any time
+   * on, with its retries and sleeps. Excludes `holdKeyWhenFailed`.
+   *
+   * The database's clock decides. A worker that serves the job fails it within one poll interval, even behind an
+   * ordering key or a full limit. `admin.getJob` gives the deadline as `startBy`, and `runNow` does not move it. A
+   * debounced replacement gets a new deadline. A requeued job has none, and neither has a job from SQL.
+   * @default at any time
    */
   readonly startWithin?: Duration | undefined;
 }

@@ -52,7 +52,14 @@ export interface SchedulerOptions<M extends JobMap> {
   readonly db: PgDatabase;
   /** The schedules in code, by name: one or more. With `userSchedules` you may leave them out. */
   readonly schedules: Schedules<NoInfer<M>>;
-  /** Whether to run the schedules that `queue.schedule` has stored. @default false */
+  /**
+   * Whether to run the schedules that `queue.schedule` has stored. A new one is found within five seconds. Schedules
+   * of jobs that the queue does not know are ignored.
+   *
+   * If an enqueue errors, its schedule is tried again after five seconds at first, and after ten minutes in the end.
+   * While a backlog is full, all schedules of the job wait, and one is tried each second. Occurrences that are late
+   * for these reasons count as missed. @default false
+   */
   readonly userSchedules?: boolean | undefined;
   /**
    * Lets a database sleep that is billed by the hour (scale to zero), such as Neon's: between two occurrences, the
