@@ -17,7 +17,7 @@ import type { Schema, SchemaInput, SchemaOutput } from "./define/schema.js";
 import { createEnqueue, type EnqueueParts } from "./enqueue/enqueue.js";
 import { createIdleWorkerCaches } from "./enqueue/insert-one.js";
 import type { Enqueue } from "./enqueue/types.js";
-import type { createBacklogGuard } from "./features/backlog/enqueue.js";
+import { createBacklogGuard } from "./features/backlog/enqueue.js";
 import { checkLimits } from "./features/limits/define.js";
 import type { WithSubscribers } from "./features/messages/define.js";
 import { createSend, type SendMessage } from "./features/messages/enqueue.js";
@@ -157,8 +157,8 @@ export function createQueue<
   const tables = tableNames(options.tables);
   const follow = follower(instrumentation);
   const emit = emitter(instrumentation);
-  const createGuard = Object.values(limits).find(({ waiting }) => waiting)?.waiting?.createGuard;
-  const backlogs = (createGuard as typeof createBacklogGuard | undefined)?.(limits, tables, emit);
+  const limitsBacklogs = Object.values(limits).some(({ waiting }) => waiting);
+  const backlogs = limitsBacklogs ? createBacklogGuard(limits, tables, emit) : undefined;
   const enqueueParts: EnqueueParts = {
     jobs,
     limits,

@@ -60,6 +60,7 @@ export type { MessageInput, MessageMap, MessageOutput, NoMessages } from "./defi
 export type { ChunkInput, ChunkOutput, LogLevel, LogLine } from "./define/output.js";
 export type {
   BacklogLimit,
+  BacklogOptions,
   KeyLimit,
   LimitOverride,
   QueueLimit,
@@ -91,7 +92,11 @@ export {
   StepFailedError,
 } from "./errors.js";
 export { type AtMostOptions, atMost } from "./features/backlog/define.js";
-export { type KeepLatestOptions, keepLatest } from "./features/debounce/define.js";
+export {
+  type DebounceOptions,
+  type KeepLatestOptions,
+  keepLatest,
+} from "./features/debounce/define.js";
 export {
   type CancelledJob,
   cancelledJob,

@@ -2,6 +2,8 @@
 import { SQL, type SQLWrapper } from "drizzle-orm";
 import { sharedStore } from "../base/async-context.js";
 import { tellOfUse } from "./destination.js";
+import type { missingGrants } from "./missing-grants.js";
+import { sqlState } from "./sql-errors.js";
 import { explained, repeatRefusal } from "./statement-error.js";
 
 /**
@@ -60,6 +62,16 @@ export function drizzleExecutor(target: PgExecutor, isUse = true): Executor {
 /** How our statements are sent inside of a `commit` whose hook may have set a role. */
 export const executorInCommit = sharedStore<(plain: Executor, tx: object) => Executor>("in-commit");
 
+let grantsFor: typeof missingGrants | undefined;
+let loading: Promise<void> | undefined;
+
+/** Loads what names missing grants. Only a statement that has already failed waits for it. */
+async function loadGrants(): Promise<void> {
+  // If the file cannot be loaded, the refusal is thrown without the GRANT.
+  grantsFor = (await import("./missing-grants.js").catch(() => undefined))?.missingGrants;
+  loading = undefined;
+}
+
 function plainExecutor(target: PgExecutor, isUse: boolean): Executor {
   return {
     async run(statement) {
@@ -74,7 +86,10 @@ function plainExecutor(target: PgExecutor, isUse: boolean): Executor {
           Array.isArray(result) ? result : (result as { rows: unknown }).rows
         ) as readonly Row[];
       } catch (error) {
-        const refusal = explained(error, statement);
+        if (grantsFor === undefined && sqlState(error) === "42501") loading ??= loadGrants();
+        // Later statements of the aborted transaction wait too, so the refusal stays the first error.
+        if (loading !== undefined) await loading;
+        const refusal = explained(error, statement, grantsFor);
         if ("rollback" in target) repeatRefusal(target, refusal);
         throw refusal;
       }

@@ -12,6 +12,7 @@ import {
   type Row,
   type Statement,
 } from "./executor.js";
+import { missingGrants } from "./missing-grants.js";
 import { WAKE_UP_MS } from "./session.js";
 import { isAnswered } from "./sql-errors.js";
 import { explained } from "./statement-error.js";
@@ -34,7 +35,7 @@ export function liveExecutor(db: PgExecutor, driver: Driver): Executor {
       try {
         return await firstAnswer(db, driver, statement);
       } catch (error) {
-        throw explained(error, statement);
+        throw explained(error, statement, missingGrants);
       }
     },
   };

@@ -5,6 +5,7 @@ import { timing } from "../base/time.js";
 import { isQueueError } from "../errors.js";
 import { type Connection, createConnection, mayHaveBeenSent } from "./connection.js";
 import type { Driver } from "./drivers/driver.js";
+import { missingGrants } from "./missing-grants.js";
 import { readOnlyReason } from "./read-only.js";
 import { createSessionCheck } from "./session-check.js";
 import { isOutage, sqlState } from "./sql-errors.js";
@@ -70,7 +71,7 @@ export function createOwnConnections(options: {
           return rows;
         } catch (error) {
           isServerThere = mayHaveBeenSent(error) && !isOutage(error);
-          throw explained(error, statement);
+          throw explained(error, statement, missingGrants);
         }
       },
     };

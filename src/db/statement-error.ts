@@ -1,7 +1,7 @@
 /** Turns the error of one of our statements into one that says what to do, and shows no values. */
 import { DrizzleError, DrizzleQueryError, TransactionRollbackError } from "drizzle-orm";
 import { errorCode, isQueueError, QueueError, withoutValue } from "../errors.js";
-import { APP_GRANTS, type Grant, grantRemedy } from "./grants.js";
+import type { missingGrants, SentStatement } from "./missing-grants.js";
 import { reasonOfRefusal } from "./refusal.js";
 import { sqlState } from "./sql-errors.js";
 
@@ -25,11 +25,16 @@ export const ROLE_REMEDY =
  * other properties, which may hold values of the row, can still be read, but loggers do not list
  * them any more.
  *
+ * @param grantsFor Names the missing grants. It is a parameter, so that an enqueue can load it on demand.
  * @returns {@link QueueError} `TABLES_MISSING` if the queue's tables do not exist, `SEQUENCE_BEHIND` if
  * a new row got an id that is taken, otherwise an error of the same class as before. If a grant is
  * missing, its message ends with the GRANT to run.
  */
-export function explained(error: unknown, statement: SentStatement): unknown {
+export function explained(
+  error: unknown,
+  statement: SentStatement,
+  grantsFor: typeof missingGrants | undefined,
+): unknown {
   // An error of ours says what to do already, and callers tell it by its code.
   if (!(error instanceof Error) || isQueueError(error)) return error;
   // Whoever has sent the statement reads its reason, which would be removed like a value.
@@ -43,7 +48,7 @@ export function explained(error: unknown, statement: SentStatement): unknown {
       : new DrizzleQueryError(`${statement.name}: ${reason}`, ["not shown"], met);
   // An error from a trigger or function of the app is about the app's tables, and may hold values of the row.
   if (met.where) return wrapped(code);
-  if (code === "42501") addRemedies(met, statement, met !== error);
+  if (code === "42501") addRemedies(met, statement, met !== error, grantsFor);
   return queueErrorOf(met, code) ?? wrapped(met.message || code);
 }
 
@@ -62,15 +67,20 @@ function queueErrorOf(cause: Error, code: string): QueueError | undefined {
 const remedied = new WeakSet<Error>();
 
 /** Adds the remedies to the driver's message, since that is the one that a job stores and an event carries. */
-function addRemedies(refusal: ServerError, statement: SentStatement, isOfApp: boolean): void {
+function addRemedies(
+  refusal: ServerError,
+  statement: SentStatement,
+  isOfApp: boolean,
+  grantsFor: typeof missingGrants | undefined,
+): void {
   if (remedied.has(refusal)) return;
   remedied.add(refusal);
   // No grant helps against a policy of row-level security.
   const isPolicy = refusal.routine === "ExecWithCheckOptions";
-  const privileges = isPolicy ? [] : privilegesFor(statement, refusal.message);
+  const grants = isPolicy ? undefined : grantsFor?.(statement, refusal.message);
   // A worker's own connections set no role.
   refusal.message += isOfApp ? ROLE_REMEDY : ".";
-  if (privileges.length > 0) refusal.message += ` ${grantRemedy(privileges, "<role>")}`;
+  if (grants !== undefined) refusal.message += ` ${grants}`;
 }
 
 /**
@@ -117,74 +127,3 @@ export function repeatRefusal(
 
 /** The classes of Drizzle's errors, by name. */
 export const DRIZZLE_ERROR_CLASSES = { DrizzleError, DrizzleQueryError, TransactionRollbackError };
-
-/** The parts of a statement that explain its error. */
-type SentStatement = Readonly<Record<"name" | "text", string>>;
-
-/** The statements of an app whose role may read only some columns, by their names. */
-const NARROW_USES: readonly (readonly [statement: RegExp, use: keyof typeof APP_GRANTS])[] = [
-  [/_insert_\w*job|_wake_for_job$/, "enqueue"],
-  [/_debounced_/, "debounce"],
-  [/_insert_\w*freeing_/, "free idempotency keys"],
-  [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
-  [/_within_bytes/, "measure payloads"],
-  [/_withdraw_jobs$/, "take back an enqueue batch"],
-  [/_send_\w*message$/, "send messages"],
-  [/_send_keyed_message$/, "send messages once"],
-  [/_withdraw_message$/, "take back a message"],
-  [/_look_at_jobs/, "wait for jobs"],
-];
-
-/**
- * Tells which privileges a statement needs that the server has refused, each as GRANT takes it.
- * The server cannot be asked, since the refusal has aborted the caller's transaction.
- *
- * @param refusal The server's message. It names one table, sequence or schema, in every language.
- * @returns Nothing if the refusal is about none of the queue's objects.
- */
-function privilegesFor({ name, text }: SentStatement, refusal: string): readonly string[] {
-  const tables = [...text.matchAll(/"([^"]+)"\."([^"]+)"/g)].map(([quoted, schema, table]) => ({
-    quoted,
-    schema: String(schema),
-    name: String(table),
-  }));
-  const named = (suffix: string) => tables.find((table) => table.name.endsWith(suffix));
-  const refused = tables.find((table) => refusal.includes(table.name));
-  if (refused === undefined) {
-    const schema = tables.find((table) => refusal.includes(table.schema))?.schema;
-    return schema === undefined ? [] : [`usage on schema "${schema}"`];
-  }
-  const sequence = `usage on sequence "${refused.schema}"."${named("jobs")?.name}_id_seq"`;
-  if (refusal.includes("jobs_id_seq")) return [sequence];
-  const narrow = NARROW_USES.filter(([statement]) => statement.test(name))
-    .flatMap(([, use]): readonly Grant[] => APP_GRANTS[use])
-    .flatMap(([suffix, privileges]) => {
-      const table = named(suffix);
-      return table === undefined ? [] : [`${privileges} on ${table.quoted}`];
-    });
-  if (!narrow.some((each) => each.endsWith(refused.quoted)))
-    return [onWholeTable(text, refused.quoted)];
-  const further = columnsSetBy(text).filter((column) => !narrow.join().includes(column));
-  if (further.length > 0) narrow.push(`update (${further.join(", ")}) on ${refused.quoted}`);
-  return text.includes("pg_get_serial_sequence") ? [...narrow, sequence] : narrow;
-}
-
-/** The columns that a debounced enqueue sets. They depend on the options of its jobs. */
-function columnsSetBy(text: string): readonly string[] {
-  const [, assignments = ""] = / as job set (.*?) from /.exec(text) ?? [];
-  return assignments.match(/(?<=^|, )\w+(?= = )/g) ?? [];
-}
-
-/** The privileges on a whole table by which a worker, a scheduler or an operator may run this SQL. */
-function onWholeTable(text: string, table: string): string {
-  const inserts = text.includes(`insert into ${table}`);
-  const locksRows = / for (no key update|update|key share|share)/.test(text);
-  const updates = text.includes(`update ${table}`) || (inserts && text.includes("do update"));
-  const privileges = [
-    "select",
-    inserts && "insert",
-    (updates || locksRows) && "update",
-    text.includes(`delete from ${table}`) && "delete",
-  ];
-  return `${privileges.filter(Boolean).join(", ")} on ${table}`;
-}

@@ -1,6 +1,6 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
 import { checkBoolean, checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
-import { QueueError } from "../errors.js";
+import { type DebounceOptions, debounceOf } from "../features/debounce/define.js";
 import { type KeepKey, keepKeyMsOf } from "../features/keep-key/define.js";
 import { subscriptionsOf } from "../features/messages/define.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
@@ -148,11 +148,11 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    */
   readonly tags?: ((payload: SchemaOutput<S>, owner: JobOwner) => Tags<T> | null) | undefined;
   /**
-   * Debounces the job with `keepLatest({ delayMs, maxDelayMs })`: an enqueue updates the job that
-   * is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
+   * Debounces the job, as in `{ delay: { seconds: 2 }, maxDelay: { seconds: 30 } }`: an enqueue updates
+   * the job that is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
    * `idempotencyKey`. @default every enqueue adds a job
    */
-  readonly debounce?: Debounce | undefined;
+  readonly debounce?: DebounceOptions | Debounce | undefined;
   /**
    * A schema for what the handler returns. As JSON, the result may be as large as the queue's
    * `maxPayloadBytes`. It is converted like the value of a step before the schema checks it, so a
@@ -272,17 +272,13 @@ export function defineJob<
 ): JobDefinition<S, R, F, C, O, NoInfer<T>, NoInfer<W>>;
 export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
-  const { payload, result, output, idempotencyKey, orderingKey, limitKey, tags, debounce } = spec;
+  const { payload, result, output, idempotencyKey, orderingKey, limitKey, tags } = spec;
   const { sharedKeys = false } = spec;
   checkBoolean("defineJob(): sharedKeys", sharedKeys);
   checkSchema("defineJob(): payload", payload);
   checkGiven({ result, output }, checkSchema);
   checkGiven({ idempotencyKey, orderingKey, limitKey, tags }, checkFunction);
-  if (debounce !== undefined && !(debounce?.statement && orderingKey && !idempotencyKey))
-    throw new QueueError(
-      "INVALID_OPTION",
-      "defineJob(): debounce takes keepLatest({ … }), an orderingKey and no idempotencyKey.",
-    );
+  const debounce = debounceOf(spec);
   return Object.freeze({
     [DEFINITION]: true as const,
     payload,

@@ -43,12 +43,15 @@ export interface RetryContext {
  */
 export type RetryDecision = (error: unknown, context: RetryContext) => boolean;
 
-/** The result of `keepLatest`. */
+/** The option `debounce` as a job definition has it, with its times in milliseconds. */
 export interface Debounce {
+  /** How long after the latest enqueue the job starts. */
   readonly delayMs: number;
+  /** How long further enqueues can put off the start, counted from the first one. */
   readonly maxDelayMs: number;
+  /** Whether an enqueue also cancels the older job if that has started. */
   readonly cancelsRunning?: boolean;
-  /** The kind of statement that enqueues the job. It tells the result of `keepLatest` from a plain object. */
+  /** A mark by which `defineJob` knows that the times have been checked. Do not set it. */
   readonly statement: string;
 }
 

@@ -20,16 +20,45 @@ export interface QueueLimit {
    * @default any share
    */
   readonly perKey?: KeyLimit | undefined;
-  /** How much may wait in the queue: `atMost({ jobs, bytes })`. @default any amount */
-  readonly waiting?: BacklogLimit | undefined;
+  /**
+   * How much may wait in the queue, such as `{ jobs: 100_000 }`. The limit also holds while no worker runs.
+   * @default any amount
+   */
+  readonly waiting?: BacklogOptions | undefined;
 }
 
-/** The limit of a queue's backlog, from `atMost`. */
+/**
+ * Limits the backlog of a queue: the jobs that wait in it. Give `jobs`, `bytes` or both.
+ *
+ * Enqueues never wait for each other, so they may go a little beyond the limit. docs/backlogs.md says how far.
+ *
+ * @example
+ * createQueue({ jobs, limits: { default: { waiting: { jobs: 100_000, bytes: 50_000_000 } } } });
+ */
+export interface BacklogOptions {
+  /** How many jobs may be queued, due or not: 1 to 10,000,000. @default any number */
+  readonly jobs?: number | undefined;
+  /**
+   * How many bytes their payloads may take in the table, where large ones are compressed: 1 to
+   * 1,000,000,000,000. @default any number
+   */
+  readonly bytes?: number | undefined;
+  /**
+   * What becomes of an enqueue beyond the limit. `refuse`: it rejects with `BACKLOG_FULL`. `report`:
+   * it succeeds. Both send the event `backlog.full`. @default "refuse"
+   */
+  readonly whenFull?: "refuse" | "report" | undefined;
+}
+
+/** The limit of a queue's backlog as `queue.limits` has it, with the default filled in. */
 export interface BacklogLimit {
+  /** How many jobs may be queued. Undefined for any number. */
   readonly jobs: number | undefined;
+  /** How many bytes their payloads may take. Undefined for any number. */
   readonly bytes: number | undefined;
+  /** What becomes of an enqueue beyond the limit. */
   readonly whenFull: "refuse" | "report";
-  /** For `createQueue` alone. It comes with the limit, so that other apps do not bundle it. */
+  /** @deprecated It is always undefined. */
   readonly createGuard: unknown;
 }
 
@@ -84,10 +113,11 @@ export interface StoredKeyLimit extends KeyLimit {
   readonly starts?: StartLimit | undefined;
 }
 
-/** The limit of a queue as a queue object has it: `perKey` has its `running`. */
+/** The limit of a queue as a queue object has it: `perKey` has its `running`, and `waiting` its `whenFull`. */
 interface CheckedLimit extends QueueLimit {
   readonly starts?: StartLimit | undefined;
   readonly perKey?: (StoredKeyLimit & { readonly running: number }) | undefined;
+  readonly waiting?: BacklogLimit | undefined;
 }
 
 /** The limits as a queue object has them. */

@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -12,7 +12,7 @@ const queue = createQueue({
     index: defineJob({
       payload,
       orderingKey,
-      debounce: keepLatest({ delayMs: 0, maxDelayMs: 60_000 }),
+      debounce: { delay: { seconds: 0 }, maxDelay: { minutes: 1 } },
     }),
     book: defineJob({ payload, orderingKey }),
   }),

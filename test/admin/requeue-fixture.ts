@@ -1,11 +1,4 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  FailJob,
-  JobFailedError,
-  keepLatest,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, JobFailedError } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import type { defineHandlers } from "drizzle-queue/worker";
@@ -24,7 +17,7 @@ export const queue = createQueue({
       result,
       maxAttempts: 1,
       orderingKey: () => "latest",
-      debounce: keepLatest({ delayMs: 0, maxDelayMs: 60_000 }),
+      debounce: { delay: { seconds: 0 }, maxDelay: { minutes: 1 } },
     }),
     effect: defineJob({ payload, result, orderingKey }),
     keyed: defineJob({ payload, result, idempotencyKey: (name) => name }),

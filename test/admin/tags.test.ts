@@ -1,6 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, FailJob, failedJob, fixed, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob, fixed } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
@@ -14,7 +14,7 @@ import { createGate, openRoom } from "../worker/room.js";
 const payload = z.object({ tenant: z.string(), order: z.int().optional() });
 type Payload = z.output<typeof payload>;
 const tagged = { payload, tags: ({ tenant, order }: Payload) => ({ tenant, order }) };
-const debounce = keepLatest({ delayMs: 60_000, maxDelayMs: 60_000 });
+const debounce = { delay: { minutes: 1 }, maxDelay: { minutes: 1 } };
 
 const queue = createQueue({
   jobs: {

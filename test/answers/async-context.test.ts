@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { drizzle as onPostgresJs } from "drizzle-orm/postgres-js";
-import { atMost, createQueue, defineJob, defineJobs, type PgExecutor } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type PgExecutor } from "drizzle-queue";
 import pg from "pg";
 import postgres from "postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from "vitest";
@@ -150,7 +150,7 @@ describe("enqueues on a pool that picks the tenant's database", () => {
     async (way) => {
       const limited = createQueue({
         jobs: queue.jobs,
-        limits: { default: { waiting: atMost({ jobs: 100 }) } },
+        limits: { default: { waiting: { jobs: 100 } } },
       });
       const db = open();
       const enqueue = () =>

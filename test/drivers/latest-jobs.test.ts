@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { expect, test } from "vitest";
 import { z } from "zod";
@@ -8,7 +8,7 @@ import { createGate, openRoom } from "../worker/room.js";
 import { type AppDatabase, DATABASES, DRIVERS } from "./drivers.js";
 
 const payload = z.object({ n: z.int() });
-const debounce = keepLatest({ cancelsRunning: true });
+const debounce = { cancelsRunning: true } as const;
 const queue = createQueue({
   jobs: defineJobs({
     sync: defineJob({ payload, idempotencyKey: () => "ada", keepKey: "while open" }),

@@ -12,11 +12,11 @@ const keyOf = ({ key }: z.output<typeof payload>): string => key;
 
 /** An app with every kind of job. Each call stands for a process, which knows nothing of the others. */
 export function appWith(
-  { atMost, createQueue, defineJob, keepLatest }: Library,
-  limit: Q.AtMostOptions,
+  { createQueue, defineJob }: Library,
+  limit: Q.BacklogOptions,
   instrumentation?: Q.Listeners,
 ) {
-  const debounce = keepLatest({ delayMs: 60_000, maxDelayMs: 60_000 });
+  const debounce = { delay: { minutes: 1 }, maxDelay: { minutes: 1 } };
   return createQueue({
     jobs: {
       plain: defineJob({ payload }),
@@ -28,7 +28,7 @@ export function appWith(
       limitedElsewhere: defineJob({ payload, queue: "other", limitKey: keyOf }),
     },
     limits: {
-      default: { waiting: atMost(limit), perKey: { running: 1 } },
+      default: { waiting: limit, perKey: { running: 1 } },
       other: { perKey: { running: 1 } },
     },
     instrumentation,

@@ -102,7 +102,7 @@ describe("the limit of a backlog", () => {
     const job = defineJob({ payload: z.object({}) });
     const queue = createQueue({
       jobs: { parent: job, child: job },
-      limits: { default: { waiting: atMost({ jobs: 1 }) } },
+      limits: { default: { waiting: { jobs: 1 } } },
     });
     await queue.enqueueNow(room.db, "parent", {});
     await using worker = createWorker({
@@ -173,8 +173,10 @@ test("wrong limits are refused at once", () => {
   expect(() => atMost({ bytes: 1.5 })).toThrow("bytes must be an integer");
   expect(() => atMost({ jobs: 1, whenFull: "drop" as never })).toThrow('"refuse" or "report"');
   expect(() => appWith(library, { jobs: 1, whenFull: "report" })).toThrow("nobody listens");
-  for (const waiting of [{ jobs: 1 }, null, 5] as never[])
-    expect(() => createQueue({ jobs, limits: { default: { waiting } } })).toThrow("atMost(");
+  for (const waiting of [null, 5] as never[])
+    expect(() => createQueue({ jobs, limits: { default: { waiting } } })).toThrow(
+      "limits.default.waiting must be an object",
+    );
   const http = { batch: () => undefined } as never;
   expect(() => appWith(library, { jobs: 1 }).enqueueInBatch(http, "plain", {})).toThrow(
     "Call enqueueNow",

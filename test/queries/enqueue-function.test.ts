@@ -1,7 +1,7 @@
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
@@ -19,7 +19,7 @@ const queue = createQueue({
     latest: defineJob({
       payload,
       orderingKey: () => "l",
-      debounce: keepLatest({ delayMs: 0, maxDelayMs: 0 }),
+      debounce: { delay: { seconds: 0 }, maxDelay: { seconds: 0 } },
     }),
     any: defineJob({ payload: z.unknown() }),
     sync: defineJob({ payload, queue: "sync", limitKey: () => "a" }),
@@ -223,7 +223,7 @@ const DEBOUNCE_GRANTS = `
 
 test("a role with these grants enqueues into a queue with a limit for each key, for any year", async () => {
   const payload = z.string();
-  const debounce = keepLatest({ delayMs: 0, maxDelayMs: 0 });
+  const debounce = { delay: { seconds: 0 }, maxDelay: { seconds: 0 } };
   const fair = createQueue({
     jobs: {
       keyed: defineJob({ payload, limitKey: (key) => key }),

@@ -1,12 +1,12 @@
 import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { createQueue, defineJob, defineJobs, keepLatest } from "../../src/index.js";
+import { createQueue, defineJob, defineJobs } from "../../src/index.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 
 const payload = z.object({ account: z.string() });
 const orderingKey = ({ account }: z.output<typeof payload>) => account;
-const debounce = keepLatest({ delayMs: 0, maxDelayMs: 0 });
+const debounce = { delay: { seconds: 0 }, maxDelay: { seconds: 0 } };
 const queue = createQueue({
   jobs: defineJobs({
     move: defineJob({ payload, orderingKey }),

@@ -1,6 +1,6 @@
 import { type } from "arktype";
 import { sql } from "drizzle-orm";
-import { atMost, createQueue, defineJob, keepLatest, type QueueLimits } from "drizzle-queue";
+import { createQueue, defineJob, type QueueLimits } from "drizzle-queue";
 import * as v from "valibot";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -26,7 +26,7 @@ const jobs = {
     on: "paid",
     payload: paid,
     orderingKey: () => "index",
-    debounce: keepLatest({ delayMs: 60_000, maxDelayMs: 60_000 }),
+    debounce: { delay: { minutes: 1 }, maxDelay: { minutes: 1 } },
   }),
 };
 const messages = { paid, refunded: paid, unheard: paid };
@@ -82,7 +82,7 @@ describe("a message", () => {
     const many = createQueue({
       jobs: Object.fromEntries(Array.from({ length: 200 }, (_, nth) => [`job${nth}`, subscriber])),
       messages,
-      limits: { default: { waiting: atMost({ jobs: 200 }) } },
+      limits: { default: { waiting: { jobs: 200 } } },
     });
     await fixture.db.transaction(async (transaction) => {
       const { tx, sent } = countingStatements(transaction);
@@ -166,7 +166,7 @@ describe.for([null, "event"])("a refused message (idempotency key: %s)", (idempo
 
   test("leaves nothing if a subscriber's backlog is full", async () => {
     await pay(A);
-    const limited = queueWith({ books: { waiting: atMost({ jobs: 1 }) } });
+    const limited = queueWith({ books: { waiting: { jobs: 1 } } });
     expect(await send(B, limited)).toMatchObject({ code: "BACKLOG_FULL" });
     expect(await stored()).toEqual(ALL_OF_A);
   });
@@ -294,7 +294,7 @@ test("a duplicate brings no old payload back, and needs no room", async () => {
   await pay(A, "first");
   await pay(B, "second");
   const before = await stored();
-  const limited = queueWith({ books: { waiting: atMost({ jobs: 1 }) } });
+  const limited = queueWith({ books: { waiting: { jobs: 1 } } });
   expect(await pay(A, "first", limited)).toEqual({ created: false });
   expect(await stored()).toEqual(before);
 });

@@ -1,4 +1,4 @@
-import { atMost, createQueue } from "drizzle-queue";
+import { createQueue } from "drizzle-queue";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { waitUntil } from "../support/wait-until.js";
@@ -12,7 +12,7 @@ afterAll(() => room.close());
 /** Runs a scheduler whose backlog takes two jobs, until it was refused so many times. */
 async function runUntilRefused(times: number, schedules = {}): Promise<void> {
   const scheduler = createScheduler({
-    queue: createQueue({ jobs: queue.jobs, limits: { default: { waiting: atMost({ jobs: 2 }) } } }),
+    queue: createQueue({ jobs: queue.jobs, limits: { default: { waiting: { jobs: 2 } } } }),
     db: room.db,
     schedules,
     userSchedules: true,

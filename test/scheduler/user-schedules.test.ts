@@ -1,5 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createScheduler, type Scheduler } from "drizzle-queue/scheduler";
@@ -203,7 +203,7 @@ describe("a user schedule", () => {
         debounced: defineJob({
           payload,
           orderingKey: ({ user }) => user,
-          debounce: keepLatest({ delayMs: 1_000, maxDelayMs: 60_000 }),
+          debounce: { delay: { seconds: 1 }, maxDelay: { minutes: 1 } },
         }),
         plain: defineJob({ payload: z.void() }),
       },

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import type { drizzle as drizzleNeonHttp } from "drizzle-orm/neon-http";
 import { pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import pg from "pg";
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -68,7 +68,7 @@ const queue = createQueue({
     latest: defineJob({
       payload,
       orderingKey: () => "one",
-      debounce: keepLatest({ delayMs: 1, maxDelayMs: 1 }),
+      debounce: { delay: { milliseconds: 1 }, maxDelay: { milliseconds: 1 } },
     }),
     limited: defineJob({ payload, queue: "limited", limitKey: () => "one" }),
   }),

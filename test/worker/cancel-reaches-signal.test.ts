@@ -1,5 +1,5 @@
 import { once } from "node:events";
-import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
@@ -17,7 +17,7 @@ const queue = createQueue({
     latest: defineJob({
       ...long,
       orderingKey: ({ chat }) => chat,
-      debounce: keepLatest({ cancelsRunning: true }),
+      debounce: { cancelsRunning: true },
     }),
   }),
 });

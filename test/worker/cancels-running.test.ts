@@ -18,7 +18,7 @@ const queue = createQueue({
     answer: defineJob({
       payload,
       orderingKey,
-      debounce: keepLatest({ cancelsRunning: true }),
+      debounce: { cancelsRunning: true },
       backoff: fixed({ delayMs: 3_600_000 }),
       leaseMs: 1_500,
       whenCancelled: "undo",

@@ -6,7 +6,6 @@ import {
   FailJob,
   failedJob,
   type Instrumentation,
-  keepLatest,
 } from "drizzle-queue";
 import { checkJobs, createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
@@ -33,7 +32,7 @@ const jobs = {
   latest: defineJob({
     payload,
     orderingKey: () => "a",
-    debounce: keepLatest({ delayMs: 60_000, maxDelayMs: 60_000 }),
+    debounce: { delay: { minutes: 1 }, maxDelay: { minutes: 1 } },
   }),
 };
 const messages = { happened: payload };

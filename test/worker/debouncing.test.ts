@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, type EnqueueOptions, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type EnqueueOptions } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
@@ -13,18 +13,18 @@ const jobs = defineJobs({
   index: defineJob({
     payload,
     orderingKey,
-    debounce: keepLatest({ delayMs: 20_000, maxDelayMs: 60_000 }),
+    debounce: { delay: { seconds: 20 }, maxDelay: { minutes: 1 } },
     backoff: () => 60_000,
   }),
   soon: defineJob({
     payload,
     orderingKey,
-    debounce: keepLatest({ delayMs: 5, maxDelayMs: 20 }),
+    debounce: { delay: { milliseconds: 5 }, maxDelay: { milliseconds: 20 } },
   }),
   atMostEvery: defineJob({
     payload,
     orderingKey,
-    debounce: keepLatest({ delayMs: 20_000, maxDelayMs: 20_000 }),
+    debounce: { delay: { seconds: 20 }, maxDelay: { seconds: 20 } },
   }),
   remove: defineJob({ payload, orderingKey }),
   note: defineJob({ payload, idempotencyKey: ({ product }) => product }),

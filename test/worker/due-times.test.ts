@@ -1,6 +1,6 @@
 import { eq, relations } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, fixed, keepLatest, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { queueJobs } from "drizzle-queue/schema";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
@@ -14,7 +14,7 @@ import { createGate, openRoom, type Room } from "./room.js";
 const DAY_MS = 86_400_000;
 const payload = z.string();
 const own = (text: string): string => text;
-const debounce = keepLatest({ delayMs: 0, maxDelayMs: 0 });
+const debounce = { delay: { seconds: 0 }, maxDelay: { seconds: 0 } };
 const queue = createQueue({
   jobs: defineJobs({
     plain: defineJob({ payload }),

@@ -1,14 +1,6 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  failedJob,
-  fixed,
-  keepLatest,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob, fixed, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
@@ -30,7 +22,7 @@ const jobs = defineJobs({
   latest: defineJob({
     ...sync,
     orderingKey: ({ tenant }) => `latest of ${tenant}`,
-    debounce: keepLatest({ delayMs: 200, maxDelayMs: 1_000 }),
+    debounce: { delay: { milliseconds: 200 }, maxDelay: { seconds: 1 } },
   }),
   report: defineJob({
     payload: failedJob(payload),

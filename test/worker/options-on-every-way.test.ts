@@ -5,7 +5,6 @@ import {
   type EnqueueOptions,
   FailJob,
   type JobDefinition,
-  keepLatest,
 } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
@@ -23,7 +22,7 @@ import { openRoom, type Room } from "./room.js";
 const payload = z.looseObject({ at: z.string().optional(), id: z.number().optional() });
 const PAYLOAD = { at: "2030-01-01T00:00:00.000Z" };
 const HOUR_MS = 3_600_000;
-const debounce = keepLatest({ delayMs: HOUR_MS, maxDelayMs: 5 * HOUR_MS });
+const debounce = { delay: { hours: 1 }, maxDelay: { hours: 5 } };
 const startWithin = { hours: 2 };
 
 interface Case {

@@ -1,11 +1,4 @@
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  type EnqueueOptions,
-  failedJob,
-  keepLatest,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, type EnqueueOptions, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { z } from "zod";
 import type { PgExecutor } from "../../src/db/executor.js";
@@ -31,7 +24,10 @@ export const queue = createQueue({
       backoff: () => 0,
     }),
     limited: defineJob({ ...ordered, sequenceNumber, queue: "limited", limitKey: orderingKey }),
-    latest: defineJob({ ...ordered, debounce: keepLatest({ delayMs: 0, maxDelayMs: 0 }) }),
+    latest: defineJob({
+      ...ordered,
+      debounce: { delay: { seconds: 0 }, maxDelay: { seconds: 0 } },
+    }),
     followed: defineJob({ ...ordered, holdKeyWhenFailed: true, whenFailed: "alarm" }),
     alarm: defineJob({
       payload: failedJob(payload),

@@ -1,4 +1,4 @@
-import { defineJob, type EnqueueOptions, keepLatest } from "drizzle-queue";
+import { defineJob, type EnqueueOptions } from "drizzle-queue";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -230,7 +230,7 @@ test("while workers, producers and an operator race, no job passes a failed one"
 test("rules that cannot work, and numbers that are no safe integers, are refused", async () => {
   const payload = z.object({});
   const orderingKey = () => "a";
-  const debounce = keepLatest({ delayMs: 1, maxDelayMs: 1 });
+  const debounce = { delay: { milliseconds: 1 }, maxDelay: { milliseconds: 1 } };
   for (const rule of [{ holdKeyWhenFailed: true }, { sequenceNumber: () => 1 }]) {
     expect(() => defineJob({ payload, ...rule })).toThrow("take an orderingKey");
     expect(() => defineJob({ payload, orderingKey, debounce, ...rule })).toThrow("no debounce");

@@ -1,13 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import {
-  createQueue,
-  defineJob,
-  defineJobs,
-  failedJob,
-  fixed,
-  keepLatest,
-  SnoozeJob,
-} from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, failedJob, fixed, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { queueJobs } from "drizzle-queue/schema";
@@ -25,7 +17,7 @@ import { createGate, openRoom, type Room } from "./room.js";
 const payload = z.object({ key: z.string().optional(), does: z.string().optional() });
 const startWithin = { minutes: 5 };
 const orderingKey = ({ key }: z.output<typeof payload>) => key ?? null;
-const debounce = keepLatest({ delayMs: 0, maxDelayMs: 1_000 });
+const debounce = { delay: { seconds: 0 }, maxDelay: { seconds: 1 } };
 const backoff = fixed({ delayMs: 0 });
 const queue = createQueue({
   jobs: defineJobs({

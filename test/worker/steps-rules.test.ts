@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
@@ -11,7 +11,11 @@ const queue = createQueue({
   jobs: defineJobs({
     onboard: defineJob({ payload, orderingKey, result: z.unknown(), maxAttempts: 1 }),
     charge: defineJob({ payload, result: z.string() }),
-    index: defineJob({ payload, orderingKey, debounce: keepLatest({ delayMs: 0, maxDelayMs: 0 }) }),
+    index: defineJob({
+      payload,
+      orderingKey,
+      debounce: { delay: { seconds: 0 }, maxDelay: { seconds: 0 } },
+    }),
   }),
   messages: { approved: z.string() },
 });

@@ -1,5 +1,5 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { createQueue, defineJob, FailJob, failedJob, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, FailJob, failedJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDashboard } from "drizzle-queue/dashboard";
 import { createScheduler } from "drizzle-queue/scheduler";
@@ -24,7 +24,7 @@ const jobs = {
     sharedKeys: true,
     tags: ({ n }, { tenant }) => ({ tenant, n }),
   }),
-  latest: defineJob({ payload, orderingKey: key, debounce: keepLatest({ cancelsRunning: true }) }),
+  latest: defineJob({ payload, orderingKey: key, debounce: { cancelsRunning: true } }),
   fair: defineJob({ payload, queue: "fair", limitKey: (_, { tenant }) => tenant }),
   parent: defineJob({ payload, whenFailed: "failed", tags: ({ n }) => ({ n }) }),
   failed: defineJob({ payload: failedJob(payload), idempotencyKey: key }),

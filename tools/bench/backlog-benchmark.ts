@@ -1,6 +1,6 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
-import { atMost, createQueue, defineJob, isQueueError } from "drizzle-queue";
+import { createQueue, defineJob, isQueueError } from "drizzle-queue";
 import pg from "pg";
 import { z } from "zod";
 import { type Benchmark, figure, type Result } from "./benchmark.js";
@@ -70,7 +70,7 @@ async function fill(
     payload: { n },
   }));
   const produce = async (): Promise<void> => {
-    const queue = createQueue({ jobs, limits: { default: { waiting: atMost({ jobs: limit }) } } });
+    const queue = createQueue({ jobs, limits: { default: { waiting: { jobs: limit } } } });
     try {
       for (;;)
         await (size === 1

@@ -1,6 +1,7 @@
 /** Lets SQL of ours travel with the BEGIN and the COMMIT that Drizzle sends over a client of node-postgres. */
 import { DrizzleQueryError } from "drizzle-orm";
 import type { Executor, Row, Statement } from "../executor.js";
+import { missingGrants } from "../missing-grants.js";
 import { isAnswered } from "../sql-errors.js";
 import type { Sql } from "../statement.js";
 import { explained } from "../statement-error.js";
@@ -63,7 +64,7 @@ export function lendClient(client: Client, opening?: () => readonly Sql[]): Lent
     const answer = await inOrder(() => sendPipeline(client, queryPlans, [...statements, ...more]));
     const failed = statements[answer.rows.length];
     if (failed === undefined) return answer;
-    throw explained(new DrizzleQueryError(failed.name, [], answer.error), failed);
+    throw explained(new DrizzleQueryError(failed.name, [], answer.error), failed, missingGrants);
   };
 
   const query = (config: unknown, ...values: readonly unknown[]): unknown => {

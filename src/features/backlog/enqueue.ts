@@ -3,7 +3,7 @@ import type { QueueEvent } from "../../base/events.js";
 import { databaseOf, destinationOf } from "../../db/destination.js";
 import { drizzleExecutor, type PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { BacklogLimit, QueueLimits } from "../../define/queue-limits.js";
+import type { BacklogLimit, CheckedLimits } from "../../define/queue-limits.js";
 import { insertOrFindMany } from "../../enqueue/insert-many.js";
 import type { Gate } from "../../enqueue/insert-rows.js";
 import { QueueError } from "../../errors.js";
@@ -47,7 +47,7 @@ interface Share extends Reservation {
 
 /** @throws {QueueError} `INVALID_OPTION` when a limit only reports, and nobody listens. */
 export function createBacklogGuard(
-  limits: QueueLimits,
+  limits: CheckedLimits,
   tables: TableNames,
   emit: ((event: QueueEvent) => void) | undefined,
 ): BacklogGuard {
@@ -129,7 +129,7 @@ export function createBacklogGuard(
   };
 }
 
-const watch = (limits: QueueLimits): readonly Watched[] =>
+const watch = (limits: CheckedLimits): readonly Watched[] =>
   Object.entries(limits).flatMap(([queue, { waiting: limit }]) =>
     limit
       ? [{ queue, limit, estimate: createBacklogEstimate(limit), reportedAtMs: -Infinity }]
@@ -144,7 +144,7 @@ function end(share: Share, jobs: readonly NewJob[], answers: Answers): void {
   share.end(sizeOf(added), highestId);
 }
 
-function refuseUnheardReports(limits: QueueLimits): void {
+function refuseUnheardReports(limits: CheckedLimits): void {
   for (const [queue, { waiting }] of Object.entries(limits))
     if (waiting?.whenFull === "report")
       throw new QueueError(

@@ -1,26 +1,107 @@
 /** The option `debounce` of a job. */
+import { type Duration, readDuration } from "../../base/duration.js";
 import { checkBoolean, checkNumber, refuseUnknownOptions } from "../../base/options.js";
 import type { Debounce } from "../../define/job-definition.js";
-import { MAX_DELAY_MS } from "../../errors.js";
+import { MAX_DELAY_MS, QueueError } from "../../errors.js";
 
-/** The options of {@link keepLatest}. */
+/**
+ * Debounces a job: many enqueues in a short time become one run with the latest payload.
+ *
+ * If a job with the same name and ordering key is still waiting, `enqueue` updates it in your
+ * transaction instead of adding another, and returns it with `created: false`.
+ *
+ * If a worker has already claimed that job, a new job is added and runs after it. So every enqueue
+ * is followed by a run with its payload or a later one. With `cancelsRunning` the claimed job is cancelled.
+ *
+ * @example
+ * const reindex = defineJob({
+ *   payload: z.object({ productId: z.string(), price: z.number() }),
+ *   orderingKey: ({ productId }) => productId,
+ *   debounce: { delay: { seconds: 2 }, maxDelay: { seconds: 30 } },
+ * });
+ */
+export type DebounceOptions =
+  | {
+      /**
+       * How long after the latest enqueue the job starts: 0 to ten years. An enqueue can override it
+       * with `delay` or `runAt`: `{ delay: { seconds: 0 } }` starts the job at once.
+       */
+      readonly delay: Duration;
+      /**
+       * How long further enqueues can put off the start, counted from the first one: `delay` to ten
+       * years. If it equals `delay`, they cannot put it off.
+       */
+      readonly maxDelay: Duration;
+      /**
+       * Whether an enqueue also cancels the older job if that has started: if it runs, sleeps, or waits for a
+       * retry. Once the enqueue has committed, no `commit` or `step.commit` of the older job succeeds, and its
+       * `signal` aborts. With it, give both delays or neither, which means 0. @default false
+       */
+      readonly cancelsRunning?: boolean | undefined;
+    }
+  | {
+      /** Without delays the job starts at once, and an enqueue cancels the older job if that has started. */
+      readonly cancelsRunning: true;
+      /** Give both delays or neither. */
+      readonly delay?: undefined;
+      /** Give both delays or neither. */
+      readonly maxDelay?: undefined;
+    };
+
+/** The option, and the options that it depends on. */
+interface Given {
+  readonly debounce?: DebounceOptions | Debounce | undefined;
+  readonly orderingKey?: unknown;
+  readonly idempotencyKey?: unknown;
+}
+
+const OPTION = "defineJob(): debounce";
+
+/**
+ * Checks the option `debounce`, and gives its times in milliseconds.
+ *
+ * @throws {QueueError} `INVALID_OPTION` when it is wrong, or does not go with the other options.
+ */
+export function debounceOf({ debounce, orderingKey, idempotencyKey }: Given): Debounce | undefined {
+  if (debounce === undefined) return undefined;
+  if (orderingKey && !idempotencyKey) return isChecked(debounce) ? debounce : read(debounce);
+  const form = isChecked(debounce) ? "keepLatest({ … }), " : "";
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${OPTION} takes ${form}an orderingKey and no idempotencyKey.`,
+  );
+}
+
+/** Whether it comes from `keepLatest` or from another definition. */
+const isChecked = (given: DebounceOptions | Debounce): given is Debounce =>
+  Boolean((given as Partial<Debounce> | null)?.statement);
+
+function read(options: DebounceOptions): Debounce {
+  refuseUnknownOptions(OPTION, options, ["delay", "maxDelay", "cancelsRunning"]);
+  const { delay, maxDelay, cancelsRunning = false } = options;
+  checkBoolean(`${OPTION}.cancelsRunning`, cancelsRunning);
+  if (cancelsRunning && delay === undefined && maxDelay === undefined) return checked(0, 0, true);
+  const delayMs = readDuration(`${OPTION}.delay`, delay as Duration);
+  const maxDelayMs = readDuration(`${OPTION}.maxDelay`, maxDelay as Duration);
+  if (maxDelayMs < delayMs)
+    throw new QueueError("INVALID_OPTION", `${OPTION}.maxDelay must not be shorter than delay.`);
+  return checked(delayMs, maxDelayMs, cancelsRunning);
+}
+
+const checked = (delayMs: number, maxDelayMs: number, cancelsRunning: boolean): Debounce =>
+  Object.freeze({ delayMs, maxDelayMs, cancelsRunning, statement: "insert_debounced" });
+
+/**
+ * The options of {@link keepLatest}.
+ *
+ * @deprecated Use {@link DebounceOptions}.
+ */
 export interface KeepLatestOptions {
-  /**
-   * How long after the latest enqueue the job starts, in milliseconds: 0 to 315,576,000,000, ten
-   * years. An enqueue can override it with `delayMs` or `runAt`: `{ delayMs: 0 }` starts the job at
-   * once.
-   */
+  /** `delay` in milliseconds. */
   readonly delayMs: number;
-  /**
-   * How long further enqueues can put off the start, counted from the first one, in milliseconds:
-   * `delayMs` to 315,576,000,000. If it equals `delayMs`, they cannot put it off.
-   */
+  /** `maxDelay` in milliseconds. */
   readonly maxDelayMs: number;
-  /**
-   * Whether an enqueue also cancels the older job if that has started: if it runs, sleeps, or waits for a
-   * retry. Once the enqueue has committed, no `commit` or `step.commit` of the older job succeeds, and its
-   * `signal` aborts. With it, give both delays or neither, which means 0. @default false
-   */
+  /** Whether an enqueue also cancels the older job if that has started. @default false */
   readonly cancelsRunning?: boolean | undefined;
 }
 
@@ -32,31 +113,19 @@ interface WithoutDelay {
 }
 
 /**
- * Debounces a job: many enqueues in a short time become one run with the latest payload.
+ * Makes the option `debounce` from times in milliseconds.
  *
- * If a job with the same name and ordering key is still waiting, `enqueue` updates it in your
- * transaction instead of adding another, and returns it with `created: false`.
- *
- * If a worker has already claimed that job, a new job is added and runs after it. So every enqueue
- * is followed by a run with its payload or a later one. With `cancelsRunning` the claimed job is cancelled.
- *
+ * @deprecated Give the options themselves: `debounce: { delay: { seconds: 2 }, maxDelay: { seconds: 30 } }`.
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, missing or out of its range.
- * @example
- * const reindex = defineJob({
- *   payload: z.object({ productId: z.string(), price: z.number() }),
- *   orderingKey: ({ productId }) => productId,
- *   debounce: keepLatest({ delayMs: 2_000, maxDelayMs: 30_000 }),
- * });
  */
 export function keepLatest(options: KeepLatestOptions | WithoutDelay): Debounce {
   refuseUnknownOptions("keepLatest()", options, ["delayMs", "maxDelayMs", "cancelsRunning"]);
   const { cancelsRunning = false } = options;
   checkBoolean("keepLatest(): cancelsRunning", cancelsRunning);
-  const isAtOnce = cancelsRunning && (options.delayMs ?? options.maxDelayMs) === undefined;
-  const { delayMs, maxDelayMs } = isAtOnce
-    ? { delayMs: 0, maxDelayMs: 0 }
-    : (options as KeepLatestOptions);
+  if (cancelsRunning && (options.delayMs ?? options.maxDelayMs) === undefined)
+    return checked(0, 0, true);
+  const { delayMs, maxDelayMs } = options as KeepLatestOptions;
   checkNumber("keepLatest(): delayMs", delayMs, 0, MAX_DELAY_MS);
   checkNumber("keepLatest(): maxDelayMs", maxDelayMs, delayMs, MAX_DELAY_MS);
-  return Object.freeze({ delayMs, maxDelayMs, cancelsRunning, statement: "insert_debounced" });
+  return checked(delayMs, maxDelayMs, cancelsRunning);
 }

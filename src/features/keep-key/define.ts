@@ -26,7 +26,7 @@ export function keepKeyMsOf(given: Given): number | null {
   if (on !== undefined)
     throw new QueueError(
       "INVALID_OPTION",
-      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce: keepLatest({ … }).`,
+      `${option} cannot be used with on, since messages would be lost while a job has the key. Use debounce instead.`,
     );
   if (keepKey === "while open") return 0;
   const ms = isObject(keepKey) ? durationMs(option, keepKey) : undefined;

@@ -24,6 +24,7 @@ import {
   type StoredKeyLimit,
 } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";
+import { backlogLimitOf } from "../backlog/define.js";
 
 const DAY_MS = 86_400_000;
 
@@ -77,10 +78,9 @@ function checkLimit(option: string, limit: QueueLimit): CheckedLimits[string] {
   const rate = checkParts(option, running, starts);
   const ofKey =
     perKey === undefined ? undefined : checkKeyLimit(`${option}.perKey`, perKey, running);
-  checkBacklogLimit(`${option}.waiting`, waiting);
   return Object.freeze({
     running,
-    waiting,
+    waiting: waiting === undefined ? undefined : backlogLimitOf(`${option}.waiting`, waiting),
     starts: rate,
     perKey: ofKey && frozenKeyLimit(ofKey),
   });
@@ -125,9 +125,4 @@ export function checkKeyLimit(
     running: limit.running,
     starts: checkParts(option, limit.running, limit.starts, highest),
   };
-}
-
-function checkBacklogLimit(option: string, limit: QueueLimit["waiting"]): void {
-  if (limit !== undefined && typeof limit?.createGuard !== "function")
-    throw invalidOption(option, "what atMost({ jobs, bytes }) gives", limit);
 }

@@ -117,10 +117,16 @@ describe("a debounced job", () => {
   test.each([
     ["without an ordering key", { debounce }],
     ["with an idempotency key", { debounce, orderingKey: key, idempotencyKey: key }],
-    ["by bare numbers", { debounce: { delayMs: 10, maxDelayMs: 20 }, orderingKey: key }],
-    ["by null", { debounce: null, orderingKey: key }],
   ])("is refused %s", (_, options) => {
     expect(() => defineJob({ payload, ...(options as object) })).toThrow(invalid("keepLatest"));
+  });
+
+  test.each([
+    ["by bare numbers", { delayMs: 10, maxDelayMs: 20 }, "Known are delay, maxDelay"],
+    ["by null", null, "debounce must be an object"],
+  ])("is refused %s", (_, given, said) => {
+    const spec = { payload, orderingKey: key, debounce: given as never };
+    expect(() => defineJob(spec)).toThrow(invalid(said));
   });
 
   test("takes no idempotency key from an enqueue either", async () => {
