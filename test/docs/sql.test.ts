@@ -1,5 +1,5 @@
 import { drizzle } from "drizzle-orm/node-postgres";
-import { createQueue, defineJob, defineJobs, keepLatest } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, inject, test } from "vitest";
@@ -111,7 +111,7 @@ describe("the roles of docs/schema.md", () => {
 
   test("with the further grants it can enqueue debounced jobs", async () => {
     const db = connectAs("app_web");
-    const debounce = keepLatest({ delayMs: 0, maxDelayMs: 0 });
+    const debounce = { delay: { seconds: 0 }, maxDelay: { seconds: 0 } };
     const index = defineJob({ payload, orderingKey: () => "index", debounce });
     const queue = createQueue({ jobs: defineJobs({ index }) });
     await expect(queue.enqueueNow(db, "index", { n: 1 })).rejects.toMatchObject({
@@ -126,7 +126,7 @@ describe("the roles of docs/schema.md", () => {
   test("with the further grants it can free idempotency keys, and cancel running jobs", async () => {
     const db = connectAs("app_web");
     const sync = defineJob({ payload, idempotencyKey: () => "sync", keepKey: "while open" });
-    const debounce = keepLatest({ cancelsRunning: true });
+    const debounce = { cancelsRunning: true } as const;
     const answer = defineJob({ payload, orderingKey: () => "index", debounce });
     const queue = createQueue({ jobs: defineJobs({ sync, answer }) });
     await expect(queue.enqueueNow(db, "sync", { n: 1 })).rejects.toThrow("freed_key");
