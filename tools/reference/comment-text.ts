@@ -1,42 +1,51 @@
 /** Writes doc comments as Markdown. */
 import type { Comment, CommentDisplayPart, CommentTag } from "typedoc";
+import { link, type Site } from "./links.js";
 
-/** Gives a name as code, with a link if the reference has a heading for it. */
-export type Link = (name: string) => string;
-
-const BLOCK_LABELS: Readonly<Record<string, string>> = {
-  "@returns": "Returns",
-  "@throws": "Throws",
-  "@default": "Default:",
+/** The tags that are shown, in their order. */
+const LABELS: Readonly<Record<string, string>> = {
+  "@default": "**Default:**",
+  "@returns": "**Returns:**",
+  "@throws": "**Throws**",
+  "@example": "",
 };
 
 /** The paragraphs and examples of a comment. */
-export function commentBlocks(comment: Comment | undefined, link: Link): readonly string[] {
+export function commentBlocks(comment: Comment | undefined, site: Site): readonly string[] {
   if (comment === undefined) return [];
-  const summary = partsText(comment.summary, link).split(/\n{2,}/);
-  const tags = comment.blockTags.map((tag) => tagText(tag, link));
+  const summary = partsText(comment.summary, site).split(/\n{2,}/);
+  const tags = Object.keys(LABELS)
+    .flatMap((name) => comment.blockTags.filter(({ tag }) => tag === name))
+    .map((tag) => tagText(tag, site));
   return [...summary.map(unwrapped), ...tags].filter((block) => block !== "");
 }
 
-function tagText({ tag, content, typeAnnotation }: CommentTag, link: Link): string {
-  const text = partsText(content, link);
+/** TypeDoc takes the braces at the beginning of a tag for a type, even those of a default. */
+function tagText({ tag, content, typeAnnotation = "" }: CommentTag, site: Site): string {
+  const text = partsText(content, site);
   if (tag === "@example") return text;
-  const label = BLOCK_LABELS[tag];
-  if (label === undefined) return "";
-  const thrown = typeAnnotation === undefined ? "" : `${link(typeAnnotation.slice(1, -1))} `;
-  return `**${label}** ${thrown}${unwrapped(tag === "@default" ? valueAsCode(text) : text)}`;
+  if (tag === "@default")
+    return `${LABELS[tag]} ${valueAsCode(unwrapped(joined(typeAnnotation, text)))}`;
+  const thrown = typeAnnotation === "" ? "" : link(typeAnnotation.slice(1, -1), site);
+  return `${LABELS[tag]} ${unwrapped(joined(thrown, text))}`;
 }
+
+const joined = (first: string, rest: string): string =>
+  `${first}${/^[,;:]/.test(rest) ? "" : " "}${rest}`.trim();
 
 /** A default may be a value or a phrase. */
 const valueAsCode = (text: string): string =>
-  text.replace(/^([\d_.]+(?=,|$)|true$|false$|null$|"[^"]*"|\{.*\}|\[.*\]|\w+\(.*\)$)/s, "`$1`");
+  text.replace(/^([\d_.]+$|\d+(_\d+)+|(true|false|null)\b|"[^"]*"|\{[^`]*\}|\[.*\])/, "`$1`");
 
-const partsText = (parts: readonly CommentDisplayPart[], link: Link): string =>
+const partsText = (parts: readonly CommentDisplayPart[], site: Site): string =>
   parts
-    .map(({ kind, text }) => (kind === "inline-tag" ? link(text.trim()) : text))
+    .map(({ kind, text }) => {
+      if (kind === "inline-tag") return link(text.trim(), site);
+      return kind === "code" ? text : text.replaceAll(/docs\/([\w-]+\.md)/g, "[$1](../$1)");
+    })
     .join("")
     .trim();
 
-/** A paragraph in one line, so that a search finds a phrase. Lists and code keep their lines. */
+/** A paragraph in one line, so that a search finds a phrase. Lists, tables and code keep their lines. */
 const unwrapped = (text: string): string =>
   text.startsWith("```") ? text : text.replaceAll(/\n(?!- |\d\. |\|) */g, " ");

@@ -55,6 +55,7 @@ export async function readApi(): Promise<Api> {
       readme: "none",
       sort: ["source-order"],
       jsDocCompatibility: { defaultTag: false, exampleTag: true },
+      preservedTypeAnnotationTags: ["@throws", "@default"],
       logLevel: "Error",
     },
     [new TSConfigReader()],
@@ -62,8 +63,11 @@ export async function readApi(): Promise<Api> {
   app.converter.on(Converter.EVENT_RESOLVE_BEGIN, addUnexported, 1_000);
   const project = await app.convert();
   if (project === undefined) throw new Error("TypeDoc could not read the source.");
-  const exportsOf = (entry: string): readonly DeclarationReflection[] =>
-    project.children?.find(({ name }) => name === entry)?.children ?? [];
+  const exportsOf = (entry: string): readonly DeclarationReflection[] => {
+    const found = project.children?.find(({ name }) => name === entry)?.children;
+    if (found === undefined) throw new Error(`TypeDoc found no exports in ${sourceOf(entry)}.`);
+    return found;
+  };
   return new Map(entries.map((entry) => [entry, exportsOf(entry)]));
 }
 

@@ -1,5 +1,6 @@
 /** What a type is made of: its members, its variants and its signatures, wherever they are declared. */
 import {
+  type Comment,
   DeclarationReflection,
   type ReferenceType,
   type Reflection,
@@ -48,6 +49,7 @@ export function membersOfType(type: SomeType | undefined): readonly DeclarationR
     const all = type.types.flatMap(membersOfType);
     return all.filter(({ name }, index) => all.findIndex((one) => one.name === name) === index);
   }
+  if (type?.type === "conditional") return membersOfType(type.falseType);
   if (type?.type !== "reference") return [];
   const target = targetOf(type);
   return target === undefined ? membersOfGeneric(type) : membersOf(target);
@@ -63,15 +65,22 @@ function membersOfGeneric(type: ReferenceType): readonly DeclarationReflection[]
 
 /** The members that a type spells out in braces, also in a list, a union or a promise. They have no heading to link to. */
 export function inlineMembersOf(type: SomeType | undefined): readonly DeclarationReflection[] {
-  if (type?.type === "reflection") return membersOf(type.declaration);
+  if (type?.type === "reflection") return isQueue(type) ? [] : membersOf(type.declaration);
   if (type?.type === "union" || type?.type === "intersection")
     return type.types.flatMap(inlineMembersOf);
-  if (type?.type === "array") return inlineMembersOf(type.elementType);
-  if (type?.type === "typeOperator") return inlineMembersOf(type.target);
-  if (type?.type === "reference" && type.name === "Promise")
-    return inlineMembersOf(type.typeArguments?.[0]);
-  return [];
+  return type === undefined ? [] : contentsOf(type).flatMap(inlineMembersOf);
 }
+
+function contentsOf(type: SomeType): readonly SomeType[] {
+  if (type.type === "array") return [type.elementType];
+  if (type.type === "typeOperator") return [type.target];
+  return type.type === "reference" && type.name === "Promise" ? (type.typeArguments ?? []) : [];
+}
+
+/** Whether a type lists the parts of a queue that some function needs. */
+export const isQueue = (type: SomeType): boolean =>
+  membersOfType(type).filter(({ name }) => name === "jobs" || name === "tables").length === 2 &&
+  targetOf(type)?.name.endsWith("Options") !== true;
 
 /** The alternatives of a union, with those of the unexported unions in it. */
 export function variantsOf(type: SomeType): readonly SomeType[] {
@@ -87,6 +96,14 @@ export function signaturesOf(declaration: DeclarationReflection): readonly Signa
   const inline = type?.type === "reflection" ? type.declaration.signatures : undefined;
   return signatures ?? inline ?? construct?.signatures ?? [];
 }
+
+/** The comment of a declaration. That of a function may belong to its signature. */
+export const commentOf = (declaration: DeclarationReflection): Comment | undefined =>
+  declaration.comment ?? signaturesOf(declaration).find(({ comment }) => comment)?.comment;
+
+/** Where a member is declared. It is the same in each type that inherits the member. */
+export const positionOf = ({ sources, name }: DeclarationReflection): string =>
+  `src/${sources?.[0]?.fileName}:${sources?.[0]?.line}: ${name}`;
 
 /** Whether a member is a function that the library provides, in contrast to an optional callback. */
 export const isMethod = (member: DeclarationReflection): boolean =>

@@ -13,19 +13,28 @@ import {
   type TypeVisitor,
 } from "typedoc";
 import { isExported } from "./read-api.js";
-import { isDeprecated, membersOf, membersOfType, targetOf, WRAPPERS } from "./shapes.js";
+import { isDeprecated, isQueue, membersOf, membersOfType, targetOf, WRAPPERS } from "./shapes.js";
 
 /** Stands for a type that only the compiler can work out. */
 export const COMPUTED = "…";
 
-/** Unexported types by what a user passes for them. */
-const PASSED_AS: Readonly<Record<string, string>> = {
+/** Types that are long or mean nothing to a user, with what stands for them. */
+const STAND_INS: Readonly<Record<string, string>> = {
+  $ZodType: "Schema",
   AnyPromise: "Promise",
   AnySchema: "Schema",
-  HandledQueue: "Queue",
-  SchedulerQueue: "Queue",
-  StepsQueue: "Queue",
-  WorkerQueue: "Queue",
+  ChunkStream: "ReadableStream",
+  EffectReturn: "ResultInput | Promise<ResultInput>",
+  ErrorClasses: "Record<string, typeof Error>",
+  HeardInTime: "MessageOutput",
+  Http2Response: "NodeResponse",
+  JsonForm: "StepValue",
+  KeepLiterals: "ResultInput",
+  ModelReply: "StreamTextResult",
+  ResultOf: "[ResultInput]",
+  Without: "PayloadInput",
+  WithFollowUps: "JobMap",
+  WithSubscribers: "JobMap",
 };
 
 /** The unexported object types that the texts have named so far. Each needs a heading. */
@@ -41,26 +50,31 @@ const distinct = (types: readonly SomeType[]): readonly string[] => [
 const grouped = (text: string): string =>
   / [|&] |=>/.test(text.replaceAll(/\{.*\}|<.*>/g, "")) ? `(${text})` : text;
 
+/** The compiler forgets the names of unions. */
+const shortened = (union: string): string =>
+  union.replace('"queued" | "running" | "done" | "failed" | "cancelled"', "JobState");
+
 const TEXTS: Partial<TypeVisitor<string>> = {
   array: ({ elementType }) => `${grouped(typeText(elementType))}[]`,
   indexedAccess: indexedText,
   intersection({ types }) {
     const parts = distinct(types.filter((type) => !isComputed(type)));
-    const known = parts.filter((text) => text !== COMPUTED && text !== "unknown");
+    const known = parts.filter((text) => ![COMPUTED, "unknown", "object"].includes(text));
     if (known.length > 1) return known.map(grouped).join(" & ");
     return known[0] ?? typeText(types[0]);
   },
   intrinsic: String,
   literal: String,
   mapped: ({ templateType }) => `Record<string, ${typeText(templateType)}>`,
-  namedTupleMember: ({ element }) => typeText(element),
+  namedTupleMember: ({ name, isOptional, element }) => `${name}${isOptional ? "?" : ""}: ${typeText(element)}`,
   predicate: () => "boolean",
   query: ({ queryType }) => typeText(targetOf(queryType)?.type),
   reference: referenceText,
-  reflection({ declaration }) {
+  reflection(type) {
+    if (isQueue(type)) return "Queue";
+    const { declaration } = type;
     const [signature] = declaration.signatures ?? [];
-    if (signature !== undefined)
-      return `(${parametersText(signature).join(", ")}) => ${typeText(signature.type)}`;
+    if (signature !== undefined) return functionText(signature);
     const [index] = declaration.indexSignatures ?? [];
     if (index !== undefined) return `Record<string, ${typeText(index.type)}>`;
     const members = membersOf(declaration).filter((member) => !isDeprecated(member));
@@ -69,52 +83,60 @@ const TEXTS: Partial<TypeVisitor<string>> = {
   rest: ({ elementType }) => `...${typeText(elementType)}`,
   templateLiteral: () => "string",
   tuple: ({ elements }) => `[${elements.map(typeText).join(", ")}]`,
-  typeOperator: ({ operator, target }) => (operator === "keyof" ? "string" : typeText(target)),
-  union: ({ types }) =>
-    distinct(types)
-      .filter((text) => text !== COMPUTED)
-      .map((text) => (text.startsWith("(") && text.includes("=>") ? `(${text})` : text))
-      .join(" | ") || COMPUTED,
+  typeOperator: ({ operator, target }) => (operator === "keyof" ? keysText(target) : typeText(target)),
+  union({ types }) {
+    const texts = distinct(types).map((text) => (/^\(.*=>/.test(text) ? `(${text})` : text));
+    return shortened(texts.join(" | "));
+  },
 };
 
-/** Whether a type is a condition, as the checks of the compiler are. */
-const isComputed = (type: SomeType): boolean =>
-  ["conditional", "mapped"].includes(targetOf(type)?.type?.type ?? type.type) &&
-  (type.type !== "reference" ||
-    !isExported(targetOf(type) as DeclarationReflection) ||
-    type.name === "RequireTx");
+/** Whether the compiler works a type out, and no heading explains it. So are its checks. */
+function isComputed(type: SomeType): boolean {
+  const target = targetOf(type);
+  if (target !== undefined && isExported(target)) return target.name === "RequireTx";
+  return ["conditional", "mapped"].includes((target?.type ?? type).type);
+}
 
 function referenceText(type: ReferenceType): string {
-  const { name, reflection, typeArguments = [] } = type;
-  if (type.refersToTypeParameter)
-    return reflection instanceof TypeParameterReflection && reflection.type !== undefined
-      ? typeText(reflection.type)
-      : name;
+  if (type.refersToTypeParameter) return parameterText(type);
+  const standIn = STAND_INS[type.name];
+  if (standIn !== undefined) return standIn;
   const target = targetOf(type);
-  if (target !== undefined)
-    return isExported(target) ? target.name : unexportedText(target, typeArguments[0]);
-  return foreignText(type);
+  if (target === undefined) return foreignText(type);
+  if (isExported(target)) return target.name;
+  return isQueue(type) ? "Queue" : unexportedText(target, type);
+}
+
+/** A type parameter is shown by its constraint, otherwise by its name if that is a word. */
+function parameterText({ name, reflection }: ReferenceType): string {
+  if (reflection instanceof TypeParameterReflection && reflection.type !== undefined)
+    return typeText(reflection.type);
+  return name.length > 1 ? name : COMPUTED;
 }
 
 function foreignText({ name, typeArguments = [], package: from }: ReferenceType): string {
   if (WRAPPERS.has(name)) return typeText(typeArguments[0]);
-  if (from !== "typescript" || typeArguments.length === 0) return name;
-  return `${name}<${typeArguments.map(typeText).join(", ")}>`;
+  const texts = typeArguments.map(typeText).filter((text) => !/^(any|ArrayBufferLike)$/.test(text));
+  return from !== "typescript" || texts.length === 0 ? name : `${name}<${texts.join(", ")}>`;
 }
 
-function unexportedText(target: DeclarationReflection, argument: SomeType | undefined): string {
-  const passed = PASSED_AS[target.name];
-  if (passed !== undefined) return passed;
+function unexportedText(target: DeclarationReflection, type: ReferenceType): string {
   if (target.children !== undefined) {
     namedUnexported.set(target.name, target);
     return target.name;
   }
   const [signature] = target.signatures ?? [];
-  if (signature !== undefined)
-    return `(${parametersText(signature).join(", ")}) => ${typeText(signature.type)}`;
-  return typeText(
-    ["conditional", "mapped"].includes(target.type?.type ?? "") ? argument : target.type,
-  );
+  if (signature !== undefined) return functionText(signature);
+  // Such a type checks or refines its first argument.
+  return typeText(isComputed(type) ? type.typeArguments?.[0] : target.type);
+}
+
+const functionText = (signature: SignatureReflection): string =>
+  `(${parametersText(signature).join(", ")}) => ${typeText(signature.type)}`;
+
+function keysText(type: SomeType): string {
+  const names = type.type === "query" ? membersOfType(targetOf(type.queryType)?.type) : [];
+  return names.map(({ name }) => `"${name}"`).join(" | ") || "string";
 }
 
 function indexedText({ objectType, indexType }: IndexedAccessType): string {
@@ -130,8 +152,7 @@ type Field = DeclarationReflection | ParameterReflection;
 /** The type of a member or a parameter. That it may be left out is said by its `?`. */
 export function valueText(field: Field): string {
   const [signature] = ("signatures" in field && field.signatures) || [];
-  if (signature !== undefined)
-    return `(${parametersText(signature).join(", ")}) => ${typeText(signature.type)}`;
+  if (signature !== undefined) return functionText(signature);
   const text = typeText(field.type);
   if (!field.flags.isOptional) return text;
   const defined = text.replace(/ \| undefined$|^undefined \| /, "");
@@ -149,11 +170,20 @@ const fieldText = (field: Field): string => `${nameText(field)}: ${valueText(fie
 const parametersText = ({ parameters = [] }: SignatureReflection): readonly string[] =>
   parameters.map(fieldText);
 
-/** A call with its parameters and its result, in several lines if it is long. */
-export function callText(name: string, signature: SignatureReflection): string {
-  const parameters = parametersText(signature);
-  const result = name.startsWith("new ") ? "" : `: ${typeText(signature.type)}`;
-  const line = `${name}(${parameters.join(", ")})${result}`;
-  if (line.length <= 100 || parameters.length === 0) return line;
-  return `${name}(\n${parameters.map((text) => `  ${text},\n`).join("")})${result}`;
+/** The ways to call a function, each with its parameters and its result. */
+export function callsText(name: string, signatures: readonly SignatureReflection[]): string {
+  const differ = new Set(signatures.map(({ type }) => typeText(type))).size > 1;
+  // Braces behind a type of options only narrow these, unless they decide the result.
+  const plain = (parameter: string): string =>
+    differ || name.includes(".")
+      ? parameter
+      : parameter.replace(/(\w+(?:Options|Spec|Place))(?: \| \1)? & \{.*\}$/, "$1");
+  const calls = signatures.map((signature) => {
+    const parameters = parametersText(signature).map(plain);
+    const result = name.startsWith("new ") ? "" : `: ${typeText(signature.type)}`;
+    const line = `${name}(${parameters.join(", ")})${result}`;
+    if (line.length <= 100 || parameters.length === 0) return line;
+    return `${name}(\n${parameters.map((text) => `  ${text},\n`).join("")})${result}`;
+  });
+  return [...new Set(calls)].join("\n");
 }

@@ -1,0 +1,49 @@
+/** Links between the headings of the reference. */
+import { OBJECTS } from "./kinds.js";
+
+/** What the writing of one page must know of all pages. */
+export interface Site {
+  /** The name of the page that is written. */
+  readonly entry: string;
+  /** The page and the anchor of each heading, by its text. */
+  readonly headings: Map<string, string>;
+  /** The type under which a member is described, by where the member is declared. */
+  readonly homes: ReadonlyMap<string, string>;
+}
+
+/** Notes the headings of a page. An anchor that it has twice gets a number, as on GitHub. */
+export function addHeadings(blocks: readonly string[], { entry, headings }: Site): void {
+  const counts = new Map<string, number>();
+  for (const [, text = ""] of blocks.join("\n").matchAll(/^#{2,4} (.+)$/gm)) {
+    const anchor = text.toLowerCase().replaceAll(/\W/g, "");
+    const count = counts.get(anchor) ?? 0;
+    counts.set(anchor, count + 1);
+    headings.set(text, `${entry}.md#${anchor}${count === 0 ? "" : `-${count}`}`);
+  }
+}
+
+/** A name as code, with a link if it has a heading. `Enqueue.enqueue` becomes `queue.enqueue`. */
+export function link(name: string, site: Site, text?: string): string {
+  const [type = "", member] = name.split(".");
+  const methods = Object.values(OBJECTS).map((object) => `${object}.${member}`);
+  const heading = [name, ...methods].find((one) => site.headings.has(one));
+  const target = site.headings.get(heading ?? type);
+  const code = `\`${text ?? heading ?? name}\``;
+  return target === undefined ? code : `[${code}](${target.replace(`${site.entry}.md`, "")})`;
+}
+
+/** Several names with their links. */
+export const links = (names: readonly string[], site: Site): string =>
+  names.map((name) => link(name, site)).join(", ");
+
+/** The types in a text that have headings. */
+export const typesIn = (text: string, { headings }: Site): readonly string[] =>
+  [...new Set(text.match(/\b[A-Z]\w+/g))].filter((name) => headings.has(name));
+
+/** A type as code, with links to the types in it. */
+export function linkedType(text: string, site: Site): string {
+  const [first, ...others] = typesIn(text, site);
+  if (first === undefined) return `\`${text}\``;
+  if (others.length === 0 && !/[{(]/.test(text)) return link(first, site, text);
+  return `\`${text}\` (${links([first, ...others], site)})`;
+}
