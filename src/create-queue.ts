@@ -35,7 +35,7 @@ export interface QueueOptions<
   /** Every job of the app, from `defineJobs`. */
   readonly jobs: M;
   /**
-   * Where the tables are. Give the same place as to `createQueueTables`: a schema of 1 to 63 bytes,
+   * Where the tables are. Give the same values as to `createQueueTables`: a schema of 1 to 63 bytes,
    * a prefix of up to 33.
    * @default { schema: "public", prefix: "queue_" }
    */

@@ -122,7 +122,13 @@ export class FailJob extends Error {
   override readonly name: string = "FailJob";
   declare readonly [BRAND]: "FailJob";
 
-  constructor(message?: string, options?: { readonly cause?: unknown }) {
+  constructor(
+    message?: string,
+    options?: {
+      /** The error that led to the failure. It is stored with the job. @default none */
+      readonly cause?: unknown;
+    },
+  ) {
     super(message, options);
     this[BRAND] = "FailJob";
   }
@@ -296,7 +302,7 @@ export function isQueueError<C extends QueueErrorCode = QueueErrorCode>(
   );
 }
 
-/** Tells the same for an {@link AttemptError}. */
+/** Tells whether `value` is an {@link AttemptError}, and has the given code if there is one. */
 export function isAttemptError<C extends AttemptErrorCode = AttemptErrorCode>(
   value: unknown,
   code?: C,

@@ -224,7 +224,7 @@ export interface JobChanges<N extends string, T> {
    * that and gone on. With `{ anew: true }` it forgets all its steps, and its children that have
    * not succeeded are cancelled and replaced. With `{ from: "charge" }` it does so from that step on.
    *
-   * It takes its old place among the jobs of its ordering key, behind one that has started.
+   * It takes its old position among the jobs of its ordering key, behind one that has started.
    *
    * A job whose parent went on without it runs too, since you have named it: `explainJob` tells that
    * beforehand. These jobs are not requeued:

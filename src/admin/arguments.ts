@@ -75,6 +75,7 @@ export interface OfTenant {
   /**
    * The tenant of the key, or null for none. It is needed if the queue's context names tenants, unless the key is
    * given as it is stored, or its job has `sharedKeys`. An ordering key names no job: for a shared one, write null.
+   * @default none
    */
   readonly tenant?: string | number | null | undefined;
 }

@@ -216,7 +216,7 @@ export interface CheckedName {
   readonly hasHandler: boolean;
   /** How many wait or run. */
   readonly jobs: number;
-  /** How many of them have an earlier shape, and fit once they are lifted. */
+  /** How many of them have an earlier shape, and fit once `changedShape` has converted them. */
   readonly lifted: number;
   /** How many of them have a payload or a context that does not fit. Of user schedules, also those that could enqueue no job. */
   readonly unfit: number;

@@ -57,6 +57,7 @@ const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin(
  * });
  */
 export function createAdmin<const M extends AnyJobs, C = unknown>(options: {
+  /** The app's queue, made by `createQueue`. */
   readonly queue: {
     readonly jobs: M;
     readonly tables: TableNames;

@@ -12,7 +12,7 @@ import type { Cursor, JobsRequest, Selection } from "./sql/list-jobs.js";
 export interface JobSelection {
   /** The state of the jobs. */
   readonly status: JobState;
-  /** Only jobs of this name, even if the registry has no such job. @default any name */
+  /** Only jobs of this name, even if the app no longer defines it. @default any name */
   readonly name?: string | undefined;
   /** Only jobs of this queue. @default any queue */
   readonly queue?: string | undefined;
@@ -36,8 +36,9 @@ export interface JobFilter extends JobSelection {
   readonly after?: string | undefined;
 }
 
-/** Lets editors suggest the names of the registry. Any other name is allowed too. */
+/** Lets editors suggest the names of your jobs. Any other name is allowed too. */
 export interface NamedFilter<N extends string> {
+  /** Only jobs of this name. @default any name */
   readonly name?: N | (string & {}) | undefined;
 }
 

@@ -9,15 +9,15 @@ import { checkInteger, checkNumber, invalidOption, isObject, MAX_NAME_BYTES } fr
  * const timeout: Duration = { minutes: 1, seconds: 30 };
  */
 export interface Duration {
-  /** Days of 24 hours, whatever a calendar or a time zone says. */
+  /** Days of 24 hours, whatever a calendar or a time zone says. @default 0 */
   readonly days?: number | undefined;
-  /** Hours of 60 minutes. */
+  /** Hours of 60 minutes. @default 0 */
   readonly hours?: number | undefined;
-  /** Minutes of 60 seconds. */
+  /** Minutes of 60 seconds. @default 0 */
   readonly minutes?: number | undefined;
-  /** Seconds of 1,000 milliseconds. */
+  /** Seconds of 1,000 milliseconds. @default 0 */
   readonly seconds?: number | undefined;
-  /** Thousandths of a second. */
+  /** Thousandths of a second. @default 0 */
   readonly milliseconds?: number | undefined;
 }
 

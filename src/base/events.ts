@@ -58,7 +58,7 @@ export type QueueEvent =
       readonly forMs: number;
     }
   | {
-      /** The rest is over. */
+      /** The worker sends statements again, after it has let the database sleep. */
       readonly type: "worker.awake";
       readonly workerId: string;
       /** `time`: a poll, or something is due. `use`: this process has used the queue. */

@@ -2,7 +2,7 @@
 import { checkText, refuseUnknownOptions } from "../base/options.js";
 import { QueueError } from "../errors.js";
 
-/** Where the queue's tables are. `createQueueTables` and `createQueue` must get the same place. */
+/** Where the queue's tables are. `createQueueTables` and `createQueue` must get the same values. */
 export interface TablePlace {
   /** The PostgreSQL schema, 1 to 63 bytes. @default "public" */
   readonly schema?: string | undefined;

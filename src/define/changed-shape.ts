@@ -16,7 +16,7 @@ import {
 export interface ShapeChange<From extends Schema, To extends Schema> {
   /** The schema as it was. It may be a `changedShape` itself. */
   readonly from: From;
-  /** The schema as it is now. It must refuse the values that are to be lifted. */
+  /** The schema as it is now. It must refuse the values of the earlier shape. */
   readonly to: To;
   /**
    * Turns what a handler got then into what you would enqueue now. It runs at each attempt, so it
@@ -27,7 +27,7 @@ export interface ShapeChange<From extends Schema, To extends Schema> {
 
 /**
  * Gives the schema `to`, which also reads values that were stored in an earlier shape. Use it as the
- * whole schema of a payload, a result or a message. As a part of another schema it lifts nothing.
+ * whole schema of a payload, a result or a message. As a part of another schema it converts nothing.
  *
  * Only the present shape can be enqueued, and handlers get only that. Stored rows stay as they are.
  *

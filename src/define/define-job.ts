@@ -79,7 +79,7 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    *
    * The parsed payload is stored: with defaults filled in, without unknown keys, and with codecs
    * encoded. If it would not parse to the same value again, the payload is stored as you gave it,
-   * and the worker parses it anew. That is so with a one-way `transform`, an `overwrite`, a codec
+   * and the worker parses it again. That is so with a one-way `transform`, an `overwrite`, a codec
    * that loses something, or a codec of a class other than `Date`, `Map` and `Set`. Do not combine
    * these with a random default: the worker would draw another one.
    *

@@ -40,7 +40,7 @@ export interface ContextOptions<C extends Schema> {
   readonly current?: (() => NoInfer<SchemaInput<C>> | null | undefined) | undefined;
 }
 
-/** The same as a queue keeps it. Handlers get a `C`. */
+/** The option `context`, as a queue keeps it. Handlers get a `C`. */
 export interface JobContext<C = unknown> extends Tenancy<C> {
   readonly current?: (() => unknown) | undefined;
 }

@@ -57,6 +57,7 @@ export interface ChunkStream<Chunk> {
   };
 }
 
+/** How serious a line of a job's log is. */
 export type LogLevel = "debug" | "info" | "warn" | "error";
 
 /**

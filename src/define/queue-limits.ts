@@ -108,7 +108,7 @@ export interface StoredLimit extends LimitOverride {
   readonly perKey?: StoredKeyLimit | undefined;
 }
 
-/** The same for `perKey`. */
+/** The limit of each limit key, as it is read back. */
 export interface StoredKeyLimit extends KeyLimit {
   readonly starts?: StartLimit | undefined;
 }

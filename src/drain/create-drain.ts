@@ -50,6 +50,7 @@ interface DrainParts<
       | "addInstrumentation"
     >,
     Hooks<TxOf<DB>, C, D, N> {
+  /** The app's queue, made by `createQueue`. */
   readonly queue: WorkerQueue<M, S, C> & SchedulerOptions<M>["queue"];
   /** The schedules to run, as `createScheduler` takes them. @default none */
   readonly schedules?: Schedules<NoInfer<M>> | undefined;

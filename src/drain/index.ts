@@ -1,4 +1,8 @@
-/** Public entry "drizzle-queue/drain": runs jobs where no process lives long. */
+/**
+ * Public entry "drizzle-queue/drain": runs jobs where no process lives long.
+ *
+ * @packageDocumentation
+ */
 
 export { type NodeRequest, type NodeResponse, nodeListener } from "../base/node-listener.js";
 export {

@@ -121,7 +121,7 @@ export interface Enqueue<M extends JobMap, C = never> {
    * Makes a query that adds a job, for `db.batch([…])`. So a job and your own writes are one
    * transaction on drivers that have no other, such as Neon's over HTTP.
    *
-   * The answer of the batch has, in its place, the driver's own result, with a row of `id` and
+   * The answer of the batch has, at its position, the driver's own result, with a row of `id` and
    * `created`. If the job's idempotency key belongs to another input, the batch is rejected, and
    * nothing is written. Jobs of a queue that refuses enqueues when its backlog is full are refused:
    * use `enqueueNow`.

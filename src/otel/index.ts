@@ -1,3 +1,7 @@
-/** Public entry "drizzle-queue/otel": traces and metrics for OpenTelemetry. */
+/**
+ * Public entry "drizzle-queue/otel": traces and metrics for OpenTelemetry.
+ *
+ * @packageDocumentation
+ */
 export { observeBacklogs } from "./meters.js";
 export { type OpenTelemetryOptions, openTelemetry } from "./open-telemetry.js";

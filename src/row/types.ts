@@ -31,9 +31,9 @@ export interface StoredError extends StoredCause {
   readonly attempt: number;
   /** ISO 8601, by the database's clock. */
   readonly at: string;
-  /** When the attempt was claimed, in the same form. Missing if a worker of 0.1.0 wrote the error. */
+  /** When the attempt was claimed, in the same form. Missing if an older worker wrote the error. */
   readonly startedAt?: string | undefined;
-  /** The id of the worker that made the attempt. Missing if a worker of 0.1.0 wrote the error. */
+  /** The id of the worker that made the attempt. Missing if an older worker wrote the error. */
   readonly worker?: string | undefined;
   /** The step that threw it. Missing if an older worker wrote the error. */
   readonly step?: string | undefined;
@@ -53,7 +53,7 @@ export interface Progress {
   readonly note?: string | undefined;
 }
 
-/** The same as it is stored in the job's row. */
+/** A job's {@link Progress}, as it is stored in its row. */
 export interface StoredProgress extends Progress {
   /** The lease version of the attempt that has reported it. */
   readonly run: number;

@@ -1,4 +1,8 @@
-/** Public entry "drizzle-queue/scheduler": enqueues jobs at recurring times. */
+/**
+ * Public entry "drizzle-queue/scheduler": enqueues jobs at recurring times.
+ *
+ * @packageDocumentation
+ */
 
 export {
   createScheduler,

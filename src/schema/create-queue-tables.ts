@@ -53,7 +53,7 @@ const isQueueTable = (value: unknown): boolean => created.has(value as object);
  * Defines the queue's tables in a PostgreSQL schema, or with a prefix, of your choice.
  *
  * Export every part by itself, `queueSchema` too: drizzle-kit sees only the direct exports of a
- * schema file. Give the same place to `createQueue`, as `tables`.
+ * schema file. Give the same values to `createQueue`, as `tables`.
  *
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown, or a name is empty, too long, or
  * holds a NUL, a double quote or a backslash.

@@ -25,7 +25,7 @@ import {
   type Text,
 } from "./portable-columns.js";
 
-/** The type of `kind` as 0.2.0 has released it, so that programs keep compiling. Rows of the other two kinds are the worker's own. */
+/** The kind of a step, as the column `kind` holds it. Rows of two further kinds are the worker's own, and are left out so that programs keep compiling. */
 export type ReleasedKind = Exclude<StepKind, "retry" | "error">;
 
 /** The columns of the steps table, in terms of the app's own drizzle-orm. */

@@ -1,4 +1,8 @@
-/** Public entry "drizzle-queue/testing": for the tests of apps. */
+/**
+ * Public entry "drizzle-queue/testing": for the tests of apps.
+ *
+ * @packageDocumentation
+ */
 
 export {
   createTestSteps,

@@ -41,6 +41,7 @@ export interface RunHandlerOptions<
   C = unknown,
   D = unknown,
 > extends Hooks<TxOf<DB>, C, D, N> {
+  /** The app's queue, made by `createQueue`. */
   readonly queue: WorkerQueue<M, S, C>;
   /** The name of the job. */
   readonly name: N;

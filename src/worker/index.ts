@@ -1,4 +1,8 @@
-/** Public entry "drizzle-queue/worker": runs jobs. */
+/**
+ * Public entry "drizzle-queue/worker": runs jobs.
+ *
+ * @packageDocumentation
+ */
 
 export type { Duration } from "../base/duration.js";
 export { type ConsoleLogger, logEvents, type PinoLogger } from "../base/logging.js";

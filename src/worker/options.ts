@@ -47,7 +47,7 @@ export interface WorkerSettings {
   /**
    * Lets a database sleep that is billed by the hour (scale to zero), such as Neon's. A worker that has had nothing to
    * do for half a minute sends no statement until the next job is due, until it is notified, or until the next poll:
-   * these are so far apart, from a second to a day. @default it never rests
+   * these are so far apart, from a second to a day. @default the worker keeps polling
    */
   readonly letDatabaseSleep?: Duration | undefined;
   /**
@@ -104,13 +104,14 @@ export interface WorkerOptions<
   D = unknown,
 > extends WorkerSettings,
     Hooks<TxOf<DB>, C, D, N> {
+  /** The app's queue, made by `createQueue`. */
   readonly queue: WorkerQueue<M, S, C>;
   /**
    * The app's Drizzle database. `commit` uses its pool. The worker opens connections of its own,
    * with the same options.
    */
   readonly db: DB;
-  /** The names of the jobs to run, one or more. @default every job of the registry */
+  /** The names of the jobs to run, one or more. @default every job of the queue */
   readonly only?: readonly N[] | undefined;
   /**
    * One handler for each job that this worker runs: a function, or `{ batch: { max }, run }`.

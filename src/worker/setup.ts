@@ -20,6 +20,7 @@ export interface WorkerSetup<
   C = unknown,
   D = unknown,
 > extends Hooks<TxOf<DB>, C, D, keyof M & string> {
+  /** The app's queue, made by `createQueue`. */
   readonly queue: Queue<M, S, never, C>;
   /** The app's Drizzle database. */
   readonly db: DB;

@@ -28,8 +28,8 @@ import { lockedItems, tellOfCancelled } from "../sql/change-jobs.js";
  * - `gave_up`: its function took further steps after a failure and then gave up, as a saga does. Or
  *   it was cancelled, and has had its `whenCancelled` job. It would go on as if the steps that were
  *   undone still held.
- * - `replaced`: its parent began anew, and enqueues another job in its place.
- * - `keys_taken`: it cannot begin anew, since it may have undone children that are done under an
+ * - `replaced`: its parent has started over, and enqueues another job instead.
+ * - `keys_taken`: it cannot start over, since it may have undone children that are done under an
  *   idempotency key. These would not run again.
  * - `no_such_step`: the job has no step of the name in `from`.
  * - `outdated`: the job is debounced, and there is or was a later job of its ordering key. Its data

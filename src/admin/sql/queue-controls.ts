@@ -100,7 +100,7 @@ export interface StoredWorker {
   readonly startedAt: Date;
   /**
    * When it last refreshed its row, which it does every ten seconds. If it lets the database sleep: now, as long as it
-   * may rest.
+   * may stay idle.
    */
   readonly seenAt: Date;
   /** Whether that was in the last 30 seconds. A killed worker stays listed for an hour or more. */

@@ -141,7 +141,7 @@ export type Handlers<
   readonly [K in N]: Handler<M[K], K, Tx, M, S, X>;
 };
 
-/** The same as {@link defineHandlers} gives them. A test may call them without `defer`, `log` and `output`, which 0.2.0 did not have. */
+/** The handlers that {@link defineHandlers} returns. A test may call them without `defer`, `log` and `output`. */
 export type DefinedHandlers<
   M extends JobMap,
   Tx,

@@ -30,7 +30,7 @@ export interface Retention {
   readonly journal?: "keep" | Duration | undefined;
   /** Failed jobs. A key of such a job is free again once its row is gone. @default { days: 30 } */
   readonly failed?: "keep" | Duration | undefined;
-  /** Cancelled jobs, the same. @default { days: 30 } */
+  /** Cancelled jobs. Their keys are free again once their rows are gone. @default { days: 30 } */
   readonly cancelled?: "keep" | Duration | undefined;
   /**
    * Processed keys: how long a key stays taken after its job was done. It is

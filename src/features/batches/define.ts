@@ -19,7 +19,7 @@ export interface BatchJob<D = JobDefinition, N extends string = string> {
   /** The payload, parsed by its schema. */
   readonly payload: PayloadOutput<D>;
   readonly job: HandlerJob<N>;
-  /** Its place in `jobs`, from 0. */
+  /** Its position in `jobs`, from 0. */
   readonly index: number;
   /**
    * Aborted when this job must end, though others of the batch may go on. Its `reason` says why.
@@ -109,6 +109,7 @@ export interface BatchHandler<D, N extends string, Tx, X = unknown> {
      */
     readonly per?: readonly FieldOfContext<X>[] | undefined;
   } & WithoutOutput<D>;
+  /** Does the work of one batch. */
   readonly run: (
     context: BatchContext<D, N, Tx, OnlyContext<X>> & X,
   ) => BatchResults<D> | Promise<BatchResults<D>> | KeepLiterals<D>;

@@ -63,7 +63,7 @@ export type CancelledJob<P = unknown> = {
   readonly payload: P;
   /** Whether a worker had claimed the job. If not, its handler has never run. */
   readonly hasStarted: boolean;
-  /** Whether its parent began anew, and enqueues another job in its place. */
+  /** Whether its parent has started over, and enqueues another job instead. */
   readonly isReplaced: boolean;
   /** The steps that were done, in the order of their ends. Sleeps and waits for messages are left out. */
   readonly steps: readonly DoneStep[];

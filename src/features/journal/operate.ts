@@ -31,23 +31,23 @@ import { newestTagged, tagValues } from "../tags/sql.js";
 
 /** Which entries of the journal to list. */
 export interface JournalFilter extends OfTenant {
-  /** Only the job with this id. */
+  /** Only the job with this id. @default any job */
   readonly id?: number | undefined;
-  /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. */
+  /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. @default any name */
   readonly name?: string | undefined;
-  /** Only jobs with this idempotency key. A key of several parts is their JSON text. Needs `name`. */
+  /** Only jobs with this idempotency key. A key of several parts is their JSON text. Needs `name`. @default any key */
   readonly idempotencyKey?: string | undefined;
-  /** Only jobs that ended before this time. */
+  /** Only jobs that ended before this time. @default any time */
   readonly before?: Date | undefined;
-  /** The `next` of the page before. */
+  /** The `next` of the page before. @default the first page */
   readonly after?: string | null | undefined;
   /** How many at most: 1 to 1,000. @default 50 */
   readonly limit?: number | undefined;
 }
 
-/** The same, with tags of the type `T`. */
+/** A {@link JournalFilter} that may also name tags. */
 interface TaggedFilter<T = TagFilter> extends JournalFilter {
-  /** Only jobs with all of these tags. Then the job that was enqueued last comes first. Must not be undefined. */
+  /** Only jobs with all of these tags. Then the job that was enqueued last comes first. Must not be undefined. @default any tags */
   readonly tags?: T;
 }
 

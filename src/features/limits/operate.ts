@@ -51,9 +51,9 @@ export interface LimitTarget {
 
 /** Which overrides or holds are listed. */
 export interface LimitFilter {
-  /** @default any queue */
+  /** Only those of this queue. @default any queue */
   readonly queue?: string | undefined;
-  /** Undefined is refused. @default whole queues and all limit keys */
+  /** Only those of this limit key. Undefined is refused. @default whole queues and all limit keys */
   readonly limitKey?: JobKey;
   /** How many are listed: 1 to 100,000. @default 1_000 */
   readonly limit?: number | undefined;

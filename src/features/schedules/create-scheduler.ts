@@ -45,6 +45,7 @@ export interface SchedulerQueue<M extends JobMap> {
 
 /** What {@link createScheduler} takes. */
 export interface SchedulerOptions<M extends JobMap> {
+  /** The app's queue, made by `createQueue`. */
   readonly queue: SchedulerQueue<M>;
   /**
    * The app's Drizzle database. The scheduler takes a connection of its pool for each transaction.

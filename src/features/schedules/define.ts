@@ -146,7 +146,7 @@ export type ScheduleOf<M extends JobMap, N extends keyof M & string> = ScheduleS
 
 /** When to enqueue a job, and how. */
 export interface ScheduleSettings<N extends string> extends ScheduleRules {
-  /** The job's name in the registry. */
+  /** The name of the job to enqueue. */
   readonly job: N;
   /**
    * A cron pattern: minute, hour, day of the month, month, day of the week, such as `"30 2 * *
@@ -173,7 +173,7 @@ export interface ScheduleSettings<N extends string> extends ScheduleRules {
    * code; for a user schedule, the context that an enqueue would get in its place
    */
   readonly context?: unknown;
-  /** @default the settings of the job's definition */
+  /** The options with which each job is enqueued. @default the settings of the job's definition */
   readonly options?: OccurrenceOptions | undefined;
 }
 

@@ -221,13 +221,13 @@ export const isOverdue = (
 
 /** Which user schedules to list. `tenant` without a key means all of that tenant, for which those of others are read too. */
 export interface UserScheduleFilter extends OfTenant {
-  /** Only those of this job, also under its `earlierNames`. */
+  /** Only those of this job, also under its `earlierNames`. @default any job */
   readonly name?: string | undefined;
-  /** Only those with this key. A key of several parts is their JSON text. */
+  /** Only those with this key. A key of several parts is their JSON text. @default any key */
   readonly key?: string | undefined;
   /** Only those that error, or were due more than ten minutes ago. @default false */
   readonly stuck?: boolean | undefined;
-  /** The last schedule of the page before. Not together with `stuck`. */
+  /** The last schedule of the page before. Not together with `stuck`. @default the first page */
   readonly after?: Pick<StoredUserSchedule, "name" | "key"> | undefined;
   /** How many at most: 1 to 1,000. @default 50 */
   readonly limit?: number | undefined;

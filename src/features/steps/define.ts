@@ -15,16 +15,17 @@ type AnyPromise = Pick<Promise<unknown>, typeof Symbol.toStringTag>;
 
 /** Another name for a step, where two of one name would be taken in one run: 1 to 1,024 bytes. */
 export interface StepName {
+  /** The name of the step. @default the job's name, or the message's name and key */
   readonly as?: string | undefined;
 }
 
 /** When a wait for a message gives up: after a time such as `{ days: 7 }`, or at `until`. */
 export interface WaitTime extends Duration {
-  /** At most ten years from now. It cannot stand beside a length of time. */
+  /** When to give up, at most ten years from now. Not together with a length of time. @default none */
   readonly until?: Date | undefined;
 }
 
-/** What can be said of a job that a step enqueues, beside another name for the step. */
+/** The options of `step.job` and `step.jobs`: those of an enqueue, and another name for the step. */
 export interface ChildOptions<C = never> extends EnqueueOptions<C>, StepName {}
 
 /** How a job ended that `step.jobs` has enqueued; `deleted`: its row is gone, and nothing says that it was done. */

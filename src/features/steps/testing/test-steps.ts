@@ -89,7 +89,7 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
    */
   endJob<N extends keyof M & string>(name: N, ...result: ResultOf<M[N]>): void;
   /**
-   * Has it fail for good.
+   * Fails a job that a step has enqueued, for good: the first one of this name that is open.
    *
    * @param error What its handler throws, or the message of that. The step gets its `code` and its causes.
    */
