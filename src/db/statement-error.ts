@@ -15,7 +15,7 @@ interface ServerError extends Error {
 
 /** Follows the server's words when it refuses the app's role one of the queue's tables. */
 export const ROLE_REMEDY =
-  ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the least it needs: see docs/row-level-security.md of drizzle-queue.";
+  ". If the transaction sets a role, call the queue before `set local role` or after `reset role`, or grant that role the least it needs: see docs/tenants.md#enqueue-under-a-tenants-role of drizzle-queue.";
 
 /**
  * Turns the error of a statement into one that a logger can print: without the payload and the SQL

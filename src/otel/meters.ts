@@ -16,7 +16,7 @@ export const QUEUE = "messaging.destination.name";
 type Count = Pick<Counter, "add">;
 type Timing = Pick<Histogram, "record">;
 
-/** What is counted and measured. docs/events.md lists it. */
+/** What is counted and measured. docs/monitoring.md lists it. */
 export interface Meters {
   readonly sent: Count;
   readonly sendDuration: Timing;

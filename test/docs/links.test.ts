@@ -60,12 +60,24 @@ test("the README and the decisions keep to their length", () => {
   expect(tooLong.map(({ path }) => path)).toEqual([]);
 });
 
-test("every decision that the source cites is there", () => {
+/** The first group of each match in the files of src/. */
+function foundInSource(pattern: RegExp): readonly string[] {
   const folder = join(projectFolder, "src");
-  const cited = readdirSync(folder, { recursive: true, encoding: "utf8" })
+  return readdirSync(folder, { recursive: true, encoding: "utf8" })
     .filter((name) => name.endsWith(".ts"))
-    .flatMap((name) => [...readFileSync(join(folder, name), "utf8").matchAll(/ADR (\d+)/g)])
-    .map(([, number]) => number);
+    .flatMap((name) => [...readFileSync(join(folder, name), "utf8").matchAll(pattern)])
+    .map(([, found]) => found ?? "");
+}
+
+test("every page and heading that a message or a comment of the source names is there", () => {
+  const named = foundInSource(/\b(docs\/[\w/-]+\.md(?:#[\w-]+)?)/g);
+  const text = named.map((target) => `[link](${target})`).join("\n");
+  expect(brokenLinks({ path: "src", text })).toEqual([]);
+  expect(named.some((target) => target.includes("#"))).toBe(true);
+});
+
+test("every decision that the source cites is there", () => {
+  const cited = foundInSource(/ADR (\d+)/g);
   const known = pages.map(({ path }) => /^docs\/adr\/(\d{4})-/.exec(path)?.[1]);
   expect(cited.filter((number) => !known.includes(number))).toEqual([]);
   expect(new Set(cited).size).toBeGreaterThan(2);

@@ -89,6 +89,48 @@ test("docs/state-machine.md names no state and no column that is not there", () 
   expect(changed.length).toBeGreaterThan(10);
 });
 
+const count = (value: number): string => value.toLocaleString("en-US");
+const bytes = (value: number): string => `${count(value)} bytes`;
+const kib = (value: number): string => `${value / 2 ** 10} KiB`;
+const mib = (value: number): string => `${value / 2 ** 20} MiB`;
+const days = (value: number): string => `${value} days`;
+
+test.each([
+  ["a payload", "create-queue.ts", "MAX_PAYLOAD_BYTES", mib],
+  ["a [context]", "define/job-context.ts", "MAX_CONTEXT_BYTES", kib],
+  ["nesting", "define/json-value.ts", "MAX_DEPTH", count],
+  ["all jobs of one `enqueueMany`", "enqueue/prepare-job.ts", "MAX_ENQUEUE_BATCH_LENGTH", count],
+  ["the name of a job", "base/options.ts", "MAX_NAME_BYTES", bytes],
+  ["an idempotency key", "define/tenant.ts", "MAX_KEY_BYTES", bytes],
+  ["[tags]", "features/tags/define.ts", "MAX_TAGS", count],
+  ["the value of a tag", "features/tags/define.ts", "MAX_TAG_BYTES", bytes],
+  ["`max` of a", "engine/attempt/handlers.ts", "MOST_TOGETHER", count],
+  ["steps and waits", "features/steps/step-rules.ts", "MOST_STEPS", count],
+  ["jobs in one `step.jobs`", "features/steps/children.ts", "MOST_CHILDREN", count],
+  ["the results of one", "features/steps/children-sql.ts", "MAX_RESULTS_BYTES", mib],
+  ["caught errors", "features/steps/step-errors.ts", "MOST_ERRORS", count],
+  ["the values of steps", "features/steps/cancelled-sql.ts", "MAX_VALUES_BYTES", mib],
+  ["how long a message", "features/steps/worker.ts", "MESSAGE_DAYS", days],
+  ["output |", "features/output/chunk-list.ts", "MOST_CHUNKS", count],
+  ["output |", "features/output/chunk-list.ts", "MOST_BYTES", mib],
+  ["the log", "features/output/log-lines.ts", "MOST_BYTES", mib],
+  ["one line of the log", "features/output/log-lines.ts", "MOST_LENGTH", count],
+  ["the note of a", "features/progress/worker.ts", "MAX_NOTE_LENGTH", count],
+  ["`running` of a queue", "define/queue-limits.ts", "HIGHEST_LIMIT", count],
+  ["a cron pattern", "features/schedules/cron-pattern.ts", "MAX_CRON_BYTES", bytes],
+  ["jobs that one action", "dashboard/act.ts", "MAX_LISTED", count],
+] as const)("docs/limits.md has for %s the limit of %s: %s", (what, path, name, written) => {
+  const rows = readPage("docs/limits.md").text.split("\n");
+  const [, , limit] = rows.find((row) => row.startsWith(`| ${what}`))?.split("|") ?? [];
+  expect(limit).toMatch(new RegExp(` ${written(constant(`src/${path}`, name))}(?!,?\\d)`));
+});
+
+/** The value of a constant that is written as a number, or as a product of numbers. */
+function constant(path: string, name: string): number {
+  const [, product = "NaN"] = new RegExp(`const ${name} = (.+);`).exec(parse(path).text) ?? [];
+  return product.split("*").reduce((all, factor) => all * Number(factor.replaceAll("_", "")), 1);
+}
+
 const byType = (a: { type: string | undefined }, b: { type: string | undefined }): number =>
   String(a.type) < String(b.type) ? -1 : 1;
 
