@@ -16,7 +16,7 @@ const answer = defineJob({
   output: chunk,
   maxAttempts: 5,
   retryIf: (error) => !APICallError.isInstance(error) || error.isRetryable,
-  leaseMs: 2_000, // so that you need not wait after a kill; give a real app 10 s or more
+  lease: { seconds: 2 }, // so that you need not wait after a kill; give a real app 10 s or more
 });
 
 export const queue = createQueue({

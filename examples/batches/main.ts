@@ -8,7 +8,7 @@
  */
 
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -22,7 +22,7 @@ const translations = pgTable("translations", {
 
 const translate = defineJob({
   payload: z.object({ id: z.int(), text: z.string() }),
-  backoff: fixed({ delayMs: 50 }),
+  backoff: { milliseconds: 50 },
   maxAttempts: 2,
 });
 const queue = createQueue({ jobs: defineJobs({ translate }) });

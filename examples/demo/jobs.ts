@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, exponential } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { z } from "zod";
 
 /** The reports that one can ask for. */
@@ -26,12 +26,17 @@ export const jobs = defineJobs({
     // Two people who ask for the same report get one job.
     idempotencyKey: ({ airport, kind }) => [airport, kind],
     // Short, so that one need not wait long to see a killed worker's jobs come back.
-    leaseMs: 3_000,
-    timeoutMs: 30_000,
+    lease: { seconds: 3 },
+    timeout: { seconds: 30 },
     maxAttempts: 5,
-    backoff: exponential({ baseMs: 500, maxMs: 10_000 }),
+    backoff: { base: { milliseconds: 500 }, max: { seconds: 10 } },
   }),
-  publish: defineJob({ payload: z.void(), result: publication, priority: 0, leaseMs: 3_000 }),
+  publish: defineJob({
+    payload: z.void(),
+    result: publication,
+    priority: 0,
+    lease: { seconds: 3 },
+  }),
 });
 
 export const queue = createQueue({

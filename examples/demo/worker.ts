@@ -61,7 +61,7 @@ function tell(message: WorkerMessage): void {
 }
 
 async function stop(): Promise<void> {
-  await worker.stop({ gracePeriodMs: 5_000 });
+  await worker.stop({ gracePeriod: { seconds: 5 } });
   await db.$client.end();
   if (process.connected) process.disconnect();
 }

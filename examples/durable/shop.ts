@@ -1,5 +1,5 @@
 import { integer, pgTable, text, uuid } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { z } from "zod";
 
 export const orders = pgTable("orders", { id: integer().primaryKey(), status: text().notNull() });
@@ -14,8 +14,8 @@ export const invoices = pgTable("invoices", { orderId: integer().notNull() });
 const settings = {
   payload: z.object({ orderId: z.int() }),
   // Short, so that the jobs of a killed worker come back soon.
-  leaseMs: 2_000,
-  backoff: fixed({ delayMs: 100 }),
+  lease: { seconds: 2 },
+  backoff: { milliseconds: 100 },
 };
 
 export const queue = createQueue({

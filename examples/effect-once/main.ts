@@ -8,7 +8,7 @@
 
 import { eq, sql } from "drizzle-orm";
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -24,7 +24,7 @@ const jobs = defineJobs({
   pay: defineJob({
     payload: z.object({ invoice: z.string(), to: z.string(), amount: z.number().int() }),
     idempotencyKey: ({ invoice }) => invoice,
-    backoff: fixed({ delayMs: 50 }),
+    backoff: { milliseconds: 50 },
   }),
 });
 const queue = createQueue({ jobs });

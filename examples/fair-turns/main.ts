@@ -61,4 +61,4 @@ for (const tenant of ["bakery", "florist"]) {
 
 for (const { key, running, waiting } of await createAdmin({ queue }).listFullKeys(db))
   console.log(`${key}: ${running} jobs run, ${waiting} wait`);
-await worker.stop({ gracePeriodMs: 0 });
+await worker.stop({ gracePeriod: { seconds: 0 } });

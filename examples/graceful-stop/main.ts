@@ -2,7 +2,7 @@
  * Stopping a worker: what runs may finish, what has not started goes back.
  *
  * A real program stops on a signal:
- * `process.on("SIGTERM", () => worker.stop({ gracePeriodMs: 30_000 }))`, since a second signal would end a process that no longer listens.
+ * `process.on("SIGTERM", () => worker.stop({ gracePeriod: { seconds: 30 } }))`, since a second signal would end a process that no longer listens.
  */
 import { once } from "node:events";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
@@ -50,7 +50,7 @@ await queue.enqueueNow(db, "polite", {});
 console.log("Two handlers run, one job waits.");
 
 const startedAt = performance.now();
-const stopped = worker.stop({ gracePeriodMs: 300 });
+const stopped = worker.stop({ gracePeriod: { milliseconds: 300 } });
 finish.abort();
 const done = await events.next("job.done");
 console.log(`${done.jobName}: was let finish`);

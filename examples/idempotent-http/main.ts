@@ -8,7 +8,7 @@
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -34,7 +34,7 @@ const jobs = defineJobs({
   charge: defineJob({
     payload: z.object({ invoice: z.string() }),
     idempotencyKey: ({ invoice }) => invoice,
-    backoff: fixed({ delayMs: 50 }),
+    backoff: { milliseconds: 50 },
   }),
 });
 const queue = createQueue({ jobs });

@@ -8,7 +8,7 @@ import {
   InMemorySpanExporter,
   SimpleSpanProcessor,
 } from "@opentelemetry/sdk-trace-base";
-import { createQueue, defineJob, defineJobs, fixed } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
@@ -26,7 +26,7 @@ trace.setGlobalTracerProvider(
 
 const welcome = defineJob({
   payload: z.object({ name: z.string() }),
-  backoff: fixed({ delayMs: 0 }),
+  backoff: { seconds: 0 },
 });
 const events = nextEvent();
 const queue = createQueue({

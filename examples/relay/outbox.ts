@@ -1,4 +1,4 @@
-import { createQueue, defineJob, defineJobs, exponential } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { defineHandlers } from "drizzle-queue/worker";
 import { z } from "zod";
 import type { Broker } from "./broker.js";
@@ -17,10 +17,10 @@ const relay = defineJob({
   orderingKey: ({ key }) => key,
   holdKeyWhenFailed: true,
   // A broker whose disk is full neither confirms nor refuses.
-  timeoutMs: 30_000,
+  timeout: { seconds: 30 },
   // These attempts outlast about three days without a broker.
   maxAttempts: 10_000,
-  backoff: exponential({ baseMs: 100, maxMs: 30_000 }),
+  backoff: { base: { milliseconds: 100 }, max: { seconds: 30 } },
 });
 
 /** The outbox: enqueue an event in the transaction that makes it true. */

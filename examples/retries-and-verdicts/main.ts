@@ -1,7 +1,7 @@
 /** How an attempt can end: done, retried, not worth a retry, failed for good, or later. */
 
 import { asc } from "drizzle-orm";
-import { createQueue, defineJob, defineJobs, exponential, FailJob, SnoozeJob } from "drizzle-queue";
+import { createQueue, defineJob, defineJobs, FailJob, SnoozeJob } from "drizzle-queue";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -11,7 +11,11 @@ import { openExample } from "../support/open-example.js";
 class BadRequest extends Error {}
 
 const payload = z.object({});
-const retry = { payload, backoff: exponential({ baseMs: 20, maxMs: 200 }), maxAttempts: 3 };
+const retry = {
+  payload,
+  backoff: { base: { milliseconds: 20 }, max: { milliseconds: 200 } },
+  maxAttempts: 3,
+};
 
 const jobs = defineJobs({
   succeedsAtTheThird: defineJob(retry),
@@ -22,7 +26,7 @@ const jobs = defineJobs({
   }),
   failsForGood: defineJob(retry),
   waitsForItsTurn: defineJob(retry),
-  takesTooLong: defineJob({ ...retry, timeoutMs: 50, maxAttempts: 1 }),
+  takesTooLong: defineJob({ ...retry, timeout: { milliseconds: 50 }, maxAttempts: 1 }),
 });
 const queue = createQueue({ jobs });
 
@@ -49,7 +53,7 @@ const worker = createWorker({
       throw new FailJob("the account was closed");
     },
     waitsForItsTurn: () => {
-      if (snoozed++ < 2) throw new SnoozeJob({ delayMs: 20 });
+      if (snoozed++ < 2) throw new SnoozeJob({ delay: { milliseconds: 20 } });
     },
     takesTooLong: ({ signal }) =>
       new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason))),

@@ -55,3 +55,19 @@ test("the dashboard does the same, and shows a limit key as text", async () => {
   const reset = await browser.post("", { action: "reset-limit", name: "llm" });
   expect(reset.text).not.toContain("Limit key");
 });
+
+test.each([
+  ["9/250ms", 250],
+  ["9/30s", 30_000],
+  ["9/5m", 300_000],
+  ["9/2h", 7_200_000],
+  ["9/1d", 86_400_000],
+])("the rate %s has a period of %i ms", async (rate, perMs) => {
+  await run("set-limit", "llm", "--starts", rate, "--per-key-starts", rate);
+  const text = `9 starts in ${perMs} ms`;
+  expect((await run("reset-limit", "llm")).output).toContain(`${text}, of each key ${text}`);
+});
+
+test("a rate with an unknown unit is refused", async () => {
+  expect(await run("set-limit", "llm", "--starts", "9/1min")).toMatchObject({ code: 2 });
+});

@@ -119,7 +119,7 @@ export const handlersOf = (
       await sleep(150 + ((n * 53) % 400));
       if (n < 1_000) return;
       if (context.tenant === "initech")
-        throw new SnoozeJob({ delayMs: 600_000, holds: "limitKey" });
+        throw new SnoozeJob({ delay: { minutes: 10 }, holds: "limitKey" });
       await pictured;
     },
   });

@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import type { Duration } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { createWorker } from "drizzle-queue/worker";
@@ -70,7 +71,7 @@ export async function fill(db: Database): Promise<Scene> {
   const running = [scheduler, await start(), await start()];
   await admin.setLimit(db, { queue: "sync", limitKey: "acme" }, { running: 5 });
   await enqueue(db, "sync-contacts", { from: 1_000, counts: [240, 31, 12] });
-  await enqueue(db, "send-email", { from: 300, counts: [12, 9, 4], delayMs: 3_600_000 });
+  await enqueue(db, "send-email", { from: 300, counts: [12, 9, 4], delay: { hours: 1 } });
   await run(["waiting", "running"]);
   return {
     reports,
@@ -85,12 +86,12 @@ export async function fill(db: Database): Promise<Scene> {
 async function enqueue(
   db: Database,
   name: "send-email" | "sync-contacts",
-  { from, counts, delayMs = 0 }: { from: number; counts: readonly number[]; delayMs?: number },
+  { from, counts, delay }: { from: number; counts: readonly number[]; delay?: Duration },
 ): Promise<void> {
   let n = from;
   for (let round = 0; round < Math.max(...counts); round++)
     for (const tenant of TENANTS.filter((_, nth) => round < (counts[nth] ?? 0)))
-      await queue.enqueueNow(db, name as "send-email", { n: n++ }, { ...of(tenant), delayMs });
+      await queue.enqueueNow(db, name as "send-email", { n: n++ }, { ...of(tenant), delay });
 }
 
 async function runReport(db: Database, topic: string, fate: Fate): Promise<number> {

@@ -65,8 +65,8 @@ export const worker = createWorker({ queue, db, handlers });
 export const { start, stop } = worker;
 await start();
 await untilHandled;
-await stop({ gracePeriodMs: 10_000 });
-export const drain = createDrain({ queue, db, handlers, maxDurationMs: 10_000 });
+await stop({ gracePeriod: { seconds: 10 } });
+export const drain = createDrain({ queue, db, handlers, maxDuration: { seconds: 10 } });
 export const { now } = drain;
 
 export const admin = createAdmin({ queue });

@@ -8,5 +8,5 @@ const worker = createWorker({ queue, db, handlers, instrumentation: logEvents(co
 await worker.start();
 
 await Promise.race([once(process, "SIGTERM"), once(process, "SIGINT")]);
-await worker.stop({ gracePeriodMs: 25_000 }); // your platform must wait longer before it kills the process
+await worker.stop({ gracePeriod: { seconds: 25 } }); // your platform must wait longer before it kills the process
 await db.$client.end();

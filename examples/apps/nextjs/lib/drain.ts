@@ -8,6 +8,6 @@ export const drain = createDrain({
   queue,
   db,
   handlers,
-  maxDurationMs: 50_000,
+  maxDuration: { seconds: 50 },
   authorize: ({ headers }) => headers.get("authorization") === `Bearer ${process.env.CRON_SECRET}`,
 });

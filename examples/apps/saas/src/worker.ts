@@ -17,5 +17,5 @@ serve({ fetch: probes.fetch, port: env.PROBE_PORT }, ({ port }) =>
 );
 
 await Promise.race([once(process, "SIGTERM"), once(process, "SIGINT")]);
-await worker.stop({ gracePeriodMs: 25_000 }); // your platform must wait longer before it kills the process
+await worker.stop({ gracePeriod: { seconds: 25 } }); // your platform must wait longer before it kills the process
 process.exit(); // a stuck handler would keep the process open

@@ -1,4 +1,4 @@
 import { drain } from "@/lib/drain";
 
-export const maxDuration = 60; // seconds; keep maxDurationMs of the drain below it
+export const maxDuration = 60; // seconds; keep the drain's own maxDuration below it
 export const GET = drain;

@@ -5,7 +5,10 @@ import { setup } from "../../worker-setup.js";
 import { tenants } from "../accounts/schema.js";
 
 /** With null, a tenant has the limits that are in the code. */
-const webhookLimits = { free: null, pro: { running: 10, starts: { count: 50, perMs: 1_000 } } };
+const webhookLimits = {
+  free: null,
+  pro: { running: 10, starts: { count: 50, per: { seconds: 1 } } },
+};
 
 export const handlers = handlersFor(setup, {
   applyPlan: ({ payload: { tenant, plan }, commit }) =>

@@ -18,8 +18,8 @@ export const handlers = handlersFor(setup, {
     await answer.body?.cancel();
     if (answer.status === 429) {
       const seconds = Number(answer.headers.get("retry-after")) || 60;
-      const delayMs = Math.min(Math.max(seconds, 1), 3_600) * 1_000;
-      throw new SnoozeJob({ delayMs, holds: "limitKey" }); // this tenant's other webhooks wait too
+      const delay = { seconds: Math.min(Math.max(seconds, 1), 3_600) };
+      throw new SnoozeJob({ delay, holds: "limitKey" }); // this tenant's other webhooks wait too
     }
     if (!answer.ok) throw new Error(`HTTP ${answer.status}`);
   },

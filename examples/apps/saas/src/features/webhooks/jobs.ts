@@ -10,10 +10,10 @@ export const jobs = {
     queue: "webhooks",
     limitKey: (_, { tenant }) => tenant,
     tags: (_, { tenant }) => ({ tenant }),
-    timeoutMs: 10_000,
+    timeout: { seconds: 10 },
   }),
 };
 
 export const limits = {
-  webhooks: { perKey: { running: 1, starts: { count: 60, perMs: 60_000 } } },
+  webhooks: { perKey: { running: 1, starts: { count: 60, per: { minutes: 1 } } } },
 };

@@ -1,0 +1,100 @@
+import { drizzle } from "drizzle-orm/node-postgres";
+import {
+  type Backoff,
+  createQueue,
+  type Duration,
+  defineJob,
+  defineJobs,
+  type EnqueueOptions,
+  type JobSettings,
+  type QueueLimits,
+  SnoozeJob,
+  type StartLimit,
+} from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { type CreateDrainOptions, createDrain } from "drizzle-queue/drain";
+import { createWorker, type Days, type Retention, type StepOptions } from "drizzle-queue/worker";
+import pg from "pg";
+import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
+
+const payload = z.object({ n: z.number() });
+const time: Duration = { minutes: 1, milliseconds: 500 };
+const jobs = defineJobs({ report: defineJob({ payload, lease: time, timeout: null }) });
+const limits: QueueLimits = { default: { starts: { count: 1, per: time } } };
+const queue = createQueue({ jobs, limits });
+const db = drizzle(new pg.Pool());
+const handlers = { report: () => undefined };
+
+test("every time is a duration", async () => {
+  expectTypeOf({ backoff: time, timeout: time }).toExtend<JobSettings & StepOptions>();
+  defineJob({ payload, backoff: { base: time, max: time, factor: 3 } });
+  defineJob({ payload, backoff: (attempt) => ({ seconds: 2 ** attempt }) });
+  const job = await queue.enqueueNow(db, "report", { n: 1 }, { delay: time });
+  await queue.waitForJob(db, job, { timeout: time });
+  const worker = createWorker({
+    queue,
+    db,
+    handlers,
+    pollInterval: time,
+    retention: { done: time },
+  });
+  await worker.stop({ gracePeriod: time });
+  createDrain({
+    queue,
+    db,
+    maxDuration: time,
+    handlers: { report: (job) => void expectTypeOf(job.payload).toEqualTypeOf<{ n: number }>() },
+    schedules: { daily: { job: "report", cron: "@daily", payload: { n: 1 }, maxLate: time } },
+  });
+  throw new SnoozeJob({ delay: time, holds: "queue" });
+});
+
+test("a bare number, a misspelt unit and a missing time do not compile", () => {
+  // @ts-expect-error a bare number
+  defineJob({ payload, timeout: 5_000 });
+  // @ts-expect-error a bare number
+  defineJob({ payload, backoff: 5_000 });
+  // @ts-expect-error a misspelt unit
+  defineJob({ payload, lease: { second: 5 } });
+  // @ts-expect-error a misspelt unit
+  defineJob({ payload, backoff: { second: 5 } });
+  // @ts-expect-error it needs a max
+  defineJob({ payload, backoff: { base: time } });
+  // @ts-expect-error a text is no time
+  defineJob({ payload, backoff: () => "5s" });
+  // @ts-expect-error it must answer at once
+  defineJob({ payload, backoff: async () => time });
+  // @ts-expect-error a rate needs a period
+  createQueue({ jobs, limits: { default: { starts: { count: 1 } } } });
+  // @ts-expect-error both names
+  createQueue({ jobs, limits: { default: { starts: { count: 1, per: time, perMs: 5 } } } });
+  // @ts-expect-error both names
+  createDrain({ queue, db, handlers, maxDuration: time, maxDurationMs: 5_000 });
+  // @ts-expect-error a snooze needs a delay
+  throw new SnoozeJob({ holds: "queue" });
+});
+
+test("what is read back is in milliseconds", async () => {
+  expectTypeOf(jobs.report.leaseMs).toEqualTypeOf<number>();
+  expectTypeOf(jobs.report.timeoutMs).toEqualTypeOf<number | null>();
+  expectTypeOf(jobs.report.backoff).toEqualTypeOf<Backoff | undefined>();
+  expectTypeOf(new SnoozeJob({ delay: time }).delayMs).toEqualTypeOf<number>();
+  expectTypeOf(queue.limits["default"]?.starts).toEqualTypeOf<StartLimit | undefined>();
+  const [override] = await createAdmin({ queue }).listOverrides(db);
+  expectTypeOf(override?.limit.perKey?.starts).toEqualTypeOf<StartLimit | undefined>();
+});
+
+test("the old names and their types still fit", () => {
+  expectTypeOf<EnqueueOptions["delayMs"]>().toEqualTypeOf<number | undefined>();
+  expectTypeOf<{ done: Days }>().toExtend<Retention>();
+  expectTypeOf<{ default: { starts: StartLimit } }>().toExtend<QueueLimits>();
+  const options: CreateDrainOptions<typeof jobs, typeof db, "report"> = {
+    queue,
+    db,
+    handlers,
+    maxDurationMs: 5_000,
+  };
+  expectTypeOf(options.maxDurationMs).toEqualTypeOf<number>();
+  createDrain(options);
+});
