@@ -194,7 +194,13 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * under these names.
    *
    * Jobs with an idempotency key and user schedules are still stored under the first of them, and
-   * `step.job` is still named after it. So a rename makes nothing run twice. @default none
+   * `step.job` is still named after it. So a rename makes nothing run twice.
+   *
+   * - If the new name is already deployed, put it first. User schedules under the old name then run
+   *   again, so first delete the rows of those that were replaced or removed meanwhile.
+   * - A debounced job does not replace one that waits under another name. Both run, in their order.
+   *
+   * @default none
    */
   readonly earlierNames?: readonly string[] | undefined;
 }
