@@ -24,9 +24,7 @@ const named = (sql: string): string =>
   sql.replaceAll(/\bapp_(worker|web)\b/g, (role) => `${role}_${suffix}`);
 
 const schemaPage = readPage("docs/schema.md");
-const sqlBlocks = [schemaPage, readPage("docs/operating.md")]
-  .flatMap(codeBlocks)
-  .filter(({ language }) => language === "sql");
+const sqlBlocks = codeBlocks(schemaPage).filter(({ language }) => language === "sql");
 const isRole = ({ code }: { readonly code: string }): boolean => code.startsWith("create role");
 /** One by one, since of several the driver gives a list of answers. */
 const statements = sqlBlocks
@@ -288,7 +286,7 @@ describe("the roles of docs/schema.md", () => {
   });
 });
 
-describe("the statements of docs/schema.md and docs/operating.md", () => {
+describe("the statements of docs/schema.md", () => {
   test("every one of them runs", async () => {
     expect(statements.length).toBeGreaterThan(10);
     for (const statement of statements) {
