@@ -130,6 +130,7 @@ export function createQueue<
   C extends Schema = never,
 >(
   options: Omit<QueueOptions<M, S, C>, "jobs"> & {
+    /** Every job of the app, from `defineJobs`. */
     readonly jobs: WithSubscribers<M, S, WithFollowUps<M>>;
   },
 ): Queue<M, S, SchemaInput<C>, Parsed<C>> {

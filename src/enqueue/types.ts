@@ -126,8 +126,7 @@ export interface Enqueue<M extends JobMap, C = never> {
    * nothing is written. Jobs of a queue that refuses enqueues when its backlog is full are refused:
    * use `enqueueNow`.
    *
-   * Nothing is sent before you send the batch, and no event tells of the job. It refuses a job for a queue with an
-   * enforced backlog limit: use `enqueueNow` for that.
+   * Nothing is sent before you send the batch, and no event tells of the job.
    *
    * @throws {QueueError} At once, not as a rejection: `INVALID_PAYLOAD`, `INVALID_OPTION` or
    * `UNKNOWN_JOB`.

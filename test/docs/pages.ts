@@ -28,6 +28,9 @@ export function readPages(): readonly Page[] {
   return folders.flatMap(pagesIn).sort().map(readPage);
 }
 
+/** The pages that `npm run reference` writes. */
+export const readReference = (): readonly Page[] => pagesIn("docs/api").map(readPage);
+
 const foldersIn = (parent: string): readonly string[] =>
   readdirSync(join(projectFolder, parent), { withFileTypes: true })
     .filter((entry) => entry.isDirectory())
@@ -59,9 +62,11 @@ export const withoutBlocks = ({ text }: Page): string => text.replaceAll(/^```[\
 /** A page without what is code: what looks like a link there is none. */
 const prose = (page: Page): string => withoutBlocks(page).replaceAll(/`[^`\n]*`/g, "");
 
-/** Where the links of a page lead. */
+/** Where the links and the pictures of a page lead. */
 export const linksOf = (page: Page): readonly string[] =>
-  [...prose(page).matchAll(/\]\(([^)\s]+)\)/g)].map(([, target]) => target ?? "");
+  [...prose(page).matchAll(/\]\(([^)\s]+)\)| (?:src|srcset|href)="([^"]+)"/g)].map(
+    ([, target, attribute]) => target ?? attribute ?? "",
+  );
 
 /** The rows of the first table whose header holds all of `columns`, as cells by column. */
 export function tableRows(

@@ -11,9 +11,6 @@ import { manualPages } from "./manual.js";
  */
 export function llmsTxt(): string {
   const [, summary = ""] = /^# .+\n\n(.+)\n/.exec(readPage("README.md").text) ?? [];
-  const manual = manualPages().map(
-    ({ title, path, answers }) => `- [${title}](${path}): ${answers}`,
-  );
   return `# drizzle-queue
 
 > ${withoutLinks(summary)}
@@ -24,9 +21,7 @@ These files belong to the installed version. Read the guide before you write cod
 
 - [Guide](${GUIDE_PATH}): define, enqueue, run and test jobs, and the mistakes that are made most
 
-## Manual
-
-${manual.join("\n")}
+${groups().join("\n\n")}
 
 ## Examples
 
@@ -36,11 +31,29 @@ ${examples().join("\n")}
 
 - [Changes](CHANGELOG.md): what each version brought
 - [Architecture](docs/architecture.md): how the source is laid out
+- [Proof](docs/proof.md): what was measured and tested
 - [Decisions](docs/adr/README.md): why it is so
 `;
 }
 
 const withoutLinks = (text: string): string => text.replaceAll(/\[([^\]]+)\]\([^)]+\)/g, "$1");
+
+/** A section for each group of the manual, with the first sentence of each page. */
+function groups(): readonly string[] {
+  const pages = manualPages();
+  return [...new Set(pages.map(({ group }) => group))].map((name) => {
+    const lines = pages
+      .filter(({ group }) => group === name)
+      .map(({ title, path }) => `- [${title}](${path}): ${firstSentence(path)}`);
+    return `## ${name}\n\n${[...lines, ...(name === "Reference" ? entryPoints() : [])].join("\n")}`;
+  });
+}
+
+/** A line for each page of the API reference. */
+const entryPoints = (): readonly string[] =>
+  [...readPage("docs/api/README.md").text.matchAll(/^## \[(.+)\]\((.+)\)$/gm)].map(
+    ([, name, file]) => `- [${name}](docs/api/${file}): ${firstSentence(`docs/api/${file}`)}`,
+  );
 
 /** A line for each app and each program of examples/, with the first sentence that it says of itself. */
 const examples = (): readonly string[] =>
@@ -56,11 +69,10 @@ const examples = (): readonly string[] =>
   );
 
 function firstSentence(path: string): string {
-  const text = readFileSync(join(projectFolder, path), "utf8").replace(
-    /^(\/\*\*|# .+)\s+(\* )?/,
-    "",
-  );
-  const [sentence] = /^[\s\S]+?\.(?=\s)/.exec(text) ?? [];
+  const text = readFileSync(join(projectFolder, path), "utf8")
+    .replaceAll(/^<!--.*-->$/gm, "")
+    .replace(/^\s*(\/\*\*|# .+)\s+(\* )?/, "");
+  const [sentence] = /^[\s\S]+?(\.(?=\s)|(?=:\n\n))/.exec(text) ?? [];
   if (sentence === undefined) throw new Error(`${path} does not begin with a sentence.`);
   return withoutLinks(sentence.replaceAll(/\s+(\* )?/g, " "));
 }

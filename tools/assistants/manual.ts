@@ -1,19 +1,27 @@
-import { readPage, tableRows } from "../../test/docs/pages.js";
+import { readPage } from "../../test/docs/pages.js";
 
 /** A page of the manual, as the README lists it. */
 export interface ManualPage {
+  /** Such as "Jobs" or "Reference". */
+  readonly group: string;
   readonly title: string;
   /** Relative to the project, with slashes. */
   readonly path: string;
-  /** The questions that it answers. */
-  readonly answers: string;
 }
 
-/** The pages of the manual, in the order of the README. */
-export const manualPages = (): readonly ManualPage[] =>
-  tableRows(readPage("README.md"), ["page", "answers"]).map(({ page = "", answers = "" }) => {
-    const [, title, path] = /^\[([^\]]+)\]\(([^)]+)\)$/.exec(page) ?? [];
-    if (title === undefined || path === undefined)
-      throw new Error(`README.md: a row of the manual must have one link, not "${page}".`);
-    return { title, path, answers };
-  });
+/**
+ * The pages of the manual and of the reference, in the order of the README. There each group is a
+ * line or a row that begins with its name in bold, and goes on with links.
+ */
+export function manualPages(): readonly ManualPage[] {
+  const [, section = ""] = readPage("README.md").text.split(/^## The manual$/m);
+  const groups = [...section.matchAll(/^(?:\| )?\*\*([^*:]+):?\*\*(.+)$/gm)];
+  if (groups.length === 0) throw new Error('README.md: "The manual" has no groups of pages.');
+  return groups.flatMap(([, group = "", links = ""]) =>
+    [...links.matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)].map(([, title = "", path = ""]) => ({
+      group,
+      title,
+      path,
+    })),
+  );
+}

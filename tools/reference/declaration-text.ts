@@ -167,7 +167,8 @@ function item(head: string, blocks: readonly string[], inner: readonly string[])
   const [first = "", ...further] = blocks.filter((block) => !isDefault(block));
   const defaults = blocks.filter(isDefault).map((block) => block.replace(/\.?$/, "."));
   // A sentence that ends in a colon must stay next to its list.
-  const text = first.endsWith(":") || first.includes("\n") ? [...defaults, first] : [first, ...defaults];
+  const text =
+    first.endsWith(":") || first.includes("\n") ? [...defaults, first] : [first, ...defaults];
   const line = [head, text.join(" ").trim()].filter((part) => part !== "").join(". ");
   const body = [[line, ...further].join("\n\n"), ...inner].join("\n");
   return `- ${body.replaceAll(/\n(?=.)/g, "\n  ")}${further.length > 0 ? "\n" : ""}`;

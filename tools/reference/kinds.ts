@@ -17,7 +17,7 @@ export const OBJECTS: Readonly<Record<string, string>> = {
 
 /** The names of the types that hold options. */
 const OPTION_TYPE =
-  /(Options|Spec|Settings|Filter|Selection)$|^(Duration|FoundPage|Hooks|(Key|Queue|Start)Limit|LimitOverride|Retention|ScheduleOf|ShapeChange|StepName|TablePlace|WaitTime|WorkerSetup)$/;
+  /(Options|Config|Spec|Settings|Filter|Selection)$|^(Duration|FoundPage|Hooks|(Key|Queue)Limit|StartRate|LimitOverride|Retention|ScheduleOf|ShapeChange|StepName|TablePlace|WaitTime|WorkerSetup)$/;
 
 /**
  * The types that are shown by their comment alone. They describe objects of other libraries, or
@@ -27,7 +27,14 @@ const OPAQUE_TYPE =
   /^(Added|BacklogLimit|BatchDatabase|BatchHandlerFor|(Console|Pino)Logger|Debounce|DefinedHandlers|Job(Context|Definition)|Node(Request|Response)|Pg\w+|Queue\w+(Row|Table)|QueueTables|Schema|StepValue|TableNames)$/;
 
 /** The sections of a page, in their order. */
-export const SECTIONS = ["Functions", "Methods", "Options", "Errors", "Constants", "Types"] as const;
+export const SECTIONS = [
+  "Functions",
+  "Methods",
+  "Options",
+  "Errors",
+  "Constants",
+  "Types",
+] as const;
 
 /** The section in which a declaration stands. */
 export function sectionOf({ kind, name }: DeclarationReflection): (typeof SECTIONS)[number] {

@@ -1,10 +1,18 @@
 /** Lays out the pages of the reference. */
 import { type DeclarationReflection, ReferenceReflection } from "typedoc";
 import { declarationBlocks } from "./declaration-text.js";
-import { byName, methodsOf, OBJECTS, SECTIONS, sectionOf, shownMembersOf } from "./kinds.js";
+import {
+  byName,
+  isOpaque,
+  methodsOf,
+  OBJECTS,
+  SECTIONS,
+  sectionOf,
+  shownMembersOf,
+} from "./kinds.js";
 import { addHeadings, links, type Site } from "./links.js";
 import { type Api, ENTRIES, isExported } from "./read-api.js";
-import { isDeprecated, membersOf, positionOf } from "./shapes.js";
+import { isDeprecated, positionOf } from "./shapes.js";
 import { COMPUTED, namedUnexported } from "./type-text.js";
 
 /** Where the reference stands, relative to the project. */
@@ -51,7 +59,10 @@ export function referencePages(api: Api): ReadonlyMap<string, string> {
 }
 
 const pageText = (blocks: readonly string[]): string =>
-  `${blocks.join("\n\n").replaceAll(/\n{3,}/g, "\n\n").trimEnd()}\n`;
+  `${blocks
+    .join("\n\n")
+    .replaceAll(/\n{3,}/g, "\n\n")
+    .trimEnd()}\n`;
 
 /**
  * A member that several types share is described once, on the first page that has it: under the
@@ -110,13 +121,12 @@ function endBlocks(all: readonly DeclarationReflection[], site: Site): readonly 
   const old = all.flatMap((one) => {
     if (!isOwn(one)) return [];
     if (isDeprecated(one)) return `\`${one.name}\``;
-    const members = membersOf(one).filter(isDeprecated);
-    return members.map(({ name }) => `\`${one.name}.${name}\``);
+    const members = isOpaque(one) ? [] : (one.children ?? []).filter(isDeprecated);
+    return members.map(({ name }) => `\`${name}\``);
   });
   const advice = "These names still work. [Upgrading](../upgrading.md) says what replaces them.";
   return [
     ...(shared.length === 0 ? [] : ["## Also exported here", links(shared.sort(), site)]),
-    ...(old.length === 0 ? [] : ["## Deprecated", advice, old.sort().join(", ")]),
+    ...(old.length === 0 ? [] : ["## Deprecated", advice, [...new Set(old)].sort().join(", ")]),
   ];
 }
-

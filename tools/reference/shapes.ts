@@ -82,9 +82,16 @@ export const isQueue = (type: SomeType): boolean =>
   membersOfType(type).filter(({ name }) => name === "jobs" || name === "tables").length === 2 &&
   targetOf(type)?.name.endsWith("Options") !== true;
 
-/** The alternatives of a union, with those of the unexported unions in it. */
+/** Whether a type is deprecated, or requires a member that is. */
+export const isEarlierForm = (type: SomeType): boolean =>
+  [targetOf(type) ?? [], membersOfType(type).filter(({ flags }) => !flags.isOptional)]
+    .flat()
+    .some(isDeprecated);
+
+/** The alternatives of a union that are not deprecated, with those of the unexported unions in it. */
 export function variantsOf(type: SomeType): readonly SomeType[] {
-  if (type.type === "union") return type.types.flatMap(variantsOf);
+  if (type.type === "union")
+    return type.types.filter((one) => !isEarlierForm(one)).flatMap(variantsOf);
   const target = targetOf(type);
   return target?.type?.type === "union" && !isExported(target) ? variantsOf(target.type) : [type];
 }

@@ -13,7 +13,15 @@ import {
   type TypeVisitor,
 } from "typedoc";
 import { isExported } from "./read-api.js";
-import { isDeprecated, isQueue, membersOf, membersOfType, targetOf, WRAPPERS } from "./shapes.js";
+import {
+  isDeprecated,
+  isEarlierForm,
+  isQueue,
+  membersOf,
+  membersOfType,
+  targetOf,
+  WRAPPERS,
+} from "./shapes.js";
 
 /** Stands for a type that only the compiler can work out. */
 export const COMPUTED = "…";
@@ -66,7 +74,8 @@ const TEXTS: Partial<TypeVisitor<string>> = {
   intrinsic: String,
   literal: String,
   mapped: ({ templateType }) => `Record<string, ${typeText(templateType)}>`,
-  namedTupleMember: ({ name, isOptional, element }) => `${name}${isOptional ? "?" : ""}: ${typeText(element)}`,
+  namedTupleMember: ({ name, isOptional, element }) =>
+    `${name}${isOptional ? "?" : ""}: ${typeText(element)}`,
   predicate: () => "boolean",
   query: ({ queryType }) => typeText(targetOf(queryType)?.type),
   reference: referenceText,
@@ -83,9 +92,13 @@ const TEXTS: Partial<TypeVisitor<string>> = {
   rest: ({ elementType }) => `...${typeText(elementType)}`,
   templateLiteral: () => "string",
   tuple: ({ elements }) => `[${elements.map(typeText).join(", ")}]`,
-  typeOperator: ({ operator, target }) => (operator === "keyof" ? keysText(target) : typeText(target)),
+  typeOperator: ({ operator, target }) =>
+    operator === "keyof" ? keysText(target) : typeText(target),
   union({ types }) {
-    const texts = distinct(types).map((text) => (/^\(.*=>/.test(text) ? `(${text})` : text));
+    const current = types.filter((type) => !isEarlierForm(type));
+    const texts = distinct(current.length > 0 ? current : types).map((text) =>
+      /^\(.*=>/.test(text) ? `(${text})` : text,
+    );
     return shortened(texts.join(" | "));
   },
 };

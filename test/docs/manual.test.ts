@@ -1,0 +1,101 @@
+import { expect, test } from "vitest";
+import { GUIDE_PATH } from "../../tools/assistants/guide.js";
+import { manualPages } from "../../tools/assistants/manual.js";
+import { isElsewhere, pathOf } from "./broken-links.js";
+import {
+  codeBlocks,
+  codesIn,
+  linksOf,
+  type Page,
+  readPage,
+  readPages,
+  readReference,
+  withoutBlocks,
+} from "./pages.js";
+
+const FOR_CONTRIBUTORS = ["docs/architecture.md", "docs/proof.md", "docs/state-machine.md"];
+
+const { files, version } = JSON.parse(readPage("package.json").text) as {
+  readonly files: readonly string[];
+  readonly version: string;
+};
+const listed = manualPages();
+const written = ["README.md", "llms.txt", GUIDE_PATH, ...listed.map(({ path }) => path)]
+  .filter((path) => !path.startsWith("docs/api/"))
+  .map(readPage);
+const forUsers = [...written, ...readReference()];
+
+const isAboutToday = ({ path }: Page): boolean => path !== "docs/upgrading.md";
+
+test("the manual has at most 24,000 words without the reference", () => {
+  const manual = listed.filter(({ group }) => group !== "Reference");
+  const words = manual.flatMap(({ path }) => readPage(path).text.match(/\S+/g) ?? []);
+  expect(manual.length).toBeGreaterThan(20);
+  expect(words.length).toBeLessThanOrEqual(24_000);
+});
+
+test("the README lists every page of docs/ once, except those for contributors", () => {
+  const pages = readPages()
+    .map(({ path }) => path)
+    .filter((path) => /^docs\/[\w-]+\.md$/.test(path) && !FOR_CONTRIBUTORS.includes(path));
+  expect(listed.map(({ path }) => path).sort()).toEqual([...pages, "docs/api/README.md"].sort());
+});
+
+/** npm adds three files to those that package.json names. */
+const isShipped = (path: string): boolean =>
+  [...files, "README.md", "LICENSE", "package.json"].some((pattern) =>
+    new RegExp(`^${pattern.replaceAll(".", "\\.").replaceAll("*", "[^/]*")}(/|$)`).test(path),
+  );
+
+test("no link of a page for users leads to a file that is not shipped", () => {
+  const pages = [...forUsers, readPage("CHANGELOG.md")];
+  const outside = pages.flatMap((page) =>
+    linksOf(page)
+      .filter((target) => !isElsewhere(target))
+      .filter((target) => !isShipped(pathOf(page, target.split("#")[0] ?? "")))
+      .map((target) => `${page.path}: ${target}`),
+  );
+  expect(outside).toEqual([]);
+  expect(["src/index.ts", "tools/bench/main.ts"].filter(isShipped)).toEqual([]);
+});
+
+test("only the page on upgrading names an earlier version", () => {
+  const earlier = [...readPage("CHANGELOG.md").text.matchAll(/^## \[?(\d+\.\d+\.\d+)/gm)]
+    .map(([, released = ""]) => released)
+    .filter((released) => released !== version);
+  const found = forUsers
+    .filter(isAboutToday)
+    // llms.txt quotes the first sentence of that page.
+    .map(({ path, text }) => ({ path, text: text.replace(/^- \[Upgrading\].*$/m, "") }))
+    .flatMap(({ path, text }) =>
+      (text.match(/\d+(\.\d+){2,}/g) ?? [])
+        .filter((named) => earlier.includes(named))
+        .map((named) => `${path}: ${named}`),
+    );
+  expect(found).toEqual([]);
+  expect(earlier).toContain("0.1.0");
+});
+
+/** Deprecated as options, and still the names of what is returned or emitted. */
+const STILL_RETURNED: Readonly<Record<string, readonly string[]>> = {
+  "docs/events.md": ["delayMs"],
+};
+
+test("only the page on upgrading names what is deprecated", () => {
+  const deprecated = readReference().flatMap(({ text }) =>
+    codesIn(text.split("\n## Deprecated\n")[1] ?? ""),
+  );
+  const found = written.filter(isAboutToday).flatMap((page) => {
+    const code = [...codesIn(withoutBlocks(page)), ...codeBlocks(page).map((block) => block.code)];
+    const words =
+      code
+        .join("\n")
+        .replaceAll(/\/\/.*/g, "")
+        .match(/\w+/g) ?? [];
+    return [...new Set(words)]
+      .filter((word) => deprecated.includes(word) && !STILL_RETURNED[page.path]?.includes(word))
+      .map((word) => `${page.path}: ${word}`);
+  });
+  expect(found).toEqual([]);
+  expect(deprecated).toEqual(expect.arrayContaining(["delayMs", "exponential", "gracePeriodMs"]));
+});

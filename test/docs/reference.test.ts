@@ -1,0 +1,58 @@
+import { Comment, DeclarationReflection, ReflectionFlag, ReflectionKind } from "typedoc";
+import { expect, test } from "vitest";
+import { gapsOf } from "../../tools/reference/gaps.js";
+import { referencePages } from "../../tools/reference/pages.js";
+import { ENTRIES, readApi } from "../../tools/reference/read-api.js";
+import { brokenLinks } from "./broken-links.js";
+import { readPage, readReference } from "./pages.js";
+
+const api = await readApi();
+const pages = referencePages(api);
+
+test("docs/api is what npm run reference writes", () => {
+  const written = readReference();
+  expect(written.map(({ path }) => path).sort()).toEqual([...pages.keys()].sort());
+  for (const { path, text } of written) expect(text, path).toBe(pages.get(path));
+});
+
+test("the reference has a page for each entry point of the package", () => {
+  const { exports } = JSON.parse(readPage("package.json").text) as { exports: object };
+  const entries = Object.keys(exports)
+    .filter((path) => path !== "./package.json")
+    .map((path) => path.slice(2) || "index");
+  expect(Object.keys(ENTRIES).sort()).toEqual(entries.sort());
+});
+
+test("every export, option and method is on a page, with its comment and its default", () => {
+  expect(gapsOf(api, pages)).toEqual([]);
+});
+
+test("an option without a comment, a default or a line on a page is found", () => {
+  const options = new DeclarationReflection("NewOptions", ReflectionKind.Interface);
+  options.comment = new Comment([{ kind: "text", text: "The options." }]);
+  const option = new DeclarationReflection("forgotten", ReflectionKind.Property, options);
+  option.flags.setFlag(ReflectionFlag.Optional, true);
+  options.children = [option];
+  const gaps = gapsOf(new Map([["index", [options]]]), new Map([["index.md", "### NewOptions"]]));
+  expect(gaps.map((gap) => gap.replace(/^.*: /, ""))).toEqual([
+    "forgotten has no @default.",
+    "forgotten has no comment.",
+    "forgotten is on no page.",
+  ]);
+});
+
+test("every type of options that the reference names has a heading", () => {
+  const text = [...pages.values()].join("\n").replaceAll(/^## Deprecated\n\n.*\n\n.*$/gm, "");
+  const named = new Set(text.match(/\b[A-Z]\w*(Options|Config|Settings|Filter|Spec)\b/g));
+  expect([...named].filter((name) => !text.includes(`\n### ${name}\n`))).toEqual([]);
+  expect(named.size).toBeGreaterThan(20);
+});
+
+test("every link of the reference leads to a file and a heading that are there", () => {
+  expect(readReference().flatMap(brokenLinks)).toEqual([]);
+});
+
+test("the reference names no source file and no decision", () => {
+  const found = readReference().flatMap(({ text }) => text.match(/.*(\bsrc\/|\bADR\b).*/g) ?? []);
+  expect(found).toEqual([]);
+});
