@@ -25,13 +25,17 @@ function resolves(page: Page, target: string): boolean {
   return headingsOf(readPage(path)).includes(anchor);
 }
 
-/** The anchors that a Markdown page gives its headings. */
+/** The anchors that a Markdown page gives its headings. One that is taken gets a number, as on GitHub. */
 function headingsOf(page: Page): readonly string[] {
-  return [...withoutBlocks(page).matchAll(/^#+ (.+)$/gm)].map(([, heading]) =>
+  const anchors = [...withoutBlocks(page).matchAll(/^#+ (.+)$/gm)].map(([, heading]) =>
     (heading ?? "")
       .toLowerCase()
       .replaceAll(/[^\p{L}\p{N}\s_-]/gu, "")
       .trim()
       .replaceAll(/\s/g, "-"),
   );
+  return anchors.map((anchor, index) => {
+    const earlier = anchors.slice(0, index).filter((other) => other === anchor).length;
+    return earlier === 0 ? anchor : `${anchor}-${earlier}`;
+  });
 }

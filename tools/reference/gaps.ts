@@ -26,7 +26,7 @@ export function gapsOf(api: Api, pages: ReadonlyMap<string, string>): readonly s
     .filter((one) => !(one instanceof ReferenceReflection || isDeprecated(one)));
   const methods = exported.flatMap(shownMembersOf).filter(isMethod);
   const options = [
-    ...exported.filter((one) => sectionOf(one) === "Options").flatMap(shownMembersOf),
+    ...exported.filter((one) => sectionOf(one) === "Options").flatMap(optionsOfType),
     ...[...exported, ...methods].flatMap(optionsOfCalls),
   ].flatMap(withInner);
   const isShown = (one: DeclarationReflection): boolean =>
@@ -47,6 +47,14 @@ const say =
 
 const lacksDefault = (option: DeclarationReflection): boolean =>
   option.flags.isOptional && commentOf(option)?.getTag("@default") === undefined;
+
+/** The members of a type of options, or those of its variants. */
+function optionsOfType(type: DeclarationReflection): readonly DeclarationReflection[] {
+  if (type.type?.type !== "union") return shownMembersOf(type);
+  const all = variantsOf(type.type).flatMap(membersOfType);
+  // An option that several variants have is described in the first.
+  return all.filter(({ name }, index) => all.findIndex((one) => one.name === name) === index);
+}
 
 /** The members of each parameter that is called `options` or the like, whether its type is exported or not. */
 function optionsOfCalls(owner: DeclarationReflection): readonly DeclarationReflection[] {

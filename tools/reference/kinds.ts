@@ -17,7 +17,7 @@ export const OBJECTS: Readonly<Record<string, string>> = {
 
 /** The names of the types that hold options. */
 const OPTION_TYPE =
-  /(Options|Config|Spec|Settings|Filter|Selection)$|^(Duration|FoundPage|Hooks|(Key|Queue)Limit|StartRate|LimitOverride|Retention|ScheduleOf|ShapeChange|StepName|TablePlace|WaitTime|WorkerSetup)$/;
+  /(Options?|Config|Spec|Settings|Filter|Selection)$|^(Duration|FoundPage|GrowingBackoff|Hooks|(Key|Queue)Limit|StartRate|LimitOverride|Retention|ScheduleOf|ShapeChange|StepName|TablePlace|WaitTime|WorkerSetup)$/;
 
 /**
  * The types that are shown by their comment alone. They describe objects of other libraries, or

@@ -18,5 +18,5 @@ mkdirSync(join(projectFolder, REFERENCE_FOLDER));
 for (const [path, text] of pages) writeFileSync(join(projectFolder, path), text);
 
 const gaps = gapsOf(api, pages);
-for (const gap of gaps) console.error(gap);
+for (const gap of gaps) process.stderr.write(`${gap}\n`);
 if (gaps.length > 0) process.exitCode = 1;

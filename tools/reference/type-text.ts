@@ -7,6 +7,7 @@ import {
   type IndexedAccessType,
   type ParameterReflection,
   type ReferenceType,
+  ReflectionKind,
   type SignatureReflection,
   type SomeType,
   TypeParameterReflection,
@@ -33,13 +34,14 @@ const STAND_INS: Readonly<Record<string, string>> = {
   AnySchema: "Schema",
   ChunkStream: "ReadableStream",
   EffectReturn: "ResultInput | Promise<ResultInput>",
-  ErrorClasses: "Record<string, typeof Error>",
+  HandledQueue: "Queue",
   HeardInTime: "MessageOutput",
   Http2Response: "NodeResponse",
   JsonForm: "StepValue",
   KeepLiterals: "ResultInput",
   ModelReply: "StreamTextResult",
   ResultOf: "[ResultInput]",
+  StepsQueue: "Queue",
   Without: "PayloadInput",
   WithFollowUps: "JobMap",
   WithSubscribers: "JobMap",
@@ -83,6 +85,7 @@ const TEXTS: Partial<TypeVisitor<string>> = {
     if (isQueue(type)) return "Queue";
     const { declaration } = type;
     const [signature] = declaration.signatures ?? [];
+    if (signature?.kind === ReflectionKind.ConstructorSignature) return "class";
     if (signature !== undefined) return functionText(signature);
     const [index] = declaration.indexSignatures ?? [];
     if (index !== undefined) return `Record<string, ${typeText(index.type)}>`;
