@@ -29,6 +29,9 @@ interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "holds"> {
  * those that another worker has prefetched.
  * `"queue"` stops jobs of every name, so give such a job a queue of its own.
  *
+ * The hold begins once the job's deferred functions have run. It is independent of a pause: its end resumes no queue, and
+ * a resume does not end it. A batch handler holds the limit keys of all its jobs, and `job.reject` that of one job.
+ *
  * @example
  * throw new SnoozeJob({ delay: { minutes: 1 } });
  */

@@ -45,7 +45,8 @@ export interface BacklogOptions {
   readonly bytes?: number | undefined;
   /**
    * What becomes of an enqueue beyond the limit. `refuse`: it rejects with `BACKLOG_FULL`. `report`:
-   * it succeeds. Both send the event `backlog.full`. @default "refuse"
+   * it succeeds. Both send the event `backlog.full`, at most every ten seconds for each process and
+   * queue. @default "refuse"
    */
   readonly whenFull?: "refuse" | "report" | undefined;
 }

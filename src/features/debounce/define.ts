@@ -35,7 +35,17 @@ export type DebounceOptions =
       /**
        * Whether an enqueue also cancels the older job if that has started: if it runs, sleeps, or waits for a
        * retry. Once the enqueue has committed, no `commit` or `step.commit` of the older job succeeds, and its
-       * `signal` aborts. With it, give both delays or neither, which means 0. @default false
+       * `signal` aborts. With it, give both delays or neither, which means 0.
+       *
+       * - While the enqueue's transaction is open, a `commit` of the older job waits. After a rollback, that
+       *   `commit` may call its function a second time. Only the last call is committed.
+       * - A job may enqueue its own successor in `commit`. Anywhere else, that cancels the job.
+       * - Under REPEATABLE READ or SERIALIZABLE, the enqueue may get a serialization error (40001) if the older
+       *   job has committed since your snapshot.
+       * - Behind a pooler, the cancel takes up to one poll interval.
+       * - The job cannot have a batch handler.
+       *
+       * @default false
        */
       readonly cancelsRunning?: boolean | undefined;
     }

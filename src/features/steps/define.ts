@@ -46,7 +46,10 @@ export type ChildResult<D> =
 export interface StepOptions {
   /** How often the step is tried. @default as in the job's definition */
   readonly maxAttempts?: number | undefined;
-  /** The pause before the next try. It is a wait, so it holds no slot. @default as in the job's definition */
+  /**
+   * The pause before the next try. It is a wait, so it holds no slot and skips `finally`: put a limiter that several
+   * jobs share inside the step. @default as in the job's definition
+   */
   readonly backoff?: BackoffOption | undefined;
   /** Decides whether to try again after an error. `false` makes the failure final. @default as in the job's definition */
   readonly retryIf?: RetryDecision | undefined;
@@ -150,6 +153,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * A job with a tenant hears no message that another tenant has sent.
    *
    * Its time is read when the wait first begins. If that is 0 or past, the wait takes a message that is there, or is over at once.
+   * A message that comes after the time still counts until a worker resumes the job. A job that a message has started
+   * hears the messages that were sent after that one.
    *
    * @returns Its value; with a time, undefined once that is over. Then a message of `z.void()` gives `true`. With zod,
    * a value that may be missing needs `.nullable()`, since the undefined of `.optional()` looks like the end of the time.
@@ -195,7 +200,9 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   ): Promise<readonly ChildResult<M[N]>[]>;
 
   /**
-   * Gives what the first of these steps gives, and ends the waits that have lost. Steps and jobs that have lost run on.
+   * Gives what the first of these steps gives, and ends the waits that have lost. Steps and jobs that have lost run on,
+   * but a step gets no further try. A wait that has lost gives its message back, and opens again if you await it again.
+   * A race has the same winner in every run.
    *
    * @example
    * const approval = await step.race([step.waitFor("approved", userId), step.sleep("patience", { days: 7 })]);
@@ -208,6 +215,10 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    *
    * The job keeps its id, its keys and its progress, and has all its attempts again. Its tags follow the payload. The next round hears each message
    * that this one has not got. Steps that are at work end first. Child jobs run on, and nothing waits for them any more.
+   * A cancel of the job with its children leaves them. If such a child has an idempotency key, the next round can wait
+   * for it again.
+   *
+   * The job notes each message key that it has heard in the last 30 days. With thousands of keys, each restart gets slower.
    *
    * @throws {QueueError} `INVALID_PAYLOAD` when the payload does not fit the job's schema. Then nothing changes.
    * @example
