@@ -11,11 +11,8 @@ import { openExample } from "../support/open-example.js";
 class BadRequest extends Error {}
 
 const payload = z.object({});
-const retry = {
-  payload,
-  backoff: { base: { milliseconds: 20 }, max: { milliseconds: 200 } },
-  maxAttempts: 3,
-};
+const backoff = { base: { milliseconds: 20 }, max: { milliseconds: 200 } };
+const retry = { payload, backoff, maxAttempts: 3 };
 
 const jobs = defineJobs({
   succeedsAtTheThird: defineJob(retry),

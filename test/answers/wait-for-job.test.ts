@@ -193,8 +193,8 @@ describe("what cannot be waited for is refused at once:", () => {
     ["a wrong signal", () => queue.waitForJob(room.db, job, { signal: {} as never }), "signal"],
     [
       "an unknown option",
-      () => queue.waitForJob(room.db, job, { timeout: 5 } as never),
-      '"timeout"',
+      () => queue.waitForJob(room.db, job, { timeLimit: 5 } as never),
+      '"timeLimit"',
     ],
   ])("%s", async (_, wait, said) => {
     await expect(wait()).rejects.toThrow(said);

@@ -149,7 +149,7 @@ describe("errors", () => {
   test("of options name createDrain(), and come before the first call", () => {
     const options = { queue, db: room.db, handlers, maxDurationMs: 10_000 };
     const wrong: readonly [object, string][] = [
-      [{ maxDuration: 1 }, "createDrain(): unknown option"],
+      [{ maxTime: 1 }, "createDrain(): unknown option"],
       [{ maxDurationMs: 55 }, "createDrain(): maxDurationMs must be a number from 5000"],
       [{ authorize: "secret" }, "createDrain(): authorize must be a function"],
       [{ queue: undefined }, "createDrain(): queue must be made by createQueue()"],

@@ -81,7 +81,7 @@ test("a delay, a snooze and the duration of a backoff put a job off", async () =
     await drainJobs({ queue, db: room.db, handlers: { work: () => Promise.reject(thrown) } });
   }
   const due = await room.rows(
-    "select round(extract(epoch from due_at - now()) / 3600)::int as hours from queue_jobs order by id",
+    "select round(extract(epoch from available_at - now()) / 3600)::int as hours from queue_jobs order by id",
   );
   expect(due).toEqual([{ hours: 3 }, { hours: 2 }, { hours: 1 }]);
 });
