@@ -6,7 +6,7 @@ import { checkInteger, checkNumber, invalidOption, isObject, MAX_NAME_BYTES } fr
  * A length of time: the sum of its parts. A part may be a fraction. Each option names its own range.
  *
  * @example
- * const timeout: Duration = { minutes: 1, seconds: 30 };
+ * defineJob({ payload: z.object({}), timeout: { minutes: 1, seconds: 30 } });
  */
 export interface Duration {
   /** Days of 24 hours, whatever a calendar or a time zone says. @default 0 */

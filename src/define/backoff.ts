@@ -26,7 +26,7 @@ export type BackoffOption = Duration | GrowingBackoff | ((attempt: number) => Du
  * Waits longer after each attempt: the delay grows by a factor, from `base` up to `max`.
  *
  * @example
- * backoff: { base: { seconds: 30 }, max: { hours: 1 } }
+ * defineJob({ payload: z.object({}), backoff: { base: { seconds: 30 }, max: { hours: 1 } } });
  */
 export interface GrowingBackoff {
   /** The delay after the first attempt: from 0 to ten years. */
