@@ -61,7 +61,8 @@ export interface DashboardOptions {
    */
   readonly authorize: (request: Request) => DashboardAccess | Promise<DashboardAccess>;
   /**
-   * Whether payloads, results and the values of steps are shown. They may hold private data.
+   * Whether payloads, contexts, results, the values of steps, output and the fields of log lines are shown.
+   * They may hold private data.
    * @default false
    */
   readonly showPayloads?: boolean | undefined;

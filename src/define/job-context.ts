@@ -19,6 +19,9 @@ export interface ContextOptions<C extends Schema> {
    *
    * For a job without a context the schema gets `undefined`. Make it optional, or give it a
    * default, if you have such jobs: from schedules, or from before you added the option.
+   *
+   * If it refuses a stored context, neither a hook nor the handler is called. The job's follow-up has the same context
+   * and cannot run either, so watch the event `job.unreadable`.
    */
   readonly schema: C & MustBeJson<C>;
   /**
@@ -28,6 +31,7 @@ export interface ContextOptions<C extends Schema> {
    * Each tenant has its own idempotency keys, ordering keys and keys of user schedules, so that none gets
    * or replaces the job of another. No job hears a message of another tenant. A job with `sharedKeys` is the exception.
    * The tenant is stored as a prefix of these keys, and counts toward their 512 bytes.
+   * The queue and the admin take a key in either form, and refuse the stored key of another tenant.
    */
   readonly tenant:
     | ((context: NoInfer<NonNullable<SchemaOutput<C>>>) => string | number | null | undefined)

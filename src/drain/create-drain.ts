@@ -116,6 +116,10 @@ export interface DrainAnswer {
   /**
    * When to call again: when the next job may start, a schedule is due, or a lease of another worker
    * runs out. If it has passed, there is more to do now. Null if nothing in the tables will be due.
+   *
+   * It covers only what is in the tables now, so also call the drain after an enqueue, a message or an
+   * operator's change. It leaves out paused queues and jobs of other names. If a due job cannot start, as
+   * when its row is locked, it asks for a call in 30 seconds.
    */
   readonly nextDueAt: Date | null;
   /** What to do about jobs that are cut off again and again. Left out if there are none. */

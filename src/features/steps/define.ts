@@ -189,6 +189,9 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
    * Enqueues up to 10,000 jobs of one name, and waits until all have ended. The option `context` may be a
    * function of the payload, which gives each of them its own.
    *
+   * Up to about a thousand small children need no connection of your pool. If they are more, or have an idempotency
+   * key or an ordering key, the step takes one for a transaction.
+   *
    * @returns How each of them ended, in their order.
    * @example
    * const pages = await step.jobs("page", urls.map((url) => ({ url })));
