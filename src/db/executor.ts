@@ -67,9 +67,7 @@ let loading: Promise<void> | undefined;
 
 /** Loads what names missing grants. Only a statement that has already failed waits for it. */
 async function loadGrants(): Promise<void> {
-  // If the file cannot be loaded, the refusal is thrown without the GRANT.
-  grantsFor = (await import("./missing-grants.js").catch(() => undefined))?.missingGrants;
-  loading = undefined;
+  grantsFor = (await import("./missing-grants.js")).missingGrants;
 }
 
 function plainExecutor(target: PgExecutor, isUse: boolean): Executor {
@@ -86,9 +84,11 @@ function plainExecutor(target: PgExecutor, isUse: boolean): Executor {
           Array.isArray(result) ? result : (result as { rows: unknown }).rows
         ) as readonly Row[];
       } catch (error) {
-        if (grantsFor === undefined && sqlState(error) === "42501") loading ??= loadGrants();
+        const state = sqlState(error);
+        // If the file cannot be loaded, the refusal is thrown without the GRANT.
+        if (state === "42501") loading ??= loadGrants().catch(() => undefined);
         // Later statements of the aborted transaction wait too, so the refusal stays the first error.
-        if (loading !== undefined) await loading;
+        if (!grantsFor && (state === "42501" || state === "25P02")) await loading;
         const refusal = explained(error, statement, grantsFor);
         if ("rollback" in target) repeatRefusal(target, refusal);
         throw refusal;

@@ -171,8 +171,10 @@ export function retryDelayMs(backoff: Backoff = DEFAULT_BACKOFF, attempt: number
 export function delayOf(backoff: Backoff, attempt: number): number {
   const answer: unknown = backoff(attempt);
   refusePromise("backoff", answer);
-  const delayMs = Number(answer);
+  // A `Date` counts from 1970, so it would put the retry off for ten years.
+  const delayMs = answer instanceof Date ? Number.NaN : Number(answer);
   if (!Number.isNaN(delayMs)) return Math.min(MAX_DELAY_MS, Math.max(0, delayMs));
-  if (!isObject(answer)) throw invalidOption("backoff", "a function that gives a number", answer);
+  if (!isObject(answer))
+    throw invalidOption("backoff", "a function that gives a duration or a number", answer);
   return Math.min(MAX_DELAY_MS, readDuration("backoff()", answer, 0, Number.POSITIVE_INFINITY));
 }

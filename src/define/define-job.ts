@@ -1,4 +1,5 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
+import type { Duration } from "../base/duration.js";
 import { checkBoolean, checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
 import { type DebounceOptions, debounceOf } from "../features/debounce/define.js";
 import { type KeepKey, keepKeyMsOf } from "../features/keep-key/define.js";
@@ -276,7 +277,8 @@ export function defineJob<
     readonly on?: O | readonly O[] | undefined;
   },
 ): JobDefinition<S, R, F, C, O, NoInfer<T>, NoInfer<W>>;
-export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinition {
+export function defineJob(given: AnySpec): JobDefinition {
+  const spec = DEFINITION in Object(given) ? fromDefinition(given) : given;
   refuseUnknownOptions("defineJob()", spec, OPTIONS, MISPLACED);
   const { payload, result, output, idempotencyKey, orderingKey, limitKey, tags } = spec;
   const { sharedKeys = false } = spec;
@@ -304,6 +306,26 @@ export function defineJob(spec: JobSpec<Schema, Schema | undefined>): JobDefinit
     ...settingsOf(spec),
   });
 }
+
+type AnySpec = JobSpec<Schema, Schema | undefined>;
+
+/** Takes the options from another definition that was spread into them. A duration beside it replaces its time. */
+function fromDefinition({
+  keepKeyMs,
+  startWithinMs,
+  ...spec
+}: AnySpec & Partial<Pick<JobDefinition, "keepKeyMs" | "startWithinMs">>): AnySpec {
+  return {
+    keepKey: keepKeyMs === 0 ? "while open" : asDuration(keepKeyMs),
+    startWithin: asDuration(startWithinMs),
+    ...spec,
+    leaseMs: spec.lease === undefined ? spec.leaseMs : undefined,
+    timeoutMs: spec.timeout === undefined ? spec.timeoutMs : undefined,
+  };
+}
+
+const asDuration = (milliseconds: number | null | undefined): Duration | undefined =>
+  milliseconds ? { milliseconds } : undefined;
 
 /** Checks those of the options that are given. */
 function checkGiven(options: object, check: (what: string, value: unknown) => void): void {

@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { createQueue, defineJob } from "../../src/index.js";
 
@@ -16,4 +16,31 @@ test("the first refusal of a process names the grant, and comes before the error
   // Both statements have been sent without waiting for the import.
   expect(errors).toEqual([]);
   await expect(Promise.all(both)).rejects.toThrow("Have the owner of the tables run: grant insert");
+});
+
+/** Enqueues with a fresh copy of the library, in which the file that names grants loads as given. */
+async function failingEnqueue(
+  load: () => Promise<never>,
+): Promise<(error: Error) => Promise<unknown>> {
+  vi.resetModules();
+  vi.doMock("../../src/db/missing-grants.js", load);
+  onTestFinished(() => vi.doUnmock("../../src/db/missing-grants.js"));
+  const fresh = await import("../../src/index.js");
+  const queue = fresh.createQueue({ jobs: { note: fresh.defineJob({ payload: z.object({}) }) } });
+  return (error) => {
+    const tx = { execute: () => Promise.reject(error), rollback: () => undefined } as never;
+    return queue.enqueue(tx, "note", {});
+  };
+}
+
+test("if the file that names grants cannot be loaded, each error is thrown all the same", async () => {
+  const enqueue = await failingEnqueue(() => Promise.reject(new Error("no such chunk")));
+  for (const code of ["42501", "25P02", "42501", "40001"])
+    await expect(enqueue(serverError(code, "refused"))).rejects.toMatchObject({ code });
+});
+
+test("an error of another kind does not wait for that file", async () => {
+  const enqueue = await failingEnqueue(() => new Promise(() => undefined));
+  void enqueue(serverError("42501", "refused"));
+  await expect(enqueue(serverError("40001", "conflict"))).rejects.toMatchObject({ code: "40001" });
 });

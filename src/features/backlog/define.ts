@@ -1,5 +1,5 @@
 /** The option `waiting` of a limit: how much may wait in a queue. */
-import { checkInteger, invalidOption, refuseUnknownOptions } from "../../base/options.js";
+import { checkInteger, invalidOption, isObject, refuseUnknownOptions } from "../../base/options.js";
 import type { BacklogLimit, BacklogOptions } from "../../define/queue-limits.js";
 import { QueueError } from "../../errors.js";
 
@@ -14,7 +14,8 @@ const MOST_BYTES = 1_000_000_000_000;
  */
 export function backlogLimitOf(option: string, given: BacklogOptions): BacklogLimit {
   // A limit that has been checked before, such as one of `queue.limits`, has one more property.
-  if (!Object.hasOwn(given ?? {}, "createGuard")) refuseUnknownOptions(option, given, OPTIONS);
+  const { createGuard: _, ...options }: Partial<BacklogLimit> = Object(given);
+  refuseUnknownOptions(option, isObject(given) ? options : given, OPTIONS);
   return checked(option, `${option}.`, given);
 }
 

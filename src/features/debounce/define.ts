@@ -82,9 +82,11 @@ export function debounceOf({ debounce, orderingKey, idempotencyKey }: Given): De
   );
 }
 
-/** Whether it comes from `keepLatest` or from another definition. */
-const isChecked = (given: DebounceOptions | Debounce): given is Debounce =>
-  Boolean((given as Partial<Debounce> | null)?.statement);
+/** Whether it comes from `keepLatest` or from another definition. A duration beside it would be ignored, so it must have none. */
+function isChecked(given: DebounceOptions | Debounce): given is Debounce {
+  const { statement, delay, maxDelay }: Partial<Debounce & DebounceOptions> = Object(given);
+  return Boolean(statement) && (delay ?? maxDelay) === undefined;
+}
 
 function read(options: DebounceOptions): Debounce {
   refuseUnknownOptions(OPTION, options, ["delay", "maxDelay", "cancelsRunning"]);

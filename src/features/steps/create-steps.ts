@@ -265,6 +265,9 @@ export function timeoutOf(message: string, time: WaitTime = {}): Due | undefined
     throw invalidOption(`${of}: time`, "an object such as { until: date }", time);
   refuseText(`${of}: time`, time, "{ until: new Date(text) }");
   const dueInMs = timeLeftMs(of, time, ["until", "as"]);
+  // The same holds for a `Temporal.Duration`, whose parts are inherited.
+  if (dueInMs === undefined && time.seconds !== undefined)
+    throw invalidOption(`${of}: time`, "a plain object such as { days: 14 }", time);
   if (time.until === undefined) return dueInMs === undefined ? undefined : { dueInMs };
   refuseText(`${of}.until`, time.until, "new Date(text)");
   if (dueInMs === undefined) return dueAt(`${of}.until`, time.until);

@@ -1,10 +1,11 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import { readDuration } from "../../../src/base/duration.js";
+import { type Duration, readDuration } from "../../../src/base/duration.js";
 import { delayOf } from "../../../src/define/backoff.js";
 import { checkRetention } from "../../../src/engine/prune/retention.js";
 import { checkOptions } from "../../../src/enqueue/options.js";
 import { checkRules } from "../../../src/features/schedules/define.js";
+import { timeoutOf } from "../../../src/features/steps/create-steps.js";
 import {
   type BackoffOption,
   createQueue,
@@ -170,6 +171,11 @@ test("the error for an unknown option lists no deprecated name", () => {
   );
 });
 
+test("a wait refuses a time with inherited parts, as of Temporal, and does not wait for ever", () => {
+  const inherited: Duration = Object.create({ days: 7, seconds: 0 });
+  expect(() => timeoutOf("approved", inherited)).toThrow(invalid("must be a plain object"));
+});
+
 describe("a backoff", () => {
   const delays = (backoff: BackoffOption) =>
     [1, 2, 3].map((attempt) => delayOf(defined({ backoff }).backoff ?? (() => -1), attempt));
@@ -188,6 +194,10 @@ describe("a backoff", () => {
   test("may be a function that gives a duration, which is limited to ten years", () => {
     expect(delays((attempt) => ({ seconds: attempt }))).toEqual([1_000, 2_000, 3_000]);
     expect(delays(() => ({ days: Infinity }))[0]).toBe(315_576_000_000);
+  });
+
+  test("that gives a Date is a mistake, and no delay of ten years", () => {
+    expect(() => delays((() => new Date()) as never)).toThrow(invalid("must be a duration"));
   });
 
   test.each([
