@@ -4,6 +4,7 @@ import { expect, test } from "vitest";
 import { brokenLinks, isElsewhere, pathOf } from "./broken-links.js";
 import {
   codesIn,
+  isShipped,
   linksOf,
   type Page,
   projectFolder,
@@ -19,11 +20,11 @@ test("every link in the docs leads to a file and a heading that are there", () =
   expect(pages.flatMap(brokenLinks)).toEqual([]);
 });
 
-test("docs/proof.md names every test of test/guarantees", () => {
-  const named = linksOf(readPage("docs/proof.md"));
-  const tests = readdirSync(join(projectFolder, "test/guarantees"))
-    .filter((name) => name.endsWith(".test.ts"))
-    .map((name) => `../test/guarantees/${name}`);
+test("the README of test/guarantees names every test of its folder", () => {
+  const named = linksOf(readPage("test/guarantees/README.md"));
+  const tests = readdirSync(join(projectFolder, "test/guarantees")).filter((name) =>
+    name.endsWith(".test.ts"),
+  );
   expect(tests.filter((test) => !named.includes(test))).toEqual([]);
   expect(tests.length).toBeGreaterThan(0);
 });
@@ -36,7 +37,7 @@ test("every source file that docs/architecture.md names is there", () => {
   expect(named.length).toBeGreaterThan(10);
 });
 
-test("every page of the manual can be reached from the README", () => {
+test("every page of the package can be reached from the README", () => {
   const reached = new Set<string>();
   const visit = (path: string): void => {
     if (reached.has(path)) return;
@@ -48,7 +49,8 @@ test("every page of the manual can be reached from the README", () => {
     }
   };
   visit("README.md");
-  expect(pages.map(({ path }) => path).filter((path) => !reached.has(path))).toEqual([]);
+  const shipped = pages.map(({ path }) => path).filter(isShipped);
+  expect(shipped.filter((path) => !reached.has(path))).toEqual([]);
 });
 
 test("the README and the decisions keep to their length", () => {

@@ -5,6 +5,7 @@ import { isElsewhere, pathOf } from "./broken-links.js";
 import {
   codeBlocks,
   codesIn,
+  isShipped,
   linksOf,
   type Page,
   readPage,
@@ -15,8 +16,7 @@ import {
 
 const FOR_CONTRIBUTORS = ["docs/architecture.md", "docs/proof.md", "docs/state-machine.md"];
 
-const { files, version } = JSON.parse(readPage("package.json").text) as {
-  readonly files: readonly string[];
+const { version } = JSON.parse(readPage("package.json").text) as {
   readonly version: string;
 };
 const listed = manualPages();
@@ -41,14 +41,8 @@ test("the README lists every page of docs/ once, except those for contributors",
   expect(listed.map(({ path }) => path).sort()).toEqual([...pages, "docs/api/README.md"].sort());
 });
 
-/** npm adds three files to those that package.json names. */
-const isShipped = (path: string): boolean =>
-  [...files, "README.md", "LICENSE", "package.json"].some((pattern) =>
-    new RegExp(`^${pattern.replaceAll(".", "\\.").replaceAll("*", "[^/]*")}(/|$)`).test(path),
-  );
-
-test("no link of a page for users leads to a file that is not shipped", () => {
-  const pages = [...forUsers, readPage("CHANGELOG.md")];
+test("no link of a shipped page leads to a file that is not shipped", () => {
+  const pages = [...forUsers, ...readPages()].filter(({ path }) => isShipped(path));
   const outside = pages.flatMap((page) =>
     linksOf(page)
       .filter((target) => !isElsewhere(target))

@@ -21,10 +21,10 @@ export interface CodeBlock {
   readonly code: string;
 }
 
-/** Every page that we write: those at the root, all of docs/, and those beside tools and example apps. */
+/** Every page that we write: those at the root, all of docs/, and those beside tests, tools and example apps. */
 export function readPages(): readonly Page[] {
   const beside = ["tools", "examples/apps"].flatMap(foldersIn);
-  const folders = [".", "docs", "docs/adr", ...beside];
+  const folders = [".", "docs", "docs/adr", "test/guarantees", ...beside];
   return folders.flatMap(pagesIn).sort().map(readPage);
 }
 
@@ -44,6 +44,14 @@ const pagesIn = (folder: string): readonly string[] =>
 /** Reads one page by its path. */
 export function readPage(path: string): Page {
   return { path, text: readFileSync(join(projectFolder, path), "utf8") };
+}
+
+/** Whether a file is part of the package. npm adds three to those that package.json names. */
+export function isShipped(path: string): boolean {
+  const { files } = JSON.parse(readPage("package.json").text) as { readonly files: string[] };
+  return [...files, "README.md", "LICENSE", "package.json"].some((pattern) =>
+    new RegExp(`^${pattern.replaceAll(".", "\\.").replaceAll("*", "[^/]*")}(/|$)`).test(path),
+  );
 }
 
 /** The fenced blocks of a page, in order. */
