@@ -194,7 +194,7 @@ const manual = (page: string): string =>
 
 test("the SQL of the manual enqueues, and its trigger for a role without any grant on the queue", async () => {
   await room.rows("create table users (id bigint default 9007199254740993)");
-  for (const [, text = ""] of manual("other-writers").matchAll(/```sql\n(.*?)```/gs))
+  for (const [, text = ""] of manual("enqueue-from-sql").matchAll(/```sql\n(.*?)```/gs))
     await room.pool.query(text);
   await room.pool.query("begin; insert into users default values; rollback");
   await withRole("grant insert on users to app_web", async (role) => {

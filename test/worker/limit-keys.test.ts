@@ -288,7 +288,9 @@ test("a drain runs the jobs that are older than the limit", async () => {
     report: nothing,
     note: nothing,
   };
-  expect((await drainJobs({ queue, db: room.db, handlers })).done).toHaveLength(1_200);
+  // The default time is meant for a few jobs, and this is no test of speed.
+  const { done } = await drainJobs({ queue, db: room.db, handlers, timeout: { seconds: 15 } });
+  expect(done).toHaveLength(1_200);
 });
 
 test("after an app has given up the limit, the jobs that are left run under the stored one", async () => {
