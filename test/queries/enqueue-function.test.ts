@@ -206,10 +206,10 @@ test("the SQL of the manual enqueues, and its trigger for a role without any gra
     await room.rows("select name, payload, context from queue_jobs order by id"),
   ).toMatchObject([
     { name: "report", context: null },
-    { name: "report", context: { tenant: "acme" } },
     { name: "syncNow", context: null },
     { name: "index" },
-    { name: "welcome", payload: { userId: "9007199254740993" } },
+    { name: "report", context: { tenant: "acme" } },
+    { name: "welcome", payload: { userId: "9007199254740993" }, context: null },
   ]);
 });
 
