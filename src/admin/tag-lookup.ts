@@ -1,5 +1,5 @@
 /** Finds and counts jobs by their tags. */
-import { checkText, invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
+import { checkText, isObject, refusedOption, refuseUnknownOptions } from "../base/options.js";
 import type { Executor } from "../db/executor.js";
 import { readIntegers, readJson, statement, textList, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
@@ -81,7 +81,7 @@ export function byTags(
 function statesOf(what: string, given: JobState | readonly JobState[]): readonly JobState[] {
   const states = [given].flat();
   if (states.every((state) => JOB_STATES.includes(state))) return states;
-  throw invalidOption(what, `one or more of ${JOB_STATES.join(", ")}`, given);
+  throw refusedOption(what, `one or more of ${JOB_STATES.join(", ")}`);
 }
 
 const OUTCOMES: Readonly<Record<KeyState, JobOutcome | null>> = {

@@ -151,13 +151,24 @@ function sumOf(
   );
   if (parts.length === 0) return undefined;
   return parts.reduce((ms, [name, part]) => {
-    if (!isPart(name))
-      throw invalidOption(
-        `${of}.${name.slice(0, MAX_NAME_BYTES)}`,
-        `one of ${[...Object.keys(PARTS), ...others].join(", ")}`,
-        part,
-      );
+    if (!isPart(name)) throw unknownPart(of, name.slice(0, MAX_NAME_BYTES), part, others);
     checkPart(`${of}.${name}`, part, MAX_DELAY_MS / PARTS[name]);
     return ms + (part as number) * PARTS[name];
   }, 0);
+}
+
+/** A number among nothing but units is taken for a wrong unit. Anything else is taken for an option that does not exist. */
+function unknownPart(
+  of: string,
+  name: string,
+  part: unknown,
+  others: readonly string[],
+): QueueError {
+  const known = [...Object.keys(PARTS), ...others].join(", ");
+  if (typeof part === "number" && others.length === 0)
+    return invalidOption(`${of}.${name}`, `one of ${known}`, part);
+  return new QueueError(
+    "INVALID_OPTION",
+    `${of}: unknown option ${JSON.stringify(name)}. Give the time directly, such as { days: 3 }. Known are ${known}.`,
+  );
 }

@@ -40,6 +40,10 @@ export function invalidOption(option: string, must: string, got: unknown): Queue
   return new QueueError("INVALID_OPTION", `${option} must be ${must}, got ${kind}.`);
 }
 
+/** Builds the error for an option that is wrong for another reason than its type, so that the type would tell nothing. */
+export const refusedOption = (option: string, must: string): QueueError =>
+  new QueueError("INVALID_OPTION", `${option} must be ${must}.`);
+
 /**
  * Makes the compiler check that a list names every option of `O`, so that no new option is
  * forgotten.

@@ -164,7 +164,7 @@ export interface Refused<Reason extends string> {
 /** Makes the compiler refuse a plain database where a transaction is needed. */
 export type RequireTx<T> = [T] extends [{ rollback(): never }]
   ? unknown
-  : Refused<"drizzle-queue: pass the `tx` of db.transaction(async (tx) => …), or call enqueueNow(db, …) to enqueue outside of a transaction on purpose">;
+  : Refused<"drizzle-queue: pass the `tx` of db.transaction(async (tx) => …). Only enqueue has an alternative: enqueueNow, to enqueue outside of a transaction on purpose">;
 
 /** Tells whether `target` is a transaction. A Drizzle database has no `rollback`. */
 export const isTransaction = (target: unknown): boolean =>

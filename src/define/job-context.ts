@@ -1,6 +1,11 @@
 /** The context of a job: what travels with it from its enqueue to its handler, such as a tenant (ADR 0051). */
 import { sharedStore } from "../base/async-context.js";
-import { checkFunction, invalidOption, refuseUnknownOptions } from "../base/options.js";
+import {
+  checkFunction,
+  invalidOption,
+  refusedOption,
+  refuseUnknownOptions,
+} from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { MustBeJson } from "./define-job.js";
 import type { JobOwner } from "./job-definition.js";
@@ -166,7 +171,7 @@ export function contextToStore(
 ): string | null {
   if (jobContext === undefined) {
     if (given == null) return null;
-    throw invalidOption("context", "left out, since createQueue() has no context", given);
+    throw refusedOption("context", "left out, since createQueue() has no context");
   }
   const { schema } = jobContext;
   if (given !== undefined) return textOf(schema, name, given);

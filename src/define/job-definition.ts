@@ -5,8 +5,8 @@ import {
   checkFunction,
   checkInteger,
   checkText,
-  invalidOption,
   MAX_INT32,
+  refusedOption,
 } from "../base/options.js";
 import { type Backoff, type BackoffOption, backoffOf } from "./backoff.js";
 import type { AnySchema, Schema, SchemaInput, SchemaOutput } from "./schema.js";
@@ -165,8 +165,7 @@ function startWithinMsOf({ startWithin, holdKeyWhenFailed }: Given): number | nu
   const option = "defineJob(): startWithin";
   const ms = readDuration(option, startWithin, 1);
   // A blocked job that fails could hold its ordering key only against the jobs before it too.
-  if (holdKeyWhenFailed)
-    throw invalidOption(option, "left out beside holdKeyWhenFailed", startWithin);
+  if (holdKeyWhenFailed) throw refusedOption(option, "left out beside holdKeyWhenFailed");
   return ms;
 }
 

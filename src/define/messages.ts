@@ -74,15 +74,24 @@ export function checkMessages(messages: Schemas = {}): MessageMap {
 /**
  * Finds the schema of a message.
  *
+ * @param forJob What the error advises if the name is that of one of `jobs`.
  * @throws {QueueError} `INVALID_OPTION` when no message has this name.
  */
-export function messageSchema(messages: Schemas, name: string): Schema {
+export function messageSchema(
+  messages: Schemas,
+  name: string,
+  jobs: object = {},
+  forJob = "To add it, call enqueue()",
+): Schema {
   const schema = messages[name];
   if (schema !== undefined) return schema;
   const known = Object.keys(messages).join(", ") || "none";
+  const advice = Object.hasOwn(jobs, name)
+    ? `That is the name of a job. ${forJob}`
+    : `Known are: ${known}. Add it to createQueue({ messages })`;
   throw new QueueError(
     "INVALID_OPTION",
-    `No message ${JSON.stringify(String(name).slice(0, 128))} is declared. Known are: ${known}. Add it to createQueue({ messages }).`,
+    `No message ${JSON.stringify(String(name).slice(0, 128))} is declared. ${advice}.`,
   );
 }
 

@@ -1,5 +1,5 @@
 /** The tenant of a job, and the keys that belong to it (ADR 0051). */
-import { checkText, invalidOption } from "../base/options.js";
+import { checkText, refusedOption } from "../base/options.js";
 import { QueueError } from "../errors.js";
 import type { JobOwner } from "./job-definition.js";
 import { readStored } from "./parse-payload.js";
@@ -64,7 +64,7 @@ export const keyOfTenant = (tenant: string, key: string): string =>
 export function storedForm(what: string, tenant: string, key: string): string {
   if (!isKeyOfTenant(key)) return keyOfTenant(tenant, key);
   if (key.startsWith(keyOfTenant(tenant, ""))) return key;
-  throw invalidOption(what, "a key without the prefix of another tenant", key);
+  throw refusedOption(what, "a key without the prefix of another tenant");
 }
 
 /** The longest key as it is stored, in bytes of UTF-8. An index entry cannot hold much more. */
@@ -95,7 +95,7 @@ export function ownKey<Key extends string | null>(
 ): Key | string {
   if (key === null || owner === undefined) return key;
   if (owner.tenant === null) {
-    if (isKeyOfTenant(key)) throw invalidOption(what, "a key without the prefix of a tenant", key);
+    if (isKeyOfTenant(key)) throw refusedOption(what, "a key without the prefix of a tenant");
     return key;
   }
   const own = storedForm(what, owner.tenant, key);

@@ -79,7 +79,7 @@ async function insertOne(
   if (inserted.conflict)
     throw new QueueError(
       "IDEMPOTENCY_CONFLICT",
-      `${idempotencyKeyTaken(job.name)}, that of job ${inserted.id}. Use another key.`,
+      `${idempotencyKeyTaken(job.name)}, that of job ${inserted.id}. Use another key. For one job at a time, whatever its payload, define it with keepKey: "while open".`,
     );
   return report(parts, job, inserted, inserted.created);
 }

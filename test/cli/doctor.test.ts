@@ -40,6 +40,12 @@ test("takes settings that only save costs for a hint, which is not wrong", async
   expect(await examine(database.url)).toMatchObject({ code: 0, found: ["hint storage_settings"] });
 });
 
+test("says that a worker sets the storage settings, unless the table has one of the operator", async () => {
+  expect((await examine(database.url)).text).toContain("The first worker that starts sets them");
+  await sql("alter table queue_jobs set (fillfactor = 70)");
+  expect((await examine(database.url)).text).toContain("\nPut into a migration");
+});
+
 /** Jobs that ended by turns in the last hour; of each name so many in ways that repeat. */
 const insertEnded = (name: string, count: number, ways: readonly ("done" | "failed")[]) =>
   database.pool.query(

@@ -191,6 +191,18 @@ describe("jobs", () => {
     `);
   });
 
+  test("says of which states it shows only the first", async () => {
+    await room.rows(
+      `insert into queue_jobs (queue, name, payload, status, outcome, finished_at)
+       select 'default', 'report', '{}', way, way, now()
+       from (values ('done', 20), ('failed', 2)) as ended(way, jobs), generate_series(1, jobs)`,
+    );
+    const { output } = await run("jobs");
+    expect(output.match(/^There .*/gm)).toEqual([
+      "There may be more done jobs. List them with --status done",
+    ]);
+  });
+
   test("lists a state page by page, every job once", async () => {
     await room.rows(
       `insert into queue_jobs (queue, name, payload, status, outcome, finished_at)

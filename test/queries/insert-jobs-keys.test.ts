@@ -130,7 +130,9 @@ describe.each(["node-postgres", "postgres.js"] as const)("with %s", (driver) => 
     await fixture.drivers[driver].transaction(async (tx) => {
       await expect(queue.enqueue(tx, "keyed", { id: "k", note: "hush" })).rejects.toMatchObject({
         code: "IDEMPOTENCY_CONFLICT",
-        message: expect.stringContaining(`that of job ${id}`),
+        message: expect.stringContaining(
+          `that of job ${id}. Use another key. For one job at a time, whatever its payload, define it with keepKey`,
+        ),
       });
       await queue.enqueue(tx, "report", { id: "after" });
     });

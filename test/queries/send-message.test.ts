@@ -112,6 +112,13 @@ describe("a message", () => {
     expect(await stored()).toEqual([]);
   });
 
+  test("with the name of a job points to enqueue", async () => {
+    const sent = fixture.db.transaction((tx) => queue.send(tx, "mail" as "paid", "a", A));
+    await expect(sent).rejects.toThrow(
+      'No message "mail" is declared. That is the name of a job. To add it, call enqueue().',
+    );
+  });
+
   test("replaces a debounced subscriber, and leaves one whose idempotency key is taken", async () => {
     await pay(A);
     await pay(A);

@@ -345,7 +345,7 @@ test("refuses another word, and a number", () => {
 
 test.for([
   [{ idempotencyKey, keepKey: { minutes: -1 } }, "minutes"],
-  [{ keepKey: "while open" }, "with an idempotencyKey"],
+  [{ keepKey: "while open" }, "with an idempotencyKey function in the definition"],
   [{ idempotencyKey, keepKey: "while open", on: "changed" }, "messages would be lost"],
   [
     { idempotencyKey, orderingKey: idempotencyKey, holdKeyWhenFailed: true, keepKey: "while open" },

@@ -69,6 +69,10 @@ function deadRows(
   };
 }
 
+/** A worker leaves a table alone that has any setting, so this holds only for a table without one. */
+const SET_BY_WORKER =
+  "The first worker that starts sets them, if its role owns the table. If they are still missing then, put";
+
 /** Checks only whether the settings exist. If an operator has changed a value, it stays. */
 function storageSettings(jobs: TableFacts): Finding | undefined {
   const wanted = STORAGE_SETTINGS.map((setting) => setting.replace(/ = .*/, ""));
@@ -78,7 +82,7 @@ function storageSettings(jobs: TableFacts): Finding | undefined {
     level: "hint",
     check: "storage_settings",
     fact: `${jobs.name} lacks the storage settings ${listText(missing)}: a job costs the server 1.3 to 1.6 times as much.`,
-    remedy: "Put into a migration what this prints: drizzle-queue sql",
+    remedy: `${jobs.settings.length === 0 ? SET_BY_WORKER : "Put"} into a migration what this prints: drizzle-queue sql`,
   };
 }
 

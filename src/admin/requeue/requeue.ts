@@ -2,7 +2,7 @@
 import {
   checkBoolean,
   checkText,
-  invalidOption,
+  refusedOption,
   refuseUnknownOptions,
 } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
@@ -98,13 +98,9 @@ function checkTogether(who: string, mode: RequeueMode): void {
   const { anew, from, reuseResults } = mode;
   if (from !== undefined) checkText(`${who}(): from`, from, MAX_STEP_NAME_BYTES);
   if (from !== undefined && anew)
-    throw invalidOption(
-      `${who}(): from`,
-      "left out with anew: true, which runs all steps again",
-      from,
-    );
+    throw refusedOption(`${who}(): from`, "left out with anew: true, which runs all steps again");
   if (reuseResults && !forgetsSteps(mode))
-    throw invalidOption(`${who}(): reuseResults`, "given only with anew: true, or with from", true);
+    throw refusedOption(`${who}(): reuseResults`, "given only with anew: true, or with from");
 }
 
 const MAX_STEP_NAME_BYTES = 1_024;

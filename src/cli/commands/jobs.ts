@@ -117,6 +117,7 @@ one of their ordering key stand behind the others, as "blocked".
         [
           jobsText(output, found, now),
           ...(status === undefined ? further : pages).flatMap(remarkOn),
+          ...(status === undefined ? pages.flatMap(remarkOnFirst) : []),
         ].join("\n\n"),
     };
   },
@@ -178,6 +179,12 @@ function remarkOn({ status, next, searched }: StatePage): readonly string[] {
     `There may be more: of each queue and priority ${searched.toLocaleString("en")} jobs were searched. --queue searches all of one queue.`,
   ];
 }
+
+/** Says that a state has more jobs than its first ones, which are shown. */
+const remarkOnFirst = ({ status, next, searched }: StatePage): readonly string[] =>
+  next === null || searched > 0
+    ? []
+    : [`There may be more ${status} jobs. List them with --status ${status}`];
 
 /** Encodes the `next` of a page, since a shell would interpret its quotes and braces. */
 const encodeCursor = (next: string): string => Buffer.from(next).toString("base64url");

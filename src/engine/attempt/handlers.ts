@@ -1,8 +1,8 @@
 import {
   checkFunction,
   checkInteger,
-  invalidOption,
   isObject,
+  refusedOption,
   refuseUnknownOptions,
 } from "../../base/options.js";
 import type { PgDatabase, PgTransaction, TxOf } from "../../db/executor.js";
@@ -295,7 +295,7 @@ function checkBatch(jobs: JobMap, name: string, given: Partial<CheckedBatch>): C
   refuseUnknownOptions(`${what}: batch`, batch, ["max", "per"]);
   checkInteger(`${what}: batch.max`, batch.max, 1, MOST_TOGETHER);
   if (batch.per !== undefined && !(Array.isArray(batch.per) && batch.per.length > 0))
-    throw invalidOption(`${what}: batch.per`, 'one or more fields, such as ["tenant"]', batch.per);
+    throw refusedOption(`${what}: batch.per`, 'a list of one or more fields, such as ["tenant"]');
   checkFunction(`${what}: run`, run);
   refuseForBatches(what, jobs[name] as JobDefinition);
   return { batch: { ...batch }, run: (run as HandlerFunction).bind(given) };

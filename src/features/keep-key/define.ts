@@ -1,6 +1,6 @@
 /** The option `keepKey` of a job. */
 import { type Duration, durationMs } from "../../base/duration.js";
-import { invalidOption, isObject } from "../../base/options.js";
+import { invalidOption, isObject, refusedOption } from "../../base/options.js";
 import { QueueError } from "../../errors.js";
 
 /** How long a job keeps its idempotency key: until it has ended, or for this time after its end. */
@@ -20,9 +20,13 @@ export function keepKeyMsOf(given: Given): number | null {
   const { keepKey, idempotencyKey, holdKeyWhenFailed, on } = given;
   if (keepKey === undefined) return null;
   const option = "defineJob(): keepKey";
+  if (idempotencyKey === undefined)
+    throw refusedOption(
+      option,
+      "given with an idempotencyKey function in the definition, such as idempotencyKey: ({ id }) => id. A key in the options of an enqueue is not enough",
+    );
   // A failed job that has lost its idempotency key is never requeued, and a holder waits for just that.
-  if (idempotencyKey === undefined || holdKeyWhenFailed)
-    throw invalidOption(option, "given with an idempotencyKey and no holdKeyWhenFailed", keepKey);
+  if (holdKeyWhenFailed) throw refusedOption(option, "given with no holdKeyWhenFailed");
   if (on !== undefined)
     throw new QueueError(
       "INVALID_OPTION",

@@ -1,5 +1,5 @@
 /** The option `on`, by which a job subscribes to messages, and its checks. */
-import { checkText, invalidOption } from "../../base/options.js";
+import { checkText, refusedOption } from "../../base/options.js";
 import type { JobDefinition, JobMap, PayloadInput } from "../../define/job-definition.js";
 import type { MessageInput, MessageMap } from "../../define/messages.js";
 import { QueueError } from "../../errors.js";
@@ -14,7 +14,7 @@ export function subscriptionsOf(
 ): Pick<JobDefinition, "on"> {
   if (on === undefined) return {};
   const names = [...new Set([on].flat())];
-  if (names.length === 0) throw invalidOption("defineJob(): on", "at least one message", on);
+  if (names.length === 0) throw refusedOption("defineJob(): on", "at least one message");
   for (const name of names) checkText("defineJob(): on", name);
   return { on: Object.freeze(names) };
 }

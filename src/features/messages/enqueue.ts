@@ -116,7 +116,7 @@ export function createSend<S extends MessageMap, C>(
       );
     const [given, options = {}] = rest;
     refuseUnknownOptions("send options", options, ["idempotencyKey", "context"]);
-    const schema = messageSchema(messages, name);
+    const schema = messageSchema(messages, name, parts.jobs);
     const what = `Message "${name}"`;
     const key = messageKeyOf(`${what}: key`, givenKey);
     const owner = ownerOfCall(parts.jobContext, options.context);

@@ -2,7 +2,7 @@
 import {
   checkBoolean,
   checkFunction,
-  invalidOption,
+  refusedOption,
   refuseUnknownOptions,
 } from "../../base/options.js";
 import type { AnswerParts, WatchArguments, WatchedJob, WatchOptions } from "./define.js";
@@ -81,7 +81,7 @@ function checkWatch(options: WatchOptions): void {
     if (options[name] !== undefined) checkBoolean(`${WHO}: ${name}`, options[name]);
   const { after = null, signal, showOutput } = options;
   if (after !== null && (typeof after !== "string" || !showOutput))
-    throw invalidOption(`${WHO}: after`, "the position of an update, beside showOutput", after);
+    throw refusedOption(`${WHO}: after`, "the position of an update, and needs showOutput");
   if (signal !== undefined)
     checkFunction(`${WHO}: signal.addEventListener`, signal?.addEventListener);
 }

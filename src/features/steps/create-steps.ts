@@ -1,7 +1,7 @@
 /** The `step` that a handler is given: each of its functions checks its arguments, and takes a step of the run. */
 import { createHash } from "node:crypto";
 import { type Duration, timeLeftMs } from "../../base/duration.js";
-import { invalidOption } from "../../base/options.js";
+import { invalidOption, refusedOption } from "../../base/options.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { firstNameOf } from "../../define/earlier-names.js";
 import type { JobDefinition, JobKey, JobMap, JobOwner } from "../../define/job-definition.js";
@@ -131,7 +131,12 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     options?: WaitTime & StepName,
   ): Promise<unknown> => {
     const kind = "message";
-    const schema = messageSchema(messages, message);
+    const schema = messageSchema(
+      messages,
+      message,
+      jobs,
+      "To run it and wait for it, call step.job()",
+    );
     const key = messageKeyOf(`step.waitFor("${message}"): key`, givenKey);
     const { name, shown } = namesOfWait(message, key, options);
     const begin = async (): Promise<void> => {
@@ -247,7 +252,7 @@ type Due = { readonly dueInMs: number } | { readonly dueAt: string };
 export function dueOf(time: Duration | Date): Due {
   const of = "step.sleep()";
   if (time instanceof Date) return dueAt(of, time);
-  refuseText(of, time, "new Date(text)");
+  refuseText(of, time, `${AS_DURATION} ${AS_DATE} new Date(text).`);
   const dueInMs = timeLeftMs(of, time, []);
   if (dueInMs !== undefined) return { dueInMs };
   throw invalidOption(of, "a Date, or a time such as { days: 14 }", time);
@@ -262,14 +267,17 @@ export function timeoutOf(message: string, time: WaitTime = {}): Due | undefined
   const of = `step.waitFor("${message}")`;
   // A `Date` has no parts, so the job would wait for ever.
   if (time instanceof Date)
-    throw invalidOption(`${of}: time`, "an object such as { until: date }", time);
-  refuseText(`${of}: time`, time, "{ until: new Date(text) }");
+    throw refusedOption(
+      `${of}: time`,
+      "an object such as { until: date }, and not the Date itself",
+    );
+  refuseText(`${of}: time`, time, `${AS_DURATION} ${AS_DATE} { until: new Date(text) }.`);
   const dueInMs = timeLeftMs(of, time, ["until", "as"]);
   // The same holds for a `Temporal.Duration`, whose parts are inherited.
   if (dueInMs === undefined && time.seconds !== undefined)
-    throw invalidOption(`${of}: time`, "a plain object such as { days: 14 }", time);
+    throw refusedOption(`${of}: time`, "a plain object such as { days: 14 }");
   if (time.until === undefined) return dueInMs === undefined ? undefined : { dueInMs };
-  refuseText(`${of}.until`, time.until, "new Date(text)");
+  refuseText(`${of}.until`, time.until, `${AS_DATE} new Date(text).`);
   if (dueInMs === undefined) return dueAt(`${of}.until`, time.until);
   throw new QueueError(
     "INVALID_OPTION",
@@ -277,12 +285,12 @@ export function timeoutOf(message: string, time: WaitTime = {}): Due | undefined
   );
 }
 
+const AS_DURATION = "Give a length of time as an object such as { minutes: 5 }.";
+const AS_DATE = "A Date comes back from a step as a string: for that, write";
+
 function refuseText(of: string, time: unknown, remedy: string): void {
   if (typeof time !== "string") return;
-  throw new QueueError(
-    "INVALID_OPTION",
-    `${of} cannot be a string. A Date comes back from a step as a string: write ${remedy}. Give a length of time as an object such as { days: 14 }.`,
-  );
+  throw new QueueError("INVALID_OPTION", `${of} cannot be a string. ${remedy}`);
 }
 
 function dueAt(of: string, date: Date): Due {
@@ -290,7 +298,7 @@ function dueAt(of: string, date: Date): Due {
   // PostgreSQL cannot read the earliest times of JavaScript.
   if (atMs <= Date.now() + MAX_DELAY_MS)
     return { dueAt: databaseTime(new Date(Math.max(0, atMs)), "wait") };
-  throw invalidOption(of, "a valid Date, at most ten years from now", date);
+  throw refusedOption(of, "a valid Date, at most ten years from now");
 }
 
 /** What a step's key is made of. */

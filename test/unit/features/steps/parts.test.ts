@@ -48,6 +48,18 @@ describe("a duration", () => {
     expect(() => durationMs("x", given as never)).toThrow(message);
   });
 
+  test("as a text is shown as an object first", () => {
+    const advice = "cannot be a string. Give a length of time as an object such as { minutes: 5 }.";
+    expect(() => dueOf("5m" as never)).toThrow(advice);
+    expect(() => timeoutOf("paid", "5m" as never)).toThrow(advice);
+  });
+
+  test.for([{ days: 3 }, "3d", 5_000])("of a wait is not named timeout: %j", (timeout) => {
+    expect(() => timeoutOf("paid", { timeout } as never)).toThrow(
+      'step.waitFor("paid"): unknown option "timeout". Give the time directly, such as { days: 3 }.',
+    );
+  });
+
   test("of a sleep may be a date", () => {
     expect(dueOf(new Date(0))).toEqual({ dueAt: "1970-01-01T00:00:00.000Z" });
     expect(dueOf({ seconds: 1 })).toEqual({ dueInMs: 1_000 });

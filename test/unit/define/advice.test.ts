@@ -1,0 +1,20 @@
+import { defineJob } from "drizzle-queue";
+import { expect, test } from "vitest";
+import { z } from "zod";
+
+const define = (options: object) => () => defineJob({ payload: z.void(), ...options });
+const key = (): string => "a";
+const holding = { orderingKey: key, holdKeyWhenFailed: true };
+
+test.for([
+  [{ keepKey: "while open" }, /A key in the options of an enqueue is not enough\.$/],
+  [{ ...holding, idempotencyKey: key, keepKey: "while open" }, /with no holdKeyWhenFailed\.$/],
+  [{ ...holding, startWithin: { hours: 1 } }, /left out beside holdKeyWhenFailed\.$/],
+  [{ on: [] }, /at least one message\.$/],
+] as const)("the error of %j does not blame a type that is right", ([options, ending]) => {
+  expect(define(options)).toThrow(ending);
+});
+
+test("the error of an unknown option names no deprecated one", () => {
+  expect(define({ retryLimit: 3 })).toThrow(/"retryLimit"\. Known are (?!.*Ms\b).*\btimeout\b/);
+});
