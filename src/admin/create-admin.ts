@@ -33,12 +33,8 @@ import { listPausedQueues, listWorkers, pauseQueue, resumeQueue } from "./sql/qu
 import { getJob } from "./sql/stored-job.js";
 import { byTags, countTaggedJobs, findTaggedIds, isByTags } from "./tag-lookup.js";
 
-/** The names of tags. In a queue with a context `C`, a job that has tags also has the tag `tenant`. */
-type WithTenant<T extends string, C> = unknown extends C
-  ? T
-  : T extends string
-    ? T | "tenant"
-    : never;
+/** The names of tags. In a queue with a context `C`, each job of a tenant has the tag `tenant`. */
+type WithTenant<T extends string, C> = unknown extends C ? T : T | "tenant";
 
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
 

@@ -123,8 +123,9 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
   readonly orderingKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
    * Whether all tenants share this job's idempotency keys, its ordering keys and the keys of its user
-   * schedules. Then one tenant may get the job and the result of another. The job hears the messages of all
-   * tenants, and all hear those that it sends. @default false: if the queue's context names tenants, each has its own
+   * schedules. Then one tenant may get the job and the result of another. So the job gets no tag `tenant`,
+   * hears the messages of all tenants, and needs the option `context` or `allTenants` to send one.
+   * @default false: if the queue's context names tenants, each has its own
    */
   readonly sharedKeys?: boolean | undefined;
   /**
@@ -137,10 +138,11 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    */
   readonly limitKey?: ((payload: SchemaOutput<S>, owner: JobOwner) => JobKey | null) | undefined;
   /**
-   * Derives tags from the parsed payload, beside the tag `tenant` for its tenant, by which the admin finds, counts and cancels
+   * Derives tags from the parsed payload, by which the admin finds, counts and cancels
    * jobs. At most 16, each with a name of 1 to 128 bytes without "=", and a value of up to 512 bytes.
    *
-   * The tag `tenant` counts as one of the 16. It is not added if the job has `sharedKeys`, or gives that tag itself.
+   * Each job of a tenant has the tag `tenant`, with or without this option, unless it has `sharedKeys`. That tag
+   * counts as one of the 16, and this function cannot replace it.
    * The tags change with the payload, at a debounced enqueue and at `step.restart`.
    *
    * A job gets no tags from the job that enqueues it. @default no tags

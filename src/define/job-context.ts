@@ -34,7 +34,8 @@ export interface ContextOptions<C extends Schema> {
    * Write `false` if your app has no tenants.
    *
    * Each tenant has its own idempotency keys, ordering keys and keys of user schedules, so that none gets
-   * or replaces the job of another. No job hears a message of another tenant. A job with `sharedKeys` is the exception.
+   * or replaces the job of another. No job hears a message of another tenant. Each job has its tenant as the tag
+   * `tenant`. A job with `sharedKeys` is the exception.
    * The tenant is stored as a prefix of these keys, and counts toward their 512 bytes.
    * The queue and the admin take a key in either form, and refuse the stored key of another tenant.
    */

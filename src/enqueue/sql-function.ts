@@ -296,7 +296,10 @@ const DEBOUNCE: SqlFunction = {
 
 const FUNCTIONS = [ENQUEUE, ENQUEUE_UNIQUE, DEBOUNCE];
 
-/** Replaces the tags of a job. One that has them already is not locked: it may be an earlier job of an idempotency key. */
+/**
+ * Replaces the tags of a job. The tag `tenant` stays unless the caller names it, so that a cancel by tenant still finds the job.
+ * A job that has these tags already is not locked: it may be an earlier job of an idempotency key.
+ */
 const TAG = {
   name: "tag",
   parameters: `
@@ -306,7 +309,8 @@ const TAG = {
 declare
   new_tags jsonb;
 begin${check("jsonb_typeof($tags) = 'object'", "tags must be a JSON object")}
-  select coalesce(jsonb_object_agg(key, value), '{}') into new_tags from jsonb_each_text($tags) where value <> '';${check(
+  new_tags := jsonb_build_object('tenant', (select tags -> 'tenant' from {jobs} where id = $job_id)) || $tags;
+  select coalesce(jsonb_object_agg(key, value), '{}') into new_tags from jsonb_each_text(new_tags) where value <> '';${check(
     `select count(*) <= ${MAX_TAGS} and bool_and(octet_length(key) between 1 and 128 and strpos(key, '=') = 0 and octet_length(value) <= ${MAX_TAG_BYTES}) is not false
     from jsonb_each_text(new_tags)`,
     `tags must be at most ${MAX_TAGS}, each with a name of 1 to 128 bytes without "=", and a value of up to ${MAX_TAG_BYTES} bytes`,

@@ -37,7 +37,7 @@ export interface NewJob {
   readonly cancelsRunning: true | null;
   /** How long after it is due the job may start at the latest. Null: at any time. */
   readonly startWithinMs: number | null;
-  /** JSON text of an object of texts. Null if the job's definition has no `tags`. */
+  /** JSON text of an object of texts. Null if the job has neither `tags` nor a tenant. */
   readonly tags: string | null;
   /** JSON text. */
   readonly payload: string;

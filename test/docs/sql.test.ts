@@ -121,6 +121,27 @@ describe("the roles of docs/schema.md", () => {
     expect(await queue.enqueueNow(db, "index", { n: 2 })).toMatchObject({ created: false });
   });
 
+  test("it can enqueue a tenant's jobs, and with the further grants debounce them", async () => {
+    const db = connectAs("app_web");
+    const index = defineJob({
+      payload,
+      orderingKey: () => "index",
+      debounce: { delay: { seconds: 0 }, maxDelay: { seconds: 0 } },
+    });
+    const queue = createQueue({
+      jobs: { index, plain: defineJob({ payload }) },
+      context: { schema: z.string(), tenant: (org) => org, current: () => "acme" },
+    });
+    expect(await queue.enqueueNow(db, "plain", { n: 1 })).toMatchObject({ created: true });
+    const rows = schemaPage.text
+      .split("\n")
+      .filter((row) => /^\| debounces .*a (context|tenant)/.test(row));
+    for (const [grant] of rows.join().matchAll(/update \([^)]*\)/g))
+      await database.pool.query(named(`grant ${grant} on queue_jobs to app_web`));
+    for (const created of [true, false])
+      expect(await queue.enqueueNow(db, "index", { n: 1 })).toMatchObject({ created });
+  });
+
   test("with the further grants it can free idempotency keys, and cancel running jobs", async () => {
     const db = connectAs("app_web");
     const sync = defineJob({ payload, idempotencyKey: () => "sync", keepKey: "while open" });

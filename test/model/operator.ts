@@ -88,7 +88,7 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
     )(job);
 
   const approve = async (ref: string) => {
-    await db.transaction((tx) => queue.send(tx, "approved", ref, {}));
+    await db.transaction((tx) => queue.send(tx, "approved", ref, {}, { allTenants: true }));
     ledger.approved.add(ref);
     return "sent";
   };

@@ -35,6 +35,16 @@ test("the admin takes the names of the tags of all jobs", async () => {
   await untagged.countTaggedJobs(db, { tags: { tenant: "acme" } });
 });
 
+test("a queue with tenants has the tag tenant, even if no job has tags", async () => {
+  const queue = createQueue({
+    jobs: { plain: defineJob({ payload }) },
+    context: { schema: z.string().optional(), tenant: (org) => org },
+  });
+  await createAdmin({ queue }).findJobs(db, { tags: { tenant: "acme" } });
+  // @ts-expect-error It has no other tag.
+  await createAdmin({ queue }).findJobs(db, { tags: { order: 7 } });
+});
+
 test("a filter has a tag, and that has a value", async () => {
   // @ts-expect-error It is empty.
   await admin.cancelMany(db, { tags: {} });

@@ -42,7 +42,9 @@ const enqueue = (context: string | null, name: "checkout" | "shared" = "checkout
   queue.enqueueNow(room.db, name as "checkout", {}, { context });
 
 const send = (context: string | null, value = context ?? "nobody") =>
-  room.db.transaction((tx) => queue.send(tx, "paid", "1001", value, { context }));
+  room.db.transaction((tx) =>
+    queue.send(tx, "paid", "1001", value, { context, allTenants: context === null }),
+  );
 
 async function hear({ context, step }: Pick<Given, "context" | "step">): Promise<void> {
   const value = await step.waitFor("paid", "1001");
@@ -68,6 +70,63 @@ test.each([
   await drain();
   expect(heard.slice(2)).toEqual(["beta hears nobody"]);
 });
+
+const NO_TENANT = { code: "INVALID_OPTION", message: expect.stringContaining("allTenants: true") };
+
+test.for([undefined, { context: undefined }, { context: null }, { allTenants: false }])(
+  "a send without a tenant and with the options %o is refused",
+  async (options) => {
+    await room.db.transaction(async (tx) => {
+      for (const name of ["paid", "shipped"] as const)
+        await expect(queue.send(tx, name, "1001", "it", options)).rejects.toMatchObject(NO_TENANT);
+    });
+    expect(await room.rows("select from queue_messages union all select from queue_jobs")).toEqual(
+      [],
+    );
+  },
+);
+
+test("allTenants must be a boolean", async () => {
+  const options = { allTenants: "false" as never };
+  await expect(
+    room.db.transaction((tx) => queue.send(tx, "paid", "1001", "it", options)),
+  ).rejects.toThrow("allTenants must be");
+});
+
+test("allTenants reaches all from a tenant's request, and a subscriber runs once with its context", async () => {
+  for (const tenant of ["acme", "beta"]) await enqueue(tenant);
+  await requests.run("acme", () =>
+    room.db.transaction(async (tx) => {
+      for (const name of ["paid", "shipped"] as const)
+        await queue.send(tx, name, "1001", "all", { allTenants: true });
+    }),
+  );
+  await drain();
+  expect(heard.toSorted()).toEqual(["acme hears all", "beta hears all"]);
+  expect(await room.rows("select context from queue_jobs where name = 'receipt'")).toEqual([
+    { context: "acme" },
+  ]);
+});
+
+test.for([
+  ["checkout", undefined],
+  ["shared", "acme"],
+] as const)(
+  "a handler of %s with the context %s must say whom it sends to",
+  async ([name, context]) => {
+    const sender = ({ commit }: Pick<Given, "commit">) =>
+      commit((tx) => queue.send(tx, "paid", "1001", "it"));
+    const end = await runHandler({
+      queue,
+      db: room.db,
+      handlers: { ...handlers, [name]: sender },
+      name: name as "checkout",
+      payload: {},
+      context,
+    });
+    expect(end).toMatchObject({ error: NO_TENANT });
+  },
+);
 
 test("a job is not woken for another tenant, and its explanation names its own", async () => {
   const { id } = await enqueue("beta");
@@ -127,9 +186,9 @@ test("a job with sharedKeys hears all tenants, whoever has enqueued it first", a
   expect(heard).toEqual(["acme hears beta"]);
 });
 
-test("a handler sends as its tenant, and with sharedKeys to all", async () => {
+test("a handler sends as its tenant, and with allTenants to all", async () => {
   const sender = ({ commit, job }: Pick<Given, "commit"> & { job: { name: string } }) =>
-    commit((tx) => queue.send(tx, "paid", "1001", job.name));
+    commit((tx) => queue.send(tx, "paid", "1001", job.name, { allTenants: job.name === "shared" }));
   const checkout: Handler = (given) => (given.context === "acme" ? sender(given) : hear(given));
   await enqueue("beta");
   await enqueue("acme");

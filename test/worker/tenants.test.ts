@@ -7,6 +7,7 @@ import { drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { forEveryJob, openRoom, type Room } from "./room.js";
 
 const schema = z.object({ org: z.union([z.string(), z.int()]) });
@@ -96,7 +97,7 @@ describe("each tenant has its own", () => {
 
   test("idempotency keys of messages, and a sender may have no context", async () => {
     const send = async (name: "happened" | "unheard", given?: typeof ADA) => {
-      const options = { idempotencyKey: "event", context: given };
+      const options = { idempotencyKey: "event", context: given, allTenants: given === undefined };
       return (await room.db.transaction((tx) => strict.send(tx, name, "a", {}, options))).created;
     };
     const sent = [
@@ -136,6 +137,7 @@ describe("each tenant has its own", () => {
     await expect.poll(() => column("ordering_key"), { timeout: 20_000 }).toHaveLength(2);
     await scheduler.stop();
     expect((await column("ordering_key")).map(String).toSorted()).toEqual([OF_ADA, OF_BEN]);
+    expect((await column("tags ->> 'tenant'")).map(String).toSorted()).toEqual(["ada", "ben"]);
     await expect(
       room.db.transaction((tx) => strict.unschedule(tx, "latest", { key: "k" })),
     ).rejects.toThrow("is missing");
@@ -235,6 +237,76 @@ test("tags name their tenant, and a filter must while one is current", async () 
     await admin.cancelMany(room.db, { tags: { ...tags, tenant: "ada" } });
   });
   expect(await column("status")).toEqual(["cancelled", "queued", "queued"]);
+});
+
+describe("a job without tags in its definition has the tag tenant", () => {
+  const TAGS = { tenant: "ada" };
+
+  test("after each kind of enqueue, so that a cancel finds it", async () => {
+    await queue.enqueueNow(room.db, "plain", {}, { context: BEN });
+    await queue.enqueueNow(room.db, "plain", {});
+    await requests.run(ADA, () =>
+      room.db.transaction(async (tx) => {
+        for (const name of ["plain", "latest", "latest"] as const)
+          await queue.enqueue(tx, name as "plain", {});
+        await queue.enqueueMany(tx, [
+          { name: "fair", payload: {} },
+          { name: "latest", payload: {} },
+        ]);
+        await queue.send(tx, "happened", "a", {});
+      }),
+    );
+    expect(await column("tags")).toEqual([{ tenant: "ben" }, null, TAGS, TAGS, TAGS, TAGS]);
+    await admin.cancelMany(room.db, { tags: TAGS });
+    expect(await column("context", "status = 'queued'")).toEqual([BEN, null]);
+  });
+
+  test("as a child, and as a follow-up whose key is wrong", async () => {
+    const failed = defineJob({ payload: failedJob(payload), idempotencyKey: () => "" });
+    const broken = createQueue({
+      ...app,
+      jobs: { ...jobs, failed },
+      context: { ...context, schema },
+    });
+    await broken.enqueueNow(room.db, "parent", {}, { context: ADA });
+    await drainJobs({
+      queue: broken,
+      db: room.db,
+      handlers: {
+        ...forEveryJob(broken, () => undefined),
+        async parent({ step }) {
+          await step.job("plain", {});
+          await step.job("keyed", {});
+          throw new FailJob("no");
+        },
+      },
+    });
+    expect(await column("tags", "name <> 'parent'")).toEqual([TAGS, TAGS, TAGS]);
+  });
+
+  test("after queue_tag, and after a restart that keeps those tags", async () => {
+    await room.pool.query(enqueueFunctionSql(queue.tables, 1_000));
+    const { id } = await queue.enqueueNow(room.db, "plain", {}, { context: ADA });
+    await room.rows(`select queue_tag(${id}, '{"order": 7}')`);
+    await drainJobs({
+      queue,
+      db: room.db,
+      handlers: {
+        ...idle,
+        plain: ({ payload: { n }, step }) => (n === 0 ? step.restart({ n: 1 }) : undefined),
+      },
+    });
+    expect(await column("tags")).toEqual([{ ...TAGS, order: "7" }]);
+    await room.rows(`select queue_tag(${id}, '{"tenant": null}')`);
+    expect(await column("tags")).toEqual([{}]);
+  });
+});
+
+test("a definition cannot give a tenant's job another tag tenant", async () => {
+  const plain = defineJob({ payload, tags: () => ({ tenant: "other" }) });
+  const own = createQueue({ jobs: { plain }, context: { ...context, schema: schema.optional() } });
+  for (const each of [ADA, null]) await own.enqueueNow(room.db, "plain", {}, { context: each });
+  expect(await column("tags")).toEqual([{ tenant: "ada" }, { tenant: "other" }]);
 });
 
 test.for(["schedules?key=k", "jobs?tag=n%3D0"])(

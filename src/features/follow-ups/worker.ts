@@ -4,6 +4,7 @@ import type { Executor } from "../../db/executor.js";
 import { isDataError } from "../../db/sql-errors.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { presentNameOf } from "../../define/earlier-names.js";
+import { tenantIn } from "../../define/job-context.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { parsePayload } from "../../define/parse-payload.js";
 import { storedError } from "../../engine/attempt/outcome.js";
@@ -14,6 +15,7 @@ import { type Admission, PARSED, prepareJob } from "../../enqueue/prepare-job.js
 import type { NewJob } from "../../row/insert.js";
 import { readCancelledSteps, type StepOfCancelled } from "../steps/cancelled-sql.js";
 import type { ChildEnd } from "../steps/children-sql.js";
+import { tagsOf } from "../tags/define.js";
 import {
   type AwaitingJob,
   FOLLOW_UP_DUTY,
@@ -91,7 +93,7 @@ function doneStep({ kind, name, hasValue, text }: StepOfCancelled): DoneStep {
 
 /**
  * If its schema or one of its key functions throws, the job is enqueued all the same: with the
- * payload as it is, and without keys or tags. A strict schema that does not know `error.step` gets the
+ * payload as it is, without keys, and with no tag but `tenant`. A strict schema that does not know `error.step` gets the
  * payload without that.
  *
  * It gets the context of its job as it is stored. If this worker cannot read that, the tenant is unknown. Then
@@ -114,10 +116,13 @@ function prepared(
       const { step, ...error } = ended.error;
       if (step !== undefined) return prepared(admission, name, { ...ended, error }, stored);
     }
-    const jobs = { [name]: { ...definition, ...NO_KEYS } };
+    const plain = { ...definition, ...NO_KEYS };
+    const jobs = { [name]: plain };
     const text = JSON.stringify(ended);
     const options = { [PARSED]: { output: ended, stored: text, input: text, context } };
-    return prepareJob({ ...unchecked, jobs, jobContext: undefined }, name, ended, options);
+    const job = prepareJob({ ...unchecked, jobs, jobContext: undefined }, name, ended, options);
+    const tenant = admission.jobContext ? tenantIn(admission.jobContext, () => stored) : null;
+    return { ...job, tags: tagsOf(name, plain, ended, { tenant }) };
   }
 }
 

@@ -143,7 +143,7 @@ export interface JournalEntry {
   readonly queue: string;
   readonly idempotencyKey: string | null;
   readonly orderingKey: string | null;
-  /** Its tags by their names. Missing if its definition had no `tags`. */
+  /** Its tags by their names. Missing if it had neither `tags` nor a tenant. */
   readonly tags?: Readonly<Record<string, string>>;
   readonly outcome: JobOutcome;
   /** How many attempts it had used at its end. */

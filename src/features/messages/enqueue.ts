@@ -1,5 +1,5 @@
 /** `queue.send`, which enqueues the subscribers of a message, and stores it for the jobs that wait (ADR 0055). */
-import { refuseUnknownOptions } from "../../base/options.js";
+import { checkBoolean, refuseUnknownOptions } from "../../base/options.js";
 import {
   drizzleExecutor,
   isTransaction,
@@ -8,10 +8,10 @@ import {
 } from "../../db/executor.js";
 import { definitionOf } from "../../define/define-jobs.js";
 import { ownerOfCall } from "../../define/job-context.js";
-import type { JobKey } from "../../define/job-definition.js";
+import type { JobKey, JobOwner } from "../../define/job-definition.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
 import { type ParsedPayload, parseMessage, parsePayload } from "../../define/parse-payload.js";
-import { keyOwnerOf, ownKey } from "../../define/tenant.js";
+import { keyOwnerOf, NOBODY, ownKey } from "../../define/tenant.js";
 import { type EnqueueParts, insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { keyContended, MAX_ROUNDS } from "../../enqueue/insert-many.js";
 import { keyOf, messageKeyOf } from "../../enqueue/options.js";
@@ -47,6 +47,14 @@ export interface SendOptions<C = never> {
   readonly idempotencyKey?: JobKey | null | undefined;
   /** The context of the subscribers, and so the tenant of the message, or null for none. @default as for `enqueue` */
   readonly context?: C | null | undefined;
+  /**
+   * Sends the message without a tenant, so that the waiting jobs of all tenants hear it. Use it only if
+   * the message's key is unique among all tenants, such as the id of a payment.
+   *
+   * Each subscriber is still enqueued once, with the context of the call.
+   * @default false: in a queue with tenants, a `send` without a tenant throws
+   */
+  readonly allTenants?: boolean | undefined;
 }
 
 /** The answer of a `send` with options. */
@@ -65,7 +73,8 @@ export interface SendMessage<S extends MessageMap, C = never> {
    * - Every job that waits for this name and key with `step.waitFor` hears it. So does a job that
    *   waits later, if it was enqueued before, or in the same transaction. A subscriber hears only
    *   the messages that are sent after its own.
-   * - If the sender has a tenant, the jobs of other tenants do not hear it.
+   * - In a queue with tenants, the jobs of other tenants do not hear it. A call without a tenant
+   *   throws `INVALID_OPTION`, unless it has `allTenants: true`.
    *
    * All of that happens or none, in one statement, even if you catch an error and commit.
    *
@@ -115,11 +124,11 @@ export function createSend<S extends MessageMap, C>(
         "send() needs the `tx` of db.transaction(async (tx) => …).",
       );
     const [given, options = {}] = rest;
-    refuseUnknownOptions("send options", options, ["idempotencyKey", "context"]);
+    refuseUnknownOptions("send options", options, ["idempotencyKey", "context", "allTenants"]);
     const schema = messageSchema(messages, name, parts.jobs);
     const what = `Message "${name}"`;
     const key = messageKeyOf(`${what}: key`, givenKey);
-    const owner = ownerOfCall(parts.jobContext, options.context);
+    const owner = senderOf(parts, what, options);
     const option = `${what}: idempotencyKey`;
     const givenOnce = keyOf(option, undefined, undefined, options.idempotencyKey);
     const once = ownKey(option, givenOnce, keyOwnerOf(parts.jobContext, owner));
@@ -143,6 +152,22 @@ export function createSend<S extends MessageMap, C>(
     return rest.length > 1 ? { created } : undefined;
   }
   return send as unknown as SendMessage<S, C>["send"];
+}
+
+/** @throws {QueueError} `INVALID_OPTION` when the message would reach all tenants, and the call does not ask for that. */
+function senderOf(
+  { jobContext }: EnqueueParts,
+  what: string,
+  { context, allTenants = false }: SendOptions<unknown>,
+): JobOwner {
+  checkBoolean(`${what}: allTenants`, allTenants);
+  if (allTenants) return NOBODY;
+  const owner = ownerOfCall(jobContext, context);
+  if (owner.tenant !== null || !jobContext?.tenant) return owner;
+  throw new QueueError(
+    "INVALID_OPTION",
+    `${what} has no tenant. Pass the option context with one, also in a job with sharedKeys. To reach the waiting jobs of all tenants, pass allTenants: true.`,
+  );
 }
 
 /** Each subscriber parses the value as it is stored, so that all get the same defaults. */

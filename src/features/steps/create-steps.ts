@@ -213,7 +213,9 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
     const { definition } = held;
     const name = definition.presentName ?? held.job.name;
     const { stored, output } = parsePayload(name, definition, payload, parts.maxResultBytes);
-    await run.restart(stored, tagsOf(name, definition, output, owner()), interest);
+    // Without `tags` in its definition the job keeps its tags, which `queue_tag` may have set.
+    const tags = definition.tags ? tagsOf(name, definition, output, owner()) : null;
+    await run.restart(stored, tags, interest);
   };
 
   const track =

@@ -12,10 +12,11 @@ export const MAX_TAG_BYTES = 512;
 type Entry = readonly [name: string, value: unknown];
 
 /**
- * Derives the tags of a job from its parsed payload, as JSON text. Null if its definition has no `tags`. A tag
+ * Derives the tags of a job from its parsed payload, as JSON text. Null if it has neither `tags` nor a tenant. A tag
  * without a value is left out, since a payload may have optional fields.
  *
- * The tag `tenant` is the job's tenant, unless the definition gives another. A job with `sharedKeys` has no tenant.
+ * Each job of a tenant has the tag `tenant`, and its definition cannot replace that. A job with `sharedKeys` has no
+ * tenant, since it may stand for the jobs of several.
  *
  * @throws {QueueError} `INVALID_OPTION` when there are too many tags, or one of them is not valid.
  */
@@ -25,16 +26,18 @@ export function tagsOf(
   payload: unknown,
   owner: JobOwner,
 ): string | null {
-  if (tags === undefined) return null;
-  const what = `Job "${name}": tags`;
   const { tenant } = sharedKeys ? NOBODY : owner;
+  const own = tenant === null ? null : { tenant };
+  if (tags === undefined) return own && JSON.stringify(own);
+  const what = `Job "${name}": tags`;
   const given = tags(payload as never, { tenant });
   refusePromise(what, given);
   const entries = given === null ? [] : entriesOf(what, given);
-  const withValue = [["tenant", tenant] as const, ...entries].filter(
-    ([, value]) => (value ?? "") !== "",
+  const all = Object.entries({ ...Object.fromEntries(entries), ...own });
+  return textOf(
+    what,
+    all.filter(([, value]) => (value ?? "") !== ""),
   );
-  return textOf(what, [...new Map(withValue)]);
 }
 
 /**

@@ -77,7 +77,7 @@ export interface TestSteps<M extends JobMap, S extends MessageMap> {
     key: JobKey,
     value: NoInfer<MessageInput<S[N]>>,
     options?: {
-      /** The sender's tenant. A job of another tenant does not hear the message. @default none */
+      /** The sender's tenant. A job of another tenant does not hear the message. @default the job hears it, whatever its tenant */
       readonly tenant?: string | number | null | undefined;
     },
   ): void;

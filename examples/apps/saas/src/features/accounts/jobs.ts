@@ -9,6 +9,6 @@ export const jobs = {
   onboard: defineJob({
     payload: signedUp,
     on: "signedUp",
-    tags: ({ user }, { tenant }) => ({ tenant, user }),
+    tags: ({ user }) => ({ user }),
   }),
 };

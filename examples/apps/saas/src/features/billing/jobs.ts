@@ -14,6 +14,5 @@ export const jobs = {
     payload: planChanged,
     on: "planChanged",
     orderingKey: () => "plan", // a tenant's upgrade and downgrade keep their order
-    tags: (_, { tenant }) => ({ tenant }),
   }),
 };

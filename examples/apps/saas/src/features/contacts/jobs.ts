@@ -11,6 +11,6 @@ export const jobs = {
     result: z.object({ count: z.int() }),
     idempotencyKey: ({ user }) => user,
     keepKey: "while open", // a second click on "Sync now" gets the job of the first
-    tags: ({ user }, { tenant }) => ({ tenant, user }),
+    tags: ({ user }) => ({ user }),
   }),
 };

@@ -9,7 +9,6 @@ export const jobs = {
     on: ["planChanged", "contactsSynced"],
     queue: "webhooks",
     limitKey: (_, { tenant }) => tenant,
-    tags: (_, { tenant }) => ({ tenant }),
     timeout: { seconds: 10 },
   }),
 };
