@@ -762,8 +762,9 @@ set plan_cache_mode = force_custom_plan
 set extra_float_digits = 1 as $body$ #variable_conflict use_column declare new_tags jsonb;
 begin if (jsonb_typeof("queue_tag".tags) = 'object') is not true then raise invalid_parameter_value using message = 'drizzle-queue: INVALID_OPTION, tags must be a JSON object';
 end if;
+new_tags := jsonb_build_object('tenant', (select tags -> 'tenant' from "public"."queue_jobs" where id = "queue_tag".job_id)) || "queue_tag".tags;
 select coalesce(jsonb_object_agg(key, value), '{}') into new_tags
-from jsonb_each_text("queue_tag".tags)
+from jsonb_each_text(new_tags)
 where value <> '';
 if (
   select count(*) <= 16
