@@ -203,12 +203,12 @@ test("the SQL of the manual enqueues, and its trigger for a role without any gra
     );
   });
   expect(
-    await room.rows("select name, payload, context from queue_jobs order by id"),
+    await room.rows("select name, payload, context, tags from queue_jobs order by id"),
   ).toMatchObject([
     { name: "report", context: null },
     { name: "syncNow", context: null },
     { name: "index" },
-    { name: "report", context: { tenant: "acme" } },
+    { name: "report", context: { tenant: "acme" }, tags: { tenant: "acme" } },
     { name: "welcome", payload: { userId: "9007199254740993" }, context: null },
   ]);
 });
