@@ -178,7 +178,10 @@ const LEAST_MS = 5_000;
  *   db,
  *   handlers,
  *   maxDuration: { seconds: 55 },
- *   authorize: ({ headers }) => headers.get("authorization") === `Bearer ${process.env["CRON_SECRET"]}`,
+ *   authorize: ({ headers }) => {
+ *     const secret = process.env["CRON_SECRET"];
+ *     return Boolean(secret) && headers.get("authorization") === `Bearer ${secret}`;
+ *   },
  * });
  */
 export function createDrain<

@@ -68,3 +68,19 @@ test("the route for pg_net answers before it drains, and drains only for the sec
   expect((await room.job(id))?.status).toBe("done");
   await room.close();
 });
+
+test.for([
+  { secret: "secret", sent: "Bearer secret", isLetIn: true },
+  { secret: "secret", sent: "Bearer wrong", isLetIn: false },
+  { secret: undefined, sent: "Bearer undefined", isLetIn: false },
+])("with the secret $secret, a drain lets $sent in: $isLetIn", ({ secret, sent, isLetIn }) => {
+  const { authorize } = fromManual("docs/serverless.md", "// drain.ts", "drain", {
+    createDrain: (options: object) => options,
+    process: { env: { CRON_SECRET: secret } },
+    queue,
+    db: {},
+    handlers: {},
+  }) as { authorize: (request: Request) => boolean };
+  const request = new Request("http://localhost/api/drain", { headers: { authorization: sent } });
+  expect(authorize(request)).toBe(isLetIn);
+});

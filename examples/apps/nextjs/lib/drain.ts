@@ -9,5 +9,8 @@ export const drain = createDrain({
   db,
   handlers,
   maxDuration: { seconds: 50 },
-  authorize: ({ headers }) => headers.get("authorization") === `Bearer ${process.env.CRON_SECRET}`,
+  authorize: ({ headers }) => {
+    const secret = process.env.CRON_SECRET;
+    return Boolean(secret) && headers.get("authorization") === `Bearer ${secret}`;
+  },
 });
