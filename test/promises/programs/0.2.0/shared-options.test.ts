@@ -5,7 +5,6 @@ import {
   type EnqueueOptions,
   exponential,
   type JobSettings,
-  type KeyLimit,
   type QueueLimit,
   type QueueLimits,
   SnoozeJob,
@@ -41,7 +40,7 @@ test("a definition gives its settings to another", () => {
 test("the limits of a queue serve another", () => {
   const jobs = { note: defineJob({ payload, limitKey: () => "key" }) };
   const starts: StartLimit = { count: 1, perMs: 5 };
-  const perKey: KeyLimit = { running: 1 };
+  const perKey: QueueLimit["perKey"] = { running: 1 };
   const limit: QueueLimit = { starts, perKey, waiting: atMost({ jobs: 3 }) };
   const first = createQueue({ jobs, limits: { default: limit } });
   const limits: QueueLimits = { ...first.limits };
