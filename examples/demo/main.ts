@@ -108,9 +108,7 @@ async function isExactlyOnce(db: Database, requested: number): Promise<boolean> 
   console.log(
     `   reports without a chart: ${counts.reportsWithoutChart}, with more than one: ${counts.reportsWithSeveralCharts}`,
   );
-  console.log(
-    `   starts: ${starts}, for ${jobs} jobs: ${starts - jobs} cut off and run again`,
-  );
+  console.log(`   starts: ${starts}, for ${jobs} jobs: ${starts - jobs} cut off and run again`);
   const problems = findProblems(counts, requested);
   for (const problem of problems) console.error(`   WRONG: ${problem}`);
   return problems.length === 0;
