@@ -58,8 +58,8 @@ const partsOf = (flow: Flow) => ({
 });
 
 /** No poll would find a job that was given back. */
-async function start(flow: Flow = inSteps) {
-  const worker = createWorker({ ...partsOf(flow), pollIntervalMs: 3_600_000 });
+async function start(flow: Flow = inSteps, options: { concurrency?: number } = {}) {
+  const worker = createWorker({ ...partsOf(flow), pollIntervalMs: 3_600_000, ...options });
   await worker.start();
   return worker;
 }
@@ -141,7 +141,7 @@ describe("a worker that stops", () => {
   async function stopAfterFirstStep(seconds: number[]): Promise<number> {
     const id = await add("free", seconds);
     const stopping = createGate();
-    const worker = await start(async (context) => {
+    const flow: Flow = async (context) => {
       await inSteps({ ...context, payload: seconds.slice(0, 1) });
       await stopping.opened;
       for (const [place, time] of seconds.slice(1).entries())
@@ -149,7 +149,9 @@ describe("a worker that stops", () => {
           log += place + 1;
           takes(time);
         });
-    });
+    };
+    // With a free slot, a claim that is under way at the stop could take the job again and give it back a second time.
+    const worker = await start(flow, { concurrency: 1 });
     await room.spy.next("step.done");
     const stopped = worker.stop({ gracePeriodMs: 30_000 });
     stopping.open();
