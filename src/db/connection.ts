@@ -20,6 +20,14 @@ import type { WriteAccess } from "./write-access.js";
 /** How long it may take to end a session that gave no answer, in milliseconds. */
 const END_TIMEOUT_MS = 1_000;
 
+/**
+ * How many statements a session prepares at most. Further ones are planned each time.
+ *
+ * Each mix of outcomes and claim is a statement of its own, and there are thousands of mixes. The server keeps up to
+ * 0.6 MB for each prepared one (ADR 0011). Common statements come early, so those that are left out are rare.
+ */
+const MOST_PREPARED = 200;
+
 /** A statement that is being sent: its name, and its size in bytes, roughly. */
 interface Sent {
   readonly what: string;
@@ -93,6 +101,13 @@ export function createConnection(options: ConnectionOptions): Connection {
    * transaction.
    */
   let oneAtATime = createOneAtATime();
+  /** The names of the statements that the present session has prepared. */
+  let prepared = new Set<string>();
+
+  const mayPrepare = ({ name }: Statement): boolean => {
+    if (prepared.size < MOST_PREPARED) prepared.add(name);
+    return driver.hasOwnConnections && prepared.has(name);
+  };
 
   const lose = (error: EventError): void => {
     current = undefined;
@@ -118,6 +133,7 @@ export function createConnection(options: ConnectionOptions): Connection {
     }
     current = session;
     oneAtATime = createOneAtATime();
+    prepared = new Set();
     if (lostAt !== undefined)
       emit?.({ type: "connection.restored", role, afterMs: Math.round(monotonicMs() - lostAt) });
     lostAt = undefined;
@@ -208,7 +224,7 @@ export function createConnection(options: ConnectionOptions): Connection {
           unsent(new ReadOnlyError("The server takes no writes. The worker goes on once it does.")),
         );
       return use({ what: statement.name, bytes: bytesOf(statement) }, ({ link, isShared }) => {
-        if (!isShared) return link.query(statement, driver.hasOwnConnections);
+        if (!isShared) return link.query(statement, mayPrepare(statement));
         access?.askAtTimes();
         return oneAtATime(() => runThroughPooler(link, statement, deadlineMs));
       });
