@@ -52,6 +52,8 @@ export interface PoolSettings {
 }
 
 const clients = new Set<Client>();
+/** The length of each prepared statement's text, by its name. */
+const textLengths = new Map<string, number>();
 
 /** The clients of the pools, and of the worker's own connections, which it makes from a pool's class. */
 class Client extends pg.Client {
@@ -63,7 +65,17 @@ class Client extends pg.Client {
     clients.add(this);
     this.once("end", () => clients.delete(this));
   }
+
+  override query(...given: unknown[]): never {
+    const { name, text } = given[0] as Partial<pg.QueryConfig>;
+    if (name !== undefined && text !== undefined) textLengths.set(name, text.length);
+    return Reflect.apply(super.query, this, given) as never;
+  }
 }
+
+/** The size of the texts of all statements that this process has prepared. They are ASCII. */
+export const statementBytes = (): number =>
+  [...textLengths.values()].reduce((sum, length) => sum + length, 0);
 
 /** Whether this process waits for the answer to a statement. */
 export const isStatementUnderWay = (): boolean =>

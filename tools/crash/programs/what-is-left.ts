@@ -1,6 +1,7 @@
 import process from "node:process";
 import { getHeapCodeStatistics, queryObjects, writeHeapSnapshot } from "node:v8";
 import type { RestEntry } from "../ledger/entries.js";
+import { statementBytes } from "./surroundings.js";
 
 /** Node's own class of timers, which has no other name. */
 const probe = setTimeout(() => undefined, 0);
@@ -33,14 +34,18 @@ export function saveHeapIfTooMany(
   if (bounds.some(([name, most]) => (objects[name] ?? 0) > most)) writeHeapSnapshot(file);
 }
 
-/** The heap without garbage, and without compiled code, which grows until every function that runs is optimised. */
+/**
+ * The heap without garbage, and without two kinds of code that are made once and then kept:
+ *
+ * - Compiled functions, which grow until every function that runs is optimised.
+ * - The texts of statements. Each mix of outcomes has its own of about 10 kB, and chance decides which mixes occur.
+ */
 export function heapBytes(): number {
   if (globalThis.gc === undefined) throw new Error("Start this with --expose-gc.");
   globalThis.gc();
   const code = getHeapCodeStatistics();
-  return (
-    process.memoryUsage().heapUsed - code.code_and_metadata_size - code.bytecode_and_metadata_size
-  );
+  const compiledBytes = code.code_and_metadata_size + code.bytecode_and_metadata_size;
+  return process.memoryUsage().heapUsed - compiledBytes - statementBytes();
 }
 
 /** Counts what is left in this process. Without garbage, so that the same work leaves the same. */

@@ -24,9 +24,9 @@ const SLACK = 6;
 const MOST_RESOURCES: Readonly<Record<string, number>> = { TCPSocketWrap: 6, Timeout: 10 };
 
 /**
- * What a heap gains by working at all, compiled code aside: prepared statements, pools, what was loaded when first
- * used. 2.7 MB after 3,100 attempts. It is too coarse to see what a few hundred jobs leave behind, which is why
- * objects are counted besides.
+ * What a heap gains by working at all, code aside: pools, what was loaded when first used, and V8's notes on the
+ * functions that have run. That is 2.4 to 3.2 MB at level T0. It is too coarse to see what a few hundred jobs leave
+ * behind, which is why objects are counted besides.
  */
 const WARM_UP_BYTES = 4_000_000;
 /** 1 MB per 100,000 jobs, in bytes. A held job is a kilobyte at least. */
