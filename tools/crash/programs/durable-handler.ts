@@ -41,14 +41,16 @@ async function castDice(attempt: Attempt): Promise<void> {
 /** Takes steps that error, end early or lose a race, and restarts. */
 export async function firstRound(attempt: Attempt): Promise<never> {
   const { payload, step } = attempt;
-  const { knows } = notesOf(attempt);
+  const { begins, knows } = notesOf(attempt);
   const key = String(payload.no);
   await castDice(attempt);
   await pay(attempt);
   const fetched = await fetchWithTries(attempt);
-  // From here on each step is recorded beside an open wait, which the restart has to delete.
+  // This wait stays open, and the restart has to delete it.
   void step.sleep("never over", { days: 1 });
   await step("stream", () => stream(attempt));
+  // The stream may end before the wait is written. This step is recorded beside the open wait in any case.
+  await step("summary", (stepKey) => begins("summary", stepKey));
   // After a further step: until then a requeue gives a failed step new tries.
   knows("fetched", fetched);
 
