@@ -14,6 +14,7 @@ test("every invariant holds when a process or a connection ends at any of its st
     deed: DEEDS[index % DEEDS.length] ?? "kill-after",
   }));
   const results = await sweepPoints(planned);
-  expect(results.filter(isRed), describeSweep(results)).toEqual([]);
+  const red = results.filter(isRed);
+  expect(red, describeSweep(red)).toEqual([]);
   expect(unsweptStatements(results, CRASH_POINTS), "statements without a point").toEqual([]);
 });

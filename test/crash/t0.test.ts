@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import { countOurs, unfencedWrites, unqualifiedNames } from "../../tools/crash/gates/sql-gates.js";
-import { judgedRun } from "../../tools/crash/judge.js";
+import { describeFailure, judgedRun } from "../../tools/crash/judge.js";
 import { LEVELS } from "../../tools/crash/plan/level.js";
 import { makePlan } from "../../tools/crash/plan/make-plan.js";
 import { SEED } from "../support/seed.js";
@@ -10,12 +10,9 @@ test("every invariant holds while processes, connections and the server break (T
   const level = LEVELS["T0"];
   if (level === undefined) throw new Error("There is no level T0.");
   const plan = makePlan(level, SEED);
-  const { isGreen, report, folder, verdicts, statements } = await judgedRun({
-    level,
-    seed: SEED,
-    plan,
-  });
-  expect(isGreen, `${report}\nThe evidence is in ${folder}`).toBe(true);
+  const run = await judgedRun({ level, seed: SEED, plan });
+  const { isGreen, verdicts, statements } = run;
+  expect(isGreen, describeFailure(run)).toBe(true);
   // A run in which nothing happened would prove nothing.
   for (const { id, checked } of verdicts) expect(checked, id).toBeGreaterThan(0);
 

@@ -34,3 +34,13 @@ export async function judgedRun(options: RunOptions, keep = false): Promise<Judg
   else rmSync(folder, { recursive: true, force: true });
   return { report, markdown, verdicts, isGreen, statements, folder: isKept ? folder : undefined };
 }
+
+/** The report of a red run for a test. It begins with the first violation of each invariant, since logs are cut short. */
+export const describeFailure = ({ verdicts, folder, report }: JudgedRun): string =>
+  [
+    ...verdicts.flatMap(({ id, violations }) =>
+      violations.slice(0, 1).map((one) => `${id} ${one}`),
+    ),
+    `The evidence is in ${folder}`,
+    report,
+  ].join("\n");
