@@ -11,7 +11,7 @@ import { recordLeases } from "../support/lease-audit.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { NEVER_MS, setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
-import { createGate, openRoom, type Room } from "./room.js";
+import { createGate, openRoom, type Room, untilRegistered } from "./room.js";
 
 const payload = z.object({ tenant: z.string(), doc: z.number().default(0) });
 const limitKey = ({ tenant }: z.output<typeof payload>) => tenant;
@@ -208,6 +208,7 @@ test("a job tells whose places it waits for, and starts when one of these has en
   );
   await room.spy.next("job.started");
   await room.spy.next("job.started");
+  await untilRegistered(room);
   expect(await admin.explainJob(room.db, third?.id ?? 0)).toEqual([
     {
       reason: "limited",

@@ -5,7 +5,7 @@ import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from "vi
 import { z } from "zod";
 import { auditLeases, recordLeases } from "../support/lease-audit.js";
 import { waitUntil } from "../support/wait-until.js";
-import { createGate, openRoom, type Room } from "./room.js";
+import { createGate, openRoom, type Room, untilRegistered } from "./room.js";
 
 const payload = z.object({});
 const jobs = defineJobs({
@@ -90,6 +90,7 @@ test("a job that waits for the limit of its queue says so, and starts when the o
     pollIntervalMs: 600_000,
   });
   await room.spy.next("job.started");
+  await untilRegistered(room);
   await expect(createAdmin({ queue }).explainJob(room.db, next?.id ?? 0)).resolves.toEqual([
     {
       reason: "limited",

@@ -5,7 +5,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { createEventSpy, type EventSpy } from "../support/events.js";
 import { waitUntil } from "../support/wait-until.js";
-import { openRoom, type Room } from "./room.js";
+import { openRoom, type Room, untilRegistered } from "./room.js";
 
 // The same job in two versions of an app: each refuses what the other enqueues.
 const rest = { orderingKey: () => "all", maxAttempts: 2 };
@@ -74,6 +74,7 @@ test("an old worker leaves a job of the new version to a new one, and no attempt
   expect(error).toMatchObject({ code: "STORED_PAYLOAD_INVALID" });
   expect(error.message).toContain("to: invalid_type");
   await old.next("job.released");
+  await untilRegistered(room);
   const reasons = await createAdmin({ queue: before }).explainJob(room.db, id);
   expect(reasons?.map(({ reason }) => reason)).toEqual(["unreadable"]);
   await looksOnceMore();

@@ -2,6 +2,7 @@ import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import type pg from "pg";
 import { createDatabase, createDatabaseOn } from "../support/database.js";
 import { createEventSpy, type EventSpy } from "../support/events.js";
+import { waitUntil } from "../support/wait-until.js";
 
 /** What a test of the worker needs: a database of its own, and a spy for its events. */
 export interface Room {
@@ -85,6 +86,13 @@ export async function openRoom(serverUrl?: string): Promise<Room> {
     close: database.drop,
   };
 }
+
+/** Waits until a worker has written its row. It may run jobs before that, while `explainJob` sees no worker yet. */
+export const untilRegistered = (room: Room): Promise<unknown> =>
+  waitUntil(
+    "a worker has its row",
+    async () => (await room.rows("select from queue_workers")).length > 0,
+  );
 
 /** A promise that the test resolves when it wants something to go on. */
 export interface Gate {

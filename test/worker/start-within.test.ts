@@ -10,7 +10,7 @@ import { z } from "zod";
 import { jobFacts } from "../../src/admin/report/job-facts.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { waitUntil } from "../support/wait-until.js";
-import { createGate, openRoom, type Room } from "./room.js";
+import { createGate, openRoom, type Room, untilRegistered } from "./room.js";
 
 // Deadlines are five minutes away. A test lets them pass by moving `start_by`.
 
@@ -329,6 +329,7 @@ describe("a late job fails unrun", () => {
 
 test("explainJob tells the deadline, and that a late job will not start", async () => {
   await using _ = await startWithoutSearch();
+  await untilRegistered(room);
   await admin.pauseQueue(room.db, "default");
   const job = await enqueue("code");
   expect(await admin.explainJob(room.db, job.id)).toMatchObject([

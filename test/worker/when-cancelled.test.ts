@@ -20,7 +20,7 @@ import { findCancelled } from "../../src/features/follow-ups/cancelled-sql.js";
 import { runCommand } from "../cli/command-line.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { waitUntil } from "../support/wait-until.js";
-import { createGate, openRoom, type Room } from "./room.js";
+import { createGate, openRoom, type Room, untilRegistered } from "./room.js";
 
 const payload = z.string();
 const result = z.unknown();
@@ -435,10 +435,7 @@ test("a cancel notifies only if the job has the option", async () => {
   const plain = await queue.enqueueNow(room.db, "plain", "later", later);
   const trip = await queue.enqueueNow(room.db, "trip", "later", later);
   await using _worker = await start();
-  await waitUntil(
-    "it has a row",
-    async () => (await room.rows("select from queue_workers")).length > 0,
-  );
+  await untilRegistered(room);
   const client = new pg.Client(room.url);
   const heard: unknown[] = [];
   client.on("notification", ({ payload: text }) => heard.push(text));
