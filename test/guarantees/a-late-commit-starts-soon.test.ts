@@ -18,6 +18,8 @@ import { createEventSpy, type EventSpy } from "../support/events.js";
 
 /** How long the transaction stays open after its enqueue, in milliseconds. */
 const OPEN_MS = 3_000;
+/** Several at once, so that a slow machine too gets beyond the 20 jobs a second from which a worker polls closely. */
+const OTHERS = Array.from({ length: 5 }, () => ({ name: "other" as const, payload: {} }));
 
 const jobs = defineJobs({
   late: defineJob({ payload: z.object({}) }),
@@ -57,8 +59,8 @@ async function commitLate(): Promise<void> {
     await queue.enqueue(tx, "late", {});
     const until = performance.now() + OPEN_MS;
     while (performance.now() < until) {
-      await queue.enqueueNow(db, "other", {});
-      await spy.next("job.done", ({ jobName }) => jobName === "other");
+      await db.transaction((other) => queue.enqueueMany(other, OTHERS));
+      for (const _ of OTHERS) await spy.next("job.done", ({ jobName }) => jobName === "other");
     }
   });
   await spy.next("job.started", ({ jobName }) => jobName === "late", 20_000);
