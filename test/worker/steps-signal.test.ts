@@ -1,3 +1,4 @@
+import process from "node:process";
 import { addAbortSignal, PassThrough } from "node:stream";
 import { finished } from "node:stream/promises";
 import { setTimeout as pause } from "node:timers/promises";
@@ -78,25 +79,77 @@ const USES: Record<string, (signal: AbortSignal) => () => unknown> = {
 };
 const later = (promise: Promise<unknown>) => (): Promise<unknown> => promise;
 
-describe("a step that returns after the abort", () => {
+function anyReadsAborted(): boolean {
+  const { signal } = new AbortController();
+  const get = vi.fn<() => boolean>(() => false);
+  AbortSignal.any([Object.defineProperty(signal, "aborted", { get })]);
+  return get.mock.calls.length > 0;
+}
+
+/** Whether the library can see which steps use a signal that was read outside of them. Required of Node 20 and 22. */
+const SEES_USE = Number.parseInt(process.versions.node, 10) <= 22 || anyReadsAborted();
+
+type Context = Parameters<Flow>[0];
+
+/** Where a handler reads its signal, and what is recorded of a step "charge" that ignores the signal. */
+const READS = [
+  {
+    where: "inside of one step",
+    readerOf: (context: Context) => (): AbortSignal => context.signal,
+    recorded: ["charge"],
+  },
+  {
+    where: "outside of steps",
+    readerOf:
+      ({ signal }: Context) =>
+      (): AbortSignal =>
+        signal,
+    recorded: SEES_USE ? ["charge"] : [],
+  },
+];
+
+describe.each(READS)("with the signal read $where", ({ readerOf, recorded }) => {
   test.each(Object.entries(USES))(
-    "is not recorded if it has used the signal by %s, and the step beside it is",
+    `a step that used it by %s is not recorded after the abort, leaving ${JSON.stringify(recorded)}`,
     async (_, use) => {
-      const end = await stopped((stop) => async ({ step, signal }) => {
+      const end = await stopped((stop) => async (context) => {
+        const readSignal = readerOf(context);
         const isCut = createGate();
         await Promise.all([
-          step("charge", () => isCut.opened),
-          step("answer", async () => {
-            const finish = use(signal);
+          context.step("charge", () => isCut.opened),
+          context.step("answer", async () => {
+            const finish = use(readSignal());
             await stop();
             await finish();
             isCut.open();
           }),
         ]);
       });
-      expect(end).toEqual({ kind: "release", recorded: ["charge"] });
+      expect(end).toEqual({ kind: "release", recorded });
     },
   );
+});
+
+describe("a step that returns after the abort", () => {
+  test("is recorded if only an earlier step has read the signal, so one email is sent", async () => {
+    const steps = createTestSteps(queue);
+    const sending = createGate();
+    let emails = 0;
+    const flow: Flow = async (context) => {
+      await context.step("page", () => pause(1, "text", { signal: context.signal }));
+      await context.step("email", async () => {
+        emails += 1;
+        sending.open();
+        await new Promise(setImmediate);
+      });
+      await context.step("close", () => undefined);
+    };
+    const job = { queue, db: room.db, name: "flow", payload: null, steps } as const;
+    const abort = sending.opened.then(() => "WORKER_STOPPING" as const);
+    const first = await runHandler({ ...job, handlers: { flow }, abort });
+    const second = await runHandler({ ...job, handlers: { flow } });
+    expect([first.kind, second.kind, emails]).toEqual(["release", "done", 1]);
+  });
 
   test("is not recorded if the handler has used the signal outside of its steps", async () => {
     const end = await stopped((stop) => async (context) => {
@@ -117,12 +170,14 @@ describe("a step that returns after the abort", () => {
     expect(end).toEqual({ kind: "release", recorded: ["charge"] });
   });
 
-  test("is recorded if the signal had nothing to tell when it was asked to throw", async () => {
+  test("is recorded after an early throwIfAborted only where the runtime shows each use", async () => {
     const end = await stopped((stop) => async ({ step, signal }) => {
       signal.throwIfAborted();
       await step("charge", stop);
     });
-    expect(end).toEqual({ kind: "done", recorded: ["charge"] });
+    expect(end).toEqual(
+      SEES_USE ? { kind: "done", recorded: ["charge"] } : { kind: "release", recorded: [] },
+    );
   });
 
   test("does not let a catch complete the job without it", async () => {
@@ -146,10 +201,14 @@ describe("a step that returns after the abort", () => {
   });
 });
 
-describe("a worker records the call that has completed, and not the half answer beside it", () => {
+describe.each(READS)("a worker drops the half answer, with the signal read $where", (read) => {
+  const expected = read.recorded.map((name) => ({ name }));
+
   async function run(name: "flow" | "hurried", beside: "a wait" | "nothing" = "nothing") {
     const begun = createGate();
-    const flow: Flow = async ({ step, signal }) => {
+    const flow: Flow = async (context) => {
+      const { step } = context;
+      const readSignal = read.readerOf(context);
       const isCut = createGate();
       await Promise.all([
         step("charge", async () => {
@@ -159,7 +218,7 @@ describe("a worker records the call that has completed, and not the half answer 
         }),
         step("answer", () => {
           begun.open();
-          return quietStream(signal).finally(isCut.open);
+          return quietStream(readSignal()).finally(isCut.open);
         }),
         beside === "a wait" && step.sleep("nap", { days: 1 }),
       ]);
@@ -184,20 +243,20 @@ describe("a worker records the call that has completed, and not the half answer 
     const now = performance.now.bind(performance);
     vi.spyOn(performance, "now").mockImplementation(() => now() + 60_000);
     expect((await room.spy.next("attempt.errored")).error.code).toBe("ATTEMPT_TIMED_OUT");
-    expect(await recorded()).toEqual([{ name: "charge" }]);
+    expect(await recorded()).toEqual(expected);
   });
 
   test("at a cancel", async () => {
     await using running = await run("flow");
     await createAdmin({ queue }).cancel(room.db, running.id);
     await room.spy.next("job.cancelled");
-    expect(await recorded()).toEqual([{ name: "charge" }]);
+    expect(await recorded()).toEqual(expected);
   });
 
   test("at a stop", async () => {
     const { worker, id } = await run("flow");
     await worker.stop({ gracePeriodMs: 0 });
     expect(await room.job(id)).toMatchObject({ status: "queued", attempts: 0 });
-    expect(await recorded()).toEqual([{ name: "charge" }]);
+    expect(await recorded()).toEqual(expected);
   });
 });

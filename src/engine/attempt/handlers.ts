@@ -62,12 +62,12 @@ export interface HandlerContext<
   /**
    * Aborted when the attempt must end. Its `reason` says why. Pass it on to `fetch` and the like.
    *
-   * A step that uses it and returns after the abort is not recorded. Use outside of steps counts for all steps.
+   * In a durable function, read `context.signal` inside each step that needs it. A step that reads it and returns
+   * after the abort may run again, since its result may be incomplete. Reading it outside of steps, as in
+   * `({ step, signal })` or `{ ...context }`, counts for every step.
+   *
    * Any other step is recorded if it ends within five seconds of the abort, or within one second at a stop or a
    * drain's deadline.
-   *
-   * Bun, Deno and Cloudflare do not show who uses a signal. There it counts as used wherever it is taken from the
-   * context. Write `context.signal` inside the steps that need it, and the others are still recorded.
    */
   readonly signal: AbortSignal;
   readonly commit: Commit<D, Tx>;

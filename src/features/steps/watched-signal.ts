@@ -60,8 +60,9 @@ function watch(signal: AbortSignal, watcher: Watched[typeof WATCH]): AbortSignal
 let isUseSeen: boolean | undefined;
 
 /**
- * Whether this runtime shows each use of a signal, as Node does. Bun, Deno and workerd derive signals and
- * fetch without asking the object. There a signal counts as used wherever it is taken from the context.
+ * Whether this runtime's own APIs call a signal's getters, as Node 20 and 22 do. Node 24.24 and 26, Bun, Deno and
+ * workerd read its internal state instead. There, reading `context.signal` counts as using it, which is the rule that
+ * the manual gives for all runtimes.
  */
 function showsUse(): boolean {
   if (isUseSeen === undefined) {
