@@ -25,6 +25,9 @@ interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "holds"> {
 /**
  * Throw it in a handler to run the job again after `delay`. The attempt does not count.
  *
+ * Thrown in a step, it pauses that step like a wait: the step's promise does not settle, so no `catch` or `finally` around
+ * it runs, and the step uses no try. Parallel steps continue. Put a limiter that several jobs share inside the step.
+ *
  * With `holds`, no other job of its limit key or of its queue is claimed before then either. Jobs that run go on, and so do
  * those that another worker has prefetched.
  * `"queue"` stops jobs of every name, so give such a job a queue of its own.

@@ -71,7 +71,7 @@ type Ending<D> =
   | { readonly kind: "lost" };
 
 /** The handler waits in a step: for a time, a message or other jobs. After `step.restart` it waits for its next run. */
-export interface HandlerWait extends Told {
+export interface HandlerWait<Chunk = unknown> extends Told<Chunk> {
   readonly kind: "wait";
   /** When the first time is over that it waits for, in milliseconds. `Infinity` without one. */
   readonly dueInMs: number;

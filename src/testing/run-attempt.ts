@@ -114,6 +114,7 @@ async function runOnClock(attempt: Attempt): Promise<readonly AttemptEnd[]> {
     maxStepBytes: queue.maxStepBytes,
     maxResultBytes,
     errorClasses: queue.errorClasses,
+    pollIntervalMs: 0,
     unlistedClasses: new Set(),
     deadline: () => ({ atMs: Number.POSITIVE_INFINITY, wholeMs: Number.POSITIVE_INFINITY }),
     statements: store.statements,

@@ -4,6 +4,7 @@ import type { PgDatabase, TxOf } from "../db/executor.js";
 import { definitionOf } from "../define/define-jobs.js";
 import type { JobMap } from "../define/job-definition.js";
 import type { MessageMap, NoMessages } from "../define/messages.js";
+import type { ChunkOutput } from "../define/output.js";
 import { type AnyHandlers, checkHandlers } from "../engine/attempt/handlers.js";
 import { type Added, checkHooks, HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import type { Outcome } from "../engine/attempt/outcome.js";
@@ -129,7 +130,7 @@ export function runHandler<
   options: RunHandlerOptions<M, N, DB, S, C, D> & {
     readonly steps: TestSteps<NoInfer<M>, NoInfer<S>>;
   },
-): Promise<HandlerEnd<M[N]> | HandlerWait>;
+): Promise<HandlerEnd<M[N]> | HandlerWait<ChunkOutput<M[N]>>>;
 export function runHandler<
   M extends JobMap,
   const N extends keyof M & string,

@@ -120,6 +120,53 @@ const STORIES: Readonly<Record<string, readonly [Story, ...string[]]>> = {
     "run at 5, attempt 3",
     "fail",
   ],
+  "a snooze between two tries of a step": [
+    async ({ step, job }, note) => {
+      const call = (_: string, { attempt }: { readonly attempt: number }): void => {
+        note(`call ${attempt}`);
+        const hour = Math.round((Date.now() - job.createdAt.getTime()) / HOUR_MS);
+        throw hour === 1 || hour === 2 ? new SnoozeJob({ delayMs: HOUR_MS }) : new Error("No.");
+      };
+      await step("card", call, { maxAttempts: 2, backoff }).catch(({ name }) => note(name));
+    },
+    "call 1 at 0, attempt 1",
+    "call 2 at 1, attempt 1",
+    "call 2 at 2, attempt 1",
+    "call 2 at 3, attempt 1",
+    "StepFailedError at 3, attempt 1",
+    "done",
+  ],
+  "a snoozed step that loses to a shorter sleep": [
+    async ({ step }, note) => {
+      const card = (): void => {
+        note("card");
+        throw new SnoozeJob({ delay: { hours: 3 } });
+      };
+      await step.race([
+        step("card", card).catch(() => note("catch")),
+        step.sleep("limit", { hours: 1 }),
+      ]);
+      await step("invoice", () => note("invoice"));
+      await step.sleep("nap", { hours: 5 });
+    },
+    "card at 0, attempt 1",
+    "invoice at 1, attempt 1",
+    "done",
+  ],
+  "a snoozed step that wins against a longer sleep": [
+    async ({ step, job }, note) => {
+      const card = (): string => {
+        note("card");
+        if (Date.now() - job.createdAt.getTime() > HOUR_MS / 2) return "paid";
+        throw new SnoozeJob({ delay: { hours: 1 } });
+      };
+      note(await step.race([step("card", card), step.sleep("limit", { hours: 3 })]));
+    },
+    "card at 0, attempt 1",
+    "card at 1, attempt 1",
+    "paid at 1, attempt 1",
+    "done",
+  ],
   "the classes of caught errors": [
     async ({ step }, note) => {
       const listed = await step("card", fail(new Declined())).catch((error: unknown) => error);

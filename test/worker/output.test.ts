@@ -169,6 +169,85 @@ test.for([{}, { maxAttempts: 1 }])(
   },
 );
 
+describe("a reader gets the chunks of a step that fails the job once", () => {
+  type Context = Parameters<Tell>[0];
+  const sent = async (id: number) =>
+    (await room.rows<Row>(ROWS, [id])).flatMap(({ chunks }) => JSON.parse(chunks ?? "[]"));
+  const talk =
+    ({ output, job }: Context, error: Error) =>
+    async (): Promise<void> => {
+      output.write("half");
+      await shows(job.id, "half");
+      throw error;
+    };
+
+  test.for<[string, Tell]>([
+    ["with FailJob", (run) => run.step("talk", talk(run, new FailJob("no")))],
+    ["in its last try", (run) => run.step("talk", talk(run, new Error("no")), { maxAttempts: 1 })],
+    ["in step.commit", (run) => run.step.commit("talk", talk(run, new FailJob("no")))],
+    [
+      "with steps in finally",
+      async (run) => {
+        try {
+          await run.step("talk", talk(run, new FailJob("no")));
+        } finally {
+          await run.step("unlock", () => undefined);
+          await run.step.commit("note", () => undefined);
+        }
+      },
+    ],
+  ])("%s", async ([, tell]) => {
+    const { id, chunks } = await run(tell, "failed");
+    expect([chunks, await sent(id)]).toEqual([["half"], ["half"]]);
+  });
+
+  test("in the job's last attempt", async () => {
+    const { id } = await run(
+      (context) =>
+        context.step("talk", () =>
+          context.job.isLastAttempt
+            ? talk(context, new Error("no"))()
+            : Promise.reject(new Error("no")),
+        ),
+      "failed",
+    );
+    expect(await sent(id)).toEqual(["half"]);
+  });
+
+  test("beside a step that is still writing", async () => {
+    const { id } = await run(async ({ step, output, job }) => {
+      await Promise.all([
+        step("talk", async () => {
+          output.write("half");
+          await shows(job.id, "half", "one");
+          throw new FailJob("no");
+        }),
+        step("other", async () => {
+          output.write("one");
+          await room.spy.next("step.errored");
+          output.write("two");
+        }),
+      ]);
+    }, "failed");
+    expect(await sent(id)).toEqual(["half", "one", "two"]);
+  });
+
+  test.for<[string, (context: Context) => Promise<unknown> | undefined]>([
+    ["returns", () => undefined],
+    ["commits", ({ commit }) => commit(() => undefined)],
+    ["takes the step again", ({ step }) => step("talk", () => undefined)],
+    ["throws an unrelated error", () => Promise.reject(new FailJob("other"))],
+  ])("and loses them if the function catches the error and %s", async ([how, proceed]) => {
+    const { chunks } = await run(
+      async (context) => {
+        await context.step("talk", talk(context, new Error("no"))).catch(() => proceed(context));
+      },
+      how === "throws an unrelated error" ? "failed" : "done",
+    );
+    expect(chunks).toEqual([]);
+  });
+});
+
 test.for(["errors", "is lost"])(
   "if an attempt %s, the next logs again what is behind the last record or wait",
   async (how) => {
@@ -606,6 +685,19 @@ describe("runHandler", () => {
       output: ["a", "b", "c"],
       log: [{ level: "info", message: "begun" }],
     });
+  });
+
+  test("types the chunks also with steps", async () => {
+    const steps = createTestSteps(queue);
+    const tell: Tell = async ({ output, step }) => {
+      output.write("head");
+      await step.sleep("nap", { days: 1 });
+    };
+    const { db } = room;
+    const job = { queue, db, name: "tell", payload: undefined } as const;
+    const end = await runHandler({ ...job, handlers: { tell }, steps });
+    expectTypeOf(end.output).toEqualTypeOf<readonly string[] | undefined>();
+    expect([end.kind, end.output]).toEqual(["wait", ["head"]]);
   });
 
   test("a chunk that the schema refuses is an error of the attempt", async () => {

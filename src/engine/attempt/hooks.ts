@@ -10,7 +10,7 @@ declare const DEPENDENCIES: unique symbol;
 export interface HookedRun<C = unknown, N extends string = string> {
   /** The job's context, parsed by the queue's schema. Undefined if the queue has none. */
   readonly context: C;
-  /** The job, or the first job of a handler batch. */
+  /** The job, or the first job of a handler batch. Once `run` has rejected, `isLastAttempt` tells whether the error fails the job. */
   readonly job: HandlerJob<N>;
   /** The job, or all jobs of a handler batch. */
   readonly jobs: readonly HandlerJob<N>[];

@@ -6,7 +6,7 @@ import type { Log, LogLevel } from "../../define/output.js";
 import { readStored } from "../../define/parse-payload.js";
 import { type AttemptError, QueueError } from "../../errors.js";
 import { defer, replaceOutcome, waitingOutcome } from "../hold/forced-ends.js";
-import { describeJob, type HeldJob } from "../hold/held-job.js";
+import { describeJob, type HandlerJob, type HeldJob, isLastAttempt } from "../hold/held-job.js";
 import type { RunJob } from "../hold/holdings.js";
 import { type CheckedHooks, type HookedRun, type RunEnd, TAKEN_NAMES } from "./hooks.js";
 import type { Outcome } from "./outcome.js";
@@ -109,7 +109,7 @@ async function runHooked(
   const run = (): Promise<Ends> =>
     around === undefined
       ? callHandler(jobs)
-      : runAround(options, jobs, (given) => around(hooked, given), callHandler);
+      : runAround(options, jobs, { around, hooked }, callHandler);
   const running = { context: first.job.context, sharedKeys: first.definition.sharedKeys };
   const ends = jobContext ? asRunningJob(jobContext, running, run) : run();
   return new Map([...refused, ...(await ends)]);
@@ -126,7 +126,7 @@ type Thrown = { readonly error: unknown };
 function runAround(
   options: AttemptOptions,
   jobs: Jobs,
-  around: (run: (dependencies?: object) => Promise<RunEnd<never>>) => PromiseLike<unknown>,
+  { around, hooked }: { around: NonNullable<CheckedHooks["around"]>; hooked: HookedRun },
   callHandler: (jobs: Jobs) => Promise<Ends>,
 ): Promise<Ends> {
   return new Promise((resolveEnds) => {
@@ -150,7 +150,13 @@ function runAround(
           // If a job of a handler batch is done, `around` must not undo what the handler did for it.
           const seen = errors.includes(undefined) ? undefined : errors[0];
           if (seen === undefined) resolve({ isDone: outcomes.some(isDone) });
-          else reject(seen.error);
+          else {
+            showAttempt(hooked.job, jobs[0], outcomes[0]);
+            hooked.jobs.forEach((job, nth) =>
+              showAttempt(job, jobs[nth] as HeldJob, outcomes[nth]),
+            );
+            reject(seen.error);
+          }
           const thrown = await ended;
           for (const held of jobs) held.isInAround = false;
           if (thrown === undefined || thrown.error === seen?.error) return;
@@ -177,7 +183,7 @@ function runAround(
 
     const callAround = async (): Promise<Thrown | undefined> => {
       try {
-        await around(run);
+        await around(hooked, run);
         if (mayRun) throw misused("has returned, and the handler was not called");
         return undefined;
       } catch (error) {
@@ -188,6 +194,18 @@ function runAround(
     };
     const ended = callAround();
   });
+}
+
+/**
+ * Updates the job that `around` sees before `run` rejects. Steps may have reset the attempts or failed the job since.
+ *
+ * @param outcome Undefined if the handler was given up.
+ */
+function showAttempt(job: HandlerJob, held: HeldJob, outcome: Outcome | undefined): void {
+  const fails = outcome ? outcome.kind === "fail" : isLastAttempt(held.job) && !held.hasLostLease;
+  // Unlike an assignment, this does not throw if the app has frozen the job.
+  Reflect.set(job, "attempt", held.job.attempts);
+  Reflect.set(job, "isLastAttempt", fails);
 }
 
 const isDone = (outcome: Outcome | undefined): boolean =>

@@ -25,8 +25,10 @@ export interface RunOutput extends Output {
   noteRecord(step: string): void;
   /** The function gets the value of a step, new or recorded. */
   noteValue(step: string): void;
-  /** A try has errored, and was not recorded. */
+  /** A try has errored, and was not recorded. Its chunks stay for now, since the error may fail the job. */
   noteError(step: string): void;
+  /** Removes the chunks of a step's errored try, if there is one: the step is tried again. */
+  discard(step: string): void;
   /** The function has come to its end. */
   noteEnd(): void;
 }

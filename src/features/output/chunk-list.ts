@@ -50,7 +50,9 @@ export class ChunkList {
   #expected: Chunk[];
   /** What this run has added outside of steps since its last record of a step. */
   readonly #unrecorded = new Set<Chunk>();
-  /** The step that has errored last, and the list before its chunks were taken back. */
+  /** The errored steps whose chunks are still in the list, each with the steps that were writing beside it. */
+  readonly #failed = new Map<string, ReadonlySet<Author>>();
+  /** The errored step whose chunks were taken back last, and the list before that. */
   #errored:
     | { readonly step: string; readonly chunks: Chunk[]; readonly isCut: boolean }
     | undefined;
@@ -80,6 +82,7 @@ export class ChunkList {
 
   /** Adds a chunk, unless it is replayed. If a replay writes other chunks than the earlier run, the new ones count. */
   add(text: string, author: Author): void {
+    this.#dropReplacedBy(author);
     if (author === OUTSIDE && this.#expected.at(-1)?.text === text)
       return void this.#expected.pop();
     this.endReplay();
@@ -108,13 +111,25 @@ export class ChunkList {
     if (!this.#ahead.delete(step)) this.#ahead.clear();
   }
 
-  dropStep(step: string): void {
-    this.#errored = { step, chunks: this.#chunks, isCut: this.#cut.has(step) };
+  /** The step's chunks stay until something replaces them. If its error fails the job, readers get them only once. */
+  noteError(step: string): void {
     this.#recorded.delete(step);
-    this.#dropAuthors((author) => author === step);
+    if (this.#errored?.step === step) this.#errored = undefined;
+    const authors = new Set(this.#chunks.map(({ author }) => author));
+    if (authors.has(step) || this.#cut.has(step)) this.#failed.set(step, authors);
   }
 
-  /** Puts back the chunks of a step whose error fails the job. When it errored, nobody knew that. */
+  /** Removes the chunks of errored steps: by default of all. */
+  dropFailed(isDropped?: (step: string, beside: ReadonlySet<Author>) => boolean): void {
+    for (const [step, beside] of this.#failed) {
+      if (isDropped?.(step, beside) === false) continue;
+      this.#failed.delete(step);
+      this.#errored = { step, chunks: this.#chunks, isCut: this.#cut.has(step) };
+      this.#dropAuthors((author) => author === step);
+    }
+  }
+
+  /** Puts back the chunks of a step whose error fails the job, if later chunks had replaced them. */
   restoreStep(step: string | undefined): void {
     if (step === undefined || this.#errored?.step !== step) return;
     const left = new Set(this.#chunks);
@@ -169,6 +184,11 @@ export class ChunkList {
       from += row.count;
     } while (from < this.#chunks.length);
     return rows;
+  }
+
+  #dropReplacedBy(author: Author): void {
+    if (this.#failed.size > 0)
+      this.dropFailed((_, beside) => author === OUTSIDE || !beside.has(author));
   }
 
   #rowFrom(from: number): Omit<OutputRow, "log"> {

@@ -107,11 +107,16 @@ export class RunWriter implements RunOutput {
   }
 
   noteError(step: string): void {
-    this.#chunks.dropStep(step);
+    this.#chunks.noteError(step);
+  }
+
+  discard(step: string): void {
+    this.#chunks.dropFailed((failed) => failed === step);
     this.#flushSoon();
   }
 
   noteEnd(): void {
+    this.#chunks.dropFailed();
     this.#chunks.endReplay();
   }
 
@@ -126,13 +131,14 @@ export class RunWriter implements RunOutput {
   }
 
   #keepWhatCounts(outcome: Outcome): void {
+    const failedIn = outcome.kind === "fail" ? this.#held.stepsOf(outcome.error).step : undefined;
+    this.#chunks.dropFailed((step) => step !== failedIn);
     // Who has pressed Stop expects the text so far to stay.
     if (outcome.kind === "cancel") return;
     // A commit that is under way may still come through.
     if (this.#held.commit !== "none") return;
     // No retry follows, so nothing would take the place of these chunks. The run after a requeue takes them back.
-    if (outcome.kind === "fail")
-      return this.#chunks.restoreStep(this.#held.stepsOf(outcome.error).step);
+    if (outcome.kind === "fail") return this.#chunks.restoreStep(failedIn);
     const isInOrder = ["done", "wait", "restart"].includes(outcome.kind);
     if (!isInOrder && !("handOver" in outcome)) return this.#chunks.dropAttempt();
     if (isInOrder) this.#chunks.endReplay();

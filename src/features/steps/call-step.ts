@@ -13,7 +13,7 @@ import { after, monotonicMs } from "../../base/time.js";
 import { isSequenceBehind } from "../../db/sql-errors.js";
 import { type Backoff, backoffOf, DEFAULT_BACKOFF, delayOf } from "../../define/backoff.js";
 import type { RetryDecision } from "../../define/job-definition.js";
-import { decisionOf } from "../../engine/attempt/outcome.js";
+import { decisionOf, outcomeOf } from "../../engine/attempt/outcome.js";
 import { eventAttempt, type HeldJob } from "../../engine/hold/held-job.js";
 import type { TryOfStep } from "../../engine/hold/run-output.js";
 import { errorKind, isAttemptError, isQueueError } from "../../errors.js";
@@ -26,7 +26,7 @@ import type { NewStep } from "./sql.js";
 import type { StoredFailure } from "./step-errors.js";
 import type { Interest } from "./step-promises.js";
 import { idOf } from "./step-rules.js";
-import type { StepRun } from "./step-run.js";
+import type { Snooze, StepRun } from "./step-run.js";
 import { createStepSignal, noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
 
 /** A step with a function: `step` or `step.commit`. */
@@ -122,6 +122,7 @@ export function callStep(
     try {
       return await run.first(() => {
         startedAtMs = monotonicMs();
+        held.output?.discard(name);
         if (tries !== undefined) run.attempts.noteTry(name, attempt >= tries.maxAttempts);
         return record(of, tries && new Try(held, name, attempt, tries.timeoutMs));
       }, "function");
@@ -131,14 +132,26 @@ export function callStep(
       if (saysNothingOfStep(error, held)) run.breakOff(error);
       if (run.isBrokenBy(error)) throw error;
       held.output?.noteError(name);
-      // To snooze is no failure.
-      return failed(
-        error,
-        startedAtMs,
-        attempt,
-        errorKind(error) === "SnoozeJob" ? undefined : tries,
-      );
+      if (errorKind(error) !== "SnoozeJob") return failed(error, startedAtMs, attempt, tries);
+      const outcome = outcomeOf(error, held);
+      if (outcome.kind === "snooze") return snooze(error, outcome);
+      // Its `holds` is invalid, which is an error of the attempt.
+      run.breakOff(error);
+      throw error;
     }
+  };
+
+  /**
+   * Pauses the step without using a try. If the function has nothing else to do, the job's own due time is the pause.
+   * Otherwise the pause is stored, so that another wait cannot resume the step early, and so that it can lose a race.
+   */
+  const snooze = async (error: unknown, outcome: Snooze): Promise<undefined> => {
+    const { attempts = 0, tries } = lastPause() ?? {};
+    run.snoozes.set(pauseId, outcome);
+    if (run.work.size > 1 || waits.hasOpen() || interest.isLost)
+      return pause({ error: copyError(error, errorClasses), attempts, tries }, outcome.delayMs);
+    waits.drop(pauseId);
+    return undefined;
   };
 
   /** Begins the pause before the next try, or gives the handler the error. */
@@ -229,6 +242,7 @@ export function callStep(
   };
 
   const pause = async (failure: StoredFailure, dueInMs: number): Promise<undefined> => {
+    held.output?.discard(name);
     const value = JSON.stringify(failure);
     const wait: NewStep = { kind: "retry", name, position: null, value, dueInMs };
     await run.open(wait, await run.vital(steps.write(wait)), false);
@@ -264,6 +278,7 @@ export function callStep(
         return ended.value;
       }
       await waits.until(pauseId, interest);
+      run.snoozes.delete(pauseId);
       interest.position = undefined;
     }
   });

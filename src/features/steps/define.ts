@@ -205,7 +205,8 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
   /**
    * Gives what the first of these steps gives, and ends the waits that have lost. Steps and jobs that have lost run on,
    * but a step gets no further try. A wait that has lost gives its message back, and opens again if you await it again.
-   * A race has the same winner in every run.
+   * A race has the same winner in every run. While a step is running, a message or a child wins within the worker's
+   * `pollInterval`.
    *
    * @example
    * const approval = await step.race([step.waitFor("approved", userId), step.sleep("patience", { days: 7 })]);

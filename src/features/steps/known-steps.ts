@@ -28,6 +28,8 @@ export interface StepsParts
     | "deadline"
     | "emit"
   > {
+  /** How often a run polls its open waits while a step is running. */
+  readonly pollIntervalMs: number;
   readonly statements: StepStatements;
   readonly enqueue: EnqueueChildren;
   /** The names of classes that are not among `errorClasses`, as far as this worker has warned of them. */
@@ -245,7 +247,7 @@ export class KnownSteps {
       throw error;
     } finally {
       this.#waits.isLooking = false;
-      this.#order.written(position);
+      this.#order.written(position, ended?.length === 0 ? POSITIONS_OF_LOOK : 0);
     }
     if (ended === undefined) throw this.#lost();
     if (ended.length > 0) this.#noteProgress();

@@ -20,6 +20,12 @@ interface Waiter {
   isOnItsWay: boolean;
 }
 
+interface WaitsOptions {
+  readonly pollIntervalMs: number;
+  /** Writes the ends of the waits that are over, and gives their ids. */
+  readonly endWaits: (position?: number) => Promise<readonly string[]>;
+}
+
 /** How often a run checks whether the time of a wait is over, in milliseconds. */
 const DUE_CHECK_MS = 100;
 
@@ -41,7 +47,7 @@ export class RunWaits {
   readonly #held: HeldJob;
   readonly #work: RunWork;
   readonly #order: ValueOrder;
-  readonly #endWaits: (position?: number) => Promise<readonly string[]>;
+  readonly #options: WaitsOptions;
   readonly #rows = new Map<string, Wait>();
   readonly #ended = new Map<string, EndedStep>();
   /** The rows that are neither over nor lost. */
@@ -56,19 +62,14 @@ export class RunWaits {
   /** The told waits for messages that nobody awaited by then. If one loses a later race, it still gives its message back. */
   readonly #unread = new Map<string, Interest>();
   #dueCheck: NodeJS.Timeout | undefined;
+  #polledAtMs = monotonicMs();
   #isStopped = false;
 
-  /** @param endWaits Writes the ends of the waits that are over, and gives their ids. */
-  constructor(
-    held: HeldJob,
-    work: RunWork,
-    order: ValueOrder,
-    endWaits: (position?: number) => Promise<readonly string[]>,
-  ) {
+  constructor(held: HeldJob, work: RunWork, order: ValueOrder, options: WaitsOptions) {
     this.#held = held;
     this.#work = work;
     this.#order = order;
-    this.#endWaits = endWaits;
+    this.#options = options;
   }
 
   /** When the first open wait is due, on the local clock. */
@@ -85,6 +86,15 @@ export class RunWaits {
   hasOpen(kind?: Wait["kind"]): boolean {
     if (kind === undefined) return this.#open.size > 0;
     return [...this.#open.values()].some((wait) => wait.kind === kind);
+  }
+
+  /** Whether an open wait other than these may end within this time. */
+  mayEndWithin(ms: number, except: readonly string[]): boolean {
+    const endMs = monotonicMs() + ms;
+    return [...this.#open].some(
+      ([id, { kind, dueMs }]) =>
+        !except.includes(id) && (kind === "message" || kind === "jobs" || dueMs < endMs),
+    );
   }
 
   isWritten(id: string): boolean {
@@ -177,7 +187,8 @@ export class RunWaits {
 
   /** Looks which waits are over, and gives the handler their values. */
   async look(position?: number): Promise<void> {
-    for (const id of await this.#endWaits(position)) this.#tellIfOver(id);
+    this.#polledAtMs = monotonicMs();
+    for (const id of await this.#options.endWaits(position)) this.#tellIfOver(id);
   }
 
   /** The waits that the handler is in. One that has lost a race does not count. */
@@ -259,10 +270,18 @@ export class RunWaits {
     if (!this.#isStopped && this.#held.commit === "none") this.#lookAsWork();
   }
 
-  /** A sleep or a time-out also ends beside a long step, so that it can win a race against it. */
+  /** A wait also ends beside a long step, so that it can win a race against it. */
   #checkDue(): void {
     if (this.#held.abortReason !== undefined) this.stop();
-    else if (!this.isLooking && this.dueMs <= monotonicMs()) this.#lookBeside();
+    else if (!this.isLooking && (this.dueMs <= monotonicMs() || this.#isPollDue()))
+      this.#lookBeside();
+  }
+
+  /** Waking a job does not reach its running handler, so a run polls for messages and children. */
+  #isPollDue(): boolean {
+    const nextCheckMs = monotonicMs() + DUE_CHECK_MS;
+    const isDue = nextCheckMs > this.#polledAtMs + this.#options.pollIntervalMs;
+    return isDue && this.#held.stepsAtWork > 0 && this.hasOpen();
   }
 
   #follow(id: string): void {

@@ -224,10 +224,12 @@ export class ValueOrder {
     return position;
   }
 
-  written(position: number): void {
+  /** @param unused The size of the reservation, if none of it was used. Polls would otherwise overflow the integer column. */
+  written(position: number, unused = 0): void {
     // Whoever has written it asks for it first, and only then are those behind it given.
     setImmediate(() => {
       this.#beingWritten.delete(position);
+      if (this.#reserved === position + unused - 1) this.#reserved -= unused;
       void this.#give();
     });
   }
@@ -312,6 +314,10 @@ export class RunWork {
       await new Promise(setImmediate);
     }
     if (this.#errors.length > earlier) throw this.#errors[earlier];
+  }
+
+  get size(): number {
+    return this.#atWork.size;
   }
 
   isIdle(): boolean {

@@ -39,6 +39,8 @@ export interface NamedStep {
 /** Tells what an error means for an attempt. */
 type Judge = (error: unknown) => Outcome | Promise<Outcome>;
 
+export type Snooze = Extract<Outcome, { readonly kind: "snooze" }>;
+
 type HandlerEnd = "returned" | "threw";
 
 /** How a run ends whatever its handler still does: with an outcome, or as if the handler had thrown an error. */
@@ -78,6 +80,8 @@ export class StepRun {
   readonly errors: StepErrors;
   readonly waits: RunWaits;
   readonly attempts: RunAttempts;
+  /** The steps of this run that are paused by a `SnoozeJob`, by the ids of their pauses. */
+  readonly snoozes: Map<string, Snooze> = new Map();
   readonly #held: HeldJob;
   readonly #parts: StepsParts;
   readonly #holdings: Holdings;
@@ -101,9 +105,10 @@ export class StepRun {
     this.#held = held;
     this.#parts = parts;
     this.#holdings = holdings;
-    this.waits = new RunWaits(held, this.work, this.order, (position) =>
-      this.steps.endWaits(position),
-    );
+    this.waits = new RunWaits(held, this.work, this.order, {
+      pollIntervalMs: parts.pollIntervalMs,
+      endWaits: (position) => this.steps.endWaits(position),
+    });
     this.steps = new KnownSteps(held, parts, this.order, this.waits);
     this.errors = new StepErrors(held, parts, this.steps, this.order);
     this.attempts = new RunAttempts(held, this.errors, () => this.#isGivenBack());
@@ -461,7 +466,23 @@ export class StepRun {
     if (this.#held.commit === "committed") return { kind: "committed" };
     if (ending !== undefined)
       return "error" in ending ? outcomeOf(ending.error, this.#held) : ending.outcome;
+    const snooze = this.#snooze();
+    if (snooze !== undefined) return snooze;
     if (this.waits.mayHaveMissed) return RELEASE;
     return { kind: "wait", dueInMs: Math.max(0, this.waits.dueMs - monotonicMs()) };
+  }
+
+  /**
+   * The snooze that ends this run, if any: the longest, and preferably one with `holds`. If another wait may end sooner,
+   * the job waits instead, and the stored pauses delay only their steps. With `holds` it could not be claimed sooner.
+   */
+  #snooze(): Snooze | undefined {
+    const ids = this.waits.ids().filter((id) => this.snoozes.has(id));
+    const all = ids.flatMap((id) => this.snoozes.get(id) ?? []);
+    all.sort((a, b) => b.delayMs - a.delayMs);
+    const snooze = all.find(({ holds }) => holds !== undefined) ?? all[0];
+    if (snooze === undefined || snooze.holds !== undefined) return snooze;
+    const areStored = ids.every((id) => this.waits.isWritten(id));
+    return areStored && this.waits.mayEndWithin(snooze.delayMs, ids) ? undefined : snooze;
   }
 }

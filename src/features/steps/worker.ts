@@ -55,6 +55,7 @@ export function stepsWorker(context: WorkerContext & Pick<StepsParts, "watchStep
   const enqueue = createEnqueueChildren(context);
   const parts: StepsParts = {
     ...context,
+    pollIntervalMs: settings.pollIntervalMs,
     unlistedClasses: new Set(),
     statements: {
       ...statements,

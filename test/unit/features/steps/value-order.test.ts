@@ -84,3 +84,13 @@ test("an error comes before a value that is being written, but after all that ea
   expect(given).toEqual(["recorded", "error"]);
   expect([error, written, values.reserve(1)]).toEqual([6, 6, 7]);
 });
+
+test("reuses the positions of a poll that found nothing, unless later ones are reserved", async () => {
+  const values = new ValueOrder();
+  values.written(values.reserve(1_000), 1_000);
+  await new Promise(setImmediate);
+  const positions = [values.reserve(1_000), values.reserve(1)];
+  values.written(1, 1_000);
+  await new Promise(setImmediate);
+  expect([...positions, values.reserve(1)]).toEqual([1, 1_001, 1_002]);
+});

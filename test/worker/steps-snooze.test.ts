@@ -1,0 +1,167 @@
+import { sql } from "drizzle-orm";
+import { SnoozeJob } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createTestSteps, runHandler } from "drizzle-queue/testing";
+import { describe, expect, test, vi } from "vitest";
+import { type Flow, queue, useFlows } from "./flow.js";
+import { createGate } from "./room.js";
+
+const app = useFlows();
+const admin = createAdmin({ queue });
+const HOUR_MS = 3_600_000;
+
+type Step = Parameters<Flow>[0]["step"];
+
+/** A step function that snoozes on its first call. */
+const limited = (snooze = new SnoozeJob({ delay: { hours: 1 } })) =>
+  vi.fn<() => Promise<string>>().mockRejectedValueOnce(snooze).mockResolvedValue("ok");
+
+const TAKES: Record<string, (step: Step, call: () => Promise<string>) => Promise<unknown>> = {
+  "a plain step": (step, call) => step("call", call),
+  "a step with one try": (step, call) => step("call", call, { maxAttempts: 1 }),
+  "step.commit": (step, call) => step.commit("call", call),
+  "step.commit with tries": (step, call) => step.commit("call", call, { maxAttempts: 5 }),
+  "a race with a longer sleep": (step, call) =>
+    step.race([step("call", call), step.sleep("limit", { days: 1 })]),
+  "Promise.all": async (step, call) =>
+    (await Promise.all([step("call", call), step("other", () => 1)]))[0],
+};
+
+describe.each(Object.entries(TAKES))("SnoozeJob in %s skips catch and finally", (_, take) => {
+  function guarded() {
+    const seen: string[] = [];
+    const call = limited();
+    const flow: Flow = async ({ step, defer }) => {
+      defer(() => seen.push("defer"));
+      try {
+        return await take(step, call);
+      } catch {
+        return seen.push("catch");
+      } finally {
+        seen.push("finally");
+      }
+    };
+    return { seen, flow };
+  }
+
+  test("on a worker", async () => {
+    const { seen, flow } = guarded();
+    await using _worker = await app.start(flow);
+    const id = await app.add();
+    expect(await app.room.spy.next("job.snoozed")).toMatchObject({ delayMs: HOUR_MS });
+    expect(await app.room.job(id)).toMatchObject({ status: "queued", attempts: 0 });
+    expect([seen, app.room.spy.all("step.errored")]).toEqual([["defer"], []]);
+    await app.room.rows(
+      "update queue_steps set due_at = due_at - interval '1 hour' where ended_at is null",
+    );
+    await app.room.rows("update queue_jobs set available_at = now()");
+    expect([await app.result(id), seen]).toEqual(["ok", ["defer", "finally", "defer"]]);
+  });
+
+  test("in runHandler", async () => {
+    const { seen, flow } = guarded();
+    const job = { queue, db: app.room.db, name: "flow", payload: "ada" } as const;
+    const steps = createTestSteps(queue);
+    const run = () => runHandler({ ...job, handlers: { flow }, steps });
+    expect([await run(), seen]).toEqual([{ kind: "snooze", delayMs: HOUR_MS }, ["defer"]]);
+    expect(await run()).toMatchObject({ kind: "done", result: "ok" });
+  });
+});
+
+const once = (flow: Flow) =>
+  runHandler({ queue, db: app.room.db, name: "flow", payload: "ada", handlers: { flow } });
+
+test("rolls back the writes of step.commit", async () => {
+  await app.room.rows("create table snoozed (n int)");
+  const end = await once(({ step }) =>
+    step.commit("write", async (tx) => {
+      await tx.execute(sql`insert into snoozed values (1)`);
+      throw new SnoozeJob({ delay: { hours: 1 } });
+    }),
+  );
+  expect([end.kind, await app.room.rows("select from snoozed")]).toEqual(["snooze", []]);
+});
+
+test("keeps holds, also beside a wait that could end sooner", async () => {
+  const call = limited(new SnoozeJob({ delay: { hours: 1 }, holds: "queue" }));
+  const end = await once(({ step }) =>
+    Promise.all([step("call", call), step.waitFor("approved", "ada")]),
+  );
+  expect(end).toEqual({ kind: "snooze", delayMs: HOUR_MS, holds: "queue" });
+});
+
+test("reports holds of a limit key that the job does not have", async () => {
+  const call = limited(new SnoozeJob({ delay: { hours: 1 }, holds: "limitKey" }));
+  const end = await once(({ step }) => step("call", call).catch(() => "caught"));
+  expect(end).toMatchObject({ kind: "fail", error: { code: "INVALID_OPTION" } });
+});
+
+test("snoozes for the longest delay of parallel steps", async () => {
+  const short = limited(new SnoozeJob({ delay: { minutes: 1 } }));
+  const end = await once(({ step }) => Promise.all([step("a", short), step("b", limited())]));
+  expect(end).toEqual({ kind: "snooze", delayMs: HOUR_MS });
+});
+
+test("does not complete the job without a step that was not awaited", async () => {
+  const end = await once(({ step }) => void step("call", limited()));
+  expect(end).toEqual({ kind: "snooze", delayMs: HOUR_MS });
+});
+
+test("leaves the attempts of a job as they are", async () => {
+  const attempts: number[] = [];
+  await using _worker = await app.start(({ step, job }) =>
+    step("call", () => {
+      throw attempts.push(job.attempt) % 2 === 1 ? new SnoozeJob({ delayMs: 0 }) : new Error("No.");
+    }),
+  );
+  await app.error(await app.add("ada", "retried"));
+  expect(attempts).toEqual([1, 1, 2, 2, 3, 3]);
+});
+
+test("records a slower parallel step first, and runNow ends the snooze", async () => {
+  const call = limited();
+  const slow = vi.fn<() => Promise<string>>(async () => {
+    await vi.waitUntil(async () => (await app.recorded()).includes("call"), { timeout: 10_000 });
+    return "slow";
+  });
+  await using _worker = await app.start(({ step }) =>
+    Promise.all([step("call", call), step("slow", slow)]),
+  );
+  const id = await app.add();
+  await app.room.spy.next("job.snoozed");
+  await admin.runNow(app.room.db, id);
+  expect([await app.result(id), slow.mock.calls.length]).toEqual([["ok", "slow"], 1]);
+});
+
+describe("a snoozed step is not called again after it has lost a race", () => {
+  test("to a message", async () => {
+    const call = limited();
+    await using _worker = await app.start(({ step }) =>
+      step.race([step("call", call), step.waitFor("approved", "ada")]),
+    );
+    const id = await app.add();
+    await app.room.spy.next("job.waits");
+    await app.approve();
+    expect([await app.result(id), call.mock.calls.length]).toEqual(["yes", 1]);
+  });
+
+  test.for(["before", "after"])("to a step that ends %s the snooze", async (when) => {
+    const gate = createGate();
+    const call = vi.fn<() => Promise<string>>(async () => {
+      if (when === "before") await gate.opened;
+      else gate.open();
+      throw new SnoozeJob({ delay: { hours: 1 } });
+    });
+    await using _worker = await app.start(async ({ step }) => {
+      const winner = await step.race([
+        step("call", call),
+        step("other", async () => (when === "after" && (await gate.opened), "other")),
+      ]);
+      gate.open();
+      await step.sleep("nap", { milliseconds: 200 });
+      return winner;
+    });
+    expect([await app.result(await app.add()), call.mock.calls.length]).toEqual(["other", 1]);
+    expect(app.room.spy.all("job.snoozed")).toEqual([]);
+  });
+});
