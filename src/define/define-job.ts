@@ -78,14 +78,14 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * job is enqueued, and again before the handler runs. It must be synchronous. As JSON, the
    * payload may be as large as the queue's `maxPayloadBytes`.
    *
-   * The parsed payload is stored: with defaults filled in, without unknown keys, and with codecs
-   * encoded. If it would not parse to the same value again, the payload is stored as you gave it,
-   * and the worker parses it again. That is so with a one-way `transform`, an `overwrite`, a codec
-   * that loses something, or a codec of a class other than `Date`, `Map` and `Set`. Do not combine
-   * these with a random default: the worker would draw another one.
+   * The input is stored, with defaults filled in and without unknown keys. The worker parses it
+   * again, so each transform applies once. A field that the schema declares and a transform removes
+   * may be stored. A default is left out if it would not parse to the same value again, as beside a
+   * transform that reads the clock. The worker would then draw another random default.
    *
-   * A schema of another library is never encoded. Its input is stored, with defaults filled in and
-   * without the keys that it removes, and the worker applies each transform to that.
+   * Unknown keys stay where it cannot be told that a transform ignores them: inside a `z.preprocess`
+   * whose fields are renamed, or in another library's schema whose output differs each time or has
+   * instances without `toJSON`.
    *
    * If waiting jobs have an earlier shape, make the schema with `changedShape`.
    */

@@ -1,11 +1,11 @@
 /** Checks payloads, results and messages by their schemas: before they are stored, and when they are read. */
-import { encode } from "zod/v4/core";
-import { isObject, type Properties } from "../base/options.js";
+import { isObject } from "../base/options.js";
 import { type Issue, QueueError } from "../errors.js";
 import type { JobDefinition, ResultOutput } from "./job-definition.js";
 import { jsonForm, textWithGetters } from "./json-form.js";
 import { type Json, JsonFault, type JsonRules, toJson } from "./json-value.js";
 import { check, isAsyncFault, isZod, type Schema } from "./schema.js";
+import { storedInput } from "./stored-input.js";
 
 /** The schemas of a job definition. */
 type JobSchemas = { readonly payload: Schema; readonly result: Schema | undefined };
@@ -23,9 +23,8 @@ export interface ParsedPayload {
 /**
  * Checks a value before it is stored, and gives the text that is stored.
  *
- * The schema gets the value as it is after JSON, as in the worker. The text is the canonical
- * input: defaults are filled in, and unknown keys are removed. If there is no canonical input, or
- * the worker would read another value from it, the JSON text of the given value is stored.
+ * The schema gets the value as it is after JSON, as in the worker. The stored text is an input
+ * of the schema, with defaults filled in and unknown keys removed: see {@link storedInput}.
  *
  * @param what How an error names the value.
  * @param limit Its `option` names the limit in an error, if that is not `maxPayloadBytes`.
@@ -133,86 +132,8 @@ function toStored(what: string, schema: Schema, json: Json, maxBytes: number): P
   const checked = check(schema, value);
   if (!checked.success) throw refusal(what, checked.issues, checked.cause);
   const output = checked.data;
-  // Mostly the schema has changed nothing. Then the text is reused, and not written again.
-  const stored = isAlike(value, output) ? text : canonical(schema, output, json, maxBytes);
-  return { output, stored, input: text };
+  return { output, stored: storedInput(schema, json, output, maxBytes), input: text };
 }
-
-/** Compares two values part by part. Two instances of one unknown class differ, unless `ifUnknown` is true. */
-function isAlike(a: unknown, b: unknown, ifUnknown?: boolean): boolean {
-  if (a === b) return true;
-  if (!isObject(a) || !isObject(b)) return false;
-  const kind = classOf(a);
-  if (kind !== classOf(b)) return false;
-  switch (kind) {
-    case Object:
-    case Array:
-      return haveAlikeParts(a, b, ifUnknown);
-    case Map:
-    case Set:
-      return isAlike([...(a as unknown as Set<unknown>)], [...(b as unknown as Set<unknown>)]);
-    case Date:
-      return Number(a) === Number(b);
-    default:
-      return ifUnknown === true;
-  }
-}
-
-function haveAlikeParts(a: Properties, b: Properties, ifUnknown?: boolean): boolean {
-  const keys = Object.keys(a);
-  return (
-    keys.length === Object.keys(b).length &&
-    keys.every((key) => Object.hasOwn(b, key) && isAlike(a[key], b[key], ifUnknown))
-  );
-}
-
-/** Reads the class from the prototype, since the value itself may have a key `constructor`. */
-const classOf = (value: object): unknown => Object.getPrototypeOf(value)?.constructor;
-
-/**
- * Finds the input that is stored for an output: zod encodes it, and for another library the given
- * input is completed. If the worker would get another output from that, the given input stays.
- */
-function canonical(schema: Schema, output: unknown, given: Json, maxBytes: number): string {
-  const textIfAlike = (makeInput: () => unknown, ifUnknown?: boolean): string | undefined => {
-    try {
-      const { value, text } = toJson(makeInput(), maxBytes);
-      const again = check(schema, value);
-      return again.success && isAlike(again.data, output, ifUnknown) ? text : undefined;
-    } catch {
-      // The schema has a one-way transform, or JSON cannot hold the input. Both are normal.
-      return undefined;
-    }
-  };
-  if (isZod(schema)) return textIfAlike(() => encode(schema, output)) ?? given.text;
-  return (
-    textIfAlike(() => completed(given.value, output, false)) ??
-    // A transform may need the keys that the output lacks. With all of them it makes the same instances again.
-    textIfAlike(() => completed(given.value, output, true), true) ??
-    given.text
-  );
-}
-
-/**
- * Adds the keys to an input that only its output has, at any depth: these are defaults. The input's
- * values stay, since a transform has no way back.
- *
- * @param keepsAll Whether the keys stay that the output lacks.
- */
-function completed(input: unknown, output: unknown, keepsAll: boolean): unknown {
-  if (input === undefined) return output;
-  if (Array.isArray(input) && Array.isArray(output) && input.length === output.length)
-    return input.map((item, at) => completed(item, output[at], keepsAll));
-  if (!isPlain(input) || !isPlain(output)) return input;
-  const given = new Map(Object.entries(input));
-  const parts = Object.entries(output).map(
-    ([key, part]) => [key, completed(given.get(key), part, keepsAll)] as const,
-  );
-  return Object.fromEntries(keepsAll ? [...given, ...parts] : parts);
-}
-
-const isPlain = (value: unknown): value is Properties =>
-  isObject(value) && classOf(value) === Object;
 
 const jsonOf = (what: string, given: unknown, maxBytes: number, rules?: JsonRules): Json =>
   refusingFaults(what, () => toJson(given, maxBytes, rules));

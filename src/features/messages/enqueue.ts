@@ -9,8 +9,10 @@ import {
 import { definitionOf } from "../../define/define-jobs.js";
 import { ownerOfCall } from "../../define/job-context.js";
 import type { JobKey, JobOwner } from "../../define/job-definition.js";
+import { keptInput } from "../../define/kept-input.js";
 import { type MessageInput, type MessageMap, messageSchema } from "../../define/messages.js";
 import { type ParsedPayload, parseMessage, parsePayload } from "../../define/parse-payload.js";
+import { hashedInput } from "../../define/stored-input.js";
 import { keyOwnerOf, NOBODY, ownKey } from "../../define/tenant.js";
 import { type EnqueueParts, insertEnqueueBatch } from "../../enqueue/enqueue.js";
 import { keyContended, MAX_ROUNDS } from "../../enqueue/insert-many.js";
@@ -24,7 +26,6 @@ import {
 import { isQueueError, QueueError } from "../../errors.js";
 import type { NewJob } from "../../row/insert.js";
 import { subscribersOf } from "./define.js";
-import { keptInput } from "./kept-input.js";
 import {
   messageGate,
   type NewMessage,
@@ -133,6 +134,8 @@ export function createSend<S extends MessageMap, C>(
     const givenOnce = keyOf(option, undefined, undefined, options.idempotencyKey);
     const once = ownKey(option, givenOnce, keyOwnerOf(parts.jobContext, owner));
     const value = parseMessage(name, schema, given, parts.maxPayloadBytes);
+    const { input } = value;
+    const hashed = (): string => hashedInput(schema, input, parts.maxPayloadBytes);
     const message: NewMessage = {
       message: name,
       messageKey: key,
@@ -140,12 +143,12 @@ export function createSend<S extends MessageMap, C>(
       ...(owner.tenant !== null && { messageTenant: owner.tenant }),
       ...(once !== null && {
         messageIdempotencyKey: once,
-        messageInput: `[${JSON.stringify(key)},${keptInput(schema, value)}]`,
+        messageInput: `[${JSON.stringify(key)},${keptInput(schema, { input, stored: hashed() })}]`,
       }),
     };
     const names = subscribers.get(name) ?? [];
     const jobs = names.map((job) =>
-      prepareSubscriber(parts, job, { ...value, given }, options.context),
+      prepareSubscriber(parts, job, { ...value, given, hashed }, options.context),
     );
     refuseTooLarge(what, jobs);
     const created = await sendOnce(parts, tx, message, jobs);
@@ -174,15 +177,27 @@ function senderOf(
 function prepareSubscriber(
   parts: EnqueueParts,
   name: string,
-  { given, input, stored }: ParsedPayload & { readonly given: unknown },
+  {
+    given,
+    input,
+    stored,
+    hashed,
+  }: ParsedPayload & { readonly given: unknown; readonly hashed: () => string },
   context: unknown,
 ): NewJob {
   const definition = definitionOf(parts.jobs, name);
   // JSON would turn undefined into null.
   const value: unknown = stored === input ? given : JSON.parse(stored);
   const own = parsePayload(name, definition, value, parts.maxPayloadBytes);
+  const schema = definition.payload;
   const parsed = definition.idempotencyKey
-    ? { ...own, input: keptInput(definition.payload, { input, stored: own.stored }) }
+    ? {
+        ...own,
+        input: keptInput(schema, {
+          input,
+          stored: hashedInput(schema, hashed(), parts.maxPayloadBytes),
+        }),
+      }
     : own;
   return { ...prepareJob(parts, name, value, { context, [PARSED]: parsed }), isSubscriber: true };
 }

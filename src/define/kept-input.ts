@@ -1,7 +1,6 @@
-/** What the idempotency key of a message or a subscriber compares (ADR 0055). */
-import { isObject, type Properties } from "../../base/options.js";
-import type { ParsedPayload } from "../../define/parse-payload.js";
-import { check, type Schema } from "../../define/schema.js";
+/** Finds the fields of an input that a schema of any library uses (ADR 0055). */
+import { isObject, type Properties } from "../base/options.js";
+import { check, type Schema } from "./schema.js";
 
 /** The fields that a schema has read, for each object of which it has read any. */
 type ReadFields = Map<object, Set<PropertyKey>>;
@@ -10,12 +9,12 @@ type ReadFields = Map<object, Set<PropertyKey>>;
  * Gives the input without the fields that the schema drops, as JSON text. A webhook may differ in those when it comes
  * again, and a subscriber may take only a part of a message.
  *
- * The stored text has them still if the schema has a transform, and the output may have other names. So a field counts
+ * `stored` may still have them if the schema has a transform, and the output may have other names. So a field counts
  * if it is stored, and the schema reads it or passes it on.
  */
 export function keptInput(
   schema: Schema,
-  { input, stored }: Pick<ParsedPayload, "input" | "stored">,
+  { input, stored }: { readonly input: string; readonly stored: string },
 ): string {
   const value: unknown = JSON.parse(stored);
   const read: ReadFields = new Map();

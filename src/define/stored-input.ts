@@ -1,0 +1,184 @@
+/**
+ * Chooses the JSON that is stored for a value. It is always an input of the schema, never its output, because readers
+ * parse it again and each transform must apply once (ADR 0056).
+ */
+import { type $ZodType, type $ZodTypes, encode } from "zod/v4/core";
+import { isObject, type Properties } from "../base/options.js";
+import { type Json, toJson } from "./json-value.js";
+import { keptInput } from "./kept-input.js";
+import { check, isZod, type Schema } from "./schema.js";
+
+/**
+ * Returns the text to store: the given input, with defaults filled in and without unknown keys. The first candidate
+ * that parses to `output` again is used.
+ */
+export function storedInput(
+  schema: Schema,
+  given: Json,
+  output: unknown,
+  maxBytes: number,
+): string {
+  const { value, text } = given;
+  if (isAlike(value, output)) return text;
+  const verified = verifier(schema, output, maxBytes);
+  if (isZod(schema)) {
+    const declared = (input: unknown): unknown => withoutUnknownKeys(schema, input);
+    return (
+      verified(() => encode(schema, output)) ??
+      verified(() => declared(completed(value, output, false))) ??
+      verified(() => declared(completed(value, output, true)), haveSameJson) ??
+      // Outputs may be impossible to compare, such as after a transform that reads the clock.
+      verified(() => declared(value), "any output") ??
+      text
+    );
+  }
+  const used: unknown = JSON.parse(keptInput(schema, { input: text, stored: text }));
+  return (
+    verified(() => completed(used, output, false)) ??
+    verified(() => completed(value, output, false)) ??
+    verified(() => completed(used, output, true), haveSameJson) ??
+    verified(() => used, haveSameJson) ??
+    // With all of its keys, the input produces the same instances again.
+    verified(
+      () => completed(value, output, true),
+      () => true,
+    ) ??
+    text
+  );
+}
+
+/**
+ * Returns the text that decides which fields count for the idempotency key of a message or a subscriber. Hashes
+ * outlive a release, so this must not change when {@link storedInput} removes more.
+ */
+export function hashedInput(schema: Schema, text: string, maxBytes: number): string {
+  const value: unknown = JSON.parse(text);
+  const checked = check(schema, value);
+  if (!checked.success || isAlike(value, checked.data)) return text;
+  const { data } = checked;
+  const input = (): unknown =>
+    isZod(schema) ? encode(schema, data) : completed(value, data, false);
+  return verifier(schema, data, maxBytes)(input) ?? text;
+}
+
+/** Compares two instances of a class that {@link isAlike} does not know. */
+type CompareInstances = (a: Properties, b: Properties) => boolean;
+
+const haveSameJson: CompareInstances = (a, b) =>
+  typeof a["toJSON"] === "function" && JSON.stringify(a) === JSON.stringify(b);
+
+/** Creates a function that returns the JSON text of an input if it parses to `output`, otherwise undefined. */
+const verifier =
+  (schema: Schema, output: unknown, maxBytes: number) =>
+  (makeInput: () => unknown, compare?: CompareInstances | "any output"): string | undefined => {
+    try {
+      const { value, text } = toJson(makeInput(), maxBytes);
+      const again = check(schema, value);
+      if (!again.success) return undefined;
+      return compare === "any output" || isAlike(again.data, output, compare) ? text : undefined;
+    } catch {
+      // The schema has a one-way transform, or JSON cannot represent the input. Both are normal.
+      return undefined;
+    }
+  };
+
+/** Removes the keys that a zod schema ignores in an input, at any depth. */
+function withoutUnknownKeys(schema: $ZodType | null | undefined, input: unknown): unknown {
+  if (!schema || !isObject(input)) return input;
+  const { def } = (schema as $ZodTypes)._zod;
+  const items = (schemaAt: (index: number) => $ZodType | null): unknown =>
+    Array.isArray(input) ? input.map((item, at) => withoutUnknownKeys(schemaAt(at), item)) : input;
+  const fields = (schemaOf: (key: string) => $ZodType | undefined): unknown =>
+    Object.fromEntries(
+      Object.entries(input).flatMap(([key, field]) =>
+        schemaOf(key) ? [[key, withoutUnknownKeys(schemaOf(key), field)]] : [],
+      ),
+    );
+  switch (def.type) {
+    case "object":
+      return fields((key) => (Object.hasOwn(def.shape, key) ? def.shape[key] : def.catchall));
+    case "record":
+      // A loose record passes on the values of keys that do not match.
+      return "mode" in def && def.mode === "loose" ? input : fields(() => def.valueType);
+    case "array":
+      return items(() => def.element);
+    case "tuple":
+      return items((at) => def.items[at] ?? def.rest);
+    case "pipe":
+      return withoutUnknownKeys(def.in, input);
+    case "lazy":
+      return withoutUnknownKeys(def.getter(), input);
+    case "intersection":
+      return merged(withoutUnknownKeys(def.left, input), withoutUnknownKeys(def.right, input));
+    case "union": {
+      const optionFor = (value: unknown): $ZodType | undefined =>
+        def.options.find((option) => check(option, value).success);
+      const option = optionFor(input);
+      const stripped = withoutUnknownKeys(option, input);
+      // With fewer keys, an earlier option may match.
+      return optionFor(stripped) === option ? stripped : input;
+    }
+    default:
+      return "innerType" in def ? withoutUnknownKeys(def.innerType, input) : input;
+  }
+}
+
+/** Joins two subsets of one input. */
+function merged(a: unknown, b: unknown): unknown {
+  if (!isObject(a) || !isObject(b)) return a ?? b ?? null;
+  if (Array.isArray(a)) return a.map((item, at) => merged(item, b[at]));
+  const shared = Object.keys(a).filter((key) => Object.hasOwn(b, key));
+  return { ...a, ...b, ...Object.fromEntries(shared.map((key) => [key, merged(a[key], b[key])])) };
+}
+
+/** Compares two values deeply. Without `compare`, two instances of an unknown class differ. */
+function isAlike(a: unknown, b: unknown, compare?: CompareInstances): boolean {
+  if (a === b) return true;
+  if (!isObject(a) || !isObject(b)) return false;
+  const kind = classOf(a);
+  if (kind !== classOf(b)) return false;
+  switch (kind) {
+    case Object:
+    case Array:
+      return haveAlikeParts(a, b, compare);
+    case Map:
+    case Set:
+      return isAlike([...(a as unknown as Set<unknown>)], [...(b as unknown as Set<unknown>)]);
+    case Date:
+      return Number(a) === Number(b);
+    default:
+      return compare?.(a, b) ?? false;
+  }
+}
+
+function haveAlikeParts(a: Properties, b: Properties, compare?: CompareInstances): boolean {
+  const keys = Object.keys(a);
+  return (
+    keys.length === Object.keys(b).length &&
+    keys.every((key) => Object.hasOwn(b, key) && isAlike(a[key], b[key], compare))
+  );
+}
+
+/** Reads the class from the prototype, since the value itself may have a key `constructor`. */
+const classOf = (value: object): unknown => Object.getPrototypeOf(value)?.constructor;
+
+/**
+ * Adds the keys to an input that only its output has, at any depth: these are defaults. The input's
+ * values stay, since a transform has no way back.
+ *
+ * @param keepsAll Whether the keys stay that the output lacks.
+ */
+function completed(input: unknown, output: unknown, keepsAll: boolean): unknown {
+  if (input === undefined) return output;
+  if (Array.isArray(input) && Array.isArray(output) && input.length === output.length)
+    return input.map((item, at) => completed(item, output[at], keepsAll));
+  if (!isPlain(input) || !isPlain(output)) return input;
+  const given = new Map(Object.entries(input));
+  const parts = Object.entries(output).map(
+    ([key, part]) => [key, completed(given.get(key), part, keepsAll)] as const,
+  );
+  return Object.fromEntries(keepsAll ? [...given, ...parts] : parts);
+}
+
+const isPlain = (value: unknown): value is Properties =>
+  isObject(value) && classOf(value) === Object;
