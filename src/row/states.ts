@@ -173,6 +173,10 @@ export const shownWait = (whenDue: string): string => `
   case when not ${hasStatus("queued")} then null when ${isBlocked()} then 'order'
     when ${isShownDue("")} then ${whenDue} else coalesce(waits_for, 'time') end`;
 
-/** SQL for a time in milliseconds since 1970: now if it has passed, null if it never comes. */
+/**
+ * SQL for a time in milliseconds since 1970: now if it has passed, null if it never comes. Now is
+ * rounded down and a later time up, so that rounding never moves a time across the present.
+ */
 export const dueMs = (time: string): string =>
-  `case when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', greatest(${time}, statement_timestamp())) * 1000)::bigint end`;
+  `case when ${time} <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
+    when ${time} < to_timestamp(${MAX_DATE_MS / 1_000}) then ceil(date_part('epoch', ${time}) * 1000)::bigint end`;

@@ -1,6 +1,7 @@
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
+import { dueMs } from "../../src/row/states.js";
 import { findNextDue, type Look, type NextDueOptions } from "../../src/worker/find-next-due.js";
 import { openRoom, type Room } from "../worker/room.js";
 
@@ -49,6 +50,14 @@ test("an empty table has nothing", async () => {
     schedules: 0,
     schedulesMs: null,
   });
+});
+
+test("rounding to milliseconds keeps a due time out of the future, and a later time in it", async () => {
+  const rows = await room.rows(
+    `select to_timestamp(0) + ${dueMs("statement_timestamp()")} * interval '1 ms' <= statement_timestamp() as "isDue",
+       ${dueMs("(statement_timestamp() + interval '2 us')")} > ${dueMs("statement_timestamp()")} as "isLater"`,
+  );
+  expect(rows).toEqual([{ isDue: true, isLater: true }]);
 });
 
 test.each<[string, Readonly<Record<string, string>>, number | null]>([

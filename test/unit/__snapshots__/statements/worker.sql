@@ -457,23 +457,24 @@ from (
     'schedulesMs',
     (
       select case
-      when at < to_timestamp(8640000000000) then ceil(date_part('epoch', greatest(at, statement_timestamp())) * 1000)::bigint end
+      when at <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
+      when at < to_timestamp(8640000000000) then ceil(date_part('epoch', at) * 1000)::bigint end
       from schedule
     ),
     'nowMs',
     case
-    when statement_timestamp() < to_timestamp(8640000000000) then ceil(date_part('epoch', greatest(statement_timestamp(), statement_timestamp())) * 1000)::bigint end,
+    when statement_timestamp() <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
+    when statement_timestamp() < to_timestamp(8640000000000) then ceil(date_part('epoch', statement_timestamp()) * 1000)::bigint end,
     'jobsMs',
     case
+    when (case when cardinality(duty.names) > 0 then statement_timestamp() else next.at end) <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
     when (case when cardinality(duty.names) > 0 then statement_timestamp() else next.at end) < to_timestamp(8640000000000) then ceil(
-      date_part(
-        'epoch',
-        greatest((case when cardinality(duty.names) > 0 then statement_timestamp() else next.at end), statement_timestamp())
-      ) * 1000
+      date_part('epoch', (case when cardinality(duty.names) > 0 then statement_timestamp() else next.at end)) * 1000
     )::bigint end,
     'laterMs',
     case
-    when next.later_at < to_timestamp(8640000000000) then ceil(date_part('epoch', greatest(next.later_at, statement_timestamp())) * 1000)::bigint end,
+    when next.later_at <= statement_timestamp() then floor(date_part('epoch', statement_timestamp()) * 1000)::bigint
+    when next.later_at < to_timestamp(8640000000000) then ceil(date_part('epoch', next.later_at) * 1000)::bigint end,
     'duties',
     coalesce(duty.names, '{}'),
     'isPartial',
