@@ -1,8 +1,12 @@
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config";
+import { HOOK_TIMEOUT_MS } from "./test/support/current-test.js";
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url));
+/** An entry point with a wrapper that ties it to the running test. */
+const entry = (path: string) =>
+  fileURLToPath(new URL(`test/support/entries/${path}`, import.meta.url));
 
 /** A place of the matrix names the folder of another drizzle-orm. The drivers that set up the tests stay as installed. */
 const { DRIZZLE_ORM } = process.env;
@@ -114,24 +118,23 @@ export default defineConfig({
     alias: [
       { find: /^drizzle-queue$/, replacement: source("index.ts") },
       { find: /^drizzle-queue\/schema$/, replacement: source("schema/index.ts") },
-      { find: /^drizzle-queue\/worker$/, replacement: source("worker/index.ts") },
+      { find: /^drizzle-queue\/worker$/, replacement: entry("worker.ts") },
       { find: /^drizzle-queue\/admin$/, replacement: source("admin/index.ts") },
       { find: /^drizzle-queue\/dashboard$/, replacement: source("dashboard/index.ts") },
-      { find: /^drizzle-queue\/scheduler$/, replacement: source("scheduler/index.ts") },
+      { find: /^drizzle-queue\/scheduler$/, replacement: entry("scheduler.ts") },
       { find: /^drizzle-queue\/drain$/, replacement: source("drain/index.ts") },
       { find: /^drizzle-queue\/otel$/, replacement: source("otel/index.ts") },
-      { find: /^drizzle-queue\/testing$/, replacement: source("testing/index.ts") },
+      { find: /^drizzle-queue\/testing$/, replacement: entry("testing.ts") },
       ...otherDrizzle,
     ],
   },
   test: {
     globalSetup: "test/support/global-setup.ts",
+    runner: "test/support/runner.ts",
     setupFiles: "test/support/seed.ts",
     // A test that needs a second try has found a fault.
     retry: 0,
-    // As patient as `waitUntil`: a time-out ends a test that hangs, and asserts nothing.
-    expect: { poll: { timeout: 10_000 } },
-    hookTimeout: 60_000,
+    hookTimeout: HOOK_TIMEOUT_MS,
     // The server of the run and the processes that tests start want a share of the machine too.
     maxWorkers: 2,
     pool: "forks",

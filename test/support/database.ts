@@ -2,6 +2,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { migrate } from "drizzle-orm/node-postgres/migrator";
 import pg from "pg";
 import { inject } from "vitest";
+import { afterFailedTest } from "./current-test.js";
 import { migrationsFolder, migrationsHash } from "./migrations.js";
 import { waitUntil } from "./wait-until.js";
 
@@ -54,6 +55,7 @@ async function createFrom(serverUrl: string, template: string): Promise<TestData
   const pool = new pg.Pool({ connectionString: url, application_name: "test" });
   // A server that a test restarts ends idle connections; the pool replaces them on demand.
   pool.on("error", () => undefined);
+  closeClientsAfterFailedTest(pool);
   return {
     url,
     name,
@@ -68,6 +70,23 @@ async function createFrom(serverUrl: string, template: string): Promise<TestData
       });
     },
   };
+}
+
+/** A test that times out may leave a transaction open, whose locks would block all later tests. */
+function closeClientsAfterFailedTest(pool: pg.Pool): void {
+  const checkedOut = new Set<pg.PoolClient>();
+  const closeAll = (): void => {
+    for (const client of checkedOut) {
+      client.release(true);
+      // The test may still release it.
+      client.release = () => undefined;
+    }
+  };
+  pool.on("acquire", (client) => {
+    checkedOut.add(client);
+    afterFailedTest(closeAll);
+  });
+  pool.on("release", (_error, client) => checkedOut.delete(client));
 }
 
 /** Who is still connected after a moment: a server process outlives its client's goodbye by a little. */

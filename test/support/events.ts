@@ -1,5 +1,6 @@
 import type { QueueEvent } from "../../src/base/events.js";
 import type { Instrumentation } from "../../src/base/instrumentation.js";
+import { timeLeftMs } from "./current-test.js";
 
 type EventType = QueueEvent["type"];
 type EventOf<T extends EventType> = Extract<QueueEvent, { readonly type: T }>;
@@ -77,7 +78,7 @@ export function createEventSpy(): EventSpy {
     async next<T extends EventType>(
       type: T,
       predicate: (event: EventOf<T>) => boolean = () => true,
-      timeoutMs = 10_000,
+      timeoutMs = timeLeftMs(),
     ) {
       const matches = (candidate: QueueEvent) => isOfType(candidate, type) && predicate(candidate);
       return (await nextMatching(`the event ${type}`, matches, timeoutMs)) as EventOf<T>;

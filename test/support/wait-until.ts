@@ -1,7 +1,9 @@
 import { setTimeout as sleep } from "node:timers/promises";
+import { createDeadline, timeLeftMs } from "./current-test.js";
 
 /** How long a condition is waited for, and how often it is looked at. */
 export interface WaitOptions {
+  /** Give it only if the time is what the test asserts. @default the time that the test has left */
   readonly timeoutMs?: number;
   readonly intervalMs?: number;
 }
@@ -16,13 +18,13 @@ export interface WaitOptions {
 export async function waitUntil<T>(
   what: string,
   condition: () => T | Promise<T>,
-  { timeoutMs = 10_000, intervalMs = 20 }: WaitOptions = {},
+  { timeoutMs = timeLeftMs(), intervalMs = 20 }: WaitOptions = {},
 ): Promise<NonNullable<T>> {
-  const deadline = performance.now() + timeoutMs;
+  const isOver = createDeadline(timeoutMs);
   for (;;) {
     const answer = await look(condition);
     if ("value" in answer && answer.value) return answer.value;
-    if (performance.now() >= deadline) {
+    if (isOver()) {
       const seen = "value" in answer ? JSON.stringify(answer.value) : "an error, see cause";
       const cause = "error" in answer ? { cause: answer.error } : {};
       throw new Error(`Waited ${timeoutMs} ms in vain until ${what}; seen last: ${seen}.`, cause);

@@ -6,6 +6,7 @@ import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
 import { buildFolder } from "./build-folder.js";
+import { afterTest, timeLeftMs } from "./current-test.js";
 import type { ProcessMessage } from "./report.js";
 
 /** How a child process ended. */
@@ -67,6 +68,7 @@ export function spawnWorkerProcess(
   const endWithTests = () => child.kill("SIGKILL");
   process.once("exit", endWithTests);
   void exit.then(() => process.off("exit", endWithTests));
+  afterTest(() => endWithTests() && exit);
   return {
     pid: child.pid ?? -1,
     messages: inbox.messages,
@@ -146,7 +148,7 @@ function createInbox(name: string, stderr: () => string) {
     waitFor(
       type: string,
       predicate: Waiter["matches"] = () => true,
-      timeoutMs = 30_000,
+      timeoutMs = timeLeftMs(),
     ): Promise<ProcessMessage> {
       const matches: Waiter["matches"] = (message) => message.type === type && predicate(message);
       const early = messages.find((message) => !answered.has(message) && matches(message));

@@ -4,6 +4,7 @@ import { drainJobs } from "drizzle-queue/testing";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { drainJobs as drainWithDefaults } from "../../src/testing/index.js";
 import { createEmptyDatabase } from "../support/database.js";
 import { openRoom, type Room } from "../worker/room.js";
 
@@ -37,6 +38,13 @@ const timeOut = (message: RegExp) =>
     code: "TEST_TIMED_OUT",
     message: expect.stringMatching(message),
   });
+
+test("the default timeout is 2.5 s", async () => {
+  await enqueue();
+  const work = () => new Promise<void>(() => undefined);
+  const draining = drainWithDefaults({ queue, db: room.db, handlers: { ...handlers, work } });
+  await expect(draining).rejects.toEqual(timeOut(/not drained after 2500 ms/));
+});
 
 describe("once its time is up, a drain says what is left:", () => {
   test("a handler that ends when it is aborted", async () => {

@@ -1,6 +1,6 @@
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, beforeAll, expect, test, vi } from "vitest";
+import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { findJobsLeft } from "../../src/testing/drain-log.js";
@@ -77,7 +77,7 @@ test.each([0.1, 0.4, 0.9])("what is left is what a worker would claim (seed %d)"
     const ids = [...spy.all("job.claimed"), ...ended].map(({ jobId }) => jobId);
     return ids.toSorted((a, b) => a - b);
   };
-  await vi.waitFor(() => expect(claimed().length).toBeGreaterThanOrEqual(count), 10_000);
+  await expect.poll(() => claimed().length).toBeGreaterThanOrEqual(count);
   // A sweep comes about every second; whatever it could find would be too much.
   await new Promise((resolve) => {
     setTimeout(resolve, 1_500);

@@ -5,6 +5,7 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import pLimit from "p-limit";
 import { beforeEach, describe, expect, test, vi } from "vitest";
+import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import { createGate } from "./room.js";
 
@@ -96,7 +97,7 @@ describe("a handled error stays handled", () => {
       async (context) => {
         const pay = take(context, "card", 1).catch(async (error) => {
           if (error instanceof Error && log.includes("invoice"))
-            await vi.waitUntil(() => log.includes("mail"));
+            await waitUntil("the mail is sent", () => log.includes("mail"));
           return take(context, "invoice");
         });
         return Promise.all([pay, context.step.job("child", "x").then(() => take(context, "mail"))]);

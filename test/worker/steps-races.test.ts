@@ -4,6 +4,7 @@ import { sql } from "drizzle-orm";
 import { createAdmin } from "drizzle-queue/admin";
 import { runHandler } from "drizzle-queue/testing";
 import { describe, expect, test, vi } from "vitest";
+import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import { createGate } from "./room.js";
 
@@ -227,7 +228,7 @@ test("a step that a stop has cut short ends no process, though nobody awaits its
   process.on("unhandledRejection", unhandled);
   const flow: Flow = async ({ step, signal }) => {
     const summarize = async () =>
-      `${await step("summary", () => vi.waitUntil(() => signal.aborted))}`;
+      `${await step("summary", () => waitUntil("the abort", () => signal.aborted))}`;
     const summary = summarize();
     await step("upload", () => pause(100));
     return summary;

@@ -3,6 +3,7 @@ import { SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import { describe, expect, test, vi } from "vitest";
+import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import { createGate } from "./room.js";
 
@@ -121,7 +122,7 @@ test("leaves the attempts of a job as they are", async () => {
 test("records a slower parallel step first, and runNow ends the snooze", async () => {
   const call = limited();
   const slow = vi.fn<() => Promise<string>>(async () => {
-    await vi.waitUntil(async () => (await app.recorded()).includes("call"), { timeout: 10_000 });
+    await waitUntil("the call is recorded", async () => (await app.recorded()).includes("call"));
     return "slow";
   });
   await using _worker = await app.start(({ step }) =>

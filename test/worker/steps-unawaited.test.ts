@@ -1,5 +1,6 @@
 import { runHandler } from "drizzle-queue/testing";
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, test } from "vitest";
+import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 
 const app = useFlows();
@@ -54,7 +55,7 @@ describe.for(Object.entries(ends))("before the handler's %s", ([, end]) => {
 
   test("a step that a stopping worker does not begin any more gives the job back", async () => {
     const flow: Flow = async (context) => {
-      await vi.waitUntil(() => context.signal.aborted);
+      await waitUntil("the abort", () => context.signal.aborted);
       void context.step("audit", fails);
       return end(context);
     };

@@ -2,7 +2,7 @@ import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import type { HandlerFor } from "drizzle-queue/worker";
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import { queue } from "./plans.js";
 
 setFlagsFromString("--expose-gc");
@@ -27,8 +27,9 @@ test("nothing is left of handlers that wait, whatever they hold", async () => {
     const end = await runHandler({ queue, name: "plan", payload: {}, handlers: { plan }, steps });
     expect(end.kind).toBe("wait");
   }
-  await vi.waitFor(() => {
+  const alive = () => {
     collectGarbage();
-    expect(held.filter((ref) => ref.deref() !== undefined).length).toBeLessThan(10);
-  });
+    return held.filter((ref) => ref.deref() !== undefined).length;
+  };
+  await expect.poll(alive).toBeLessThan(10);
 }, 60_000);
