@@ -93,6 +93,7 @@ export {
 } from "./errors.js";
 export { type AtMostOptions, atMost } from "./features/backlog/define.js";
 export {
+  type DebounceKey,
   type DebounceOptions,
   type KeepLatestOptions,
   keepLatest,

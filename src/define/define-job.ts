@@ -1,7 +1,7 @@
 /** `defineJob`: its options, their checks, and the types by which the compiler refuses what JSON cannot hold. */
 import type { Duration } from "../base/duration.js";
 import { checkBoolean, checkFunction, checkText, refuseUnknownOptions } from "../base/options.js";
-import { type DebounceOptions, debounceOf } from "../features/debounce/define.js";
+import { type DebounceKey, type DebounceOptions, debounceOf } from "../features/debounce/define.js";
 import { type KeepKey, keepKeyMsOf } from "../features/keep-key/define.js";
 import { subscriptionsOf } from "../features/messages/define.js";
 import { type OrderRules, orderRulesOf } from "../features/ordering/define.js";
@@ -108,7 +108,8 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * pruned earlier frees its key earlier. Only the latest job of a key can be requeued, or found by the key.
    *
    * Needs an `idempotencyKey`, and excludes `on` and `holdKeyWhenFailed`. A handler that enqueues the
-   * key of its own job gets an `IDEMPOTENCY_CONFLICT`. @default the key stays taken
+   * key of its own job gets an `IDEMPOTENCY_CONFLICT`. With `"while open"`, so does any enqueue while
+   * the key's job is cancelled but still running. @default the key stays taken
    */
   readonly keepKey?: KeepKey | undefined;
   /**
@@ -151,11 +152,15 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    */
   readonly tags?: ((payload: SchemaOutput<S>, owner: JobOwner) => Tags<T> | null) | undefined;
   /**
-   * Debounces the job, as in `{ delay: { seconds: 2 }, maxDelay: { seconds: 30 } }`: an enqueue updates
-   * the job that is still waiting with the same ordering key. Needs an `orderingKey`, and excludes an
-   * `idempotencyKey`. @default every enqueue adds a job
+   * Debounces the job, as in `{ key: ({ id }) => id, delay: { seconds: 2 }, maxDelay: { seconds: 30 } }`:
+   * an enqueue updates the job that is still waiting with the same key. Needs either `key` or an
+   * `orderingKey`, and excludes an `idempotencyKey`. @default every enqueue adds a job
    */
-  readonly debounce?: DebounceOptions | Debounce | undefined;
+  readonly debounce?:
+    | DebounceOptions
+    | (DebounceOptions & DebounceKey<SchemaOutput<S>>)
+    | Debounce
+    | undefined;
   /**
    * A schema for what the handler returns. As JSON, the result may be as large as the queue's
    * `maxPayloadBytes`. It is converted like the value of a step before the schema checks it, so a

@@ -51,6 +51,8 @@ export interface Debounce {
   readonly maxDelayMs: number;
   /** Whether an enqueue also cancels the older job if that has started. */
   readonly cancelsRunning?: boolean;
+  /** The option `key`. */
+  readonly deriveKey?: ((payload: never) => JobKey | null) | undefined;
   /** A mark by which `defineJob` knows that the times have been checked. Do not set it. */
   readonly statement: string;
 }

@@ -48,7 +48,7 @@ export function prepareJob(
   const { output } = parsed;
   const context = contextOf(jobContext, name, options);
   const givenIdempotencyKey = idempotencyKeyOf(name, definition, output, options);
-  const givenOrderingKey = keyOf(`Job "${name}": orderingKey`, definition.orderingKey, output);
+  const givenOrderingKey = orderingKeyOf(name, definition, output);
   const owner = ownerOfStored(jobContext, context);
   const keyOwner = keyOwnerOf(jobContext, owner, definition.sharedKeys);
   const idempotencyKey = ownKey(`Job "${name}": idempotencyKey`, givenIdempotencyKey, keyOwner);
@@ -92,6 +92,17 @@ const contextOf = (
   name: string,
   options: ParsedOptions,
 ): string | null => options[PARSED]?.context ?? contextToStore(jobContext, name, options.context);
+
+/** A `debounce.key` is scoped to the job's first name, so that a rename keeps its jobs in order. */
+function orderingKeyOf(name: string, definition: JobDefinition, payload: unknown): string | null {
+  const deriveKey = definition.debounce?.deriveKey;
+  if (!deriveKey) return keyOf(`Job "${name}": orderingKey`, definition.orderingKey, payload);
+  const what = `Job "${name}": debounce.key`;
+  const key = deriveKey(payload as never);
+  if (keyOf(what, () => key, payload) === null) return null;
+  const scoped = [firstNameOf(definition, name), key].flat();
+  return keyOf(`${what}, with the job's name,`, undefined, payload, scoped);
+}
 
 type Debounced = Pick<NewJob, "maxDelayMs" | "cancelsRunning">;
 

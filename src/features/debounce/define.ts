@@ -1,13 +1,18 @@
 /** The option `debounce` of a job. */
 import { type Duration, readDuration } from "../../base/duration.js";
-import { checkBoolean, checkNumber, refuseUnknownOptions } from "../../base/options.js";
-import type { Debounce } from "../../define/job-definition.js";
+import {
+  checkBoolean,
+  checkFunction,
+  checkNumber,
+  refuseUnknownOptions,
+} from "../../base/options.js";
+import type { Debounce, JobKey } from "../../define/job-definition.js";
 import { MAX_DELAY_MS, QueueError } from "../../errors.js";
 
 /**
  * Debounces a job: many enqueues in a short time become one run with the latest payload.
  *
- * If a job with the same name and ordering key is still waiting, `enqueue` updates it in your
+ * If a job with the same name and key is still waiting, `enqueue` updates it in your
  * transaction instead of adding another, and returns it with `created: false`.
  *
  * If a worker has already claimed that job, a new job is added and runs after it. So every enqueue
@@ -16,8 +21,7 @@ import { MAX_DELAY_MS, QueueError } from "../../errors.js";
  * @example
  * const reindex = defineJob({
  *   payload: z.object({ productId: z.string(), price: z.number() }),
- *   orderingKey: ({ productId }) => productId,
- *   debounce: { delay: { seconds: 2 }, maxDelay: { seconds: 30 } },
+ *   debounce: { key: ({ productId }) => productId, delay: { seconds: 2 }, maxDelay: { seconds: 30 } },
  * });
  */
 export type DebounceOptions =
@@ -58,6 +62,23 @@ export type DebounceOptions =
       readonly maxDelay?: undefined;
     };
 
+/** The key of a debounced job. It goes beside the {@link DebounceOptions}. */
+export interface DebounceKey<P> {
+  /**
+   * Derives the key from the parsed payload. A job whose key is null is delayed, but not debounced.
+   *
+   * It is short for the ordering key `[name, ...parts]`, so jobs with other names neither wait for
+   * this one nor keep it from being replaced. The admin finds the job by that ordering key, which
+   * may have up to 512 bytes. A renamed job uses the first of its `earlierNames`.
+   *
+   * Jobs that were enqueued with an `orderingKey` before you switched to `key` keep it, so they may
+   * run beside or after newer ones.
+   *
+   * @default the job's `orderingKey`
+   */
+  readonly key?: ((payload: P) => JobKey | null) | undefined;
+}
+
 /** The option, and the options that it depends on. */
 interface Given {
   readonly debounce?: DebounceOptions | Debounce | undefined;
@@ -74,12 +95,22 @@ const OPTION = "defineJob(): debounce";
  */
 export function debounceOf({ debounce, orderingKey, idempotencyKey }: Given): Debounce | undefined {
   if (debounce === undefined) return undefined;
-  if (orderingKey && !idempotencyKey) return isChecked(debounce) ? debounce : read(debounce);
-  const form = isChecked(debounce) ? "keepLatest({ … }), " : "";
-  throw new QueueError(
-    "INVALID_OPTION",
-    `${OPTION} takes ${form}an orderingKey and no idempotencyKey.`,
-  );
+  const { deriveKey, key = deriveKey }: Partial<Debounce> & DebounceKey<never> = Object(debounce);
+  if (key !== undefined) checkFunction(`${OPTION}.key`, key);
+  if (key && orderingKey)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${OPTION}.key sets the ordering key. Remove orderingKey.`,
+    );
+  if (idempotencyKey || !(key ?? orderingKey)) {
+    const form = isChecked(debounce) ? "keepLatest({ … }), " : "a key or ";
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${OPTION} takes ${form}an orderingKey and no idempotencyKey.`,
+    );
+  }
+  const times = isChecked(debounce) ? debounce : read(debounce);
+  return key ? Object.freeze({ ...times, deriveKey: key }) : times;
 }
 
 /** Whether it comes from `keepLatest` or from another definition. A duration beside it would be ignored, so it must have none. */
@@ -89,7 +120,7 @@ function isChecked(given: DebounceOptions | Debounce): given is Debounce {
 }
 
 function read(options: DebounceOptions): Debounce {
-  refuseUnknownOptions(OPTION, options, ["delay", "maxDelay", "cancelsRunning"]);
+  refuseUnknownOptions(OPTION, options, ["delay", "maxDelay", "cancelsRunning", "key"]);
   const { delay, maxDelay, cancelsRunning = false } = options;
   checkBoolean(`${OPTION}.cancelsRunning`, cancelsRunning);
   if (cancelsRunning && delay === undefined && maxDelay === undefined) return checked(0, 0, true);

@@ -116,7 +116,8 @@ function prepared(
       const { step, ...error } = ended.error;
       if (step !== undefined) return prepared(admission, name, { ...ended, error }, stored);
     }
-    const plain = { ...definition, ...NO_KEYS };
+    const debounce = definition.debounce && { ...definition.debounce, deriveKey: undefined };
+    const plain = { ...definition, ...NO_KEYS, debounce };
     const jobs = { [name]: plain };
     const text = JSON.stringify(ended);
     const options = { [PARSED]: { output: ended, stored: text, input: text, context } };

@@ -56,7 +56,9 @@ export function orderingWorker(
   heads = unblockHeads(context.tables, hasOrderRules(context.jobs)),
 ): OrderingWorker {
   const { jobs, names, over, loops, capacity } = context;
-  const usesOrderingKeys = names.some((name) => jobs[name]?.orderingKey !== undefined);
+  const usesOrderingKeys = names.some(
+    (name) => (jobs[name]?.orderingKey ?? jobs[name]?.debounce) !== undefined,
+  );
   const intervalMs = usesOrderingKeys
     ? context.settings.pollIntervalMs * (endHeads ? 1 : POLLS_PER_SEARCH)
     : RARE_SEARCH_MS;

@@ -54,7 +54,7 @@ describe("debounce", () => {
 
   test.each([{}, { orderingKey, idempotencyKey: orderingKey }])("needs the right keys", (keys) => {
     expect(() => defineJob({ payload, ...keys, debounce: { cancelsRunning: true } })).toThrow(
-      invalid("debounce takes an orderingKey and no idempotencyKey."),
+      invalid("debounce takes a key or an orderingKey and no idempotencyKey."),
     );
   });
 });
