@@ -18,7 +18,7 @@ import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
 import { insertOrFindMany } from "./insert-many.js";
 import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
-import type { Gate } from "./insert-rows.js";
+import { BEING_CANCELLED, type Gate } from "./insert-rows.js";
 import type { EnqueueOptions } from "./options.js";
 import { type Admission, findDuplicates, prepareEnqueueBatch, prepareJob } from "./prepare-job.js";
 import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
@@ -79,7 +79,9 @@ async function insertOne(
   if (inserted.conflict)
     throw new QueueError(
       "IDEMPOTENCY_CONFLICT",
-      `${idempotencyKeyTaken(job.name)}, that of job ${inserted.id}. Use another key. For one job at a time, whatever its payload, define it with keepKey: "while open".`,
+      job.keepKeyMs !== null
+        ? `${conflictMessage(job)}.`
+        : `${idempotencyKeyTaken(job.name)}, that of job ${inserted.id}. Use another key. For one job at a time, whatever its payload, define it with keepKey: "while open".`,
     );
   return report(parts, job, inserted, inserted.created);
 }
@@ -183,10 +185,13 @@ async function insertMany(
 export const idempotencyKeyTaken = (name: string | undefined): string =>
   `Job "${name}": its idempotency key belongs to another input`;
 
+const conflictMessage = ({ name, keepKeyMs }: NewJob): string =>
+  keepKeyMs === null ? idempotencyKeyTaken(name) : `Job "${name}": ${BEING_CANCELLED}`;
+
 function refuseConflicts(jobs: readonly NewJob[], indexes: readonly number[]): void {
   const issues = indexes.map((index) => ({
     path: [index],
-    message: idempotencyKeyTaken(jobs[index]?.name),
+    message: conflictMessage(jobs[index] as NewJob),
   }));
   const [first] = issues;
   if (first === undefined) return;

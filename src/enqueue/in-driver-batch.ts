@@ -8,8 +8,10 @@ import {
   insertKeyless,
   jobStatement,
   keyedParts,
+  PAYLOAD_HASH,
   type When,
 } from "./insert-one.js";
+import { BEING_CANCELLED } from "./insert-rows.js";
 
 /**
  * Fails with a text, so that the whole batch is rolled back. Plain SQL can only do that by reading
@@ -29,7 +31,7 @@ const keyed = (shape: Shape, when: When): string => `
 with ${keyedParts(shape, when)}
 select case
     when first is null then coalesce((select id from inserted), ${contended("hash")})
-    when split_part(first, ',', 3) in ('', hash::text) then split_part(first, ',', 1)
+    when split_part(first, ',', 3) in ('', hash::text, ${PAYLOAD_HASH}) then split_part(first, ',', 1)
     else ${conflict("hash")}
   end as id, first is null as created from known`;
 
@@ -39,12 +41,12 @@ with inserted as (${insertKeyless(shape, when)})
 select coalesce((select id from inserted), ${contended("clock")}) as id, true as created
 from (select statement_timestamp() as clock) as now`;
 
-/** For a job that does not fit the single insert. The condition only makes the server wake the workers. */
+/** For a job that is debounced or has `keepKey`. The condition only makes the server wake the workers. */
 const AS_ROWS = enqueueBatchStatement(
   (shape) => `
 with ${enqueueBatchParts(shape)}
 select case
-    when known_hash <> hash then ${conflict("place")}
+    when is_conflict then ${fail(`IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED}`, "place")}
     else coalesce(known_id::text, (select id::text from written), ${contended("place")})
   end as id, known_id is null as created
 from item where ${WAKE_FOR_WRITTEN} >= 0`,

@@ -142,7 +142,7 @@ select (select string_agg(id::text, ',' order by id) from written) as drawn, ${W
   return `
 with ${enqueueBatchParts(shape, gates)}
 select (select string_agg(case when id in (select id from written) then id::text else '' end, ',' order by place) from ${unknown}) as drawn,
-  (select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash)) from item
+  (select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict)) from item
     where known_id is not null)::text as known,
   ${[`${WAKE_FOR_WRITTEN} as woken`, ...gates.map(({ answer }) => answer)].join(", ")}`;
 }

@@ -113,6 +113,9 @@ export const insertKeyless = (shape: Shape, when: When): string =>
 
 const known = rowsOfIdempotencyKey("$name::text", "$idempotencyKey::text");
 
+/** An earlier job whose input has this hash is a duplicate too (ADR 0006). */
+export const PAYLOAD_HASH = `${hashOf("$payload::text::jsonb")}::text`;
+
 /**
  * The parts `known` and `inserted`: they insert a job with an idempotency key, or find the job that has the key.
  *
@@ -152,7 +155,8 @@ export function jobStatement(
 const insertJob = jobStatement((shape, when) =>
   shape.includes("keyed")
     ? `with ${keyedParts(shape, when)}
-      select (select id from inserted) as id, first as known, hash::text as hash from known`
+      select (select id from inserted) as id, first as known, hash::text as hash,
+        case when first is not null and $input::text is not null then ${PAYLOAD_HASH} end as payload_hash from known`
     : insertKeyless(shape, when),
 );
 
@@ -168,7 +172,7 @@ function readAnswer(row: Row | undefined): InsertedJob | undefined {
     const [id = "", status = ""] = known.split(",", 2);
     const hash = known.slice(id.length + status.length + 2);
     // A row that was inserted by hand may lack the hash.
-    const conflict = hash !== "" && hash !== row?.["hash"];
+    const conflict = hash !== "" && hash !== row?.["hash"] && hash !== row?.["payload_hash"];
     return { id: Number(id), created: false, status: status as JobState, conflict };
   }
   if (typeof row?.["id"] !== "string") return undefined;

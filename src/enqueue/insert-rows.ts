@@ -2,7 +2,7 @@
 import type { Row } from "../db/executor.js";
 import type { Values } from "../db/statement.js";
 import { OUTDATE_OLDER, replacedPart, waitingPart } from "../features/debounce/sql.js";
-import { FREE_KEYS, withFreesKey } from "../features/keep-key/sql.js";
+import { FREE_KEYS, isBeingCancelled, withFreesKey } from "../features/keep-key/sql.js";
 import { blockersOf } from "../row/heads.js";
 import {
   BY_IDEMPOTENCY_KEY,
@@ -12,7 +12,7 @@ import {
   type Shape,
   type Source,
 } from "../row/insert.js";
-import { BLOCKED, DEBOUNCED } from "../row/states.js";
+import { BLOCKED, DEBOUNCED, hasStatus } from "../row/states.js";
 
 /** Jobs that come as the rows of a query: a batch, or the follow-ups of a settling statement. */
 export interface Rows {
@@ -52,18 +52,30 @@ export interface Gate {
 
 const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
 
+/** The earlier input conflicts unless it equals the new input or the new payload (ADR 0006). */
+const HAS_OTHER_INPUT = `case when known.input_hash is not null then
+      known.input_hash not in (${hashOf("coalesce(input, payload)")}, ${hashOf("payload")}) end`;
+
+/** With `keepKey`, any input matches. But a job that is being cancelled will not do the new job's work. */
+const CONFLICTS_WITH_KEPT_KEY = `case when keep_key_ms is null then ${HAS_OTHER_INPUT}
+      when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${isBeingCancelled("known.id")} end`;
+
+/** The message for an enqueue that finds such a job. It is also used in SQL string literals. */
+export const BEING_CANCELLED =
+  "the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }";
+
 /**
  * Looks up each idempotency key by itself. A join would be planned for 100 rows, which is
  * PostgreSQL's estimate for any JSON text.
  *
  * The jobs are searched before the processed keys, since their rows say more.
  *
- * @param isFreeing Whether some jobs have `keepKey`. Their idempotency keys name a subject, so no input is a conflict.
+ * @param isFreeing Whether some jobs have `keepKey`.
  */
 const lookUp = (given: string, idColumn: string, isFreeing: boolean): string => `
   select given.*, case when idempotency_key is not null then ${hashOf("coalesce(input, payload)")} end as hash,
     known.id as ${idColumn}, known.status as known_status,
-    ${isFreeing ? "case when keep_key_ms is null then known.input_hash end" : "known.input_hash"} as known_hash
+    ${isFreeing ? CONFLICTS_WITH_KEPT_KEY : HAS_OTHER_INPUT} as is_conflict
   from (${isFreeing ? withFreesKey(given) : given}) given
   left join lateral (
     select id, status, input_hash from ${known.jobs}
@@ -164,7 +176,7 @@ export function insertRowsParts(shape: Shape, rows: Rows): string {
     : ["item", "known_id is null"];
   const newJobs = `${source} where ${isNew}`;
   const noConflict =
-    kind === "batch" ? ` and not exists (select from ${source} where known_hash <> hash)` : "";
+    kind === "batch" ? ` and not exists (select from ${source} where is_conflict)` : "";
   const areOpen = (count?: number): string =>
     gates.slice(0, count).reduce((all, { isOpen }) => `${all} and ${isOpen}`, "");
   const added = [

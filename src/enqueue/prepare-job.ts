@@ -239,9 +239,11 @@ export function findDuplicates(jobs: readonly NewJob[]): EnqueueBatchDuplicates 
 const orderOf = ({ queue, orderingKey }: NewJob): string => `${queue}\0${orderingKey}`;
 
 /** Compares two inputs as the database does: the order of keys does not count. */
-function sameInput(a: NewJob, b: NewJob): boolean {
-  const [left, right] = [a.input ?? a.payload, b.input ?? b.payload];
-  return left === right || canonicalText(left) === canonicalText(right);
+function sameInput(earlier: NewJob, { input, payload }: NewJob): boolean {
+  const known = earlier.input ?? earlier.payload;
+  return [input ?? payload, payload].some(
+    (text) => text === known || canonicalText(text) === canonicalText(known),
+  );
 }
 
 const canonicalText = (json: string): string =>

@@ -8,11 +8,12 @@ import {
   tellOfOutdated,
   waitingPart,
 } from "../features/debounce/sql.js";
-import { FREE_KEYS, withFreesKey } from "../features/keep-key/sql.js";
+import { FREE_KEYS, isBeingCancelled, withFreesKey } from "../features/keep-key/sql.js";
 import { MAX_TAG_BYTES, MAX_TAGS } from "../features/tags/define.js";
 import { blockersOf, headOf } from "../row/heads.js";
 import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, tagColumns } from "../row/insert.js";
 import { DEBOUNCED, hasStatus, NEVER_CHECKED } from "../row/states.js";
+import { BEING_CANCELLED } from "./insert-rows.js";
 import { tooLate, wakeForOne } from "./wake.js";
 
 // PostgreSQL keeps the digits of a number in JSON, and JavaScript reads the nearest double.
@@ -174,6 +175,11 @@ const REFUSE_CONFLICT = `
         format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key', found_id);
     end if;`;
 
+const REJECT_CANCELLED = `
+    if found_id is not null and new_keep_ms = 0 and (${indented(isBeingCancelled("found_id"), 2)}) then
+      raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED}';
+    end if;`;
+
 const ENQUEUE_SHAPE: Shape = ["ordered", "keyed", "ruled", "perKey", "limited", "far"];
 
 /** Returns the job that has the idempotency key, or inserts the new one. */
@@ -249,7 +255,7 @@ const ENQUEUE_UNIQUE: SqlFunction = {
   new_keep_ms := ceil(date_part('epoch', $keep_key) * 1000);
   with added as (${withFreesKey("select $name as name, $idempotency_key as idempotency_key, new_keep_ms as keep_key_ms")}
   ),${FREE_KEYS.parts}
-  select concat(${FREE_KEYS.done}) into freed;${findOrInsert("", [...ENQUEUE_SHAPE, "freeing"])}`,
+  select concat(${FREE_KEYS.done}) into freed;${findOrInsert(REJECT_CANCELLED, [...ENQUEUE_SHAPE, "freeing"])}`,
 };
 
 /** Replaces the waiting job, if there is one. */

@@ -64,7 +64,7 @@ export interface InsertedJob {
   readonly id: number;
   readonly created: boolean;
   readonly status: JobState;
-  /** Whether the idempotency key belongs to a job with another input. */
+  /** Whether the idempotency key belongs to a job with another input or, with `keepKey`, to one that is being cancelled. */
   readonly conflict: boolean;
   /** Whether the insert has looked for an idle worker that serves such jobs, and found none. */
   readonly foundNoWorker?: boolean | undefined;

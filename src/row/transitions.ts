@@ -81,6 +81,10 @@ export const TO_CANCELLED = `
   -- If the worker was lost, its lease version ends too, as when another worker takes the job over.
   lease_version = lease_version + (${IS_FREE} and status = 'running')::int`;
 
+/** Records that a job is cancelled in favour of a newer one. Its follow-up gets this as `isReplaced`. */
+export const markReplaced = (condition?: string): string =>
+  assign("replaced_at", "statement_timestamp()", condition);
+
 /** Blocks a job. A failed job that is blocked no longer holds its ordering key. */
 export const block = (condition?: string): string => assign("blockers", `${BLOCKED}`, condition);
 
@@ -95,7 +99,7 @@ export const TO_REQUEUED = `
   status = 'queued', outcome = null, finished_at = null, ${dueAt("statement_timestamp()")},
   blockers = case when ordering_key is null then 0 else ${BLOCKED} end,
   attempts = 0, expired_leases = 0, cancel_requested_at = null, followed_up_at = null, started_at = null, locked_by = null,
-  start_by = null`;
+  start_by = null, replaced_at = null`;
 
 // Due times
 

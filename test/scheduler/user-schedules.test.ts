@@ -354,3 +354,69 @@ test.each([
     expect(missed).toBe(2 * left);
   },
 );
+
+describe("a user schedule and an enqueue with the same idempotency key", () => {
+  const base = z.object({ user: z.string(), at: z.string(), format: z.string().default("pdf") });
+  const idempotencyKey = ({ at }: { readonly at: string }): string => at;
+  const random = base.extend({ nonce: z.string().default(() => crypto.randomUUID()) });
+  const app = createQueue({
+    context: { schema: z.string(), tenant: (tenant: string) => tenant },
+    jobs: {
+      fixed: defineJob({ payload: base, idempotencyKey, earlierNames: ["report"] }),
+      random: defineJob({ payload: random, idempotencyKey }),
+      lowered: defineJob({
+        payload: base.extend({ user: z.string().toLowerCase() }),
+        idempotencyKey,
+      }),
+    },
+  });
+  const NAMES = ["fixed", "random", "lowered"] as const;
+  type Name = (typeof NAMES)[number];
+  const input = { user: "Ada", at: "2024-01-01T00:00:00.000Z" };
+  const options = { context: "acme" };
+
+  async function schedule(name: Name, extra: object = {}): Promise<void> {
+    const settings = { ...options, key: "ada", cron: FIVE_YEARS, dueAtField: "at" } as const;
+    await room.db.transaction((tx) => app.schedule(tx, name, { user: "Ada", ...extra }, settings));
+    await room.rows(MOVE_BACK);
+  }
+
+  async function expectDuplicate(name: Name, extra: object = {}): Promise<void> {
+    await runDue({ queue: app });
+    const payload = { ...input, ...extra };
+    const duplicate = { created: false };
+    expect(await app.enqueueNow(room.db, name, payload, options)).toMatchObject(duplicate);
+    const many = room.db.transaction((tx) => app.enqueueMany(tx, [{ name, payload, options }]));
+    expect(await many).toMatchObject([duplicate]);
+    const db = Object.assign(drizzle(room.pool), { batch: () => undefined });
+    expect(await app.enqueueInBatch(db, name, payload, options)).toMatchObject({
+      rows: [duplicate],
+    });
+    const other = app.enqueueNow(room.db, name, { ...payload, format: "csv" }, options);
+    await expect(other).rejects.toMatchObject({ code: "IDEMPOTENCY_CONFLICT" });
+  }
+
+  test.for(NAMES)("share one job if the schedule comes first: %s", async (name) => {
+    await schedule(name);
+    await expectDuplicate(name);
+  });
+
+  test.for(NAMES)("share one job if the enqueue comes first: %s", async (name) => {
+    const { id } = await app.enqueueNow(room.db, name, input, options);
+    await schedule(name);
+    await runDue({ queue: app });
+    expect(room.spy.all("schedule.enqueued")).toMatchObject([{ jobId: id, created: false }]);
+  });
+
+  test("share one job if the schedule has no stored input, like those of 0.3.0", async () => {
+    await schedule("fixed");
+    await room.rows("update queue_user_schedules set settings = settings - 'input'");
+    await expectDuplicate("fixed");
+  });
+
+  test("share one job without storing the fields that the schema drops", async () => {
+    await schedule("fixed", { password: "secret" });
+    expect(JSON.stringify(await room.rows("table queue_user_schedules"))).not.toContain("secret");
+    await expectDuplicate("fixed", { password: "secret" });
+  });
+});

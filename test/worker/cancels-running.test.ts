@@ -70,6 +70,7 @@ const handlersOf = (db: NodePgDatabase) =>
         await tx.execute(sql`set local role pg_monitor`);
       };
       if (does === "listens" && !signal.aborted) await once(signal, "abort");
+      if (does === "ignores") await gate.opened;
       if (does === "sleep") await step.sleep("nap", { days: 1 });
       if (does === "message") await step.waitFor("go", "chat");
       if (does === "child") await step.job("child", { text });
@@ -78,7 +79,10 @@ const handlersOf = (db: NodePgDatabase) =>
     },
     other: ({ payload: { text } }) => void log.push(`${text} starts`),
     child: () => undefined,
-    undo: ({ payload: cancelled }) => void log.push(`${cancelled.payload?.text} is undone`),
+    undo: ({ payload: cancelled }) =>
+      void log.push(
+        `${cancelled.payload?.text} is ${cancelled.isReplaced ? "replaced" : "undone"}`,
+      ),
   });
 
 async function start(settings: WorkerSettings) {
@@ -141,7 +145,7 @@ test.for([
   await logged("old starts");
   if (how === NO_POLL) await listens();
   await becomes(await enqueue("new"), "done");
-  await logged("old is undone");
+  await logged("old is replaced");
   expect(await answers()).toEqual(["new"]);
   expect(await admin.requeueMany(room.db, [old.id])).toMatchObject([{ answer: "gave_up" }]);
   expect(await admin.requeue(room.db, old.id)).toBe("outdated");
@@ -159,6 +163,7 @@ test.for(["hangs", "step hangs", "hangs and chains"])(
     await becomes(latest, "done");
     expect(await room.job(old.id)).toMatchObject({ status: "cancelled", attempts: 1 });
     expect(await answers()).toEqual(["new"]);
+    await logged("old is replaced");
   },
 );
 
@@ -212,7 +217,7 @@ test.for(["sleep", "message", "child", "retry"])(
     expect(log.filter((line) => line.endsWith("starts"))).toEqual(
       ["old", "other", "new"].map((text) => `${text} starts`),
     );
-    expect(log).toContain("old is undone");
+    expect(log).toContain("old is replaced");
   },
 );
 
@@ -223,6 +228,30 @@ test("of jobs that could not replace each other, only the last one starts", asyn
     });
   await drain();
   expect(log.filter((line) => line.endsWith("starts"))).toEqual(["third starts"]);
+  expect(log).toEqual(expect.arrayContaining(["first is replaced", "second is replaced"]));
+});
+
+test.for(["listens", "sleep"])("a cancel by an operator is not a replacement: %s", async (does) => {
+  const old = await enqueue("old", does);
+  await using _ = await start({ pollIntervalMs: 20 });
+  await logged("old starts");
+  if (does === "sleep") await becomes(old, "queued");
+  await admin.cancel(room.db, old.id);
+  await waitUntil("the follow-up has run", () => log.length === 2);
+  expect(log).toEqual(["old starts", "old is undone"]);
+});
+
+test("a newer job replaces one that is still running after an operator's cancel", async () => {
+  const old = await enqueue("old", "ignores");
+  await using _ = await start({ pollIntervalMs: 20 });
+  await logged("old starts");
+  await admin.cancel(room.db, old.id);
+  await enqueue("new");
+  const marked = "select from queue_jobs where replaced_at is not null";
+  await waitUntil("the job is marked", async () => (await room.rows(marked)).length > 0);
+  gate.open();
+  await logged("old is replaced");
+  expect(log).not.toContain("old is undone");
 });
 
 test.for(["chains", "triggers"])("a job that %s its successor in commit is done", async (does) => {

@@ -6,6 +6,7 @@ import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Retention } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { APP_GRANTS } from "../../src/db/grants.js";
 import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "./room.js";
@@ -98,6 +99,82 @@ test.for(["return", "commit", "fail", "cancel"])("the key is free after a %s", a
   expect((await admin.getJob(room.db, first.id))?.idempotencyKey).toBe("ada");
   const found = await admin.findJob(room.db, { name: "sync", idempotencyKey: "ada" });
   expect(found?.id).toBe(second.id);
+});
+
+describe("an enqueue while the job of its key is being cancelled", () => {
+  const ada = { user: "ada" };
+  const message = expect.stringMatching(/is being cancelled.*cancelsRunning/);
+  const CANCELLING = { code: "IDEMPOTENCY_CONFLICT", message };
+
+  async function cancelWhileRunning(name = "sync"): Promise<number> {
+    const { id } = await enqueue(undefined, name);
+    await room.rows(`update queue_jobs set status = 'running', attempts = 1, lease_version = 1,
+      started_at = now(), lease_until = now() + interval '1 hour'`);
+    expect(await enqueue("other", name)).toMatchObject({ id, created: false, status: "running" });
+    await admin.cancel(room.db, id);
+    return id;
+  }
+
+  test("throws, inserts nothing, and succeeds once that job has ended", async () => {
+    await cancelWhileRunning();
+    await expect(enqueue()).rejects.toMatchObject(CANCELLING);
+    await room.db.transaction(async (tx) => {
+      await expect(queue.enqueue(tx, "sync", ada)).rejects.toMatchObject(CANCELLING);
+      const items = [{ user: "bob" }, ada].map((payload) => ({ name: "sync", payload }) as const);
+      await expect(queue.enqueueMany(tx, items)).rejects.toMatchObject(CANCELLING);
+    });
+    expect(await room.rows("select from queue_jobs")).toHaveLength(1);
+    await room.rows("update queue_jobs set lease_until = now()");
+    await drain();
+    expect(await enqueue()).toMatchObject({ created: true });
+  });
+
+  test("throws in a driver's batch, in SQL, and after a rename", async () => {
+    await cancelWhileRunning();
+    const db = Object.assign(drizzle(room.pool), { batch: () => undefined });
+    await expect(queue.enqueueInBatch(db, "sync", ada)).rejects.toMatchObject({
+      cause: { message },
+    });
+    await room.rows(enqueueFunctionSql(queue.tables, 1_000));
+    const bySql = room.rows("select queue_enqueue_unique('sync', '{}', idempotency_key => 'ada')");
+    await expect(bySql).rejects.toMatchObject({ code: "23505", message });
+    const jobs = { pull: defineJob({ ...queue.jobs.sync, earlierNames: ["sync"] }) };
+    await expect(createQueue({ jobs }).enqueueNow(room.db, "pull", ada)).rejects.toMatchObject(
+      CANCELLING,
+    );
+  });
+
+  test("retries a parent, which then gets a new child", async () => {
+    const old = await cancelWhileRunning();
+    const { id } = await enqueue("sync", "parent");
+    await drainJobs({ queue, db: room.db, handlers });
+    expect(await admin.getJob(room.db, id)).toMatchObject({ status: "queued", lastError: message });
+    await room.rows("update queue_jobs set lease_until = now() where id = $1", [old]);
+    await drain();
+    expect(await room.job(id)).toMatchObject({ status: "done" });
+  });
+
+  test("is still throttled if keepKey is a duration", async () => {
+    const id = await cancelWhileRunning("timed");
+    expect(await enqueue(undefined, "timed")).toMatchObject({ id, created: false });
+  });
+
+  test("returns that job to a role that may not read cancel requests", async () => {
+    const id = await cancelWhileRunning();
+    const attempt = room.db.transaction(async (tx) => {
+      for (const [table, privileges] of [
+        ...APP_GRANTS.enqueue,
+        ...APP_GRANTS["free idempotency keys"],
+      ])
+        await tx.execute(`grant ${privileges} on queue_${table} to pg_monitor`);
+      await tx.execute("grant usage on queue_jobs_id_seq to pg_monitor; set local role pg_monitor");
+      expect(await queue.enqueue(tx, "sync", ada)).toMatchObject({ id, created: false });
+      await tx.execute(`reset role; grant select (cancel_requested_at) on queue_jobs to pg_monitor;
+        set local role pg_monitor`);
+      await queue.enqueue(tx, "sync", ada);
+    });
+    await expect(attempt).rejects.toMatchObject(CANCELLING);
+  });
 });
 
 describe("a handler that enqueues its own key", () => {

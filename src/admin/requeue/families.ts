@@ -9,6 +9,7 @@ import {
   hasLiveLease,
   hasOutcome,
   hasStatus,
+  isDebounced,
   isHolder,
   lacksFollowUp,
 } from "../../row/states.js";
@@ -108,7 +109,8 @@ export type Families = ReadonlyMap<number, FamilyJob>;
 
 /** 0.2.0 has no column for it. It took the idempotency key from a replaced child, and left the hash of its input. */
 const IS_REPLACED = `(
-  replaced_at is not null or case when freed_key is not null then ${HAS_BAD_STATUS}
+  -- For a debounced job, the search for later jobs of its key decides.
+  (replaced_at is not null and (${isDebounced()}) is not true) or case when freed_key is not null then ${HAS_BAD_STATUS}
     else parent_id is not null and idempotency_key is null and length(input_hash) > 0 end is true
 )`;
 

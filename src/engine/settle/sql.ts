@@ -18,6 +18,7 @@ import {
   countExpiredLease,
   dueAt,
   endAttempt,
+  markReplaced,
   toDone,
 } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
@@ -284,6 +285,8 @@ const NEW_PROGRESS =
 const DELAY_MS = `${ITEM.text("delayMs")}::bigint`;
 /** An attempt that puts its job off without an error has snoozed it. */
 const DELAY_REASON = `case when ${ITEM.json("error")} is null then 'snooze' else 'retry' end`;
+/** A worker cancels a job without a stored request only for `cancelsRunning`. */
+const IS_OUTDATED = `${ITEM.text("status")} = 'cancelled' and cancel_requested_at is null and ordering_key is not null`;
 
 function settleParts(shape: SettleShape, features: FeatureSql): string {
   const { ways, followUps } = shape;
@@ -344,7 +347,7 @@ function setOf(
   if (isOfFeature(way)) return features[way](ITEM).set;
   if (way === "complete")
     return `${toDone(keepsJournal)}${keepsDetails ? `, result = ${NEW_RESULT}` : ""}`;
-  return `${endAttempt(ITEM.text("status"), keepsJournal)},
+  return `${endAttempt(ITEM.text("status"), keepsJournal)}, ${markReplaced(IS_OUTDATED)},
       ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS}`, DELAY_REASON, `${DELAY_MS} is not null`)},
       attempts = attempts - (${ITEM.json("isUncounted")} is not null)::int,
       ${countExpiredLease(`${ITEM.json("hasLostLease")} is not null`)},

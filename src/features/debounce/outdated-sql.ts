@@ -19,7 +19,7 @@ import {
   openOf,
 } from "../../row/heads.js";
 import { BLOCKED, hasStatus, isOpen } from "../../row/states.js";
-import { TO_CANCELLED } from "../../row/transitions.js";
+import { markReplaced, TO_CANCELLED } from "../../row/transitions.js";
 import { OWN_IDS } from "./sql.js";
 
 /** The present name of each job that has `cancelsRunning`, by all its names. */
@@ -53,10 +53,10 @@ const CANCEL_OUTDATED = statement(
   ),
   outdated as materialized (${outdatedOf("searched")}),
   cancelled as (
-    update {jobs} set ${TO_CANCELLED}
+    update {jobs} set ${TO_CANCELLED}, ${markReplaced()}
     where id = any(array(
       select job.id from outdated cross join lateral (
-        select id from {jobs} where id = outdated.id and ${isOpen()} and cancel_requested_at is null
+        select id from {jobs} where id = outdated.id and ${isOpen()} and (cancel_requested_at is null or replaced_at is null)
         for no key update skip locked
       ) as job
     ))
@@ -75,7 +75,7 @@ interface SearchedKeys {
 const NO_RANGE: KeyRange = { after: null, limit: 0 };
 
 /**
- * Cancels the outdated jobs of these ordering keys and of a range of others, as an operator would. Waits for no lock.
+ * Cancels the outdated jobs of these ordering keys and of a range of others, and marks them as replaced. Waits for no lock.
  *
  * @returns The ids of all outdated jobs among them, also of those that were locked or had been asked before.
  */

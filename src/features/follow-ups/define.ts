@@ -63,7 +63,10 @@ export type CancelledJob<P = unknown> = {
   readonly payload: P;
   /** Whether a worker had claimed the job. If not, its handler has never run. */
   readonly hasStarted: boolean;
-  /** Whether its parent has started over, and enqueues another job instead. */
+  /**
+   * Whether another job takes its place: a newer one with `cancelsRunning`, or one that its parent
+   * enqueues after starting over. That job may already have run, so do not undo what the two share.
+   */
   readonly isReplaced: boolean;
   /** The steps that were done, in the order of their ends. Sleeps and waits for messages are left out. */
   readonly steps: readonly DoneStep[];

@@ -50,3 +50,19 @@ export const FREE_KEYS = {
   )`,
   done: "(select count(*) from freed_jobs), (select count(*) from freed_keys)",
 };
+
+/** The name of the jobs table as a value. A string literal would break on a name with a quote. */
+const JOBS_TABLE = "pg_typeof(null::{jobs})::text";
+
+/**
+ * SQL for whether a job has been cancelled but is still running.
+ *
+ * The grant on `cancel_requested_at` is optional, and PostgreSQL checks every column that a statement
+ * names. So the column is read by a dynamic query. Without output columns, `query_to_xml` needs no libxml.
+ */
+export const isBeingCancelled = (id: string): string => `case
+    when has_column_privilege(${JOBS_TABLE}, 'cancel_requested_at', 'select') then query_to_xml(
+      format('select from %s where id = %L and finished_at is null and cancel_requested_at is not null', ${JOBS_TABLE}, ${id}),
+      false, true, ''
+    )::text <> ''
+  end`;

@@ -2205,7 +2205,7 @@ from (
       freed_key,
       ordering_key,
       (
-        replaced_at is not null
+        (replaced_at is not null and (input_hash = ''::bytea) is not true)
         or case
         when freed_key is not null then status in ('failed', 'cancelled')
         else parent_id is not null
@@ -2411,7 +2411,7 @@ from (
                         and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
                       )
                     ) is true
-                    and not (replaced_at is not null or case when fre … 191 characters as in read_families)
+                    and not ((replaced_at is not null and (input_hash … 234 characters as in read_families)
                     limit 1
                   ) as child on true
                 ) end
@@ -2463,7 +2463,7 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with job as materialized (select found.* from unnest($ids::text::b … 786 characters as in read_families),
+  with job as materialized (select found.* from unnest($ids::text::b … 829 characters as in read_families),
   sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
   link as materialized (select id, parent_id as step_id from job … 622 characters as in read_families),
   parents as materialized (select json_object_agg(id, steps) as by_ … 500 characters as in read_families)
@@ -2548,7 +2548,7 @@ from (
                   )
                   from rows
                   from (unnest((step.children ->> 'ids')::bigint … 147 characters as in read_families) as listed(id, key, recorded)
-                  left join lateral (select id, status, keep_key_ms from {job … 451 characters as in read_families) as child on true
+                  left join lateral (select id, status, keep_key_ms from {job … 494 characters as in read_families) as child on true
                 ) end
               )
               order by id
@@ -2788,6 +2788,7 @@ requeued as (
   started_at = null,
   locked_by = null,
   start_by = null,
+  replaced_at = null,
   parent_id = ((select by_id from parent_of) ->> job.id::text)::bigint
   where id = any(array(select id from chosen where action in ('resume', 'anew', 'rewind')))
   returning queue, name
@@ -3045,7 +3046,7 @@ out_of_place as materialized (select id from overtaking where not is_l … 514 c
 possible as materialized (select root from planned except select r … 261 characters as in requeue_jobs),
 chosen as materialized ( select id, action, parent_id from planned where (root in (select root from possible)) is true ),
 parent_of as materialized (select jsonb_object_agg(id, parent_id) a … 112 characters as in requeue_jobs),
-requeued as (update {jobs} as job set status = 'queue … 537 characters as in requeue_jobs),
+requeued as (update {jobs} as job set status = 'queue … 557 characters as in requeue_jobs),
 replaced as (update {jobs} as job set cancel_requeste … 983 characters as in requeue_jobs),
 overtaken as materialized (select head_id as id from overtaking whe … 141 characters as in requeue_jobs),
 moved as (update {jobs} as job set blockers = case … 1039 characters as in requeue_jobs),

@@ -77,7 +77,8 @@ cancelled as (
   else status end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = case
   when not (status <> 'running' or lease_until <= statement_timestamp()) then lease_until end,
-  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int
+  lease_version = lease_version + ((status <> 'running' or lease_until <= statement_timestamp()) and status = 'running')::int,
+  replaced_at = statement_timestamp()
   where id = any(
     array(
       select job.id
@@ -85,7 +86,7 @@ cancelled as (
       cross join lateral (
         select id
         from {jobs}
-        where id = outdated.id and finished_at is null and cancel_requested_at is null
+        where id = outdated.id and finished_at is null and (cancel_requested_at is null or replaced_at is null)
         for no key update skip locked
       ) as job
     )

@@ -658,6 +658,11 @@ end_item as materialized (
   else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = null,
   locked_by = null,
+  replaced_at = case
+  when ((select by_id from said) -> job.id::text ->> 'status') = 'cancelled'
+  and cancel_requested_at is null
+  and ordering_key is not null then statement_timestamp()
+  else replaced_at end,
   available_at = case
   when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint
   else available_at end,
@@ -821,6 +826,11 @@ end_item as materialized (select ctid from only {jobs} where id =  … 404 chara
   else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = null,
   locked_by = null,
+  replaced_at = case
+  when ((select by_id from said) -> job.id::text ->> 'status') = 'cancelled'
+  and cancel_requested_at is null
+  and ordering_key is not null then statement_timestamp()
+  else replaced_at end,
   available_at = case
   when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint
   else available_at end,
@@ -862,14 +872,18 @@ from unsettled
 
 -- end_followed
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2087 characters as in end),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2291 characters as in end),
 item as (
   select given.*,
   case
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as known_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     (job ->> 'queue')::text as queue,
@@ -992,14 +1006,15 @@ from woken
 
 -- end_followed_debounced
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2087 characters as in end),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2291 characters as in end),
 listed as (
   select given.*,
   case
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as found_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in end_followed) end as is_conflict
   from (
     select *
     from (
@@ -1130,6 +1145,11 @@ end_item as materialized (select ctid from only {jobs} where id =  … 404 chara
   else 'cancelled' end not in ('queued', 'running') then statement_timestamp() end,
   lease_until = null,
   locked_by = null,
+  replaced_at = case
+  when ((select by_id from said) -> job.id::text ->> 'status') = 'cancelled'
+  and cancel_requested_at is null
+  and ordering_key is not null then statement_timestamp()
+  else replaced_at end,
   available_at = case
   when ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint is not null then statement_timestamp() + interval '1 millisecond' * ((select by_id from said) -> job.id::text ->> 'delayMs')::bigint
   else available_at end,

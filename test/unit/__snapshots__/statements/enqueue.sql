@@ -381,6 +381,22 @@ from (
   and coalesce(expires_at > statement_timestamp(), true)
 ) as known
 limit 1;
+if found_id is not null
+and new_keep_ms = 0
+and (
+  case
+  when has_column_privilege(pg_typeof(null::"public"."queue_jobs")::text, 'cancel_requested_at', 'select') then query_to_xml(
+    format(
+      'select from %s where id = %L and finished_at is null and cancel_requested_at is not null',
+      pg_typeof(null::"public"."queue_jobs")::text,
+      found_id
+    ),
+    false,
+    true,
+    ''
+  )::text <> '' end
+) then raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }';
+end if;
 if found_id is not null then return found_id;
 end if;
 end if;
@@ -849,7 +865,11 @@ with listed as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as found_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -916,7 +936,7 @@ waiting as materialized (
   ) as job
   where max_delay is not null
   and nth = 1
-  and not exists (select from listed where known_hash <> hash)
+  and not exists (select from listed where is_conflict)
   and not current_setting('transaction_isolation') in ('repeatable read', 'serializable')
 ),
 added as (
@@ -961,7 +981,7 @@ added as (
         from listed
         where found_id is null
         and place not in (select place from waiting)
-        and not exists (select from listed where known_hash <> hash)
+        and not exists (select from listed where is_conflict)
         order by place
       ) ordered
     ) drawn
@@ -1081,7 +1101,7 @@ select (
   from added
 ) as drawn,
 (
-  select json_agg(json_build_array(place - 1, known_id, known_status, known_hash <> hash))
+  select json_agg(json_build_array(place - 1, known_id, known_status, is_conflict))
   from item
   where known_id is not null
 )::text as known,
@@ -1094,7 +1114,8 @@ with listed as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as found_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -1112,8 +1133,8 @@ with listed as (
   ) given
   left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
-waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1441 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (
   insert into {jobs} as job (queue, name, payload, priority, max_atte … 127 characters as in insert_debounced_cancelling_ordered_jobs) overriding system value
   select queue,
@@ -1139,7 +1160,9 @@ replaced as (update {jobs} as job set payload = waiti … 559 characters as in i
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select case
-when known_hash <> hash then ('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input' || left(place::text, 0))::integer::text
+when is_conflict then (
+  'drizzle-queue: IDEMPOTENCY_CONFLICT, the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }' || left(place::text, 0)
+)::integer::text
 else coalesce(
   known_id::text,
   (select id::text from written),
@@ -1152,21 +1175,21 @@ from item
 where (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) >= 0
 
 -- insert_debounced_ordered_jobs
-with listed as (select given.*, case when idempotency_ke … 1419 characters as in insert_debounced_ordered_job_of_driver_batch),
-waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+with listed as (select given.*, case when idempotency_ke … 1627 characters as in insert_debounced_ordered_job_of_driver_batch),
+waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1441 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
 replaced as (update {jobs} as job set payload = waiti … 559 characters as in insert_debounced_cancelling_ordered_jobs),
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_debounced_ordered_keyed_jobs
-with listed as (select given.*, case when idempotency_ke … 1419 characters as in insert_debounced_ordered_job_of_driver_batch),
-waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+with listed as (select given.*, case when idempotency_ke … 1627 characters as in insert_debounced_ordered_job_of_driver_batch),
+waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1441 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (insert into {jobs} as job (queue, name,  … 607 characters as in insert_debounced_ordered_job_of_driver_batch),
 replaced as (
   update {jobs} as job
@@ -1193,7 +1216,7 @@ select (
   left join added using (place)
   where known_id is null
 ) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_debounced_ordered_perKey_limited_far_tagged_traced_jobs
@@ -1203,7 +1226,8 @@ with listed as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as found_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -1225,8 +1249,8 @@ with listed as (
   ) given
   left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
-waiting as materialized (select given.*, job.id as job_id from (s … 978 characters as in insert_debounced_cancelling_ordered_jobs),
-added as (select added.*, case when ordering_key i … 1448 characters as in insert_debounced_cancelling_ordered_jobs),
+waiting as materialized (select given.*, job.id as job_id from (s … 971 characters as in insert_debounced_cancelling_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1441 characters as in insert_debounced_cancelling_ordered_jobs),
 inserted as (
   insert into {jobs} as job (
     queue,
@@ -1320,7 +1344,7 @@ replaced as (
 item as ( select listed.*, coalesce(found_id, replaced.id) as known_id from listed left join replaced using (place) ),
 written as (select * from inserted union all select id, queue, name, ordering_key, due_at from replaced)
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_expiring_jobs
@@ -1386,7 +1410,8 @@ with item as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as known_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -1462,7 +1487,7 @@ added as (
     select *
     from item
     where known_id is null
-    and not exists (select from item where known_hash <> hash)
+    and not exists (select from item where is_conflict)
     and not exists (select from backlog where is_full and refuses)
     order by place
   ) ordered
@@ -1482,7 +1507,7 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
 (
   select json_agg(json_build_object('jobs', jobs, 'bytes', bytes, 'isFull', is_full, 'lastId', last_id) order by place)
@@ -1490,7 +1515,7 @@ select (select string_agg(case when id in (selec … 116 characters as in insert
 )::text as backlogs
 
 -- insert_jobs_within_count
-with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1508 characters as in insert_jobs_within_bytes),
 bound as materialized (select place, given ->> 'queue' as queue … 496 characters as in insert_jobs_within_bytes),
 backlog as materialized (
   select bound.place,
@@ -1530,10 +1555,10 @@ backlog as materialized (
   ) as found
   cross join lateral (select count(*) as jobs, sum(pg_catalog. … 130 characters as in insert_jobs_within_bytes) as wanted
 ),
-added as (select nextval((select pg_get_serial_seq … 292 characters as in insert_jobs_within_bytes),
+added as (select nextval((select pg_get_serial_seq … 285 characters as in insert_jobs_within_bytes),
 written as (insert into {jobs} as job (queue, name,  … 418 characters as in insert_jobs_within_bytes)
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
 (select json_agg(json_build_object('jobs' … 130 characters as in insert_jobs_within_bytes)::text as backlogs
 
@@ -1545,7 +1570,20 @@ with item as (
   known.id as known_id,
   known.status as known_status,
   case
-  when keep_key_ms is null then known.input_hash end as known_hash
+  when keep_key_ms is null then case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end
+  when keep_key_ms = 0
+  and known.status = 'running' then case
+  when has_column_privilege(pg_typeof(null::{jobs})::text, 'cancel_requested_at', 'select') then query_to_xml(
+    format(
+      'select from %s where id = %L and finished_at is null and cancel_requested_at is not null',
+      pg_typeof(null::{jobs})::text,
+      known.id
+    ),
+    false,
+    true,
+    ''
+  )::text <> '' end end as is_conflict
   from (
     select given.*,
     keep_key_ms is not null
@@ -1583,12 +1621,7 @@ with item as (
 ),
 added as (
   select nextval((select pg_get_serial_sequence($jobsTable::text, 'id')::regclass)) as id, ordered.*
-  from (
-    select *
-    from item
-    where known_id is null and not exists (select from item where known_hash <> hash)
-    order by place
-  ) ordered
+  from (select * from item where known_id is null and not exists (select from item where is_conflict) order by place) ordered
 ),
 freed_jobs as (
   update {jobs}
@@ -1662,12 +1695,12 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_keyed_jobs
-with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
-added as (select nextval((select pg_get_serial_seq … 229 characters as in insert_keyed_freeing_jobs),
+with item as (select given.*, case when idempotency_ke … 1508 characters as in insert_jobs_within_bytes),
+added as (select nextval((select pg_get_serial_seq … 222 characters as in insert_keyed_freeing_jobs),
 written as (
   insert into {jobs} as job (queue, name, payload, priority, max_attempts, idempotency_key, available_at, created_at, input_hash, id) overriding system value
   select queue,
@@ -1687,7 +1720,7 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_later_perKey_limited_far_tagged_traced_job
@@ -1830,7 +1863,12 @@ inserted as (
   returning job.id::text as id,
   array(select pg_notify('{channel}', id || ' '  … 257 characters as in insert_now_expiring_job) as woken
 )
-select (select id from inserted) as id, first as known, hash::text as hash
+select (select id from inserted) as id,
+first as known,
+hash::text as hash,
+case
+when first is not null
+and $input::text is not null then pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text end as payload_hash
 from known
 
 -- insert_now_keyed_job_of_driver_batch
@@ -1843,7 +1881,7 @@ when first is null then coalesce(
     'drizzle-queue: KEY_CONTENDED, another transaction has just taken the key: send the batch again' || left(hash::text, 0)
   )::integer::text
 )
-when split_part(first, ',', 3) in ('', hash::text) then split_part(first, ',', 1)
+when split_part(first, ',', 3) in ('', hash::text, pg_catalog.sha256(pg_catalog.convert_to(($payload::text::jsonb)::text, 'UTF8'))::text) then split_part(first, ',', 1)
 else ('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input' || left(hash::text, 0))::integer::text end as id,
 first is null as created
 from known
@@ -1939,7 +1977,8 @@ with item as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as known_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -1971,7 +2010,7 @@ added as (
   else 1 end end as blockers
   from (
     select *, row_number() over (partition by queue, ordering_key order by id) as nth
-    from (select nextval((select pg_get_serial_seq … 229 characters as in insert_keyed_freeing_jobs) drawn
+    from (select nextval((select pg_get_serial_seq … 222 characters as in insert_keyed_freeing_jobs) drawn
   ) added
 ),
 written as (
@@ -1993,7 +2032,7 @@ written as (
   returning id, queue, name, ordering_key, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_ordered_ruled_jobs
@@ -2003,7 +2042,8 @@ with item as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as known_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (pg_catalog.sha256(pg_catalog.convert_to( … 149 characters as in insert_debounced_cancelling_ordered_jobs) end as is_conflict
   from (
     select place,
     coalesce((other->>'queue')::text, $queue::text) as queue,
@@ -2022,7 +2062,7 @@ with item as (
   ) given
   left join lateral (select id, status, input_hash from {jobs … 305 characters as in insert_debounced_cancelling_ordered_jobs) known on true
 ),
-added as (select added.*, case when ordering_key i … 1399 characters as in insert_ordered_jobs),
+added as (select added.*, case when ordering_key i … 1392 characters as in insert_ordered_jobs),
 written as (
   insert into {jobs} as job (
     queue,
@@ -2057,7 +2097,7 @@ written as (
   returning id, queue, name, ordering_key, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken
 
 -- insert_perKey_limited_far_tagged_traced_jobs
@@ -2106,11 +2146,11 @@ values ($queue::text, $name::text, $payload::tex … 227 characters as in insert
 returning job.id::text as id
 
 -- insert_subscriber_jobs_send_keyed_message
-with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1508 characters as in insert_jobs_within_bytes),
 message as materialized (
   select hash,
   true
-  and not exists (select from item where known_hash <> hash) as may_write,
+  and not exists (select from item where is_conflict) as may_write,
   (
     select input_hash is not distinct from hash
     from {messages}
@@ -2148,9 +2188,7 @@ added as (
   from (
     select *
     from item
-    where known_id is null
-    and not exists (select from item where known_hash <> hash)
-    and exists (select from sent)
+    where known_id is null and not exists (select from item where is_conflict) and exists (select from sent)
     order by place
   ) ordered
 ),
@@ -2169,7 +2207,7 @@ written as (
   returning id, queue, name, available_at as due_at
 )
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
 (select id from sent) as sent,
 (
@@ -2182,19 +2220,19 @@ select (select string_agg(case when id in (selec … 116 characters as in insert
 ) as earlier
 
 -- insert_subscriber_jobs_send_message
-with item as (select given.*, case when idempotency_ke … 1300 characters as in insert_jobs_within_bytes),
+with item as (select given.*, case when idempotency_ke … 1508 characters as in insert_jobs_within_bytes),
 sent as (
   insert into {messages} (name, key, value, sent_at)
   select $message::text, $messageKey::text, $messageValue::text::jsonb, statement_timestamp()
-  where pg_current_xact_id() is not null and true and not exists (select from item where known_hash <> hash)
+  where pg_current_xact_id() is not null and true and not exists (select from item where is_conflict)
   returning id::text as id,
   (select count(pg_notify('{channel}', 'mes … 168 characters as in insert_subscriber_jobs_send_keyed_message) as told,
   set_config('drizzle_queue.first_sent_at', to_json(c … 165 characters as in insert_subscriber_jobs_send_keyed_message) as noted
 ),
-added as (select nextval((select pg_get_serial_seq … 259 characters as in insert_subscriber_jobs_send_keyed_message),
+added as (select nextval((select pg_get_serial_seq … 252 characters as in insert_subscriber_jobs_send_keyed_message),
 written as (insert into {jobs} as job (queue, name,  … 356 characters as in insert_subscriber_jobs_send_keyed_message)
 select (select string_agg(case when id in (selec … 116 characters as in insert_debounced_cancelling_ordered_jobs) as drawn,
-(select json_agg(json_build_array(place - … 125 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
+(select json_agg(json_build_array(place - … 118 characters as in insert_debounced_cancelling_ordered_jobs)::text as known,
 (select count(pg_notify('{channel}', work … 696 characters as in insert_child_jobs) as woken,
 (select id from sent) as sent
 

@@ -101,7 +101,11 @@ item as (
   when idempotency_key is not null then pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')) end as hash,
   known.id as known_id,
   known.status as known_status,
-  known.input_hash as known_hash
+  case
+  when known.input_hash is not null then known.input_hash not in (
+    pg_catalog.sha256(pg_catalog.convert_to((coalesce(input, payload))::text, 'UTF8')),
+    pg_catalog.sha256(pg_catalog.convert_to((payload)::text, 'UTF8'))
+  ) end as is_conflict
   from (
     select place,
     (job ->> 'queue')::text as queue,
