@@ -92,7 +92,7 @@ const ENTRY_POINTS: Record<string, (change: Change) => Promise<unknown>> = {
       handlers,
       userSchedules: true,
       maxDuration: { seconds: 25 },
-    })();
+    }).now();
   },
 };
 
