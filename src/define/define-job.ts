@@ -98,7 +98,7 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * after the job was done or has failed. The second enqueue must have the same input as the first, before
    * defaults are filled in. Otherwise it is an `IDEMPOTENCY_CONFLICT`. Under REPEATABLE READ or
    * SERIALIZABLE, you get a serialization error (40001) if another transaction has just taken the
-   * key. @default no key
+   * key. Under SERIALIZABLE, unrelated keys can cause it too. @default no key
    */
   readonly idempotencyKey?: ((payload: SchemaOutput<S>) => JobKey | null) | undefined;
   /**
