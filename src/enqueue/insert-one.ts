@@ -172,7 +172,7 @@ function readAnswer(row: Row | undefined): InsertedJob | undefined {
     const [id = "", status = ""] = known.split(",", 2);
     const hash = known.slice(id.length + status.length + 2);
     // A row that was inserted by hand may lack the hash.
-    const conflict = hash !== "" && hash !== row?.["hash"] && hash !== row?.["payload_hash"];
+    const conflict = !["", row?.["hash"], row?.["payload_hash"]].includes(hash);
     return { id: Number(id), created: false, status: status as JobState, conflict };
   }
   if (typeof row?.["id"] !== "string") return undefined;

@@ -20,14 +20,18 @@ export async function refresh(app: App, dice: Dice): Promise<void> {
     const payload = payloadOf(app, dice, "stock");
     const job = await askedFor(payload.ref, () =>
       db.transaction((tx) => queue.enqueue(tx, "refresh", payload)),
-    );
+    ).catch((error: unknown) => {
+      // The operator has cancelled the running job of this key.
+      if (!String(error).includes("is being cancelled")) throw error;
+    });
     ledger.note(`refresh ${payload.ref}: ${JSON.stringify(job)}`);
+    if (job === undefined) return [];
     const isOpen = job.status === "queued" || job.status === "running";
     ledger.check("a key is taken while its job is open", isOpen, `job ${job.id} has ended`);
     if (job.created) ledger.enqueued.push({ id: job.id, name: "refresh", ref: payload.ref });
     return { ...payload, ...job };
   };
-  const clicks = await Promise.all([click(), click()]);
+  const clicks = (await Promise.all([click(), click()])).flat();
   for (const { created, product, version } of clicks.toSorted((a, b) => a.id - b.id))
     if (created) ledger.versions.set(product, version);
 }

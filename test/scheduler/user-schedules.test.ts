@@ -370,7 +370,8 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
       }),
     },
   });
-  const NAMES = ["fixed", "random", "lowered"] as const;
+  /** All take the same input, but `enqueue` rejects a union of names. */
+  const NAMES = ["fixed", "random", "lowered"] as readonly "fixed"[];
   type Name = (typeof NAMES)[number];
   const input = { user: "Ada", at: "2024-01-01T00:00:00.000Z" };
   const options = { context: "acme" };
@@ -382,7 +383,6 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
   }
 
   async function expectDuplicate(name: Name, extra: object = {}): Promise<void> {
-    await runDue({ queue: app });
     const payload = { ...input, ...extra };
     const duplicate = { created: false };
     expect(await app.enqueueNow(room.db, name, payload, options)).toMatchObject(duplicate);
@@ -398,7 +398,9 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
 
   test.for(NAMES)("share one job if the schedule comes first: %s", async (name) => {
     await schedule(name);
+    await runDue({ queue: app });
     await expectDuplicate(name);
+    expect(await enqueued(room)).toHaveLength(1);
   });
 
   test.for(NAMES)("share one job if the enqueue comes first: %s", async (name) => {
@@ -411,12 +413,16 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
   test("share one job if the schedule has no stored input, like those of 0.3.0", async () => {
     await schedule("fixed");
     await room.rows("update queue_user_schedules set settings = settings - 'input'");
+    await runDue({ queue: app });
     await expectDuplicate("fixed");
+    expect(await enqueued(room)).toHaveLength(1);
   });
 
   test("share one job without storing the fields that the schema drops", async () => {
     await schedule("fixed", { password: "secret" });
     expect(JSON.stringify(await room.rows("table queue_user_schedules"))).not.toContain("secret");
+    await runDue({ queue: app });
     await expectDuplicate("fixed", { password: "secret" });
+    expect(await enqueued(room)).toHaveLength(1);
   });
 });

@@ -14,7 +14,7 @@ const payload = z.object({ product: z.string().nullable(), price: z.int() });
 type Change = z.output<typeof payload>;
 const delays = { delay: { minutes: 1 }, maxDelay: { minutes: 5 } };
 const reindex = defineJob({ payload, debounce: { key: ({ product }) => product, ...delays } });
-const subscriber = defineJob({ ...reindex, on: "changed" });
+const subscriber = defineJob({ payload, debounce: reindex.debounce, on: "changed" });
 const queue = createQueue({
   messages: { changed: payload },
   jobs: {
@@ -28,7 +28,8 @@ const queue = createQueue({
     }),
   },
 });
-const NAMES = ["reindex", "notify"] as const;
+/** Both take the same payload, but `enqueue` rejects a union of names. */
+const NAMES = ["reindex", "notify"] as readonly "reindex"[];
 const tea: Change = { product: "tea", price: 1 };
 
 let room: Room;
@@ -54,7 +55,7 @@ const handlers = defineHandlers(queue, {
 });
 
 const queuedKeys = async (): Promise<readonly unknown[]> =>
-  (await room.rows("select ordering_key from queue_jobs where status = 'queued' order by id")).map(
+  (await room.rows("select ordering_key from queue_jobs where status = 'queued' order by 1")).map(
     (row) => row["ordering_key"],
   );
 
@@ -110,7 +111,7 @@ test("debounces follow-ups, and enqueues one whose key is null or invalid withou
   for (const product of ["tea", "tea", "", null])
     await queue.enqueueNow(room.db, "broken", { product, price: 1 });
   await drainJobs({ queue, db: room.db, handlers });
-  expect((await queuedKeys()).toSorted()).toEqual(['["alert","tea"]', null, null]);
+  expect(await queuedKeys()).toEqual(['["alert","tea"]', null, null]);
 });
 
 test("rejects the job as a child", async () => {
@@ -130,7 +131,7 @@ test("scopes the key to the tenant, and finds it as an ordering key", async () =
 });
 
 test("keeps the key of a renamed job", async () => {
-  const search = defineJob({ ...reindex, earlierNames: ["reindex"] });
+  const search = defineJob({ payload, debounce: reindex.debounce, earlierNames: ["reindex"] });
   await queue.enqueueNow(room.db, "reindex", tea);
   await createQueue({ jobs: { search } }).enqueueNow(room.db, "search", tea);
   expect(await queuedKeys()).toEqual(Array(2).fill('["reindex","tea"]'));

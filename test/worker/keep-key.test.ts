@@ -138,7 +138,7 @@ describe("an enqueue while the job of its key is being cancelled", () => {
     await room.rows(enqueueFunctionSql(queue.tables, 1_000));
     const bySql = room.rows("select queue_enqueue_unique('sync', '{}', idempotency_key => 'ada')");
     await expect(bySql).rejects.toMatchObject({ code: "23505", message });
-    const jobs = { pull: defineJob({ ...queue.jobs.sync, earlierNames: ["sync"] }) };
+    const jobs = { pull: defineJob({ ...sync, keepKey: "while open", earlierNames: ["sync"] }) };
     await expect(createQueue({ jobs }).enqueueNow(room.db, "pull", ada)).rejects.toMatchObject(
       CANCELLING,
     );

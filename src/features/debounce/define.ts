@@ -95,13 +95,7 @@ const OPTION = "defineJob(): debounce";
  */
 export function debounceOf({ debounce, orderingKey, idempotencyKey }: Given): Debounce | undefined {
   if (debounce === undefined) return undefined;
-  const { deriveKey, key = deriveKey }: Partial<Debounce> & DebounceKey<never> = Object(debounce);
-  if (key !== undefined) checkFunction(`${OPTION}.key`, key);
-  if (key && orderingKey)
-    throw new QueueError(
-      "INVALID_OPTION",
-      `${OPTION}.key sets the ordering key. Remove orderingKey.`,
-    );
+  const key = keyFunctionOf(debounce, orderingKey);
   if (idempotencyKey || !(key ?? orderingKey)) {
     const form = isChecked(debounce) ? "keepLatest({ … }), " : "a key or ";
     throw new QueueError(
@@ -113,13 +107,24 @@ export function debounceOf({ debounce, orderingKey, idempotencyKey }: Given): De
   return key ? Object.freeze({ ...times, deriveKey: key }) : times;
 }
 
+function keyFunctionOf(debounce: unknown, orderingKey: unknown): Debounce["deriveKey"] {
+  const { deriveKey, key = deriveKey }: Partial<Debounce> & DebounceKey<never> = Object(debounce);
+  if (key !== undefined) checkFunction(`${OPTION}.key`, key);
+  if (key && orderingKey)
+    throw new QueueError(
+      "INVALID_OPTION",
+      `${OPTION}.key sets the ordering key. Remove orderingKey.`,
+    );
+  return key;
+}
+
 /** Whether it comes from `keepLatest` or from another definition. A duration beside it would be ignored, so it must have none. */
 function isChecked(given: DebounceOptions | Debounce): given is Debounce {
   const { statement, delay, maxDelay }: Partial<Debounce & DebounceOptions> = Object(given);
   return Boolean(statement) && (delay ?? maxDelay) === undefined;
 }
 
-function read(options: DebounceOptions): Debounce {
+function read(options: DebounceOptions & DebounceKey<never>): Debounce {
   refuseUnknownOptions(OPTION, options, ["delay", "maxDelay", "cancelsRunning", "key"]);
   const { delay, maxDelay, cancelsRunning = false } = options;
   checkBoolean(`${OPTION}.cancelsRunning`, cancelsRunning);
