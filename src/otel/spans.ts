@@ -1,7 +1,6 @@
 /** The spans of an attempt, a handler batch, an enqueue and a step, by the semantic conventions for messaging. */
 import {
   type Attributes,
-  type Context,
   context,
   createContextKey,
   type Link,
@@ -159,7 +158,7 @@ export async function traceEnqueue(
   const span = tracer.startSpan(spanName("enqueue", jobs), options, around);
   const startedMs = performance.now();
   const within = trace.setSpan(around, span);
-  const carrier = carried(within);
+  const carrier = context.with(within, carried);
   // Nothing may be awaited before this, or the statement could land in another request's
   // transaction. It stands before the try block, since an error that is thrown here comes from the
   // trace context and not from the enqueue.
@@ -184,10 +183,10 @@ export async function traceEnqueue(
     sent.add(count, { ...attributesOf("enqueue", [job]), ...failure });
 }
 
-/** The trace context, as the app's propagator writes it. Undefined if there is none. */
-function carried(within: Context): TraceContext | undefined {
+/** Serializes the active trace context, if there is one. Sentry's propagator rejects any other context. */
+function carried(): TraceContext | undefined {
   const carrier: Record<string, string> = {};
-  propagation.inject(within, carrier);
+  propagation.inject(context.active(), carrier);
   return Object.keys(carrier).length > 0 ? carrier : undefined;
 }
 

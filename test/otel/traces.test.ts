@@ -1,10 +1,19 @@
-import { context, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
+import { context, propagation, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import type { ReadableSpan } from "@opentelemetry/sdk-trace-base";
 import { createQueue, defineJob, defineJobs, fixed, SnoozeJob } from "drizzle-queue";
 import { openTelemetry } from "drizzle-queue/otel";
 import { createScheduler } from "drizzle-queue/scheduler";
 import { createWorker } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
+import {
+  afterAll,
+  afterEach,
+  beforeAll,
+  beforeEach,
+  expect,
+  onTestFinished,
+  test,
+  vi,
+} from "vitest";
 import { z } from "zod";
 import { waitUntil } from "../support/wait-until.js";
 import { createGate, openRoom, type Room } from "../worker/room.js";
@@ -319,4 +328,23 @@ test("an occurrence begins a trace, whatever its scheduler was started in", asyn
   const [enqueue] = await telemetry.spans("enqueue report");
   expect(traceOf(enqueue)).not.toBe(boot.spanContext().traceId);
   expect(parentOf(enqueue)).toBeUndefined();
+});
+
+test("injects the active context, which is the only one that Sentry's propagator accepts", async () => {
+  // Sentry's context manager activates a copy of the context that it is given.
+  const activate = context.with.bind(context);
+  const copying = vi
+    .spyOn(context, "with")
+    .mockImplementation((given, run) => activate(given.setValue(Symbol("scopes"), {}), run));
+  const injected: unknown[] = [];
+  const injecting = vi.spyOn(propagation, "inject").mockImplementation((given) => {
+    if (given === context.active()) injected.push(trace.getSpanContext(given)?.spanId);
+  });
+  onTestFinished(() => {
+    copying.mockRestore();
+    injecting.mockRestore();
+  });
+  const queue = createQueue({ jobs, instrumentation: openTelemetry() });
+  await queue.enqueueNow(room.db, "report", { reportId: "7" });
+  expect(injected).toEqual((await telemetry.spans("enqueue report")).map(idOf));
 });
