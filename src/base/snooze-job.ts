@@ -25,8 +25,9 @@ interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "holds"> {
 /**
  * Throw it in a handler to run the job again after `delay`. The attempt does not count.
  *
- * Thrown in a step, it pauses that step like a wait: the step's promise does not settle, so no `catch` or `finally` around
- * it runs, and the step uses no try. Parallel steps continue. Put a limiter that several jobs share inside the step.
+ * A step that throws it uses no try. A step with options, or in `step.race`, pauses like a wait: no `catch` or `finally`
+ * around it runs, so put a limiter that several jobs share inside the step. Any other step rethrows it and ends the run:
+ * `catch` and `finally` run, but cannot take a step, commit, or prevent the snooze.
  *
  * With `holds`, no other job of its limit key or of its queue is claimed before then either. Jobs that run go on, and so do
  * those that another worker has prefetched.

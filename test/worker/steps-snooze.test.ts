@@ -2,6 +2,7 @@ import { sql } from "drizzle-orm";
 import { SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
+import pLimit from "p-limit";
 import { describe, expect, test, vi } from "vitest";
 import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
@@ -10,6 +11,7 @@ import { createGate } from "./room.js";
 const app = useFlows();
 const admin = createAdmin({ queue });
 const HOUR_MS = 3_600_000;
+const TRIES = { maxAttempts: 5 };
 
 type Step = Parameters<Flow>[0]["step"];
 
@@ -18,14 +20,12 @@ const limited = (snooze = new SnoozeJob({ delay: { hours: 1 } })) =>
   vi.fn<() => Promise<string>>().mockRejectedValueOnce(snooze).mockResolvedValue("ok");
 
 const TAKES: Record<string, (step: Step, call: () => Promise<string>) => Promise<unknown>> = {
-  "a plain step": (step, call) => step("call", call),
   "a step with one try": (step, call) => step("call", call, { maxAttempts: 1 }),
-  "step.commit": (step, call) => step.commit("call", call),
   "step.commit with tries": (step, call) => step.commit("call", call, { maxAttempts: 5 }),
   "a race with a longer sleep": (step, call) =>
     step.race([step("call", call), step.sleep("limit", { days: 1 })]),
   "Promise.all": async (step, call) =>
-    (await Promise.all([step("call", call), step("other", () => 1)]))[0],
+    (await Promise.all([step("call", call, TRIES), step("other", () => 1)]))[0],
 };
 
 describe.each(Object.entries(TAKES))("SnoozeJob in %s skips catch and finally", (_, take) => {
@@ -72,6 +72,56 @@ describe.each(Object.entries(TAKES))("SnoozeJob in %s skips catch and finally", 
 const once = (flow: Flow) =>
   runHandler({ queue, db: app.room.db, name: "flow", payload: "ada", handlers: { flow } });
 
+describe.each(["step", "step.commit"])("SnoozeJob in a %s without options", (kind) => {
+  const take = (step: Step, name: string, call: () => Promise<string>): Promise<string> =>
+    kind === "step" ? step(name, call) : step.commit(name, call);
+
+  test("releases a limiter that several jobs share", async () => {
+    const limit = pLimit(1);
+    const call = limited();
+    const flow: Flow = ({ step }) =>
+      Promise.all(["a", "b"].map((name) => limit(() => take(step, name, call))));
+    expect(await once(flow)).toEqual({ kind: "snooze", delayMs: HOUR_MS });
+    await expect.poll(() => limit.activeCount).toBe(0);
+    expect(await once(flow)).toMatchObject({ kind: "done", result: ["ok", "ok"] });
+  });
+
+  test("runs no step in catch or finally, and uses no attempt", async () => {
+    const call = limited();
+    const seen: string[] = [];
+    await using _worker = await app.start(({ step }) =>
+      take(step, "call", call)
+        .catch(() => step("fallback", () => seen.push("fallback")))
+        .finally(() => step("delete", () => seen.push("delete"))),
+    );
+    const id = await app.add();
+    expect(await app.room.spy.next("job.snoozed")).toMatchObject({ delayMs: HOUR_MS });
+    expect([seen, await app.room.job(id)]).toMatchObject([[], { status: "queued", attempts: 0 }]);
+    await admin.runNow(app.room.db, id);
+    expect([await app.result(id), seen]).toEqual(["ok", ["delete"]]);
+  });
+
+  test("snoozes the job even if the handler swallows it", async () => {
+    const end = await once(({ step }) => take(step, "call", limited()).catch(() => "fallback"));
+    expect(end).toEqual({ kind: "snooze", delayMs: HOUR_MS });
+  });
+});
+
+test.for([undefined, TRIES])(
+  "ignores the snooze of a loser of Promise.any after the handler has returned (options: %j)",
+  async (options) => {
+    const returned = createGate();
+    const slow = (): Promise<string> => returned.opened.then(limited());
+    const end = await once(({ step }) =>
+      Promise.any([
+        options ? step("slow", slow, options) : step("slow", slow),
+        step("fast", () => "fast"),
+      ]).finally(() => setImmediate(returned.open)),
+    );
+    expect(end).toMatchObject({ kind: "done", result: "fast" });
+  },
+);
+
 test("rolls back the writes of step.commit", async () => {
   await app.room.rows("create table snoozed (n int)");
   const end = await once(({ step }) =>
@@ -86,7 +136,7 @@ test("rolls back the writes of step.commit", async () => {
 test("keeps holds, also beside a wait that could end sooner", async () => {
   const call = limited(new SnoozeJob({ delay: { hours: 1 }, holds: "queue" }));
   const end = await once(({ step }) =>
-    Promise.all([step("call", call), step.waitFor("approved", "ada")]),
+    Promise.all([step("call", call, TRIES), step.waitFor("approved", "ada")]),
   );
   expect(end).toEqual({ kind: "snooze", delayMs: HOUR_MS, holds: "queue" });
 });
@@ -99,7 +149,9 @@ test("reports holds of a limit key that the job does not have", async () => {
 
 test("snoozes for the longest delay of parallel steps", async () => {
   const short = limited(new SnoozeJob({ delay: { minutes: 1 } }));
-  const end = await once(({ step }) => Promise.all([step("a", short), step("b", limited())]));
+  const end = await once(({ step }) =>
+    Promise.all([step("a", short, TRIES), step("b", limited(), TRIES)]),
+  );
   expect(end).toEqual({ kind: "snooze", delayMs: HOUR_MS });
 });
 
@@ -126,7 +178,7 @@ test("records a slower parallel step first, and runNow ends the snooze", async (
     return "slow";
   });
   await using _worker = await app.start(({ step }) =>
-    Promise.all([step("call", call), step("slow", slow)]),
+    Promise.all([step("call", call, TRIES), step("slow", slow)]),
   );
   const id = await app.add();
   await app.room.spy.next("job.snoozed");

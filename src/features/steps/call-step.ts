@@ -133,9 +133,13 @@ export function callStep(
       if (run.isBrokenBy(error)) throw error;
       held.output?.noteError(name);
       if (errorKind(error) !== "SnoozeJob") return failed(error, startedAtMs, attempt, tries);
+      // The handler has finished without this step, so there is nothing to resume.
+      if (interest.isOutrun) return failed(error, startedAtMs, attempt, undefined);
       const outcome = outcomeOf(error, held);
-      if (outcome.kind === "snooze") return snooze(error, outcome);
-      // Its `holds` is invalid, which is an error of the attempt.
+      const canPause = tries !== undefined || interest.isRaced;
+      if (canPause && outcome.kind === "snooze") return snooze(error, outcome);
+      // A step without options must settle, or a limiter around it would never be released.
+      // An invalid `holds` also ends the run, as an error of the attempt.
       run.breakOff(error);
       throw error;
     }
