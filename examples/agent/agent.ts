@@ -46,7 +46,7 @@ async function ask({ output, log, signal }: Run, model: LanguageModel, prompt: M
   log.info("The model has replied", { tokens: (await stream.usage).totalTokens });
   return {
     text: await stream.text,
-    messages: (await stream.response).messages,
+    messages: (await stream.steps).flatMap(({ response }) => response.messages),
     calls: await stream.staticToolCalls, // the SDK has answered invalid ones in `messages`
     isLast: (await stream.toolCalls).length === 0,
   };

@@ -1,7 +1,7 @@
 /** The worker of examples/agent. If its model comes to the word of its argument, it says one wrong word and hangs. */
 import { once } from "node:events";
 import process from "node:process";
-import { wrapLanguageModel } from "ai";
+import { MockLanguageModelV3 } from "ai/test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createWorker } from "drizzle-queue/worker";
 import { runAgent } from "../../examples/agent/agent.js";
@@ -23,13 +23,10 @@ const hanging = (signal: AbortSignal) =>
     },
   });
 
-const model = wrapLanguageModel({
-  model: createModel(5),
-  middleware: {
-    specificationVersion: "v3",
-    wrapStream: async ({ doStream, params }) => ({
-      stream: (await doStream()).stream.pipeThrough(hanging(params.abortSignal as AbortSignal)),
-    }),
+const model = new MockLanguageModelV3({
+  async doStream(options) {
+    const { stream } = await createModel(5).doStream(options);
+    return { stream: stream.pipeThrough(hanging(options.abortSignal as AbortSignal)) };
   },
 });
 

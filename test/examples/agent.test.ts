@@ -11,7 +11,7 @@ import { nodeListener } from "drizzle-queue/dashboard";
 import { drainJobs } from "drizzle-queue/testing";
 import { defineHandlers } from "drizzle-queue/worker";
 import type { Browser, Page } from "playwright-core";
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { runAgent } from "../../examples/agent/agent.js";
 import { createModel, type ModelPart } from "../../examples/agent/model.js";
 import { queue } from "../../examples/agent/queue.js";
@@ -46,7 +46,15 @@ const committed = async () => ({
   refunds: await db.select().from(refunds),
 });
 
-describe("the agent", () => {
+/** The same example, with AI SDK 6 in place of 7. */
+vi.doMock("ai", () => import("ai-6"));
+vi.resetModules();
+const onSdk6 = await import("../../examples/agent/agent.js");
+
+describe.each([
+  { version: 7, agent: runAgent },
+  { version: 6, agent: onSdk6.runAgent },
+])("the agent on AI SDK $version", ({ agent }) => {
   /** Runs it to its end. The model's first reply goes through `spoil`. */
   async function answerWith(spoil: (parts: ModelPart[]) => ModelPart[], isApproved?: boolean) {
     const sound = createModel(0);
@@ -62,7 +70,7 @@ describe("the agent", () => {
     const { id } = await queue.enqueueNow(db, "answer", { question: "Broken." });
     if (isApproved !== undefined)
       await db.transaction((tx) => queue.send(tx, "decided", `${id}/2.1`, { isApproved }));
-    const handlers = defineHandlers(queue, db, { answer: (run) => runAgent(run, model) });
+    const handlers = defineHandlers(queue, db, { answer: (run) => agent(run, model) });
     const report = await drainJobs({ queue, db, handlers, runsScheduled: true, timeoutMs: 30_000 });
     const { chunks } = await admin.readOutput(db, id);
     const text = chunks.filter((chunk) => typeof chunk === "string").join("");

@@ -1,4 +1,5 @@
-import type { generateText, streamText } from "ai";
+import type { generateText, ModelMessage, streamText } from "ai";
+import type { generateText as generateText6, ModelMessage as ModelMessage6 } from "ai-6";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import {
   defineHandlers,
@@ -149,9 +150,20 @@ test("`step.commit` keeps the type of what only looks like a driver's answer", (
   expectTypeOf(step.commit("parsed", () => [JSON.parse("1")])).resolves.items.toBeAny();
 });
 
+test("the messages of AI SDK 6 and 7 can be passed back to the model", () => {
+  expectTypeOf<StepValue<ModelMessage[]>>().toExtend<ModelMessage[]>();
+  expectTypeOf<StepValue<ModelMessage6[]>>().toExtend<ModelMessage6[]>();
+  expectTypeOf<StepValue<{ type: "url"; url: URL }>>().toEqualTypeOf<{
+    type: "url";
+    url: string;
+  }>();
+});
+
 test("a step may return the answer of a model, but not its stream", async () => {
   const answer = await step("", gives<Awaited<ReturnType<typeof generateText>>>());
   expectTypeOf(answer.text).toEqualTypeOf<string>();
+  await step("", gives<Awaited<ReturnType<typeof generateText6>>>());
+  await step("", gives<Readonly<Record<string, number>>>());
   // @ts-expect-error: JSON holds no stream.
   await step("", gives<ReturnType<typeof streamText>>());
 });

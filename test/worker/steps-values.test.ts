@@ -73,8 +73,8 @@ test("the AI SDK takes its messages back from a step", async () => {
       { role: "user", content: [{ type: "file", mediaType: "image/png", data: bytes }] },
     ]);
     const answered = await step("answer", async () => {
-      const { response } = await generateText({ model, tools, messages: asked });
-      return response.messages;
+      const { steps } = await generateText({ model, tools, messages: asked });
+      return steps.flatMap(({ response }) => response.messages);
     });
     await generateText({ model, tools, messages: [...asked, ...answered] });
   });

@@ -287,11 +287,16 @@ type Refused =
 /** How the AI SDK types the content of a file. What it returns there is text, and it takes base64 for bytes. */
 type TextOrBytes = string | Uint8Array | ArrayBuffer;
 
+/** A variant of file content in AI SDK 7. Models never return it, and its JSON form would fit no `ModelMessage`. */
+type FileUrl = { type: "url"; url: URL };
+
 type JsonForm<T> = unknown extends T
   ? T
   : [TextOrBytes] extends [T]
-    ? FormOfEach<Exclude<T, Uint8Array>>
-    : FormOfEach<T>;
+    ? FormOfEach<Exclude<T, Uint8Array | FileUrl>>
+    : [FileUrl | { type: "data"; data: TextOrBytes }] extends [T]
+      ? FormOfEach<Exclude<T, FileUrl>>
+      : FormOfEach<T>;
 
 /** A type that JSON does not change is kept whole, with its name, its brands and its private fields. */
 type FormOfEach<T> = T extends Leaf | Refused ? T : T extends Unchanged<T> ? T : Converted<T>;
@@ -357,7 +362,13 @@ type IsError<T> = T extends Error
 /** What a driver answers to `execute`, or to a write without `returning`. On postgres.js it is an array. */
 export type DriverAnswer =
   | { readonly rows: unknown; readonly fields: readonly { readonly dataTypeID: number }[] }
-  | Readonly<Record<"rows" | "columns" | "command" | "rowCount", unknown>>
+  // Not a `Record`: the compiler would compare only the type arguments, and match `Record<string, number>`.
+  | {
+      readonly rows: unknown;
+      readonly columns: unknown;
+      readonly command: unknown;
+      readonly rowCount: unknown;
+    }
   | (readonly unknown[] & { readonly statement: unknown; readonly columns: unknown });
 
 /** What `step.commit` gives back: what its function returns, unless that is a driver's answer or a list of them. */
