@@ -33,12 +33,23 @@ export interface Output<Chunk = unknown> {
   readonly write: (chunk: Chunk) => void;
   /**
    * Appends each chunk of an async iterable or a web stream, or the text of the AI SDK's `streamText`. Pass its result
-   * itself: its `textStream` hides the model's errors.
+   * itself or a UI message stream: its `textStream` hides the model's errors.
    *
+   * A UI message stream omits the provider's own finish reason, so the reason `"other"` always counts as cut off there.
+   * If your provider ends complete replies that way, create the stream with `sendFinish: false`.
+   *
+   * @throws if the model errors or its reply is cut off. A tool error or the token limit is no failure.
    * @throws what the source or `write` throws, or the reason of `signal` once that aborts. The source is closed then.
    */
   readonly pipe: (
-    source: AsyncIterable<Chunk> | ChunkStream<Chunk> | ModelReply<Chunk>,
+    source:
+      | AsyncIterable<Chunk>
+      | ChunkStream<Chunk>
+      | ModelReply<Chunk>
+      | {
+          readonly stream: ModelReply<Chunk>["fullStream"];
+          readonly textStream: AsyncIterable<Chunk>;
+        },
   ) => Promise<void>;
 }
 

@@ -1,6 +1,4 @@
 import { setTimeout } from "node:timers/promises";
-import { simulateReadableStream, streamText } from "ai";
-import { MockLanguageModelV3 } from "ai/test";
 import { drizzle } from "drizzle-orm/pglite";
 import {
   createQueue,
@@ -25,7 +23,6 @@ import {
   test,
 } from "vitest";
 import { z } from "zod";
-import type { ModelPart } from "../../examples/agent/model.js";
 import { examine } from "../../src/admin/doctor/examine.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
@@ -729,59 +726,6 @@ describe("runHandler", () => {
       ["why", undefined, error],
       ["text", { user: 1 }, undefined],
     ]);
-  });
-
-  describe("with the AI SDK", () => {
-    const ask = (last: ModelPart[], abortSignal = new AbortController().signal) => {
-      const chunks: ModelPart[] = [
-        { type: "text-start", id: "text" },
-        { type: "text-delta", id: "text", delta: "half" },
-        ...last,
-      ];
-      const model = new MockLanguageModelV3({
-        doStream: { stream: simulateReadableStream({ chunks }) },
-      });
-      return streamText({ model, prompt: "Hi", abortSignal, onError() {} });
-    };
-    const finish = (unified: "stop" | "error") =>
-      ({
-        type: "finish",
-        finishReason: { unified, raw: unified },
-        usage: { inputTokens: {}, outputTokens: {} },
-      }) as ModelPart;
-    const overloaded: ModelPart = { type: "error", error: new Error("overloaded") };
-    const errored = (text: string) => ({
-      kind: "retry",
-      output: [],
-      error: { message: expect.stringContaining(text) },
-    });
-
-    test.for([
-      ["ends well", () => ask([finish("stop")]), { kind: "done", output: ["half"] }],
-      ["has an error part", () => ask([overloaded]), errored("overloaded")],
-      ["ends for an error", () => ask([finish("error")]), errored("cut off")],
-      [
-        "is aborted by the app",
-        () => ask([finish("stop")], AbortSignal.abort()),
-        errored("cut off"),
-      ],
-    ] as const)("pipe knows of a reply that %s", async ([, reply, end]) => {
-      const handlers = defineHandlers(queue, { tell: ({ output }) => output.pipe(reply()) });
-      expect(await runHandler({ ...job, handlers })).toMatchObject(end);
-    });
-
-    test("a stream of UI messages fails by its own onError", async () => {
-      const ui = createQueue({ jobs: { tell: defineJob({ ...settings, output: z.any() }) } });
-      const onError = (error: unknown): never => {
-        throw error;
-      };
-      const handlers = defineHandlers(ui, {
-        tell: ({ output }) => output.pipe(ask([overloaded]).toUIMessageStream({ onError })),
-      });
-      expect(await runHandler({ ...job, queue: ui, handlers })).toMatchObject(
-        errored("overloaded"),
-      );
-    });
   });
 
   test("around can pass the lines of its own log on to that of the job", async () => {

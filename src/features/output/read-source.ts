@@ -1,39 +1,26 @@
 /** Reads what a handler gives to `output.pipe`. */
 import { invalidOption } from "../../base/options.js";
-import type { ChunkStream, ModelReply, Output } from "../../define/output.js";
+import type { ChunkStream, Output } from "../../define/output.js";
+import { checkChunks, textOf } from "./model-stream.js";
 
 type Source = Parameters<Output["pipe"]>[0];
 
-/** A part of a model's reply. `streamObject` has its text in `textDelta`. */
-interface Part {
-  readonly type: string;
-  readonly text?: string;
-  readonly textDelta?: string;
-  readonly error?: unknown;
-  readonly reason?: string;
-  readonly finishReason?: string;
+/** The parts of an AI SDK result, or undefined for any other source. Each read of these getters tees the stream. */
+function partsOf(source: Source): AsyncIterable<unknown> | undefined {
+  const result: { fullStream?: AsyncIterable<unknown>; stream?: AsyncIterable<unknown> } =
+    Object(source);
+  return result.fullStream ?? ("textStream" in result ? result.stream : undefined);
 }
-
-const isReply = (source: Source): source is ModelReply<unknown> => "fullStream" in Object(source);
 
 /**
  * Gives the chunks of a source, and closes it if they are not read to the end.
  *
  * @throws the reason of `signal` as soon as that aborts, also if the source is silent or ends quietly for it.
  */
-export const chunksOf = (source: Source, signal: AbortSignal): AsyncIterable<unknown> =>
-  isReply(source) ? textOf(read(source.fullStream, signal)) : read(source, signal);
-
-/** The AI SDK tells of an error or an abort by a part, and then ends its streams as if all were well. */
-async function* textOf(parts: AsyncIterable<unknown>): AsyncGenerator {
-  for await (const part of parts as AsyncIterable<Part>) {
-    if (part.type === "error") throw part.error;
-    if (part.type === "abort" || part.finishReason === "error")
-      throw new Error(
-        `The model's reply was cut off: ${part.reason ?? part.finishReason ?? "abort"}`,
-      );
-    if (part.type === "text-delta") yield part.text ?? part.textDelta;
-  }
+export function chunksOf(source: Source, signal: AbortSignal): AsyncIterable<unknown> {
+  const parts = partsOf(source);
+  if (parts === undefined) return checkChunks(read(source, signal));
+  return textOf(read(parts, signal), source);
 }
 
 /** The reader of a stream, or an iterator in that shape. */
