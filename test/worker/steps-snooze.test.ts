@@ -89,11 +89,15 @@ describe.each(["step", "step.commit"])("SnoozeJob in a %s without options", (kin
   test("runs no step in catch or finally, and uses no attempt", async () => {
     const call = limited();
     const seen: string[] = [];
-    await using _worker = await app.start(({ step }) =>
-      take(step, "call", call)
-        .catch(() => step("fallback", () => seen.push("fallback")))
-        .finally(() => step("delete", () => seen.push("delete"))),
-    );
+    await using _worker = await app.start(async ({ step }) => {
+      try {
+        return await take(step, "call", call);
+      } catch {
+        return await step("fallback", () => seen.push("fallback"));
+      } finally {
+        await step("delete", () => seen.push("delete"));
+      }
+    });
     const id = await app.add();
     expect(await app.room.spy.next("job.snoozed")).toMatchObject({ delayMs: HOUR_MS });
     expect([seen, await app.room.job(id)]).toMatchObject([[], { status: "queued", attempts: 0 }]);

@@ -26,7 +26,7 @@ import type { NewStep } from "./sql.js";
 import type { StoredFailure } from "./step-errors.js";
 import type { Interest } from "./step-promises.js";
 import { idOf } from "./step-rules.js";
-import type { Snooze, StepRun } from "./step-run.js";
+import type { StepRun } from "./step-run.js";
 import { createStepSignal, noteSignalUse, refuseIfCutShort } from "./watched-signal.js";
 
 /** A step with a function: `step` or `step.commit`. */
@@ -135,21 +135,23 @@ export function callStep(
       if (errorKind(error) !== "SnoozeJob") return failed(error, startedAtMs, attempt, tries);
       // The handler has finished without this step, so there is nothing to resume.
       if (interest.isOutrun) return failed(error, startedAtMs, attempt, undefined);
-      const outcome = outcomeOf(error, held);
-      const canPause = tries !== undefined || interest.isRaced;
-      if (canPause && outcome.kind === "snooze") return snooze(error, outcome);
-      // A step without options must settle, or a limiter around it would never be released.
-      // An invalid `holds` also ends the run, as an error of the attempt.
-      run.breakOff(error);
-      throw error;
+      return snooze(error, tries !== undefined || interest.isRaced);
     }
   };
 
   /**
    * Pauses the step without using a try. If the function has nothing else to do, the job's own due time is the pause.
    * Otherwise the pause is stored, so that another wait cannot resume the step early, and so that it can lose a race.
+   *
+   * @param canPause If false, the step rethrows and ends the run, so that a limiter around it is released.
    */
-  const snooze = async (error: unknown, outcome: Snooze): Promise<undefined> => {
+  const snooze = async (error: unknown, canPause: boolean): Promise<undefined> => {
+    const outcome = outcomeOf(error, held);
+    // An invalid `holds` makes the outcome an error of the attempt.
+    if (!canPause || outcome.kind !== "snooze") {
+      run.breakOff(error);
+      throw error;
+    }
     const { attempts = 0, tries } = lastPause() ?? {};
     run.snoozes.set(pauseId, outcome);
     if (run.work.size > 1 || waits.hasOpen() || interest.isLost)

@@ -39,7 +39,7 @@ export interface NamedStep {
 /** Tells what an error means for an attempt. */
 type Judge = (error: unknown) => Outcome | Promise<Outcome>;
 
-export type Snooze = Extract<Outcome, { readonly kind: "snooze" }>;
+type Snooze = Extract<Outcome, { readonly kind: "snooze" }>;
 
 type HandlerEnd = "returned" | "threw";
 
