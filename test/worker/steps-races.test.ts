@@ -3,7 +3,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import { createAdmin } from "drizzle-queue/admin";
 import { runHandler } from "drizzle-queue/testing";
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { waitUntil } from "../support/wait-until.js";
 import { type Flow, queue, useFlows } from "./flow.js";
 import { createGate } from "./room.js";
@@ -263,6 +263,16 @@ describe("the next step knows", () => {
     expect(
       await run(untilStopped(({ step }) => step.waitFor("approved", "ada"), app.approve)),
     ).toBe(3);
+  });
+
+  test("of a message, even if a poll is due while the step is being recorded", async () => {
+    await app.room.rows(`
+      create function slow_write() returns trigger language plpgsql as 'begin perform pg_sleep(0.3); return new; end';
+      create trigger slow_write before insert on queue_steps
+        for each row when (new.name = 'step 3') execute function slow_write()`);
+    onTestFinished(async () => void (await app.room.rows("drop function slow_write cascade")));
+    const flow = untilStopped(({ step }) => step.waitFor("approved", "ada"), app.approve);
+    expect(await run(flow)).toBe(3);
   });
 
   test("of a child's end", async () => {

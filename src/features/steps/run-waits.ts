@@ -1,6 +1,7 @@
 /** The sleeps and other waits of one run: which are open, and when the handler is given their ends. */
 import { inBackground, monotonicMs } from "../../base/time.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
+import { POSITIONS_OF_LOOK } from "./end-waits-sql.js";
 import type { EndedStep, StoredWait } from "./load-sql.js";
 import type { NewStep, RacedWait, WrittenStep } from "./sql.js";
 import type { Interest, RunWork, ValueOrder } from "./step-promises.js";
@@ -262,8 +263,8 @@ export class RunWaits {
   }
 
   /** After an error, the next run looks again. */
-  #lookAsWork(): void {
-    void this.#work.add(() => this.look().catch(() => this.stop()));
+  #lookAsWork(position?: number): void {
+    void this.#work.add(() => this.look(position).catch(() => this.stop()));
   }
 
   #lookBeside(): void {
@@ -273,12 +274,18 @@ export class RunWaits {
   /** A wait also ends beside a long step, so that it can win a race against it. */
   #checkDue(): void {
     if (this.#held.abortReason !== undefined) this.stop();
-    else if (!this.isLooking && (this.dueMs <= monotonicMs() || this.#isPollDue()))
-      this.#lookBeside();
+    else if (this.#isPollDue()) this.#lookAsWork(this.#order.reserve(POSITIONS_OF_LOOK));
+    else if (!this.isLooking && this.dueMs <= monotonicMs()) this.#lookBeside();
   }
 
-  /** Waking a job does not reach its running handler, so a run polls for messages and children. */
+  /**
+   * Waking a job does not reach its running handler, so a run polls for messages and children.
+   *
+   * A message that arrives during a step must be delivered before that step's value. So a poll
+   * reserves its positions at once, and is skipped while a step is being recorded.
+   */
   #isPollDue(): boolean {
+    if (this.#order.isWriting || this.#held.commit !== "none") return false;
     const nextCheckMs = monotonicMs() + DUE_CHECK_MS;
     const isDue = nextCheckMs > this.#polledAtMs + this.#options.pollIntervalMs;
     return isDue && this.#held.stepsAtWork > 0 && this.hasOpen();

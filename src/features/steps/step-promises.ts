@@ -214,6 +214,10 @@ export class ValueOrder {
   #reserved = 0;
   #passed = 0;
 
+  get isWriting(): boolean {
+    return this.#beingWritten.size > 0;
+  }
+
   /** All that ends in this run comes behind this position, the last one of earlier runs. */
   beginAfter(position: number): void {
     this.#passed = position;
