@@ -1,43 +1,50 @@
 /**
- * Runs the rooms that need a database on every PostgreSQL major, on the oldest and the newest Node,
- * on the oldest postgres.js, and on the own driver of drizzle-orm 1.0.
+ * Runs the database tests on other versions of PostgreSQL, Node, postgres.js and drizzle-orm. Node and
+ * PostgreSQL come from conda-forge if micromamba is installed and has the version, otherwise from npm.
  *
- * `npm run test:matrix` runs all; `npm run test:matrix -- postgres-14 node-24 --project slow/guarantees`
- * runs two places of the matrix and hands the rest to vitest.
+ * `npm run test:matrix` runs every row. `npm run test:matrix -- postgres-14 node-26 --project unit`
+ * runs two rows, and passes the other arguments to vitest.
  */
 import { spawnSync } from "node:child_process";
-import { join } from "node:path";
+import { delimiter, dirname, join } from "node:path";
 import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
+import { isReachableByOthers, unprivilegedUser } from "../examples/support/postgres-binaries.js";
+import { installFromCondaForge } from "../test/support/matrix/conda-forge.js";
 import { installFixture } from "../test/support/matrix/install-fixture.js";
 import { POSTGRES_MAJORS } from "../test/support/postgres-server.js";
 
-interface Place {
+interface Row {
   readonly name: string;
-  /** The Node that runs vitest and all that the tests start. */
-  readonly node: () => string;
-  readonly env: () => Readonly<Record<string, string>>;
-  /** Only tests with this in their name run here. @default all */
+  /** Installs the Node that runs the tests, and returns its path. @default the current one */
+  readonly node?: () => string;
+  readonly env?: () => Readonly<Record<string, string>>;
+  /** Runs only the tests with this in their name. @default all */
   readonly only?: string;
 }
 
 const projectFolder = fileURLToPath(new URL("..", import.meta.url));
 
-const places: readonly Place[] = [
+const NODE_SPECS = {
+  "node-20.19": "nodejs=20.19",
+  "node-22": "nodejs=22",
+  // `AbortSignal.any` behaves differently in 24.24 than in early releases of 24.
+  "node-24": "nodejs>=24.24,<25",
+  "node-26": "nodejs=26",
+};
+
+const rows: readonly Row[] = [
   ...POSTGRES_MAJORS.map((major) => ({
     name: `postgres-${major}`,
-    node: () => process.execPath,
-    env: () => ({ PG_MAJOR: String(major) }),
+    env: () => withPostgres(major),
   })),
-  ...["node-20.19", "node-24"].map((name) => ({
+  ...Object.entries(NODE_SPECS).map(([name, spec]) => ({
     name,
-    node: () => nodeOf(name),
-    env: () => ({}),
+    node: () => join(installFromCondaForge(spec) ?? installNodeFromNpm(name), "node"),
   })),
-  { name: "postgres-js-3.4", node: () => process.execPath, env: withOldestPostgresJs },
+  { name: "postgres-js-3.4", env: withOldestPostgresJs },
   {
     name: "drizzle-1.0",
-    node: () => process.execPath,
     env: () => ({
       DRIZZLE_ORM: join(
         installFixture("test/support/matrix/drizzle-v1"),
@@ -48,21 +55,29 @@ const places: readonly Place[] = [
   },
 ];
 
-const databaseRooms = [
+const DEFAULT_PROJECTS = [
   "database",
+  "slow/features",
   "slow/drivers",
   "slow/connections",
   "slow/guarantees",
   "slow/migrations",
 ];
 
-/** The Node that npm carries; the fixtures name that of Linux on x64. */
-function nodeOf(place: string): string {
+/** Returns the `bin` folder. The fixtures name the package for Linux on x64. */
+function installNodeFromNpm(fixture: string): string {
   const name = `node-${process.platform}-${process.arch}`;
-  return join(installFixture(`test/support/matrix/${place}`), "node_modules", name, "bin/node");
+  return join(installFixture(`test/support/matrix/${fixture}`), "node_modules", name, "bin");
 }
 
-/** Has every process of the run import the oldest postgres.js in place of the installed one. */
+function withPostgres(major: number): Record<string, string> {
+  // Under root the server runs as another user, and only npm's build can be copied within its reach.
+  const canRunInPlace = unprivilegedUser().uid === undefined || isReachableByOthers(projectFolder);
+  const bin = canRunInPlace ? installFromCondaForge(`postgresql=${major}`) : undefined;
+  return { PG_MAJOR: String(major), ...(bin === undefined ? {} : { TEST_POSTGRES_BIN: bin }) };
+}
+
+/** Makes every process of the run import the oldest postgres.js instead of the installed one. */
 function withOldestPostgresJs(): Record<string, string> {
   const folder = installFixture("test/support/matrix/postgres-js-3.4");
   const preload = new URL("../test/support/matrix/replace-postgres-js.js", import.meta.url);
@@ -72,27 +87,30 @@ function withOldestPostgresJs(): Record<string, string> {
   };
 }
 
-/** Runs vitest in one place of the matrix and says whether all was well. */
-function runIn(place: Place, vitestArgs: readonly string[]): boolean {
-  console.log(`\n== ${place.name} ==`);
+/** Runs vitest for one row, and returns whether it passed. */
+function runRow(row: Row, vitestArgs: readonly string[]): boolean {
+  const node = row.node?.() ?? process.execPath;
+  const version = spawnSync(node, ["--version"], { encoding: "utf8" }).stdout.trim();
+  console.log(`\n== ${row.name}, on Node ${version} ==`);
   const vitest = join(projectFolder, "node_modules/vitest/vitest.mjs");
-  const only = place.only === undefined ? [] : ["-t", place.only];
-  const run = spawnSync(place.node(), [vitest, "run", ...only, ...vitestArgs], {
+  const only = row.only === undefined ? [] : ["-t", row.only];
+  const PATH = [dirname(node), process.env["PATH"]].join(delimiter);
+  const run = spawnSync(node, [vitest, "run", ...only, ...vitestArgs], {
     cwd: projectFolder,
     stdio: "inherit",
-    env: { ...process.env, ...place.env() },
+    env: { ...process.env, PATH, ...row.env?.() },
   });
   return run.status === 0;
 }
 
-const given = process.argv.slice(2);
-const chosen = places.filter(({ name }) => given.includes(name));
-const others = given.filter((argument) => !places.some(({ name }) => name === argument));
-const vitestArgs = others.some((argument) => argument.startsWith("--project"))
-  ? others
-  : [...databaseRooms.flatMap((room) => ["--project", room]), ...others];
+const args = process.argv.slice(2);
+const chosen = rows.filter(({ name }) => args.includes(name));
+const otherArgs = args.filter((arg) => !rows.some(({ name }) => name === arg));
+const vitestArgs = otherArgs.some((arg) => arg.startsWith("--project"))
+  ? otherArgs
+  : [...DEFAULT_PROJECTS.flatMap((project) => ["--project", project]), ...otherArgs];
 
-const failed = (chosen.length > 0 ? chosen : places).filter((place) => !runIn(place, vitestArgs));
+const failed = (chosen.length > 0 ? chosen : rows).filter((row) => !runRow(row, vitestArgs));
 if (failed.length > 0) {
   console.error(`\nFailed on: ${failed.map(({ name }) => name).join(", ")}.`);
   process.exitCode = 1;

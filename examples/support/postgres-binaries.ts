@@ -99,7 +99,7 @@ function program(folder: string, name: string): string {
   return path;
 }
 
-function isReachableByOthers(path: string): boolean {
+export function isReachableByOthers(path: string): boolean {
   for (let folder = path; ; folder = dirname(folder)) {
     if ((statSync(folder).mode & 0o001) === 0) return false;
     if (folder === dirname(folder)) return true;

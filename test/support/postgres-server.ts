@@ -17,18 +17,16 @@ const INSTALLED_MAJOR = 18;
 /** One of the majors that the project is tested on. */
 export type PostgresMajor = (typeof POSTGRES_MAJORS)[number];
 
-/** What a test may ask of a server of its own. */
-export interface TestServerOptions extends Pick<PostgresServerOptions, "settings"> {
-  /** The environment variable PG_MAJOR by default, else the one that is installed. */
-  readonly major?: PostgresMajor;
-}
-
-/** Starts a server that belongs to one test, to be restarted or crashed at will. */
-export async function startPostgresServer(
-  options: TestServerOptions = {},
-): Promise<PostgresServer> {
-  const major = options.major ?? majorFromEnvironment();
-  const settings = options.settings ?? {};
+/**
+ * Starts a server that a test may restart or crash. It runs the binaries in TEST_POSTGRES_BIN if that
+ * is set, otherwise npm's build of PG_MAJOR.
+ */
+export async function startPostgresServer({
+  settings = {},
+}: Pick<PostgresServerOptions, "settings"> = {}): Promise<PostgresServer> {
+  const programs = process.env["TEST_POSTGRES_BIN"];
+  if (programs !== undefined) return startServer({ settings, programs });
+  const major = majorFromEnvironment();
   if (major === INSTALLED_MAJOR) return startServer({ settings });
   return startServer({
     settings,

@@ -6,7 +6,7 @@ import process from "node:process";
 import { fileURLToPath } from "node:url";
 
 const projectFolder = fileURLToPath(new URL("../../..", import.meta.url));
-const cacheFolder = join(projectFolder, "node_modules/.cache/drizzle-queue");
+export const cacheFolder: string = join(projectFolder, "node_modules/.cache/drizzle-queue");
 
 /**
  * Installs the package.json of a fixture with npm, once: a later call, also of
