@@ -135,7 +135,7 @@ export function callStep(
       if (errorKind(error) !== "SnoozeJob") return failed(error, startedAtMs, attempt, tries);
       // The handler has finished without this step, so there is nothing to resume.
       if (interest.isOutrun) return failed(error, startedAtMs, attempt, undefined);
-      return snooze(error, tries !== undefined || interest.isRaced);
+      return snooze(error);
     }
   };
 
@@ -143,9 +143,10 @@ export function callStep(
    * Pauses the step without using a try. If the function has nothing else to do, the job's own due time is the pause.
    * Otherwise the pause is stored, so that another wait cannot resume the step early, and so that it can lose a race.
    *
-   * @param canPause If false, the step rethrows and ends the run, so that a limiter around it is released.
+   * Outside of a race, a step without options rethrows and ends the run instead, so that a limiter around it is released.
    */
-  const snooze = async (error: unknown, canPause: boolean): Promise<undefined> => {
+  const snooze = async (error: unknown): Promise<undefined> => {
+    const canPause = options !== undefined || interest.isRaced;
     const outcome = outcomeOf(error, held);
     // An invalid `holds` makes the outcome an error of the attempt.
     if (!canPause || outcome.kind !== "snooze") {
