@@ -26,13 +26,16 @@ import type { ByTags } from "./tag-lookup.js";
  *
  * `N` is the names of the jobs, and `T` the tags by which they can be found. The functions that take tags are
  * declared as methods, so that every admin fits the plain type `Admin`.
+ *
+ * A plain id matches a job of any tenant. If the queue has a context or a tag `tenant`, `Ref` is
+ * `ById`: each id may then be given as `{ id, tenant }`, which treats another tenant's job as unknown.
  */
-export interface Admin<N extends string = string, T = TagFilter>
+export interface Admin<N extends string = string, T = TagFilter, Ref = never>
   extends KeyLookup<N, T>,
-    JobChanges<N, T>,
-    FeatureAdmin<T> {
+    JobChanges<N, T, Ref>,
+    FeatureAdmin<T, Ref> {
   /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
-  readonly getJob: (db: PgExecutor, id: number) => Promise<StoredJobDetails | undefined>;
+  readonly getJob: (db: PgExecutor, id: number | Ref) => Promise<StoredJobDetails | undefined>;
 
   /**
    * Explains why a job runs, waits or has ended. Gives all reasons, the most important first.
@@ -44,7 +47,10 @@ export interface Admin<N extends string = string, T = TagFilter>
    * const reasons = await admin.explainJob(db, jobId);
    * console.log(reasons?.map(({ text }) => text).join(" "));
    */
-  readonly explainJob: (db: PgExecutor, id: number) => Promise<readonly JobReason[] | undefined>;
+  readonly explainJob: (
+    db: PgExecutor,
+    id: number | Ref,
+  ) => Promise<readonly JobReason[] | undefined>;
 
   /**
    * Groups failed jobs by their error. Errors are alike if they differ only in words with a digit, a
@@ -170,7 +176,7 @@ export interface Admin<N extends string = string, T = TagFilter>
  * The functions of `Admin` that change jobs. Those for one job take its id, or its name and
  * idempotency key. Those for many take ids, tags, or a queue and an ordering key.
  */
-export interface JobChanges<N extends string, T> {
+export interface JobChanges<N extends string, T, Ref = never> {
   /**
    * Cancels a job that waits, or asks its worker to end a job that runs.
    *
@@ -197,7 +203,7 @@ export interface JobChanges<N extends string, T> {
    */
   readonly cancel: (
     db: PgExecutor,
-    job: number | (ByIdempotencyKey & NamedFilter<N>),
+    job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
   ) => Promise<CancelAnswer>;
 
   /**
@@ -213,7 +219,7 @@ export interface JobChanges<N extends string, T> {
    */
   cancelMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+    jobs: readonly (number | Ref)[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
   ): Promise<readonly JobAnswer<CancelAnswer>[]>;
 
   /**
@@ -257,7 +263,7 @@ export interface JobChanges<N extends string, T> {
    */
   readonly requeue: (
     db: PgExecutor,
-    job: number | (ByIdempotencyKey & NamedFilter<N>),
+    job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
     options?: RequeueOptions,
   ) => Promise<RequeueAnswer>;
 
@@ -280,7 +286,7 @@ export interface JobChanges<N extends string, T> {
    */
   requeueMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+    jobs: readonly (number | Ref)[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
     options?: RequeueOptions,
   ): Promise<readonly JobAnswer<RequeueAnswer>[]>;
 
@@ -294,7 +300,7 @@ export interface JobChanges<N extends string, T> {
    */
   readonly runNow: (
     db: PgExecutor,
-    job: number | (ByIdempotencyKey & NamedFilter<N>),
+    job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
   ) => Promise<RunNowAnswer>;
 
   /**
@@ -303,7 +309,7 @@ export interface JobChanges<N extends string, T> {
    */
   runNowMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+    jobs: readonly (number | Ref)[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
   ): Promise<readonly JobAnswer<RunNowAnswer>[]>;
 
   /**
@@ -316,12 +322,12 @@ export interface JobChanges<N extends string, T> {
    */
   readonly skip: (
     db: PgExecutor,
-    job: number | (ByIdempotencyKey & NamedFilter<N>),
+    job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
   ) => Promise<SkipAnswer>;
 
   /** Skips any number of jobs, the failed job that holds an ordering key, or all such jobs with some tags. */
   skipMany(
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
+    jobs: readonly (number | Ref)[] | ByOrderingKey | (ByTags<T> & NamedFilter<N>),
   ): Promise<readonly JobAnswer<SkipAnswer>[]>;
 }

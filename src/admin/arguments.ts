@@ -64,12 +64,6 @@ export function checkId(option: string, id: unknown): void {
   checkInteger(option, id, 1, Number.MAX_SAFE_INTEGER);
 }
 
-/** @throws {QueueError} `INVALID_OPTION` when one of them is not the id of a job. */
-export function checkIds(option: string, ids: readonly unknown[]): void {
-  if (!Array.isArray(ids)) throw invalidOption(option, "an array of ids", ids);
-  for (const [index, id] of ids.entries()) checkId(`${option}[${index}]`, id);
-}
-
 /** Says whose key is meant. */
 export interface OfTenant {
   /**

@@ -8,13 +8,12 @@ import {
   type ByOrderingKey,
   byIdempotencyKey,
   byOrderingKey,
-  checkId,
-  checkIds,
   executorOf,
   isByKey,
   type KeyRequest,
   USUAL_STATES,
 } from "./arguments.js";
+import { type ById, checkRef, checkRefs, isScoped, type JobRef, scopeIds } from "./job-tenants.js";
 import { findIds } from "./key-lookup.js";
 import type { ChangeAnswer, JobChange, Remark } from "./sql/change-jobs.js";
 import { findKeyMates } from "./sql/change-jobs.js";
@@ -28,11 +27,11 @@ export interface JobAnswer<A> extends Remark<A> {
 
 /** The two functions of a change: for one job, and for any number. */
 interface Changes<A> {
-  readonly one: (db: PgExecutor, job: number | ByIdempotencyKey) => Promise<A>;
+  readonly one: (db: PgExecutor, job: number | ById | ByIdempotencyKey) => Promise<A>;
   /** Answers in the order of the ids. */
   readonly many: (
     db: PgExecutor,
-    jobs: readonly number[] | ByOrderingKey | ByTags,
+    jobs: readonly (number | ById)[] | ByOrderingKey | ByTags,
   ) => Promise<readonly JobAnswer<A>[]>;
 }
 
@@ -63,6 +62,23 @@ export function changesOf<A>(
     const { ids, transaction } = await findIds(call.executor, tables, key, call.isInTransaction);
     return changeJobs(change, { ...call, transaction }, ids);
   };
+  const changeByIds = async (
+    call: Call,
+    refs: readonly JobRef[],
+  ): Promise<readonly JobAnswer<A | "busy">[]> => {
+    const given = refs.map(({ id }) => id);
+    // No await before the first statement: see `changeJobs`.
+    if (!refs.some(isScoped)) return changeJobs(change, call, given);
+    const { executor, isInTransaction } = call;
+    const { ids, transaction } = await scopeIds(
+      executor,
+      { tables, jobContext },
+      refs,
+      isInTransaction,
+    );
+    const results = await changeJobs(change, { ...call, transaction }, ids);
+    return results.map((result, index) => ({ ...result, id: given[index] ?? result.id }));
+  };
   return {
     async one(db, job) {
       if (isByKey(job)) {
@@ -70,8 +86,8 @@ export function changesOf<A>(
         const [found] = await changeByKey(callOf(who, db), key);
         return found?.answer ?? "missing";
       }
-      checkId(`${who}(): id`, job);
-      const [first] = await changeJobs(change, callOf(who, db), [job]);
+      const ref = checkRef(`${who}(): id`, job);
+      const [first] = await changeByIds(callOf(who, db), [ref]);
       if (first === undefined) throw new TypeError("A statement gave no answer for its job.");
       return first.answer;
     },
@@ -94,8 +110,8 @@ export function changesOf<A>(
         );
         return changeByKey(callOf(`${who}Many`, db), key);
       }
-      checkIds(`${who}Many(): ids`, jobs);
-      return changeJobs(change, callOf(`${who}Many`, db), jobs);
+      const refs = checkRefs(`${who}Many(): ids`, jobs);
+      return changeByIds(callOf(`${who}Many`, db), refs);
     },
   };
 }

@@ -11,7 +11,7 @@ import { allNamesOf } from "../define/earlier-names.js";
 import type { JobContext } from "../define/job-context.js";
 import type { TagFilter } from "../define/job-definition.js";
 import type { Admin } from "./admin.js";
-import { type AnyJobs, checkId, executorOf } from "./arguments.js";
+import { type AnyJobs, executorOf } from "./arguments.js";
 import { changesOf } from "./change-jobs.js";
 import { featureAdmin } from "./features.js";
 import {
@@ -21,6 +21,7 @@ import {
   TAGS_ELSEWHERE,
   writeCursor,
 } from "./job-pages.js";
+import { type ById, scopeId } from "./job-tenants.js";
 import { keyLookup } from "./key-lookup.js";
 import { explainJob } from "./report/explain-job.js";
 import { modeOf, requeueJobs, requeueReasons } from "./requeue/requeue.js";
@@ -35,6 +36,8 @@ import { byTags, countTaggedJobs, findTaggedIds, isByTags } from "./tag-lookup.j
 
 /** The names of tags. In a queue with a context `C`, each job of a tenant has the tag `tenant`. */
 type WithTenant<T extends string, C> = unknown extends C ? T : T | "tenant";
+
+type TagNames<M extends AnyJobs, C> = WithTenant<NonNullable<M[keyof M]["~tagNames"]>, C>;
 
 const QUEUE_ITSELF = new Map([["jobs", "Pass the queue by its name: createAdmin({ queue })."]]);
 
@@ -59,7 +62,11 @@ export function createAdmin<const M extends AnyJobs, C = unknown>(options: {
     readonly tables: TableNames;
     readonly jobContext?: JobContext<C> | undefined;
   };
-}): Admin<keyof M & string, TagFilter<WithTenant<NonNullable<M[keyof M]["~tagNames"]>, C>>> {
+}): Admin<
+  keyof M & string,
+  TagFilter<TagNames<M, C>>,
+  "tenant" extends TagNames<M, C> ? ById : never
+> {
   refuseUnknownOptions("createAdmin()", options, ["queue"], QUEUE_ITSELF);
   const { queue } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))
@@ -72,13 +79,13 @@ export function createAdmin<const M extends AnyJobs, C = unknown>(options: {
   const cancel = changesOf(queue, "cancel", cancelJobs);
   const skip = changesOf(queue, "skip", skipJobs);
   const runNow = changesOf(queue, "runNow", runJobsNow);
-  return Object.freeze<Admin>({
-    async getJob(db, id) {
-      checkId("getJob(): id", id);
+  return Object.freeze<Admin<string, TagFilter, ById>>({
+    async getJob(db, job) {
+      const id = await scopeId("getJob", db, queue, job);
       return getJob(executorOf("getJob", db), tables, id);
     },
-    async explainJob(db, id) {
-      checkId("explainJob(): id", id);
+    async explainJob(db, job) {
+      const id = await scopeId("explainJob", db, queue, job);
       const executor = executorOf("explainJob", db);
       const found = await jobCircumstances(executor, tables, id);
       return found && explainJob(found, await requeueReasons(executor, tables, found));

@@ -16,19 +16,20 @@ import {
 import { type StepsAdmin, stepsAdmin } from "../features/steps/operate.js";
 import type { AdminQueue } from "./arguments.js";
 import type { Check } from "./doctor/finding.js";
+import type { ById } from "./job-tenants.js";
 
 /** The functions of `Admin` that belong to a feature. */
-export interface FeatureAdmin<T = TagFilter>
+export interface FeatureAdmin<T = TagFilter, Ref = never>
   extends ActivityAdmin,
     BacklogAdmin,
     JournalAdmin<T>,
     LimitsAdmin,
     OrderingAdmin,
-    OutputAdmin,
+    OutputAdmin<Ref>,
     SchedulesAdmin,
-    StepsAdmin {}
+    StepsAdmin<Ref> {}
 
-export const featureAdmin = (queue: AdminQueue): FeatureAdmin => ({
+export const featureAdmin = (queue: AdminQueue): FeatureAdmin<TagFilter, ById> => ({
   ...activityAdmin(queue),
   ...backlogAdmin(queue),
   ...journalAdmin(queue),

@@ -40,6 +40,7 @@ export {
 } from "./check-jobs.js";
 export { createAdmin } from "./create-admin.js";
 export type { FailuresFilter, JobFilter, JobPage, JobSelection, NamedFilter } from "./job-pages.js";
+export type { ById } from "./job-tenants.js";
 export type { FoundPage } from "./key-lookup.js";
 export type { JobReason, JobReasonCode } from "./report/explain-job.js";
 export type { RequeueOptions } from "./requeue/requeue.js";

@@ -1,30 +1,113 @@
-/** Tells whose jobs are. No column has the tenant: only the app's code can find it in a job's context. */
-import type { PgExecutor } from "../db/executor.js";
+/** Finds the tenants of jobs, and scopes calls by `{ id, tenant }`. No column has the tenant. */
+import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
+import type { Executor, PgExecutor } from "../db/executor.js";
 import { integerList, statement } from "../db/statement.js";
 import { tenantIn } from "../define/job-context.js";
-import { type AdminQueue, executorOf } from "./arguments.js";
+import { checkTenant } from "../define/tenant.js";
+import { type AdminQueue, checkId, executorOf } from "./arguments.js";
+import { ownTransaction } from "./sql/change-jobs.js";
+
+/** Names a job of one tenant. Another tenant's job is treated as if it did not exist. */
+export interface ById {
+  readonly id: number;
+  /**
+   * The tenant of the job's context, or else its tag `tenant`. Null matches only a job without a
+   * tenant. Undefined is rejected.
+   */
+  readonly tenant: string | number | null;
+}
+
+type TenantQueue = Pick<AdminQueue, "tables" | "jobContext">;
 
 const READ_CONTEXTS = statement(
   "read_contexts",
-  "select id::text as id, context::text as context from {jobs} where id = any($ids::text::bigint[])",
+  `select id::text as id, context::text as context, tags ->> 'tenant' as tag, ${ownTransaction}
+  from {jobs} where id = any($ids::text::bigint[])`,
 );
 
-/**
- * Gives the tenants of jobs, by their ids. A job without a tenant, or with a context that cannot be read, is left out.
- * If the app has no tenants, it sends nothing.
- */
+/** Reads the tenant of each job that exists, and the id of the caller's transaction if asked to. */
+export async function readTenants(
+  executor: Executor,
+  { tables, jobContext }: TenantQueue,
+  ids: readonly number[],
+  isInTransaction = false,
+): Promise<{ tenants: ReadonlyMap<number, string | null>; transaction: string | null }> {
+  const values = { ids: integerList(ids), in_transaction: isInTransaction };
+  const rows = await executor.run(READ_CONTEXTS(tables, values));
+  const tenants = rows.map(({ id, context, tag }) => {
+    const tenant = jobContext && tenantIn(jobContext, () => JSON.parse(String(context)));
+    return [Number(id), tenant ?? (tag as string | null)] as const;
+  });
+  return {
+    tenants: new Map(tenants),
+    transaction: (rows[0]?.["transaction"] ?? null) as string | null,
+  };
+}
+
+/** Returns the tenants of those jobs that have one. If the app has no tenants, it sends no query. */
 export async function tenantsOfJobs(
   db: PgExecutor,
-  { tables, jobContext }: Pick<AdminQueue, "tables" | "jobContext">,
+  queue: TenantQueue,
   ids: readonly number[],
 ): Promise<ReadonlyMap<number, string>> {
-  if (!jobContext?.tenant || ids.length === 0) return new Map();
-  const read = READ_CONTEXTS(tables, { ids: integerList(ids) });
-  const rows = await executorOf("tenantsOfJobs", db).run(read);
-  return new Map(
-    rows.flatMap(({ id, context }) => {
-      const tenant = tenantIn(jobContext, () => JSON.parse(String(context)));
-      return tenant === null ? [] : [[Number(id), tenant]];
-    }),
-  );
+  if (!queue.jobContext?.tenant || ids.length === 0) return new Map();
+  const { tenants } = await readTenants(executorOf("tenantsOfJobs", db), queue, ids);
+  return new Map([...tenants].flatMap(([id, tenant]) => (tenant === null ? [] : [[id, tenant]])));
+}
+
+/** A validated job id. Without `tenant`, it matches any tenant. */
+export interface JobRef {
+  readonly id: number;
+  readonly tenant?: string | null;
+}
+
+/** @throws {QueueError} `INVALID_OPTION` unless `job` is an id or a {@link ById}. */
+export function checkRef(option: string, job: number | ById): JobRef {
+  if (!isObject(job) || Array.isArray(job)) {
+    checkId(option, job);
+    return { id: job as number };
+  }
+  checkId(option, job.id);
+  refuseUnknownOptions(option, job, ["id", "tenant"]);
+  // A session without a tenant must not get access to all tenants.
+  if (job.tenant === undefined)
+    throw invalidOption(`${option}: tenant`, "a tenant, or null for a job without one", undefined);
+  return { id: job.id, tenant: checkTenant(`${option}: tenant`, job.tenant) };
+}
+
+/** {@link checkRef} for a list. */
+export function checkRefs(option: string, jobs: readonly (number | ById)[]): readonly JobRef[] {
+  if (!Array.isArray(jobs)) throw invalidOption(option, "an array of ids", jobs);
+  return Array.from(jobs, (job, index) => checkRef(`${option}[${index}]`, job));
+}
+
+/** Whether the caller has named a tenant. */
+export const isScoped = ({ tenant }: JobRef): boolean => tenant !== undefined;
+
+/** No job has this id, so each statement treats it as an unknown job. */
+const UNKNOWN_ID = 0;
+
+/** Returns the ids in order, with {@link UNKNOWN_ID} in place of other tenants' jobs. */
+export async function scopeIds(
+  executor: Executor,
+  queue: TenantQueue,
+  refs: readonly JobRef[],
+  isInTransaction = false,
+): Promise<{ ids: readonly number[]; transaction: string | null }> {
+  const ids = refs.map(({ id }) => id);
+  if (!refs.some(isScoped)) return { ids, transaction: null };
+  const { tenants, transaction } = await readTenants(executor, queue, ids, isInTransaction);
+  const isVisible = (ref: JobRef): boolean => !isScoped(ref) || tenants.get(ref.id) === ref.tenant;
+  return { ids: refs.map((ref) => (isVisible(ref) ? ref.id : UNKNOWN_ID)), transaction };
+}
+
+/** Validates and scopes the argument of a method that reads one job. */
+export async function scopeId(
+  who: string,
+  db: PgExecutor,
+  queue: TenantQueue,
+  job: number | ById,
+): Promise<number> {
+  const ref = checkRef(`${who}(): id`, job);
+  return (await scopeIds(executorOf(who, db), queue, [ref])).ids[0] ?? UNKNOWN_ID;
 }

@@ -8,6 +8,7 @@ import {
   storedKeyOf,
   tagsOfFilter,
 } from "../../admin/arguments.js";
+import { readTenants } from "../../admin/job-tenants.js";
 import { utcText } from "../../admin/report/texts.js";
 import {
   checkInteger,
@@ -22,6 +23,7 @@ import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { allNamesOf } from "../../define/earlier-names.js";
 import type { TagFilter } from "../../define/job-definition.js";
+import { checkTenant } from "../../define/tenant.js";
 import { isQueueError, QueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import { instant, instantOrNull } from "../../row/read.js";
@@ -31,7 +33,10 @@ import { newestTagged, tagValues } from "../tags/sql.js";
 
 /** Which entries of the journal to list. */
 export interface JournalFilter extends OfTenant {
-  /** Only the job with this id. @default any job */
+  /**
+   * Only the job with this id. With `tenant`, only if it is that tenant's. The journal table has
+   * no context, so there the tag `tenant` decides. @default any job
+   */
   readonly id?: number | undefined;
   /** Only jobs of this name, or of its `earlierNames`. It may be one that the app does not define any more. @default any name */
   readonly name?: string | undefined;
@@ -83,7 +88,14 @@ export const journalAdmin = ({ tables, ...queue }: AdminQueue): JournalAdmin => 
     const request = checkFilter(filter, queue);
     const executor = executorOf("listJournal", db);
     await requireInstalled(executor, tables, ["read the journal"]);
-    return readJournal(executor, tables, request);
+    const page = await readJournal(executor, tables, request);
+    if (request.id === null || filter.tenant === undefined || request.key !== null) return page;
+    const tenant = checkTenant(`${WHO}: tenant`, filter.tenant);
+    const { tenants } = await readTenants(executor, { tables, ...queue }, [request.id]);
+    const entries = page.entries.filter(
+      ({ id, tags }) => (tags?.["tenant"] ?? tenants.get(id) ?? null) === tenant,
+    );
+    return { ...page, entries };
   },
 });
 
@@ -114,8 +126,8 @@ function checkFilter(filter: TaggedFilter, queue: KeyedQueue): JournalRequest {
 }
 
 function keyOf(filter: JournalFilter, queue: KeyedQueue): string | null {
-  const { name, idempotencyKey, tenant } = filter;
-  if (idempotencyKey === undefined && tenant === undefined) return null;
+  const { id, name, idempotencyKey, tenant } = filter;
+  if (idempotencyKey === undefined && (tenant === undefined || id !== undefined)) return null;
   checkText(`${WHO}: idempotencyKey`, idempotencyKey, MAX_INT32);
   if (name !== undefined) return storedKeyOf(WHO, queue, filter, idempotencyKey as string);
   throw new QueueError(

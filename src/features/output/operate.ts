@@ -1,5 +1,6 @@
 /** What operators read of a job's output and log. */
-import { type AdminQueue, checkId, executorOf } from "../../admin/arguments.js";
+import { type AdminQueue, executorOf } from "../../admin/arguments.js";
+import { type ById, scopeId } from "../../admin/job-tenants.js";
 import { checkInteger, MAX_INT32, refuseUnknownOptions } from "../../base/options.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statement.js";
@@ -31,7 +32,7 @@ export interface StoredOutput {
 }
 
 /** The part of `Admin` that reads output. */
-export interface OutputAdmin {
+export interface OutputAdmin<Ref = never> {
   /**
    * Reads what a job has written to `output` and `log` so far. Both are empty if the table `queueOutput` does not exist,
    * or this role may not read it.
@@ -42,7 +43,7 @@ export interface OutputAdmin {
    */
   readonly readOutput: (
     db: PgExecutor,
-    id: number,
+    id: number | Ref,
     options?: {
       /** How much of each is given, as JSON: the first chunks, and the latest lines. 0 to 2,147,483,647. @default all */
       readonly maxBytes?: number | undefined;
@@ -84,9 +85,9 @@ interface OutputJson {
   readonly logs: readonly string[];
 }
 
-export const outputAdmin = ({ tables }: AdminQueue): OutputAdmin => ({
-  async readOutput(db, id, options = {}) {
-    checkId("readOutput(): id", id);
+export const outputAdmin = ({ tables, jobContext }: AdminQueue): OutputAdmin<ById> => ({
+  async readOutput(db, job, options = {}) {
+    const id = await scopeId("readOutput", db, { tables, jobContext }, job);
     refuseUnknownOptions("readOutput()", options, ["maxBytes"]);
     const { maxBytes = MAX_INT32 } = options;
     checkInteger("readOutput(): maxBytes", maxBytes, 0, MAX_INT32);

@@ -1,6 +1,7 @@
 /** What operators read of steps and children, and the sentences in which they are told. */
 
-import { type AdminQueue, checkId, checkIds, executorOf } from "../../admin/arguments.js";
+import { type AdminQueue, executorOf } from "../../admin/arguments.js";
+import { type ById, checkRefs, scopeId, scopeIds } from "../../admin/job-tenants.js";
 import { timeText } from "../../admin/report/texts.js";
 import {
   checkInteger,
@@ -105,7 +106,7 @@ export interface StoredSteps {
 }
 
 /** The part of `Admin` that reads steps. */
-export interface StepsAdmin {
+export interface StepsAdmin<Ref = never> {
   /**
    * Lists the steps of a job: those that have ended, and those that it waits for. Also tells which
    * job waits for this one.
@@ -119,7 +120,7 @@ export interface StepsAdmin {
    */
   readonly listSteps: (
     db: PgExecutor,
-    id: number,
+    id: number | Ref,
     options?: {
       /** Values that take more bytes in the table are left out: 0 to 2,147,483,647. @default all are read */
       readonly maxValueBytes?: number | undefined;
@@ -137,7 +138,7 @@ export interface StepsAdmin {
    */
   readonly getStepDetails: (
     db: PgExecutor,
-    id: number,
+    id: number | Ref,
     options: {
       /** The names of the steps, as `listSteps` gives them. */
       readonly names: readonly string[];
@@ -155,19 +156,22 @@ export interface StepsAdmin {
    * await admin.cancel(db, jobId);
    * await admin.cancelMany(db, await admin.listOpenChildren(db, [jobId]));
    */
-  readonly listOpenChildren: (db: PgExecutor, ids: readonly number[]) => Promise<readonly number[]>;
+  readonly listOpenChildren: (
+    db: PgExecutor,
+    ids: readonly (number | Ref)[],
+  ) => Promise<readonly number[]>;
 }
 
-export const stepsAdmin = ({ tables }: AdminQueue): StepsAdmin => ({
-  async listSteps(db, id, options = {}) {
-    checkId("listSteps(): id", id);
+export const stepsAdmin = ({ tables, jobContext }: AdminQueue): StepsAdmin<ById> => ({
+  async listSteps(db, job, options = {}) {
+    const id = await scopeId("listSteps", db, { tables, jobContext }, job);
     refuseUnknownOptions("listSteps()", options, ["maxValueBytes"]);
     const { maxValueBytes = MAX_INT32 } = options;
     checkInteger("listSteps(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
     return listSteps(executorOf("listSteps", db), tables, id, { onlyOpen: false, maxValueBytes });
   },
-  async getStepDetails(db, id, options) {
-    checkId("getStepDetails(): id", id);
+  async getStepDetails(db, job, options) {
+    const id = await scopeId("getStepDetails", db, { tables, jobContext }, job);
     refuseUnknownOptions("getStepDetails()", options, ["names", "maxValueBytes"]);
     const { names, maxValueBytes = MAX_INT32 } = options;
     if (!Array.isArray(names) || !names.every((name) => typeof name === "string"))
@@ -175,9 +179,10 @@ export const stepsAdmin = ({ tables }: AdminQueue): StepsAdmin => ({
     checkInteger("getStepDetails(): maxValueBytes", maxValueBytes, 0, MAX_INT32);
     return getStepDetails(executorOf("getStepDetails", db), tables, id, { names, maxValueBytes });
   },
-  async listOpenChildren(db, ids) {
-    checkIds("listOpenChildren(): ids", ids);
+  async listOpenChildren(db, jobs) {
+    const refs = checkRefs("listOpenChildren(): ids", jobs);
     const executor = executorOf("listOpenChildren", db);
+    const { ids } = await scopeIds(executor, { tables, jobContext }, refs);
     const [row] = await executor.run(LIST_OPEN_CHILDREN(tables, { ids: integerList(ids) }));
     return readIntegers(row?.["ids"]);
   },
