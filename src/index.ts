@@ -37,7 +37,7 @@ export {
 } from "./define/backoff.js";
 export { changedShape, type ShapeChange } from "./define/changed-shape.js";
 export { type Combined, combine } from "./define/combine.js";
-export { defineJob, type JobSpec } from "./define/define-job.js";
+export { defineJob, type FollowUpOptions, type JobSpec } from "./define/define-job.js";
 export { defineJobs } from "./define/define-jobs.js";
 export type { ContextOf, ContextOptions, JobContext } from "./define/job-context.js";
 export type {

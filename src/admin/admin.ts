@@ -276,13 +276,14 @@ export interface JobChanges<N extends string, T, Ref = never> {
    *
    * It also skips these jobs:
    *
+   * - A job that missed its `startWithin`, unless a requeued parent needs it.
    * - A job below a parent that is `handled` or `outdated`.
    * - A child that several parents share by its idempotency key, if one of them went on without it.
    * - A parent that needs a child which is `handled` or `gave_up`.
    *
-   * It does not skip a job for having had its `whenFailed` job, since nothing tells an alert from a
-   * replacement. For a fallback, such as an invoice in place of a charge, run the charge by
-   * `step.job`.
+   * A job that has had its `whenFailed` job is skipped only with `compensates: true`, because a
+   * plain follow-up may just send an alert. `{ force: true }` requeues all that `requeue` would, and
+   * debounced jobs that are `unknown`.
    */
   requeueMany(
     db: PgExecutor,

@@ -1,9 +1,13 @@
 /** Carries out the action of a form. */
+
+import { executorOf } from "../admin/arguments.js";
 import type { Admin, JobAnswer, LimitTarget, RequeueOptions } from "../admin/index.js";
+import { followUpWarning } from "../admin/requeue/requeue.js";
 import type { PgExecutor } from "../db/executor.js";
 import { QueueError } from "../errors.js";
 import { encodeResults } from "./layout.js";
-import { linkOf, type PageRequest, type Route, selectionOf } from "./request.js";
+import { linkOf, type Page, type PageRequest, type Route, selectionOf } from "./request.js";
+import { confirmationPage, encodeSkipped } from "./requeue-forms.js";
 
 /** @param key The key of a user schedule, or a limit key. Null in all other forms. */
 type NameChange = (
@@ -13,27 +17,40 @@ type NameChange = (
   key: string | null,
 ) => Promise<readonly string[]>;
 
-/** What a form says beside its jobs. */
-interface Asked {
-  /** Whether it stands on the job's own page, which says what speaks against a requeue. */
-  readonly isNamed: boolean;
-  readonly step: string;
-}
-
 type JobsChange = (
   admin: Admin,
   db: PgExecutor,
   ids: readonly number[],
-  asked: Asked,
 ) => Promise<readonly string[]>;
 
 const answers = (changed: readonly JobAnswer<string>[]): readonly string[] =>
   changed.map(({ answer, despite }) => (despite === undefined ? answer : `despite_${despite}`));
 
-const requeue =
-  (optionsOf: (step: string) => RequeueOptions): JobsChange =>
-  async (admin, db, ids, { isNamed, step }) =>
-    answers(await admin.requeueMany(db, ids, { ...optionsOf(step), evenIfHandled: isNamed }));
+type OptionsOf = (step: string) => RequeueOptions;
+
+const REQUEUES: ReadonlyMap<string, OptionsOf> = new Map<string, OptionsOf>([
+  ["requeue", () => ({})],
+  ["requeue-force", () => ({ force: true })],
+  ["requeue-anew", () => ({ anew: true })],
+  ["requeue-from", (from) => ({ from })],
+]);
+
+async function requeue(
+  request: PageRequest,
+  form: URLSearchParams,
+  ids: readonly number[],
+  options: RequeueOptions,
+): Promise<string | Page> {
+  const { admin, db, tables } = request;
+  if (!form.has("confirmed")) {
+    const warning = await followUpWarning(executorOf("requeue", db), tables, ids, options);
+    if (warning !== undefined) return confirmationPage(request, form, warning);
+  }
+  const results = await admin.requeueMany(db, ids, options);
+  // "Requeue anyway" resumes a job, so it is no substitute for repeating steps.
+  const resumes = options.anew === undefined && options.from === undefined;
+  return encodeResults(answers(results)) + (resumes ? encodeSkipped(results) : "");
+}
 
 /** Also tells how many jobs of their steps go on. */
 async function cancel(
@@ -54,9 +71,6 @@ const OF_JOBS: ReadonlyMap<string, JobsChange> = new Map<string, JobsChange>([
     async (admin, db, ids) =>
       cancel(admin, db, [...ids, ...(await admin.listOpenChildren(db, ids))]),
   ],
-  ["requeue-anew", requeue(() => ({ anew: true }))],
-  ["requeue-from", requeue((from) => ({ from }))],
-  ["requeue", requeue(() => ({}))],
   ["skip", async (admin, db, ids) => answers(await admin.skipMany(db, ids))],
   ["run-now", async (admin, db, ids) => answers(await admin.runNowMany(db, ids))],
 ]);
@@ -103,21 +117,27 @@ const BY_NAME: ReadonlyMap<string, NameChange> = new Map<string, NameChange>([
 /**
  * Does what a form asks for.
  *
- * @returns The results, encoded for the address of the next page.
+ * @returns The results, encoded for the address of the next page, or a page that asks first.
  * @throws {QueueError} `INVALID_OPTION` when there is no such action.
  */
 export async function act(
   request: PageRequest,
   form: URLSearchParams,
   route: Route,
-): Promise<string> {
+): Promise<string | Page> {
   const { admin, db } = request;
   const [action = "", scope] = (form.get("action") ?? "").split(":");
   const ofJobs = OF_JOBS.get(action);
-  if (ofJobs !== undefined) {
-    const ids = await chosen(request, form, scope);
-    const asked = { isNamed: route.page === "job", step: form.get("step") ?? "" };
-    return encodeResults(await ofJobs(admin, db, ids, asked));
+  if (ofJobs !== undefined)
+    return encodeResults(await ofJobs(admin, db, await chosen(request, form, scope)));
+  const options = REQUEUES.get(action)?.(form.get("step") ?? "");
+  if (options !== undefined) {
+    // A job's own page already shows why a bulk requeue would skip it.
+    const evenIfHandled = route.page === "job";
+    return requeue(request, form, await chosen(request, form, scope), {
+      ...options,
+      evenIfHandled,
+    });
   }
   const byName = BY_NAME.get(action);
   if (byName !== undefined)

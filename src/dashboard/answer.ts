@@ -45,7 +45,10 @@ export async function answer(
   const { route } = paths;
   const here = route && hereOf(paths, route, query);
   const send = (page: Page): Promise<Response> =>
-    respond(page.status, layout(page, { paths, here, app: parts.app, told: query.get("told") }));
+    respond(
+      page.status,
+      layout(page, { paths, here, mayAct, app: parts.app, told: query.get("told") }),
+    );
   if (route === undefined) return send(noSuchPage(url.pathname, paths.begin));
 
   const page = { ...parts, paths, query, mayAct, now: new Date() };
@@ -53,7 +56,10 @@ export async function answer(
     if (request.method !== "POST") return await send(await show(page, route));
     if (!mayAct) return await send(READ_ONLY);
     if (!isFromSameOrigin(request)) return await send(CROSS_SITE);
-    query.set("told", await act(page, await readForm(request), route));
+    query.delete("told");
+    const result = await act(page, await readForm(request), route);
+    if (typeof result !== "string") return await send(result);
+    query.set("told", result);
     const headers = { location: `?${query.toString()}`, "cache-control": "no-store" };
     return new Response(null, { status: 303, headers });
   } catch (error) {

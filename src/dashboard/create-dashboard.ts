@@ -117,7 +117,7 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     names: Object.keys(queue.jobs).sort(),
   };
   const tenantsOf = (ids: readonly number[]) => tenantsOfJobs(db, queue, ids);
-  const parts = { admin, db, pathsAt, showPayloads, app, tenantsOf, defined };
+  const parts = { admin, db, tables: queue.tables, pathsAt, showPayloads, app, tenantsOf, defined };
   const emit = emitter(queue.instrumentation);
   const onError = (error: unknown): void => {
     // A wrong request is not an error of the database.

@@ -142,8 +142,7 @@ async function remarks(
   { admin, db }: PageRequest,
   job: StoredJobDetails,
 ): Promise<readonly JobReason[]> {
-  const hasTies = job.orderingKey !== null || job.idempotencyKey !== null || job.hasSteps;
-  if (job.finishedAt !== null && !(mayBeRequeued(job.status) && hasTies)) return [];
+  if (job.status === "done") return [];
   return (await admin.explainJob(db, job.id)) ?? [];
 }
 

@@ -5,6 +5,7 @@ import type { JobState } from "../row/types.js";
 import { html, type Markup, verbatim } from "./html.js";
 import { REFRESH_SCRIPT } from "./live-script.js";
 import type { AppName, Page, Paths } from "./request.js";
+import { forceForm } from "./requeue-forms.js";
 import { STYLE } from "./style.js";
 import { capital } from "./widgets.js";
 
@@ -12,6 +13,7 @@ import { capital } from "./widgets.js";
 interface Navigation {
   readonly paths: Paths;
   readonly app: AppName;
+  readonly mayAct: boolean;
   /** The link of the navigation that is marked as the present page. */
   readonly here: string | undefined;
   /** The results of the last action, as they are encoded in the address. */
@@ -44,7 +46,7 @@ export function layout({ title, content }: Page, at?: Navigation): Markup {
 <body>
 ${at && header(at)}
 <main id="main">
-${at && notice(at)}
+${at && notice(at)}${at?.mayAct && forceForm(at.paths, at.told)}
 ${content}
 </main>
 ${at && html`<script>${verbatim(REFRESH_SCRIPT)}</script>`}

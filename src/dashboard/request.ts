@@ -3,6 +3,7 @@ import type { ActivityPeriod, Admin, ByTags, JobSelection } from "../admin/index
 import { readTags } from "../admin/report/texts.js";
 import { checkText, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
+import type { TableNames } from "../db/table-names.js";
 import { QueueError } from "../errors.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { Markup } from "./html.js";
@@ -17,6 +18,7 @@ export interface AppName {
 export interface DashboardParts {
   readonly admin: Admin;
   readonly db: PgExecutor;
+  readonly tables: TableNames;
   readonly pathsAt: (url: URL) => Paths;
   readonly showPayloads: boolean;
   readonly app: AppName;

@@ -69,9 +69,24 @@ type MustGiveJson<W> =
         readonly __outputMustBeJson: "drizzle-queue: readers get a chunk as JSON; use a string or a number";
       };
 
-/** The options of {@link defineJob}. */
-export interface JobSpec<S extends Schema, R extends Schema | undefined, T extends string = string>
-  extends JobSettings,
+/** The object form of `whenFailed`. */
+export interface FollowUpOptions<N extends string = string> {
+  /** The name of the follow-up job. */
+  readonly job: N;
+  /**
+   * Whether the follow-up undoes or replaces the failed job's work, as a refund does. Bulk requeues
+   * then skip the failed job and its children. It applies to failures from now on. @default false
+   */
+  readonly compensates?: boolean | undefined;
+}
+
+/** The options of {@link defineJob}. `F` is the type of `whenFailed`: a name, or {@link FollowUpOptions}. */
+export interface JobSpec<
+  S extends Schema,
+  R extends Schema | undefined,
+  T extends string = string,
+  F = string,
+> extends JobSettings,
     OrderRules<SchemaOutput<S>> {
   /**
    * A schema for the payload: of zod, or any other Standard Schema. It checks the payload when a
@@ -178,9 +193,12 @@ export interface JobSpec<S extends Schema, R extends Schema | undefined, T exten
    * attempt or a `FailJob`, also by a time-out or a lost worker. It is enqueued exactly once for
    * each failure. Its payload is a `FailedJob`, so define its schema with `failedJob(schema)`. If
    * its idempotency key is taken, the job that has the key stands for it.
+   *
+   * If it undoes the work, write `{ job: "refund", compensates: true }`, so that bulk requeues skip
+   * the failed job.
    * @default none
    */
-  readonly whenFailed?: string | undefined;
+  readonly whenFailed?: F | undefined;
   /**
    * The name of another job, which is enqueued when this one has ended as cancelled, to undo what
    * it has done. It is enqueued exactly once for each cancel, also if the job had not started. Its
@@ -266,7 +284,25 @@ export function defineJob<
     readonly on?: O | readonly O[] | undefined;
   },
 ): JobDefinition<S, undefined, F, C, O, NoInfer<T>, NoInfer<W>>;
-// A second signature, since a single one would infer `any` for the result inside `defineJobs`.
+// The object form of `whenFailed` has its own signature, so that types derived from the others keep a string.
+export function defineJob<
+  S extends Schema,
+  const F extends string,
+  R extends Schema | undefined = undefined,
+  const C extends string | undefined = undefined,
+  const O extends string = string,
+  T extends string = never,
+  W extends Schema | undefined = undefined,
+>(
+  spec: JobSpec<S, R, T, unknown> & {
+    readonly result?: R & (R extends Schema ? MustBeJson<R> : unknown);
+    readonly output?: W & MustGiveJson<W>;
+    readonly whenFailed: FollowUpOptions<F>;
+    readonly whenCancelled?: C;
+    readonly on?: O | readonly O[] | undefined;
+  },
+): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
+// A separate signature, since a single one would infer `any` for the result inside `defineJobs`.
 export function defineJob<
   S extends Schema,
   R extends Schema,
@@ -314,18 +350,24 @@ export function defineJob(given: AnySpec): JobDefinition {
   });
 }
 
-type AnySpec = JobSpec<Schema, Schema | undefined>;
+type AnySpec = JobSpec<Schema, Schema | undefined, string, string | FollowUpOptions>;
 
 /** Takes the options from another definition that was spread into them. A duration beside it replaces its time. */
 function fromDefinition({
   keepKeyMs,
   startWithinMs,
+  compensatedBy,
   ...spec
-}: AnySpec & Partial<Pick<JobDefinition, "keepKeyMs" | "startWithinMs">>): AnySpec {
+}: AnySpec &
+  Partial<Pick<JobDefinition, "keepKeyMs" | "startWithinMs" | "compensatedBy">>): AnySpec {
   return {
     keepKey: keepKeyMs === 0 ? "while open" : asDuration(keepKeyMs),
     startWithin: asDuration(startWithinMs),
     ...spec,
+    ...(compensatedBy !== undefined &&
+      compensatedBy === spec.whenFailed && {
+        whenFailed: { job: compensatedBy, compensates: true },
+      }),
     leaseMs: spec.lease === undefined ? spec.leaseMs : undefined,
     timeoutMs: spec.timeout === undefined ? spec.timeoutMs : undefined,
   };
@@ -340,10 +382,17 @@ function checkGiven(options: object, check: (what: string, value: unknown) => vo
     if (value !== undefined) check(`defineJob(): ${option}`, value);
 }
 
-type FollowUps = Pick<JobDefinition, "whenFailed" | "whenCancelled">;
+type FollowUps = Pick<JobDefinition, "whenFailed" | "compensatedBy" | "whenCancelled">;
 
-function followUpsOf({ whenFailed, whenCancelled }: Partial<FollowUps>): FollowUps {
-  if (whenFailed !== undefined) checkText("defineJob(): whenFailed", whenFailed);
+function followUpsOf({ whenFailed, whenCancelled }: AnySpec): FollowUps {
   if (whenCancelled !== undefined) checkText("defineJob(): whenCancelled", whenCancelled);
-  return { whenFailed, whenCancelled };
+  if (typeof whenFailed !== "object" || whenFailed === null) {
+    if (whenFailed !== undefined) checkText("defineJob(): whenFailed", whenFailed);
+    return { whenFailed, whenCancelled };
+  }
+  refuseUnknownOptions("defineJob(): whenFailed", whenFailed, ["job", "compensates"]);
+  const { job, compensates = false } = whenFailed;
+  checkText("defineJob(): whenFailed.job", job);
+  checkBoolean("defineJob(): whenFailed.compensates", compensates);
+  return { whenFailed: job, whenCancelled, ...(compensates && { compensatedBy: job }) };
 }

@@ -227,6 +227,8 @@ export interface JobDefinition<
   readonly debounce: Debounce | undefined;
   /** The name of the job that is enqueued when this one has failed for good. */
   readonly whenFailed: F;
+  /** The same name, if `whenFailed` has `compensates: true`. */
+  readonly compensatedBy?: string;
   /** The name of the job that is enqueued when this one was cancelled. */
   readonly whenCancelled: C;
   /** The messages to which it subscribes. */

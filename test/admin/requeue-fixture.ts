@@ -1,4 +1,11 @@
-import { createQueue, defineJob, defineJobs, FailJob, JobFailedError } from "drizzle-queue";
+import {
+  createQueue,
+  defineJob,
+  defineJobs,
+  FailJob,
+  failedJob,
+  JobFailedError,
+} from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import type { defineHandlers } from "drizzle-queue/worker";
@@ -23,6 +30,15 @@ export const queue = createQueue({
     keyed: defineJob({ payload, result, idempotencyKey: (name) => name }),
     holding: defineJob({ payload, result, orderingKey: () => "ada", holdKeyWhenFailed: true }),
     numbered: defineJob({ payload, result, orderingKey: () => "ada", sequenceNumber: Number }),
+    code: defineJob({ payload, result, queue: "codes", startWithin: { minutes: 5 } }),
+    alerted: defineJob({ payload, result, whenFailed: "followUp" }),
+    refunded: defineJob({
+      payload,
+      result,
+      maxAttempts: 1,
+      whenFailed: { job: "followUp", compensates: true },
+    }),
+    followUp: defineJob({ payload: failedJob(payload), result }),
   }),
   messages: { answer: z.string() },
 });
@@ -51,8 +67,10 @@ export function openShop(room: Room, ...failing: string[]) {
   const flows: Record<string, Flow> = {};
   const effect = ({ payload: name }: { readonly payload: string }): string => act(name);
   const flow: Flow = (context) => flows[context.payload]?.(context);
-  const leaves = { effect, keyed: effect, holding: effect, numbered: effect };
-  const handlers = { ...leaves, flow, latest: flow } as unknown as Handlers;
+  const leaves = { effect, keyed: effect, holding: effect, numbered: effect, code: effect };
+  const either: Flow = (context) => (context.payload in flows ? flow(context) : effect(context));
+  const followed = { alerted: either, refunded: either, followUp: () => act("follow-up") };
+  const handlers = { ...leaves, ...followed, flow, latest: flow } as unknown as Handlers;
   const add = async (name: Name, input: string, options?: Options): Promise<number> =>
     (await queue.enqueueNow(room.db, name as "flow", input, options)).id;
   const drain = (runsScheduled = false) =>

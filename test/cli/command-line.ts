@@ -23,24 +23,30 @@ export interface CommandSurroundings {
   readonly databaseUrl?: string;
   /** Packages that are as if they were not installed. */
   readonly without?: readonly string[];
+  /** Makes the standard streams pose as a terminal, and types this input. */
+  readonly typed?: string | undefined;
 }
+
+const AS_TERMINAL =
+  "data:text/javascript,process.stdin.isTTY=process.stdout.isTTY=process.stderr.isTTY=true;process.stdout.hasColors=()=>false";
 
 /** Runs a command as a process of its own, as an operator does. */
 export async function runCommand(
   args: readonly string[],
-  { databaseUrl, without = [] }: CommandSurroundings,
+  { databaseUrl, without = [], typed }: CommandSurroundings,
 ): Promise<CommandRun> {
   const { DATABASE_URL: _, ...env } = process.env;
   const hidden = without.length === 0 ? [] : ["--import", "./test/cli/without-packages.js"];
-  const child = spawn(process.execPath, [...hidden, await program(), ...args], {
+  const terminal = typed === undefined ? [] : ["--import", AS_TERMINAL];
+  const child = spawn(process.execPath, [...hidden, ...terminal, await program(), ...args], {
     cwd: projectFolder,
     env: {
       ...env,
       ...(databaseUrl !== undefined && { DATABASE_URL: databaseUrl }),
       WITHOUT_PACKAGES: without.join(","),
     },
-    stdio: ["ignore", "pipe", "pipe"],
   });
+  child.stdin.end(typed);
   const [output, errors, [code]] = await Promise.all([
     text(child.stdout),
     text(child.stderr),

@@ -72,3 +72,28 @@ test("run-now succeeds for a job whose wait is gone from its code", async () => 
   await shop.drain();
   expect([code, await shop.statusOf(id)]).toEqual([0, "done"]);
 });
+
+test.each([
+  { typed: "y\n", flags: [], asks: true, code: 0, statuses: ["queued", "failed"] },
+  { typed: "\n", flags: [], asks: true, code: 2, statuses: ["failed", "failed"] },
+  { typed: "", flags: [], asks: true, code: 2, statuses: ["failed", "failed"] },
+  { typed: "", flags: ["--yes"], asks: false, code: 0, statuses: ["queued", "failed"] },
+  { typed: "", flags: ["--force"], asks: false, code: 0, statuses: ["queued", "queued"] },
+  { flags: [], asks: false, code: 0, statuses: ["queued", "failed"] },
+])(
+  "asks about follow-ups only on a terminal: %j",
+  async ({ flags, asks, code, statuses, ...input }) => {
+    const shop = openShop(room, "ship");
+    const ids = [await shop.add("alerted", "ship"), await shop.add("refunded", "ship")];
+    await shop.drain();
+    const run = await runCommand(["requeue", "--status", "failed", ...flags], {
+      databaseUrl: room.url,
+      ...input,
+    });
+    expect(run).toMatchObject({
+      code,
+      errors: asks ? expect.stringContaining('A follow-up ("followUp") has run') : "",
+    });
+    expect(await Promise.all(ids.map(shop.statusOf))).toEqual(statuses);
+  },
+);

@@ -60,14 +60,15 @@ export const REQUEUE_MEANINGS: Meanings<RequeueAnswer> = {
       "skipped: its parent went on without it, or has ended, so a run could be a second effect. Decide on its page",
     despite: "queued again, although its parent went on without it, or has ended",
     advice:
-      "skipped, since a run could be a second effect, such as a charge after an invoice. To run such a job anyway, requeue it by its id.",
+      "skipped, since a run could be a second effect, such as a charge after an invoice. To run such a job anyway, requeue it by its id. --force requeues all of them.",
   },
   gave_up: {
-    text: "skipped: it may have undone earlier steps",
-    counted: "skipped: later steps or a follow-up may have undone its work, so decide on its page",
-    despite: "queued again, although later steps or a follow-up may have undone its work",
+    text: "skipped: it has expired, or its work may have been undone",
+    counted: "skipped: it has expired, or later steps or a follow-up may have undone its work",
+    despite:
+      "queued again, although it has expired, or later steps or a follow-up may have undone its work",
     advice:
-      "skipped, since such a job would go on as if its earlier steps still held. Requeue it by its id: with --anew if it has undone them.",
+      "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --anew to repeat undone steps.",
   },
   replaced: {
     text: "it stays cancelled: its parent began anew, and has replaced it",
@@ -98,6 +99,7 @@ export const REQUEUE_MEANINGS: Meanings<RequeueAnswer> = {
     text: "nothing was changed: it is debounced, and no table tells whether a later one of its key has run; enqueue it again",
     counted:
       "left as it was: it is debounced, and no table tells whether a later one of its key has run",
+    advice: "if their data is still the latest, requeue them with --force.",
     isWrong: true,
   },
   busy: {

@@ -3,6 +3,7 @@ import type { Executor, Row } from "../../db/executor.js";
 import { integerList, statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
+import { type FailureFacts, failureFact } from "../../row/failure-facts.js";
 import { mayRead } from "../../row/installed.js";
 import {
   HAS_BAD_STATUS,
@@ -10,6 +11,7 @@ import {
   hasOutcome,
   hasStatus,
   isDebounced,
+  isFromSql,
   isHolder,
   lacksFollowUp,
 } from "../../row/states.js";
@@ -42,12 +44,16 @@ export interface FamilyJob {
   readonly hasFreedKey: boolean;
   /** Whether it is cancelled, and its `whenCancelled` job was enqueued. */
   readonly isFollowedUp: boolean;
+  /** The follow-up of its last failure. */
+  readonly whenFailed: FailureFacts["whenFailed"] | null;
+  /** Whether its `startWithin` has passed before its handler was ever called. */
+  readonly isExpired: boolean;
   readonly hasIdempotencyKey: boolean;
   readonly hasOrderingKey: boolean;
   /** Whether it has failed and holds its ordering key. */
   readonly isHolder: boolean;
   /** Its last error, if it has failed. */
-  readonly error: Pick<StoredError, "name" | "step" | "afterStep"> | null;
+  readonly error: Partial<Pick<StoredError, "name" | "step" | "afterStep">> | null;
   /** The step that its end wakes. */
   readonly parentStepId: number | null;
   /** The steps that wait for it, or did. A job with an idempotency key may have several. */
@@ -234,7 +240,12 @@ const familiesText = (readsJournal: boolean): string => `
       select id, name, status, xmin::text as version, lease_until, parent_id, idempotency_key, freed_key, ordering_key,
         ${IS_REPLACED} as is_replaced, (${isHolder()}) is true as is_holder,
         ${hasStatus("cancelled")} and (${lacksFollowUp("listed.")}) is not true as is_followed_up,
-        case when ${hasStatus("failed")} then error_history -> -1 end as error
+        case when ${HAS_BAD_STATUS} then ${failureFact("whenFailed")} end as when_failed,
+        (start_by <= statement_timestamp() and not (${isFromSql()})) is true as is_expired,
+        case when ${hasStatus("failed")} then error_history -> -1
+          -- It may have given up, and then been cancelled to release its ordering key.
+          when ${hasStatus("cancelled")} and holds_key then jsonb_build_object('afterStep', error_history -> -1 -> 'afterStep')
+        end as error
       from {jobs} as listed where id = given.id limit 1
     ) as found
   ), ${parents}
@@ -242,6 +253,7 @@ const familiesText = (readsJournal: boolean): string => `
     'id', id, 'name', name, 'status', status, 'version', version, 'isHeld', (${hasLiveLease()}) is true,
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
     'hasFreedKey', freed_key is not null, 'isFollowedUp', is_followed_up, 'isHolder', is_holder, 'parentStepId', parent_id, 'waits', (${waits(readsJournal)}),
+    'whenFailed', when_failed, 'isExpired', is_expired,
     'error', case when error is not null then
       json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep'))
     end

@@ -8,6 +8,8 @@ import {
 import type { Executor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { findAwaiting } from "../../features/follow-ups/cancelled-sql.js";
+import { mayRead } from "../../row/installed.js";
+import { checkRefs } from "../job-tenants.js";
 import type { JobReason } from "../report/explain-job.js";
 import type { JobChange, Remark } from "../sql/change-jobs.js";
 import type { JobCircumstances } from "../sql/job-circumstances.js";
@@ -15,6 +17,7 @@ import { type Families, type FamilyJob, type FamilyWait, readFamilies } from "./
 import {
   type Decision,
   decideRequeue,
+  followUpsOf,
   type Handled,
   type Objection,
   type RequeueMode,
@@ -63,6 +66,11 @@ export interface RequeueOptions {
    */
   readonly evenIfHandled?: boolean | undefined;
   /**
+   * Requeues the job even if the answer would be `handled`, `gave_up` or `unknown`. That may repeat
+   * an effect or restore old data. It implies `evenIfHandled`. @default false
+   */
+  readonly force?: boolean | undefined;
+  /**
    * With `anew` or `from`: whether the job also runs if the answer would be `keys_taken`. Its new
    * steps get the old results of the children that are done under an idempotency key.
    *
@@ -70,7 +78,7 @@ export interface RequeueOptions {
    *
    * - The function took steps after a failure.
    * - It took steps between that child and a `FailJob`.
-   * - The job has had its `whenCancelled` job.
+   * - The job has had its `whenCancelled` job, or a `whenFailed` job with `compensates`.
    *
    * If the work was undone, enqueue another job whose children have other keys.
    *
@@ -85,11 +93,18 @@ export interface RequeueOptions {
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or wrong, or does not go with another one.
  */
 export function modeOf(who: "requeue" | "requeueMany", options: RequeueOptions = {}): RequeueMode {
-  refuseUnknownOptions(`${who}()`, options, ["anew", "from", "evenIfHandled", "reuseResults"]);
+  refuseUnknownOptions(`${who}()`, options, [
+    "anew",
+    "from",
+    "evenIfHandled",
+    "force",
+    "reuseResults",
+  ]);
   const { anew = false, evenIfHandled = who === "requeue", reuseResults = false, from } = options;
-  const switches = { anew, evenIfHandled, reuseResults };
+  const { force = false } = options;
+  const switches = { anew, evenIfHandled, force, reuseResults };
   for (const [name, value] of Object.entries(switches)) checkBoolean(`${who}(): ${name}`, value);
-  const mode = { ...switches, from };
+  const mode = { ...switches, evenIfHandled: evenIfHandled || force, from };
   checkTogether(who, mode);
   return mode;
 }
@@ -127,7 +142,12 @@ export const requeueJobs =
       transaction ??= found.transaction;
       const awaiting = await findAwaiting(executor, tables, mayAwait(found.families, ids, mode));
       const { changeSets, verdicts } = decideFirst(found.families, ids, mode, awaiting);
-      const written = await writeChanges(executor, tables, changeSets, { debounced, transaction });
+      // Only debounced jobs need the journal, and a role that may requeue need not have a grant on it.
+      const readsJournal =
+        [...found.families.values()].some(({ hasOrderingKey }) => hasOrderingKey) &&
+        (await mayRead(executor, tables, "journal"));
+      const write = { debounced, transaction, readsJournal, force: mode.force };
+      const written = await writeChanges(executor, tables, changeSets, write);
       for (const id of ids) {
         const verdict = found.families.has(id) ? verdicts.get(id) : MISSING;
         if (verdict === undefined) continue;
@@ -140,6 +160,40 @@ export const requeueJobs =
     }
     return { answers, remarks, transaction, parents: [] };
   };
+
+const WARNING_CHUNK = 1_000;
+
+/**
+ * Returns the warning that an operator should confirm, if the requeue would run jobs that have had
+ * a `whenFailed` follow-up. Changes nothing.
+ */
+export async function followUpWarning(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+  options: RequeueOptions,
+): Promise<string | undefined> {
+  const mode = modeOf("requeueMany", options);
+  checkRefs("requeueMany(): ids", ids);
+  if (mode.force) return undefined;
+  const found: (readonly string[])[] = [];
+  for (let start = 0; start < ids.length; start += WARNING_CHUNK) {
+    const request = {
+      ...mode,
+      ids: ids.slice(start, start + WARNING_CHUNK),
+      isInTransaction: false,
+    };
+    const { families } = await readFamilies(executor, tables, request);
+    for (const job of request.ids.flatMap((id) => families.get(id) ?? [])) {
+      const names = followUpsOf(families, job, mode);
+      if (names.length > 0 && decideRequeue(families, job, mode).answer === "requeued")
+        found.push(names);
+    }
+  }
+  if (found.length === 0) return undefined;
+  const names = listText([...new Set(found.flat())].map((name) => `"${name}"`));
+  return `A follow-up (${names}) has run or is queued for ${found.length} ${found.length === 1 ? "job" : "jobs"}. If it refunds or replaces the work, do not requeue.`;
+}
 
 /** The answer for a job, before anything is written. */
 interface Verdict extends Remark<RequeueAnswer> {
@@ -241,6 +295,7 @@ const KEY_FREED: JobReason = {
 const ADVICE = {
   handled: "A requeue by a filter skips it. By its id it runs, which may be a second effect.",
   gave_up: "A requeue by a filter skips it. If it has undone earlier steps, requeue it anew.",
+  expired: "A bulk requeue skips it, unless a requeued parent needs it.",
 } as const;
 
 /** Tells what speaks against the requeue of a failed or cancelled job. Locks nothing. */
@@ -262,7 +317,8 @@ export async function requeueReasons(
   if (decision.answer === "outdated") return [KEY_FREED];
   if (decision.answer !== "refused" || decision.objection.answer === "keys_taken") return [];
   const { objection } = decision;
-  const text = `${objectionText(job, objection)} ${ADVICE[objection.answer]}`;
+  const advice = ADVICE["isExpired" in objection ? "expired" : objection.answer];
+  const text = `${objectionText(job, objection)} ${advice}`;
   return [{ reason: objection.answer, text }];
 }
 
@@ -273,6 +329,10 @@ function objectionText(job: FamilyJob, objection: Objection): string {
     return `Done under an idempotency key, so not run again: ${doneText(objection.waits)}.`;
   if (objection.answer === "handled") return handledText(job, objection) + holds;
   const who = objection.job === job ? "It" : `Its job ${nameOf(objection.job)}`;
+  if (objection.isExpired) return `${who} did not start within its startWithin.${holds}`;
+  const { whenFailed } = objection.job;
+  if (whenFailed?.compensates === true)
+    return `${who} has had the follow-up "${whenFailed.job}", which undoes or replaces its work.${holds}`;
   if (objection.step === undefined)
     return `${who} was cancelled, and has had a follow-up, which may have undone its work.`;
   return `${who} took further steps after "${objection.step}" had failed, and then gave up. These may have undone or replaced earlier work.${holds}`;
@@ -285,6 +345,7 @@ function handledText(job: FamilyJob, { child, parent, parentDid }: Handled): str
   if (parent === undefined) return `${whose} has ended and is deleted, or began anew.`;
   const without = child === job ? "without it" : "without that job";
   const who = `${whose}, job ${nameOf(parent)},`;
+  if (parentDid === "compensated") return `${who} has had a compensating follow-up.`;
   if (parentDid === "cancelled") return `${who} was cancelled.`;
   return `${who} ${parentDid === "done" ? "is done" : "went on"} ${without}.`;
 }

@@ -10,6 +10,7 @@ export interface RequeueMode {
   readonly anew: boolean;
   readonly from: string | undefined;
   readonly evenIfHandled: boolean;
+  readonly force: boolean;
   readonly reuseResults: boolean;
 }
 
@@ -19,14 +20,19 @@ export interface Handled {
   readonly child: FamilyJob;
   /** Undefined if it is deleted. */
   readonly parent: FamilyJob | undefined;
-  readonly parentDid: "went_on" | "done" | "deleted" | "cancelled";
+  readonly parentDid: "went_on" | "done" | "deleted" | "cancelled" | "compensated";
 }
 
 /** Why a requeue may do harm. */
 export type Objection =
   | Handled
-  /** Without a `step`, it is the follow-up of the job's cancel that may have undone its work. */
-  | { readonly answer: "gave_up"; readonly job: FamilyJob; readonly step?: string }
+  /** Without `step` or `isExpired`, a follow-up may have undone the job's work. */
+  | {
+      readonly answer: "gave_up";
+      readonly job: FamilyJob;
+      readonly step?: string;
+      readonly isExpired?: true;
+    }
   | {
       readonly answer: "keys_taken";
       /** The waits whose done children would answer the new steps. */
@@ -64,7 +70,9 @@ export function decideRequeue(
   if (mode.from !== undefined && !stepNames(root).includes(mode.from))
     return { answer: "no_such_step" };
   const members = membersOf(families, root, mode, forgetting);
-  const objections = objectionsTo(families, members);
+  const objections = [...objectionsTo(families, members)];
+  // Only the root: an expired child runs again if its requeued parent needs it.
+  if (root.isExpired) objections.push({ answer: "gave_up", job: root, isExpired: true });
   const objection = objections.find((each) =>
     each.answer === "keys_taken" ? each.mayBeUndone && !mode.reuseResults : !mode.evenIfHandled,
   );
@@ -118,6 +126,10 @@ function isForgotten(families: Families, link: Parent, members: Members): boolea
   return parent !== undefined && forgets(members.get(parent.id), waitOf(parent, link));
 }
 
+/** Whether a follow-up may have undone the job's work. That of `whenCancelled` always counts. */
+const isCompensated = ({ isFollowedUp, whenFailed }: FamilyJob): boolean =>
+  isFollowedUp || whenFailed?.compensates === true;
+
 const VERDICTS: readonly unknown[] = ["FailJob", "JobFailedError", "StepFailedError"];
 
 const isVerdict = ({ error }: FamilyJob): boolean => VERDICTS.includes(error?.name);
@@ -129,10 +141,9 @@ const isVerdict = ({ error }: FamilyJob): boolean => VERDICTS.includes(error?.na
  * it is or has caused.
  */
 const gaveUpOver = (job: FamilyJob, wait: FamilyWait): boolean =>
-  isVerdict(job) &&
-  (job.error?.step === undefined
-    ? wait.isLastFailure
-    : wait.kind === "error" && wait.name === job.error.step);
+  job.error?.step === undefined
+    ? isVerdict(job) && wait.isLastFailure
+    : wait.kind === "error" && wait.name === job.error.step;
 
 /**
  * Whether a wait is open, or its failure may be why the job ended.
@@ -158,7 +169,7 @@ const gaveUpAfter = (job: FamilyJob): readonly string[] => [
   ...job.waits
     .filter((wait) => wait.hasFailed && wait.wentOn && gaveUpOver(job, wait))
     .map(({ name }) => name),
-  ...(isVerdict(job) && job.error?.afterStep !== undefined ? [job.error.afterStep] : []),
+  ...(job.error?.afterStep !== undefined ? [job.error.afterStep] : []),
 ];
 
 /** The job, and all below it that the requeue concerns. */
@@ -211,7 +222,7 @@ function objectionsTo(families: Families, members: Members): readonly Objection[
   const gaveUpAfterSteps = where(goesOn)
     .filter((job) => !forgetsAll(job))
     .flatMap((job): readonly Objection[] =>
-      job.isFollowedUp
+      isCompensated(job)
         ? [{ answer: "gave_up", job }]
         : gaveUpAfter(job).map((step) => ({ answer: "gave_up", job, step })),
     );
@@ -228,17 +239,17 @@ const hasDoneIdempotencyKeys = ({ children }: FamilyWait): boolean =>
   children !== null && children.doneWithKey.length > 0;
 
 /**
- * Whether a job has had the follow-up of a cancel, or its function has the shape of a saga: it took a step after a
+ * Whether a job has had a compensating follow-up, or its function has the shape of a saga: it took a step after a
  * failure, or between a child's success and `FailJob`.
  */
-const mayUndo = ({ waits, error, isFollowedUp }: FamilyJob): boolean =>
-  isFollowedUp ||
-  error?.afterStep !== undefined ||
-  waits.some(
+const mayUndo = (job: FamilyJob): boolean =>
+  isCompensated(job) ||
+  job.error?.afterStep !== undefined ||
+  job.waits.some(
     (wait) =>
       (wait.hasFailed && wait.wentOn) ||
-      (error?.name === "FailJob" &&
-        error.step === undefined &&
+      (job.error?.name === "FailJob" &&
+        job.error.step === undefined &&
         hasDoneIdempotencyKeys(wait) &&
         wait.wentOnWell),
   );
@@ -283,6 +294,7 @@ function whatParentDid(parent: FamilyJob, link: Parent): Handled["parentDid"] | 
   const wait = waitOf(parent, link);
   // An open parent whose wait has ended was told of the failure, and may be in its fallback.
   if (wait === undefined || wait.wentOn || (isOpen(parent) && !wait.isOpen)) return "went_on";
+  if (parent.whenFailed?.compensates === true) return "compensated";
   return parent.status === "cancelled" ? "cancelled" : undefined;
 }
 
@@ -380,6 +392,18 @@ function actionOfWait(
   if (kind === "error") return "forget";
   if (children !== null) return children.areGone ? "forget" : "begin";
   return hasFailed || isOverdue ? "begin" : undefined;
+}
+
+/** The `whenFailed` follow-ups of the job, its ended ancestors and the children requeued with it. */
+export function followUpsOf(
+  families: Families,
+  root: FamilyJob,
+  mode: RequeueMode,
+): readonly string[] {
+  const members = jobsOf(families, membersOf(families, root, mode, new Set()).keys());
+  return [...members, ...endedAncestors(families, root)].flatMap(
+    ({ whenFailed }) => whenFailed?.job ?? [],
+  );
 }
 
 function endedAncestors(families: Families, job: FamilyJob): readonly FamilyJob[] {

@@ -11,7 +11,6 @@ import {
   withTaken,
 } from "../../features/steps/messages-sql.js";
 import { firstOf, keepsOutNewHeads } from "../../row/heads.js";
-import { mayRead } from "../../row/installed.js";
 import { hasEnded, hasEndedBadly, isDue, isOpen } from "../../row/states.js";
 import { block, dueAt, TO_CANCELLED, TO_REQUEUED } from "../../row/transitions.js";
 import { noParent } from "../../row/true-times.js";
@@ -23,11 +22,11 @@ import { lockedItems, tellOfCancelled } from "../sql/change-jobs.js";
  * - `requeued`: the job is queued again.
  * - `open`: the job is queued or running anyway.
  * - `done`: the job was done, and is not repeated.
- * - `handled`: its parent went on without it, is done, was cancelled or is deleted. A run could be a
+ * - `handled`: its parent went on without it, is done, cancelled, compensated or deleted. A run could be a
  *   second effect, such as a charge after the invoice that took its place.
  * - `gave_up`: its function took further steps after a failure and then gave up, as a saga does. Or
- *   it was cancelled, and has had its `whenCancelled` job. It would go on as if the steps that were
- *   undone still held.
+ *   it has had its `whenCancelled` job, or a `whenFailed` job with `compensates`. It would continue
+ *   as if nothing had been undone. Or it never started, and its `startWithin` has passed.
  * - `replaced`: its parent has started over, and enqueues another job instead.
  * - `keys_taken`: it cannot start over, since it may have undone children that are done under an
  *   idempotency key. These would not run again.
@@ -35,7 +34,7 @@ import { lockedItems, tellOfCancelled } from "../sql/change-jobs.js";
  * - `outdated`: the job is debounced, and there is or was a later job of its ordering key. Its data
  *   may be old. Or it has `keepKey`, and a later job has taken its idempotency key.
  * - `unknown`: the job is debounced, and no table tells whether there was a later job of its key,
- *   such as with `retention: { done: 0 }`.
+ *   such as with `retention: { done: 0 }`. `force` overrides this.
  * - `busy`: another transaction has locked a row that the requeue needs, or the parent that waits
  *   for the job is running. Or its steps are to be forgotten, and its `whenCancelled` job is not
  *   enqueued yet.
@@ -273,6 +272,9 @@ interface WriteRequest {
   /** The names of debounced jobs, as far as they are known. */
   readonly debounced: readonly string[];
   readonly transaction: string | null;
+  readonly readsJournal: boolean;
+  /** Whether to requeue the jobs that would be `unknown`. */
+  readonly force: boolean;
 }
 
 /**
@@ -288,22 +290,12 @@ export async function writeChanges(
   executor: Executor,
   tables: TableNames,
   changeSets: readonly ChangeSet[],
-  request: WriteRequest,
+  { readsJournal, debounced, ...request }: WriteRequest,
 ): Promise<ReadonlyMap<number, RequeueAnswer>> {
   if (changeSets.length === 0) return new Map();
-  const write = async (readsJournal: boolean, some: readonly ChangeSet[]) => {
-    const values = { ...valuesOf(some), ...request, debounced: textList(request.debounced) };
-    const rows = await executor.run(REQUEUE_JOBS(tables, readsJournal, values));
-    const roots = new Set(some.map(({ id }) => id));
-    return rows
-      .map((row) => [Number(row["id"]), row["answer"] as RequeueAnswer] as const)
-      .filter(([id]) => roots.has(id));
-  };
-  // The first statement does not name the journal: a role that may requeue need not have a grant on it.
-  const answers = new Map(await write(false, changeSets));
-  const unknown = changeSets.filter(({ id }) => answers.get(id) === "unknown");
-  if (unknown.length === 0 || !(await mayRead(executor, tables, "journal"))) return answers;
-  return new Map([...answers, ...(await write(true, unknown))]);
+  const values = { ...valuesOf(changeSets), ...request, debounced: textList(debounced) };
+  const rows = await executor.run(REQUEUE_JOBS(tables, readsJournal, values));
+  return new Map(rows.map((row) => [Number(row["id"]), row["answer"] as RequeueAnswer]));
 }
 
 function valuesOf(changeSets: readonly ChangeSet[]): Record<string, Value> {

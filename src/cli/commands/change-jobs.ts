@@ -1,5 +1,5 @@
 /** The commands that change jobs: `cancel`, `requeue`, `run-now` and `skip`. */
-import { type KeyState, USUAL_STATES } from "../../admin/arguments.js";
+import { executorOf, type KeyState, USUAL_STATES } from "../../admin/arguments.js";
 import type { Admin, JobAnswer, JobSelection } from "../../admin/index.js";
 import {
   CANCEL_MEANINGS,
@@ -8,7 +8,9 @@ import {
   RUN_NOW_MEANINGS,
   SKIP_MEANINGS,
 } from "../../admin/report/change-meanings.js";
+import { followUpWarning } from "../../admin/requeue/requeue.js";
 import type { PgExecutor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
 import type { JobState } from "../../row/types.js";
 import {
   type Answer,
@@ -18,6 +20,7 @@ import {
   integerOf,
   UsageError,
 } from "../command.js";
+import { confirm, isInteractive } from "../confirm.js";
 import {
   errorOption,
   filterOptions,
@@ -35,6 +38,7 @@ import { type Output, paragraphs, printable, table } from "../output.js";
 interface ChangeRequest {
   readonly admin: Admin;
   readonly db: PgExecutor;
+  readonly tables: TableNames;
   readonly ids: readonly number[];
   /** Whether the operator has named each job, by its id or its idempotency key. */
   readonly areNamed: boolean;
@@ -92,7 +96,7 @@ const defineChange = <A extends string>(command: ChangeCommand<A>): Command =>
 
 Takes ids, or a filter: then it is for all jobs that "drizzle-queue jobs" lists with the same
 options when it begins, those that are ${command.states[0]} unless --status says otherwise.
---name with --key names one job, as an id does. It does not ask first.`,
+--name with --key names one job, as an id does.`,
     options: {
       ...filterOptions(command.states),
       ...keyOptions,
@@ -116,7 +120,7 @@ options when it begins, those that are ${command.states[0]} unless --status says
       checkFlags(given, areNamed);
       const { admin, db } = await open();
       const change = (meant: readonly number[], filter?: JobSelection): Promise<Answer> =>
-        carryOut(command, { admin, db, ids: meant, areNamed, flags }, filter);
+        carryOut(command, { admin, db, tables, ids: meant, areNamed, flags }, filter);
       if (!isFiltered) return change(ids);
       if (key !== undefined) {
         const found = await idsOf(
@@ -305,9 +309,15 @@ export const requeue = defineChange({
   about: `Makes failed or cancelled jobs queued again: due at once, and with all their attempts.
 Of their steps, what has succeeded stays. Jobs of their steps that failed are queued again too.
 A filter skips the jobs whose run could be a second effect, and says why. By their ids they run.
+On a terminal, it asks first if a whenFailed follow-up has run.
 --anew and --from repeat what their steps have done, so they take ids and no filter.`,
   examples: ["requeue 4711", "requeue --status failed --name report", "requeue 4711 --from charge"],
   flags: [
+    {
+      name: "force",
+      about: "also requeue jobs that are handled, gave_up or unknown; implies --yes",
+    },
+    { name: "yes", about: "do not ask for confirmation" },
     { name: "anew", about: "run all steps again, with other keys", takesIds: true },
     {
       name: "from",
@@ -323,13 +333,21 @@ A filter skips the jobs whose run could be a second effect, and says why. By the
     },
   ],
   states: ["failed", "cancelled"],
-  change: ({ admin, db, ids, areNamed, flags }) =>
-    admin.requeueMany(db, ids, {
+  async change({ admin, db, tables, ids, areNamed, flags }) {
+    const options = {
+      force: flags.has("force"),
       anew: flags.has("anew"),
       from: flags.get("from"),
       evenIfHandled: areNamed,
       reuseResults: flags.has("reuse-results"),
-    }),
+    };
+    if (isInteractive() && !flags.has("yes")) {
+      const warning = await followUpWarning(executorOf("requeue", db), tables, ids, options);
+      if (warning !== undefined && !(await confirm(`${printable(warning)}\nRequeue?`)))
+        throw new UsageError("No jobs were requeued.");
+    }
+    return admin.requeueMany(db, ids, options);
+  },
   meanings: REQUEUE_MEANINGS,
   excuses: (answer, { areNamed }) => answer === "replaced" && !areNamed,
 });

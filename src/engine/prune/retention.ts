@@ -1,6 +1,7 @@
 import { type Duration, readDuration } from "../../base/duration.js";
 import { invalidOption, refuseUnknownOptions } from "../../base/options.js";
 import { QueueError } from "../../errors.js";
+import type { FailureFacts } from "../../row/failure-facts.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { DoneRetention } from "../settle/endings.js";
 
@@ -79,6 +80,13 @@ export function checkRetention(given: Retention = {}): CheckedRetention {
     keepsJournal: done === "journal",
     journalMs: journalMs(given),
   };
+}
+
+/** How long done jobs can still be found. */
+export function doneHistoryOf(retention: CheckedRetention): FailureFacts {
+  const forever = MAX_DAYS * DAY_MS;
+  const doneMs = retention.onDone === 0 ? 0 : (retention.jobsMs.done ?? forever);
+  return { doneMs, historyMs: retention.keepsJournal ? (retention.journalMs ?? forever) : doneMs };
 }
 
 function journalMs({ done, journal }: Retention): number | null {

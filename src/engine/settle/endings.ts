@@ -5,6 +5,7 @@
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
 import { attemptEventError, type EventError } from "../../base/read-error.js";
 import { monotonicMs } from "../../base/time.js";
+import type { FailureFacts } from "../../row/failure-facts.js";
 import type { NewJob } from "../../row/insert.js";
 import { errorLine, type Outcome, storedError } from "../attempt/outcome.js";
 import { eventAttempt, type HeldJob } from "../hold/held-job.js";
@@ -18,6 +19,8 @@ export interface SettleRules {
   readonly retention: DoneRetention;
   /** The id of this worker, if it keeps a journal. */
   readonly journalWorker?: string | undefined;
+  /** This worker's retention, which is recorded when a debounced job fails. */
+  readonly doneHistory?: FailureFacts | undefined;
   /** Makes the job that is to be enqueued if this one fails. */
   readonly followUpOf?: ((held: HeldJob, error: unknown) => NewJob | undefined) | undefined;
   /** Whether the claims from a queue start the next job of an ordering key. */
@@ -141,7 +144,7 @@ export const countedAs = ({ type }: AttemptEndEvent): CountedEnd | undefined =>
 export function settleItemOf(
   held: HeldJob,
   outcome: Outcome,
-  { retention, journalWorker, followUpOf, startsSuccessors }: SettleRules,
+  { retention, journalWorker, doneHistory, followUpOf, startsSuccessors }: SettleRules,
 ): SettleItem | undefined {
   // The row of a child is kept, since a step of its parent waits for the result.
   const isChild = held.job.parentId !== null;
@@ -158,8 +161,12 @@ export function settleItemOf(
       outcome.kind === "done" && outcome.by === "handler" && held.job.idempotencyKey !== null,
   };
   if (outcome.kind === "done") return passingOn(item, held, startsSuccessors);
-  if (held.definition.whenFailed === undefined || !mayFail(outcome)) return item;
-  return { ...item, followUp: followUpOf?.(held, outcome.error) };
+  if (!mayFail(outcome)) return item;
+  const { whenFailed: job, compensatedBy, debounce } = held.definition;
+  const history = debounce && doneHistory;
+  if (job === undefined) return { ...item, facts: history };
+  const facts = { ...history, whenFailed: { job, compensates: compensatedBy === job } };
+  return { ...item, facts, followUp: followUpOf?.(held, outcome.error) };
 }
 
 /** The item of a done job, with the ordering key that it passes on, if any. */

@@ -9,6 +9,7 @@ import { type Piece, runPieces, type Said } from "../../db/compose.js";
 import type { Executor, Value } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
 import { wakeFor } from "../../enqueue/wake.js";
+import { type FailureFacts, factsIfFailed } from "../../row/failure-facts.js";
 import { type Attempt, fenceOfList, listValues } from "../../row/fence.js";
 import type { NewJob } from "../../row/insert.js";
 import { hasStatus } from "../../row/states.js";
@@ -81,6 +82,8 @@ export interface SettleItem extends Attempt {
   readonly recordsIdempotencyKey: boolean;
   /** The job that is to be enqueued if this one becomes `failed`. */
   readonly followUp?: NewJob | undefined;
+  /** Added to its last error if it becomes `failed`. */
+  readonly facts?: FailureFacts | undefined;
   /** The ordering key of a done job, if a claim that takes this item along may start the next job of that key. */
   readonly passesOn?: { readonly queue: string; readonly key: string } | undefined;
   /** What its handler has reported last. */
@@ -270,7 +273,7 @@ function waysOf(items: readonly SettleItem[]): readonly Way[] {
  */
 const FIELDS = `said as materialized (select $ends::text::jsonb as by_id)`;
 
-type Field = keyof End | keyof Restart | "result";
+type Field = keyof End | keyof Restart | "result" | "facts";
 
 /** SQL for a field of the settlement of the row `job`. Null if the settlement lacks the field. */
 const ITEM = {
@@ -347,13 +350,17 @@ function setOf(
   if (isOfFeature(way)) return features[way](ITEM).set;
   if (way === "complete")
     return `${toDone(keepsJournal)}${keepsDetails ? `, result = ${NEW_RESULT}` : ""}`;
+  const facts = factsIfFailed(ITEM.text("status"), ITEM.json("facts"));
   return `${endAttempt(ITEM.text("status"), keepsJournal)}, ${markReplaced(IS_OUTDATED)},
       ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS}`, DELAY_REASON, `${DELAY_MS} is not null`)},
       attempts = attempts - (${ITEM.json("isUncounted")} is not null)::int,
       ${countExpiredLease(`${ITEM.json("hasLostLease")} is not null`)},
       last_error = coalesce(${ITEM.text("errorLine")}, last_error),
-      error_history = case when ${ITEM.json("error")} is null then error_history
-        else ${boundedHistory} || (${ITEM.json("error")} || ${attemptFacts}) end`;
+      error_history = case when ${ITEM.json("error")} is not null
+          then ${boundedHistory} || (${ITEM.json("error")} || ${attemptFacts} || ${facts})
+        -- The claim that recovered the job has already written its error.
+        when ${ITEM.json("facts")} is not null then (error_history - -1) || ((error_history -> -1) || ${facts})
+        else error_history end`;
 }
 
 /** Columns that nobody reads are left out: they would cost a tenth of a completion's time on the server. */
@@ -421,9 +428,10 @@ function itemValues(items: readonly SettleItem[], ways: readonly Way[]): Record<
     Object.assign(values, listValues(way, ofWay));
   }
   const ends: string[] = [];
-  for (const { id, settlement } of items) {
+  for (const { id, settlement, facts } of items) {
     const fields = fieldsOf(settlement);
-    if (fields !== undefined) ends.push(`"${id}":${fields}`);
+    if (fields === undefined) continue;
+    ends.push(`"${id}":${facts ? `{"facts":${JSON.stringify(facts)},${fields.slice(1)}` : fields}`);
   }
   values["ends"] = `{${ends.join(",")}}`;
   const reported = items.filter(({ progress }) => progress !== undefined);

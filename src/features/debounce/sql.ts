@@ -6,6 +6,7 @@
  * be sent after an `await`. If the app forgets to await the enqueue, it could end up in another transaction.
  */
 import { IS_ALIVE } from "../../enqueue/wake.js";
+import { failureFact } from "../../row/failure-facts.js";
 import {
   firstOf,
   HAS_OLD_SNAPSHOT,
@@ -137,11 +138,14 @@ const knownJobs = (readsJournal: boolean): string => {
  * - `outdated`: a table has a later job of the same ordering key, in any state.
  * - `unknown`: no table has one, but later jobs may have been deleted without a record.
  *
- * No later job was deleted without a record in two cases:
+ * `$force` overrides `unknown`. No later job was deleted without a record in these cases:
  *
  * - No id after the job's own is missing.
- * - A job of the same name that was done earlier is still known. Pruning deletes the oldest jobs and
- *   entries first. This assumes that no worker has had `done: 0` since that job ended, which no table records.
+ * - The failure is younger than the retention that its worker recorded with it.
+ * - No retention is recorded, and a job of the same name that was done earlier is still known.
+ *   Pruning deletes the oldest jobs and entries first.
+ *
+ * The last two assume that the retention was not shortened since.
  *
  * `is_held` says whether the ordering key was locked. From then on, its new jobs come after
  * the requeued job. `$debounced` names job definitions. It is needed for rows of older versions,
@@ -149,7 +153,9 @@ const knownJobs = (readsJournal: boolean): string => {
  */
 export const outdatedParts = (readsJournal: boolean): string => `
   debounced as materialized (
-    select id, queue, name, ordering_key, finished_at, ${headLock("queue", "ordering_key")} as is_held
+    select id, queue, name, ordering_key, finished_at, ${headLock("queue", "ordering_key")} as is_held,
+      extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+      (${failureFact(readsJournal ? "historyMs" : "doneMs")})::float8 as retention_ms
     from {jobs}
     where id = any(array(select job_id from item where job_id is not null)) and ordering_key is not null
       and (${isDebounced()} or name = any($debounced::text::text[]))
@@ -184,6 +190,7 @@ export const outdatedParts = (readsJournal: boolean): string => `
     from debounced left join later using (queue, ordering_key) join kept using (name) cross join complete
     where is_held and (
       later.id > debounced.id
-      or (debounced.id >= complete.from_id or debounced.finished_at >= kept.since) is not true
+      or ($force::boolean or debounced.id >= complete.from_id
+        or coalesce(age_ms < retention_ms, debounced.finished_at >= kept.since)) is not true
     )
   )`;

@@ -1,12 +1,14 @@
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
+import { doneHistoryOf } from "../../engine/prune/retention.js";
 import { IS_LONG_AGO, oldRows } from "../../engine/prune/sql.js";
 
 /** Has an entry written for each job that is deleted when it is done, and deletes the old entries. */
 export function journalWorker({ workerId, tables, settings }: WorkerContext): WorkerFeature {
   const { keepsJournal, journalMs } = settings.retention;
-  if (!keepsJournal) return {};
+  const doneHistory = doneHistoryOf(settings.retention);
+  if (!keepsJournal) return { settleRules: { doneHistory } };
   return {
-    settleRules: { journalWorker: workerId },
+    settleRules: { journalWorker: workerId, doneHistory },
     prunes(pruner) {
       if (journalMs === null) return [];
       const entries = {

@@ -9,6 +9,7 @@
  */
 import type { DuePiece } from "../../engine/next-due.js";
 import type { WayOfFeature } from "../../engine/settle/sql.js";
+import { factsIfFailed } from "../../row/failure-facts.js";
 import { hasStatus, isFromSql } from "../../row/states.js";
 import {
   attemptFacts,
@@ -66,7 +67,8 @@ export const SETTLE_LEAVE: WayOfFeature = (item) => ({
   attempts = attempts - (${unlessCancelled(status)} <> 'failed')::int, last_error = ${item.text("errorLine")},
   error_history = case when ${isUnreadable} then error_history - -1 else ${boundedHistory} end
     || (case when ${isUnreadable} then ${entry} else ${item.json("error")} || ${attemptFacts} end
-    || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${triedBy}))`,
+    || jsonb_build_object('dueAt', extract(epoch from statement_timestamp()), 'triedBy', ${triedBy})
+    || ${factsIfFailed(status, item.json("facts"))})`,
   returns: ", queue, name, error_history",
   // All workers that wait are woken, once for each job. Of two at random, as for a new job, neither may be of another version.
   wakes: `

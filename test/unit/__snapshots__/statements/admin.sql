@@ -2181,7 +2181,11 @@ or exists (select from {workers} where $queue::text = any(queues)) as known,
 ) as notified
 
 -- read_contexts
-select id::text as id, context::text as context
+select id::text as id,
+context::text as context,
+tags ->> 'tenant' as tag,
+case
+when $in_transaction::boolean then pg_current_xact_id()::text end as transaction
 from {jobs}
 where id = any($ids::text::bigint[])
 
@@ -2219,7 +2223,12 @@ from (
         and (listed.followed_up_at is null or listed.followed_up_at < listed.cancel_requested_at)
       ) is not true as is_followed_up,
       case
-      when status = 'failed' then error_history -> -1 end as error
+      when status in ('failed', 'cancelled') then error_history -> -1 -> 'whenFailed' end as when_failed,
+      (start_by <= statement_timestamp() and not (payload_version = 0 and trace_context is null)) is true as is_expired,
+      case
+      when status = 'failed' then error_history -> -1
+      when status = 'cancelled'
+      and holds_key then jsonb_build_object('afterStep', error_history -> -1 -> 'afterStep') end as error
       from {jobs} as listed
       where id = given.id
       limit 1
@@ -2443,6 +2452,10 @@ from (
           or $from::text is not null
           or ($anew::boolean and $with_children::boolean and children is not null) end
         ),
+        'whenFailed',
+        when_failed,
+        'isExpired',
+        is_expired,
         'error',
         case
         when error is not null then json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep')) end
@@ -2463,7 +2476,7 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with job as materialized (select found.* from unnest($ids::text::b … 829 characters as in read_families),
+  with job as materialized (select found.* from unnest($ids::text::b … 1162 characters as in read_families),
   sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
   link as materialized (select id, parent_id as step_id from job … 622 characters as in read_families),
   parents as materialized (select json_object_agg(id, steps) as by_ … 500 characters as in read_families)
@@ -2565,6 +2578,10 @@ from (
           or $from::text is not null
           or ($anew::boolean and $with_children::boolean and children is not null) end
         ),
+        'whenFailed',
+        when_failed,
+        'isExpired',
+        is_expired,
         'error',
         case
         when error is not null then json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep')) end
@@ -2642,7 +2659,9 @@ debounced as materialized (
   name,
   ordering_key,
   finished_at,
-  pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_held
+  pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_held,
+  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  (error_history -> -1 -> 'doneMs')::float8 as retention_ms
   from {jobs}
   where id = any(array(select job_id from item where job_id is not null))
   and ordering_key is not null
@@ -2686,7 +2705,11 @@ refused as materialized (
   where is_held
   and (
     later.id > debounced.id
-    or (debounced.id >= complete.from_id or debounced.finished_at >= kept.since) is not true
+    or (
+      $force::boolean
+      or debounced.id >= complete.from_id
+      or coalesce(age_ms < retention_ms, debounced.finished_at >= kept.since)
+    ) is not true
   )
 ),
 sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
@@ -2998,7 +3021,20 @@ from item
 
 -- requeue_jobs_by_journal
 with item as materialized (select given.id, job.id as job_id from u … 352 characters as in requeue_jobs),
-debounced as materialized (select id, queue, name, ordering_key, fi … 366 characters as in requeue_jobs),
+debounced as materialized (
+  select id,
+  queue,
+  name,
+  ordering_key,
+  finished_at,
+  pg_catalog.pg_try_advisory_xact_lock( pg_catalog.hashtext('{channel}'), pg_catalog.hashtext(queue || ' ' || ordering_key)) as is_held,
+  extract(epoch from statement_timestamp() - finished_at) * 1000 as age_ms,
+  (error_history -> -1 -> 'historyMs')::float8 as retention_ms
+  from {jobs}
+  where id = any(array(select job_id from item where job_id is not null))
+  and ordering_key is not null
+  and (input_hash = ''::bytea or name = any($debounced::text::text[]))
+),
 later as materialized (
   select queue, ordering_key, max(id) as id
   from (
@@ -3036,7 +3072,7 @@ kept as materialized (
   ) as since
   from (select distinct name from debounced) as named
 ),
-refused as materialized (select debounced.id, case when later.id  … 336 characters as in requeue_jobs),
+refused as materialized (select debounced.id, case when later.id  … 388 characters as in requeue_jobs),
 sources as materialized ( select * from jsonb_to_recordset($sources::text::jsonb) as source(root bigint, id bigint) ),
 planned as materialized (select * from jsonb_to_recordset($jobs:: … 207 characters as in requeue_jobs),
 unchanged as materialized (select job.* from (select distinct id, v … 254 characters as in requeue_jobs),

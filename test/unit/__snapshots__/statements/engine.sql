@@ -678,13 +678,22 @@ end_item as materialized (
   expired_leases = least(expired_leases + (((select by_id from said) -> job.id::text -> 'hasLostLease') is not null)::int, 32767),
   last_error = coalesce(((select by_id from said) -> job.id::text ->> 'errorLine'), last_error),
   error_history = case
-  when ((select by_id from said) -> job.id::text -> 'error') is null then error_history
-  else case
+  when ((select by_id from said) -> job.id::text -> 'error') is not null then case
   when jsonb_typeof(error_history) is distinct from 'array' then '[]'
   when jsonb_array_length(error_history) >= 10 then error_history - 0
   else error_history end || (
-    ((select by_id from said) -> job.id::text -> 'error') || jsonb_strip_nulls(jsonb_build_object('at', statement_timestamp(), 'startedAt', started_at, 'worker', locked_by))
-  ) end,
+    ((select by_id from said) -> job.id::text -> 'error') || jsonb_strip_nulls(jsonb_build_object('at', statement_timestamp(), 'startedAt', started_at, 'worker', locked_by)) || coalesce(
+      case
+      when case
+      when cancel_requested_at is null then ((select by_id from said) -> job.id::text ->> 'status')
+      else 'cancelled' end = 'failed' then ((select by_id from said) -> job.id::text -> 'facts') end,
+      '{}'
+    )
+  )
+  when ((select by_id from said) -> job.id::text -> 'facts') is not null then (error_history - -1) || (
+    (error_history -> -1) || coalesce(case when case when cancel_requested_at  … 209 characters as in complete_remove_discard_end_keys_details)
+  )
+  else error_history end,
   progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from end_item))
   returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
@@ -846,11 +855,12 @@ end_item as materialized (select ctid from only {jobs} where id =  … 404 chara
   expired_leases = least(expired_leases + (((select by_id from said) -> job.id::text -> 'hasLostLease') is not null)::int, 32767),
   last_error = coalesce(((select by_id from said) -> job.id::text ->> 'errorLine'), last_error),
   error_history = case
-  when ((select by_id from said) -> job.id::text -> 'error') is null then error_history
-  else case
+  when ((select by_id from said) -> job.id::text -> 'error') is not null then case
   when jsonb_typeof(error_history) is distinct from 'array' then '[]'
   when jsonb_array_length(error_history) >= 10 then error_history - 0
-  else error_history end || (((select by_id from said) -> job.id::tex … 169 characters as in complete_remove_discard_end_keys_details) end
+  else error_history end || (((select by_id from said) -> job.id::tex … 392 characters as in complete_remove_discard_end_keys_details)
+  when ((select by_id from said) -> job.id::text -> 'facts') is not null then (error_history - -1) || ((error_history -> -1) || coalesce(case w … 244 characters as in complete_remove_discard_end_keys_details)
+  else error_history end
   where ctid = any(array(select ctid from end_item))
   returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
 ),
@@ -872,7 +882,7 @@ from unsettled
 
 -- end_followed
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2291 characters as in end),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2865 characters as in end),
 item as (
   select given.*,
   case
@@ -1006,7 +1016,7 @@ from woken
 
 -- end_followed_debounced
 with said as materialized (select $ends::text::jsonb as by_id),
-end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2291 characters as in end),
+end_item as materialized (select ctid from only {jobs} where id =  … 404 characters as in complete_remove_discard_end_keys_details),end_job as (update only {jobs} as job set status = c … 2865 characters as in end),
 listed as (
   select given.*,
   case
@@ -1165,11 +1175,12 @@ end_item as materialized (select ctid from only {jobs} where id =  … 404 chara
   expired_leases = least(expired_leases + (((select by_id from said) -> job.id::text -> 'hasLostLease') is not null)::int, 32767),
   last_error = coalesce(((select by_id from said) -> job.id::text ->> 'errorLine'), last_error),
   error_history = case
-  when ((select by_id from said) -> job.id::text -> 'error') is null then error_history
-  else case
+  when ((select by_id from said) -> job.id::text -> 'error') is not null then case
   when jsonb_typeof(error_history) is distinct from 'array' then '[]'
   when jsonb_array_length(error_history) >= 10 then error_history - 0
-  else error_history end || (((select by_id from said) -> job.id::tex … 169 characters as in complete_remove_discard_end_keys_details) end
+  else error_history end || (((select by_id from said) -> job.id::tex … 392 characters as in complete_remove_discard_end_keys_details)
+  when ((select by_id from said) -> job.id::text -> 'facts') is not null then (error_history - -1) || ((error_history -> -1) || coalesce(case w … 244 characters as in complete_remove_discard_end_keys_details)
+  else error_history end
   where ctid = any(array(select ctid from end_item))
   returning id, name, idempotency_key, input_hash, keep_key_ms, result, status, queue, fair_key, available_at
 ),
@@ -1554,6 +1565,17 @@ leave_item as materialized (
         ) - right(locked_by::text, 12),
         '$[last - 998 to last]'
       ) || to_jsonb(right(locked_by::text, 12))
+    ) || coalesce(
+      case
+      when case
+      when cancel_requested_at is null then case
+      when payload_version = 0
+      and trace_context is null then 'failed'
+      when case
+      when (last_error like 'STORED_PAYLOAD_INVALID% … 123 characters as in claim_avoiding) then ((error_history -> -1) ->> 'at')::timestamptz end <= statement_timestamp() - interval '86400000 milliseconds' then 'failed'
+      else 'queued' end
+      else 'cancelled' end = 'failed' then ((select by_id from said) -> job.id::text -> 'facts') end,
+      '{}'
     )
   )
   where ctid = any(array(select ctid from leave_item))

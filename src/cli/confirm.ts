@@ -1,0 +1,18 @@
+/** Asks the operator for confirmation. */
+import process from "node:process";
+import { createInterface } from "node:readline";
+
+/** False if any stream is redirected, so that a script never waits for a prompt. */
+export const isInteractive = (): boolean =>
+  [process.stdin, process.stdout, process.stderr].every(({ isTTY }) => isTTY);
+
+/** Prompts on stderr. Anything but "y" or "yes" declines, including the end of input. */
+export async function confirm(question: string): Promise<boolean> {
+  process.stderr.write(`${question} [y/N] `);
+  const lines = createInterface({ input: process.stdin });
+  const reply = await new Promise<string>((resolve) => {
+    lines.once("line", resolve).once("close", () => resolve(""));
+  });
+  lines.close();
+  return /^y(es)?$/i.test(reply.trim());
+}

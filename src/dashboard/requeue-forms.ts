@@ -1,0 +1,44 @@
+/** The confirmation before a requeue, and the offer to force the jobs that one has skipped. */
+import type { JobAnswer, RequeueAnswer } from "../admin/index.js";
+import { html, type Part } from "./html.js";
+import type { Page, PageRequest, Paths } from "./request.js";
+import { button } from "./widgets.js";
+
+/** A page that submits the same form again, with `confirmed`. */
+export function confirmationPage(
+  { query }: PageRequest,
+  form: URLSearchParams,
+  warning: string,
+): Page {
+  const fields = [...form].map(
+    ([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`,
+  );
+  return {
+    status: 200,
+    title: "Confirm requeue",
+    content: html`<h1 data-live="0">Confirm requeue</h1><p>${warning}</p>
+<form method="post">${fields}<button name="confirmed" value="yes">Requeue</button> <a href="?${query.toString()}">Back</a></form>`,
+  };
+}
+
+const FORCEABLE: readonly RequeueAnswer[] = ["handled", "gave_up", "unknown"];
+
+/** The ids travel in a redirect, and proxies limit response headers to as little as 4 KB. */
+const MAX_OFFERED = 200;
+const MAX_LINKED = 10;
+
+/** Encodes the skipped jobs that `force` would requeue, as a suffix of the encoded results. */
+export function encodeSkipped(results: readonly JobAnswer<RequeueAnswer>[]): string {
+  const ids = results.filter(({ answer }) => FORCEABLE.includes(answer)).map(({ id }) => id);
+  return ids.length === 0 ? "" : `.ids-${ids.slice(0, MAX_OFFERED).join("_")}`;
+}
+
+/** Names jobs by id, because a filter would also force those that have failed in the meantime. */
+export function forceForm(paths: Paths, results: string | null): Part {
+  const ids = /\.ids-(\d+(?:_\d+)*)$/.exec(results ?? "")?.[1]?.split("_", MAX_OFFERED);
+  if (ids === undefined) return undefined;
+  const links = ids
+    .slice(0, MAX_LINKED)
+    .map((id) => html` <a href="${paths.to({ page: "job", id: Number(id) })}">#${id}</a>`);
+  return html`<form method="post"><input type="hidden" name="shown" value="${ids.join(",")}"><p>${button("requeue-force:shown", "Requeue anyway")}${links}${ids.length > MAX_LINKED && ` and ${ids.length - MAX_LINKED} more`}${ids.length === MAX_OFFERED && ` (at most ${MAX_OFFERED} at a time)`}</p></form>`;
+}
