@@ -17,13 +17,28 @@ const otherDrizzle = DRIZZLE_ORM
 /** To optimise JavaScript, and PGlite's WebAssembly, takes V8 longer than it saves short tests. */
 const NO_OPTIMISER = ["--no-opt", "--liftoff-only"];
 
+const DATABASE_FOLDERS = [
+  "queries",
+  "worker",
+  "answers",
+  "scheduler",
+  "drain",
+  "admin",
+  "dashboard",
+  "otel",
+  "testing",
+];
+
+/** This suffix moves a file from `npm test` to `npm run test:slow`. */
+const SLOW_FILES = `test/{unit,${DATABASE_FOLDERS.join()}}/**/*.slow.test.ts`;
+
 /** A project for `npm test`. Its files share a process and what that has imported, which takes longer than most of them. */
 function quick(name: string, folders = [name]): TestProjectInlineConfiguration {
   return {
     extends: true,
     test: {
       name,
-      include: folders.map((folder) => `test/${folder}/**/*.test.ts`),
+      include: [...folders.map((folder) => `test/${folder}/**/*.test.ts`), `!${SLOW_FILES}`],
       testTimeout: 30_000,
       isolate: false,
       // Much of their time is spent waiting for leases and polls.
@@ -142,17 +157,14 @@ export default defineConfig({
     projects: [
       quick("unit"),
       // One project for all of these, since each project translates and imports the source anew.
-      quick("database", [
-        "queries",
-        "worker",
-        "answers",
-        "scheduler",
-        "drain",
-        "admin",
-        "dashboard",
-        "otel",
-        "testing",
-      ]),
+      quick("database", DATABASE_FOLDERS),
+      slowRoom("features", {
+        include: [SLOW_FILES],
+        testTimeout: 60_000,
+        isolate: false,
+        execArgv: ["--liftoff-only"],
+        ...MOSTLY_WAITING,
+      }),
       slowRoom("drivers", {
         testTimeout: 30_000,
         isolate: false,
