@@ -12,7 +12,8 @@ const chunk = z.union([
 ]);
 
 const answer = defineJob({
-  payload: z.object({ question: z.string() }),
+  payload: z.object({ question: z.string(), tenant: z.string().default("demo") }),
+  tags: ({ tenant }) => ({ tenant }),
   output: chunk,
   maxAttempts: 5,
   retryIf: (error) => !APICallError.isInstance(error) || error.isRetryable,

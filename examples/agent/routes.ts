@@ -6,6 +6,7 @@ import { queue } from "./queue.js";
 
 const page = readFileSync(new URL("page.html", import.meta.url), "utf8");
 const admin = createAdmin({ queue });
+const tenant = "demo"; // a real app takes it from the visitor's session
 
 /** The page and what it asks for. A real app checks first that the job is the visitor's own. */
 export function createRoutes<Schema extends Record<string, unknown>>(
@@ -15,7 +16,7 @@ export function createRoutes<Schema extends Record<string, unknown>>(
   app.get("/", (c) => c.html(page));
   app.post("/answers", async (c) => {
     const question = new URLSearchParams(await c.req.text()).get("question") ?? "";
-    const job = await queue.enqueueNow(db, "answer", { question });
+    const job = await queue.enqueueNow(db, "answer", { question, tenant });
     return c.redirect(`/?answer=${job.id}`, 303);
   });
   app.get("/answers/:id/events", (c) =>
@@ -29,7 +30,7 @@ export function createRoutes<Schema extends Record<string, unknown>>(
     return c.body(null, 204);
   });
   app.post("/answers/:id/stop", async (c) => {
-    await admin.cancel(db, Number(c.req.param("id")));
+    await admin.cancel(db, { id: Number(c.req.param("id")), tenant });
     return c.body(null, 204);
   });
   return app;

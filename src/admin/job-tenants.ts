@@ -1,5 +1,5 @@
 /** Finds the tenants of jobs, and scopes calls by `{ id, tenant }`. No column has the tenant. */
-import { invalidOption, isObject, refuseUnknownOptions } from "../base/options.js";
+import { invalidOption, refuseUnknownOptions } from "../base/options.js";
 import type { Executor, PgExecutor } from "../db/executor.js";
 import { integerList, statement } from "../db/statement.js";
 import { tenantIn } from "../define/job-context.js";
@@ -63,9 +63,9 @@ export interface JobRef {
 
 /** @throws {QueueError} `INVALID_OPTION` unless `job` is an id or a {@link ById}. */
 export function checkRef(option: string, job: number | ById): JobRef {
-  if (!isObject(job) || Array.isArray(job)) {
+  if (typeof job !== "object" || job === null) {
     checkId(option, job);
-    return { id: job as number };
+    return { id: job };
   }
   checkId(option, job.id);
   refuseUnknownOptions(option, job, ["id", "tenant"]);

@@ -149,8 +149,8 @@ describe("a job with a compensating follow-up", () => {
   });
 
   test("keeps the option in a copy of its definition, unless that names another job", () => {
-    const { refunded } = queue.jobs;
-    const name: "followUp" = refunded.whenFailed;
+    const refunded: { payload: z.ZodString; whenFailed: "followUp" } = queue.jobs.refunded;
+    const name = refunded.whenFailed;
     expect(defineJob({ ...refunded })).toMatchObject({ whenFailed: name, compensatedBy: name });
     expect(defineJob({ ...refunded, whenFailed: "alert" }).compensatedBy).toBeUndefined();
   });

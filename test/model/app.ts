@@ -105,7 +105,14 @@ export function createApp(
       charge: defineJob({ ...payment, whenFailed: "alert" }),
       keyedCharge: defineJob({ ...payment, idempotencyKey: ({ ref }) => ref }),
       alert: defineJob({ ...tagged, payload: failedJob(named) }),
-      book: defineJob({ ...ofAccount, payload: booking, whenFailed: "digest" }),
+      book:
+        release === second
+          ? defineJob({ ...ofAccount, payload: booking, whenFailed: "digest" })
+          : defineJob({
+              ...ofAccount,
+              payload: booking,
+              whenFailed: { job: "digest", compensates: true },
+            }),
       digest: defineJob({
         ...tagged,
         payload: failedJob(booking),

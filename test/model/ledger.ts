@@ -4,6 +4,7 @@ import type { QueueEvent } from "drizzle-queue";
 export type Rule =
   | "an effect happens at most once"
   | "a handled child stays failed"
+  | "a bulk requeue skips compensated jobs"
   | "a replaced child never runs"
   | "jobs of a key keep their order"
   | "a holder keeps its place"

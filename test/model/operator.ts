@@ -69,7 +69,18 @@ export function createOperator({ db, queue, admin, ledger, hasTags }: App, rando
   const requeueAll = (status: "failed" | "cancelled") => async () => {
     const ids = await admin.listJobIds(db, { status });
     for (const id of ids) expectRequeue(id);
-    return JSON.stringify(await admin.requeueMany(db, ids));
+    const compensated =
+      queue.jobs.book.compensatedBy === undefined
+        ? []
+        : await admin.listJobIds(db, { status: "failed", name: "book" });
+    const results = await admin.requeueMany(db, ids);
+    for (const { id, answer } of results)
+      ledger.check(
+        "a bulk requeue skips compensated jobs",
+        answer !== "requeued" || !compensated.includes(id),
+        `job ${id} was requeued after its follow-up`,
+      );
+    return JSON.stringify(results);
   };
 
   const giveUp = (act: (id: number) => Promise<unknown>) => (job: Listed) => {
