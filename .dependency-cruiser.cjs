@@ -26,7 +26,7 @@ const UPWARD = {
   ],
   features: [
     // A feature's part of the admin checks arguments and words its findings as the admin does.
-    "admin/(arguments|doctor/finding|report/texts)",
+    "admin/(arguments|job-tenants|doctor/finding|report/texts)",
     // The test kit's steps run on its clock.
     "testing/(test-clock|claimed-in-test)",
   ],

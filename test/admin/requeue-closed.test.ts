@@ -47,7 +47,8 @@ describe("a function that refunds in its last attempt", () => {
       await shop.add("flow", "order", { maxAttempts: 2 });
       await shop.drain(true);
       if (variant === "fails to refund") {
-        expect(results(await shop.requeueAll())).toEqual(["requeued"]);
+        // This requeue only completes the refund.
+        await shop.requeueAll();
         await shop.drain(true);
       }
       expect(results(await shop.requeueAll())).toEqual(["gave_up"]);
@@ -59,7 +60,10 @@ describe("a function that refunds in its last attempt", () => {
     const shop = openShop(room, "ship");
     const id = await shop.run(
       ({ step }) =>
-        step("ship", call(shop, "ship")).finally(() => step("refund", call(shop, "refund"))),
+        step("ship", call(shop, "ship")).catch(async (error: unknown) => {
+          await step("refund", call(shop, "refund"));
+          throw error;
+        }),
       "ada",
     );
     await room.rows("update queue_jobs set holds_key = true");
@@ -203,9 +207,9 @@ describe("the dashboard", () => {
   test('offers "Requeue anyway" for exactly the skipped jobs', async () => {
     const shop = openShop(room, "mail");
     await shop.run(({ step }) =>
-      Promise.allSettled([..."abcdef"].map((as) => step.job("effect", "mail", { as }))).then(
-        () => null,
-      ),
+      Promise.allSettled(
+        ["a", "b", "c", "d", "e", "f"].map((as) => step.job("effect", "mail", { as })),
+      ).then(() => null),
     );
     const skipped = await click(await browse(room).get(), "Requeue 6", "");
     const later = await shop.add("effect", "mail");

@@ -92,7 +92,7 @@ test.each([
     });
     expect(run).toMatchObject({
       code,
-      errors: asks ? expect.stringContaining('A follow-up ("followUp") has run') : "",
+      errors: expect.stringMatching(asks ? /A follow-up \("followUp"\) has run/ : /^$/),
     });
     expect(await Promise.all(ids.map(shop.statusOf))).toEqual(statuses);
   },

@@ -142,10 +142,7 @@ export const requeueJobs =
       transaction ??= found.transaction;
       const awaiting = await findAwaiting(executor, tables, mayAwait(found.families, ids, mode));
       const { changeSets, verdicts } = decideFirst(found.families, ids, mode, awaiting);
-      // Only debounced jobs need the journal, and a role that may requeue need not have a grant on it.
-      const readsJournal =
-        [...found.families.values()].some(({ hasOrderingKey }) => hasOrderingKey) &&
-        (await mayRead(executor, tables, "journal"));
+      const readsJournal = await shouldReadJournal(executor, tables, found.families);
       const write = { debounced, transaction, readsJournal, force: mode.force };
       const written = await writeChanges(executor, tables, changeSets, write);
       for (const id of ids) {
@@ -160,6 +157,15 @@ export const requeueJobs =
     }
     return { answers, remarks, transaction, parents: [] };
   };
+
+/** Only debounced jobs need the journal, and a role that may requeue need not have a grant on it. */
+const shouldReadJournal = async (
+  executor: Executor,
+  tables: TableNames,
+  families: Families,
+): Promise<boolean> =>
+  [...families.values()].some(({ hasOrderingKey }) => hasOrderingKey) &&
+  mayRead(executor, tables, "journal");
 
 const WARNING_CHUNK = 1_000;
 

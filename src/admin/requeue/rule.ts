@@ -70,9 +70,7 @@ export function decideRequeue(
   if (mode.from !== undefined && !stepNames(root).includes(mode.from))
     return { answer: "no_such_step" };
   const members = membersOf(families, root, mode, forgetting);
-  const objections = [...objectionsTo(families, members)];
-  // Only the root: an expired child runs again if its requeued parent needs it.
-  if (root.isExpired) objections.push({ answer: "gave_up", job: root, isExpired: true });
+  const objections = [...objectionsTo(families, members), ...expiryOf(root)];
   const objection = objections.find((each) =>
     each.answer === "keys_taken" ? each.mayBeUndone && !mode.reuseResults : !mode.evenIfHandled,
   );
@@ -211,6 +209,10 @@ function membersOf(
   }
   return members;
 }
+
+/** Applies only to the root: an expired child runs again if its requeued parent needs it. */
+const expiryOf = (root: FamilyJob): readonly Objection[] =>
+  root.isExpired ? [{ answer: "gave_up", job: root, isExpired: true }] : [];
 
 function objectionsTo(families: Families, members: Members): readonly Objection[] {
   const jobs = jobsOf(families, members.keys());
