@@ -264,6 +264,16 @@ test("of the jobs that may kill their workers one is taken at a time, and none w
   expect(await keysOf(await claim())).toBe("a");
 });
 
+test("skips a suspected crasher that needs isolation while another one runs", async () => {
+  await seed("a");
+  await seed("b");
+  await run(
+    "update queue_jobs set expired_leases = 2, attempts = 2, max_attempts = case fair_key when 'a' then 3 else 4 end",
+  );
+  expect(await keysOf(await claim({}, { scan: { ...far, skipsIsolated: true } }))).toBe("b");
+  expect(await keysOf(await claim())).toBe("a");
+});
+
 test("nothing starts in a paused queue, and the answer says so", async () => {
   await seed("a");
   await run("insert into queue_controls (queue, paused_at) values ('default', now())");

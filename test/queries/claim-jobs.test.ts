@@ -267,6 +267,19 @@ describe("a scan", () => {
     expect(again.jobs).toEqual([]);
   });
 
+  test("skips a suspected crasher that needs isolation while another one runs", async () => {
+    await seed(1, 50, `${expired[0]}, expired_leases, max_attempts`, `${expired[1]}, 1, 2`);
+    await seed(1, 5, `${expired[0]}, expired_leases, max_attempts`, `${expired[1]}, 1, 3`);
+    const position = { atUs: Date.now() * 1_000, id: 0 };
+    const pairs = createScanPositions(["default"])
+      .nextPairs()
+      .map((pair) => ({ ...pair, position }));
+    const beside = { pairs, scan: { ...far, skipsIsolated: true } };
+    expect((await claim(beside)).jobs).toMatchObject([{ maxAttempts: 3 }]);
+    expect((await claim(beside)).jobs).toEqual([]);
+    expect((await claim({ pairs, scan: far })).jobs).toMatchObject([{ maxAttempts: 2 }]);
+  });
+
   test("takes no more than is wanted, a suspected crasher among them", async () => {
     await seed(1, 50, `${expired[0]}, expired_leases`, `${expired[1]}, 1`);
     await seed(9, 40);

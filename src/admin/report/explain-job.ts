@@ -177,7 +177,7 @@ function lost({ job, now }: JobCircumstances): JobReason | undefined {
 
 function suspect({ job }: JobCircumstances): JobReason | undefined {
   if (job.expiredLeases < 2) return undefined;
-  const text = `Its leases ran out ${job.expiredLeases} times, so it may be what kills its workers. A worker starts another such job only once this one has ended or has run for two seconds.`;
+  const text = `Its leases ran out ${job.expiredLeases} times, so it may be what kills its workers. A worker starts such jobs two seconds apart, and runs them one at a time once they have few attempts left.`;
   return { reason: "suspect", text };
 }
 

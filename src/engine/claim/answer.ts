@@ -72,6 +72,13 @@ export interface ClaimAnswer {
 /** A job whose lease ran out twice or more may be what kills its workers. `engine/hold/held-job.ts` says when the next one may start. */
 export const isSuspectedCrasher = ({ expiredLeases }: ClaimedJob): boolean => expiredLeases >= 2;
 
+/**
+ * Whether a suspected crasher must not share its worker with another one: it has lost more leases than it has attempts
+ * left, counting the present one (ADR 0013). `FITS_BESIDE_HELD` in `scan-sql.ts` applies the same rule before the claim.
+ */
+export const needsIsolation = ({ expiredLeases, attempts, maxAttempts }: ClaimedJob): boolean =>
+  expiredLeases > maxAttempts - attempts + 1;
+
 /** The jobs that a claim took in the order of its pairs. A scan takes its suspected crasher from anywhere. */
 export const takenInOrder = ({ jobs, ended }: ClaimAnswer): readonly ClaimedJob[] =>
   jobs.concat(ended).filter((job) => !isSuspectedCrasher(job));

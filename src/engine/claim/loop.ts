@@ -95,11 +95,14 @@ export function createClaimLoop(options: ClaimLoopOptions): ClaimLoop {
   let isFinishing = false;
   let isOver = false;
 
-  /** Beside a slow scan nothing is prefetched: prefetched jobs would take the slots that the scan has reserved. */
+  /**
+   * Beside a slow scan nothing is prefetched: prefetched jobs would take the slots that the scan has reserved. The scan may
+   * also return a suspected crasher, so the claims of other queues take none.
+   */
   const room = (): ClaimRoom =>
     slowScan === undefined
       ? options.room()
-      : { ...options.room(), prefetch: 0, choices: undefined };
+      : { ...options.room(), prefetch: 0, choices: undefined, holdsSuspectedCrasher: true };
 
   const errored = (request: ClaimRequest, error: unknown, sentAtMs: number): void => {
     plan.forget(request, claimError(error, sentAtMs, monotonicMs()));

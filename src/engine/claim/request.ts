@@ -27,6 +27,8 @@ export interface Scan {
   readonly exclusive: boolean;
   /** How many jobs the scan may take whose lease ran out twice or more. */
   readonly suspectedCrashers: number;
+  /** Whether to skip those of them that need isolation. */
+  readonly skipsIsolated?: boolean | undefined;
   /** Whether the scan is expected to take long. Its worker then sends other claims meanwhile. */
   readonly isSlow?: boolean;
 }
@@ -148,7 +150,7 @@ export interface ClaimExtension
 }
 
 /** The room that a worker has for jobs, beside what claims under way have reserved. */
-export interface ClaimRoom {
+export interface ClaimRoom extends CrasherLimits {
   /** Slots without a job. */
   readonly free: number;
   /** Jobs that may be prefetched beyond the slots. */
@@ -157,8 +159,14 @@ export interface ClaimRoom {
   readonly batchSizes?: ReadonlyMap<string, number> | undefined;
   /** If the worker has batch handlers: the room for the jobs that fill handler batches, and the room for any jobs. */
   readonly choices?: Readonly<Record<"forBatches" | "forAny", ClaimRoom>> | undefined;
-  /** Whether a suspected crasher is held that has not run for long yet. */
+}
+
+/** How the suspected crashers on a worker restrict its next claim (ADR 0013). */
+export interface CrasherLimits {
+  /** No other suspect may start: one has only just started, or needs isolation. */
   readonly holdsSuspectedCrasher: boolean;
+  /** No suspect that needs isolation may start, since another suspect is running. */
+  readonly skipsIsolated?: boolean;
 }
 
 /** The room of a worker that takes no jobs. */

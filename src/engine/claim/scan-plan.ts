@@ -95,6 +95,7 @@ export function createScanPlan(options: FullScansOptions): ScanPlan {
         // A scan that is sure to find jobs does not give way to the scans of other workers.
         exclusive: hasBacklog && !(isFullScan && full.isSure(room)),
         suspectedCrashers: mayTakeCrasher(room) ? 1 : 0,
+        skipsIsolated: room.skipsIsolated,
         isSlow: isFullScan && full.isSlow(room),
       };
       isNearAsked = false;

@@ -19,6 +19,9 @@ export const IS_LOST = `${hasLostLease()} and (locked_by <> $worker or id <> all
 /** How often the job's lease has run out, this time included. From two on, the job may be what kills its workers. */
 export const expiredLeases = `expired_leases + (${hasLease()})::int`;
 
+/** False for a suspected crasher that needs isolation (`needsIsolation`) while this worker runs another suspect. */
+export const FITS_BESIDE_HELD = `not ($skips_isolated::boolean and ${MAY_RUN_AGAIN} and ${expiredLeases} > max_attempts - attempts)`;
+
 /** A queued job without an attempt left is ended in the same way as a lost job. */
 const needsRecovery = `${hasLease()} or attempts >= max_attempts`;
 
@@ -115,7 +118,7 @@ const scanParts = (shape: ClaimShape): string => `
     cross join lateral (
       select id, available_at, priority, ${needsRecovery} as is_lost, not (${MAY_RUN_AGAIN}) as is_over
       from {jobs}
-      where ${claimable("bound", shape)} and ${scannedRow} and ${expiredLeases} >= 2
+      where ${claimable("bound", shape)} and ${scannedRow} and ${FITS_BESIDE_HELD} and ${expiredLeases} >= 2
       order by available_at, id
       limit 1
       for no key update skip locked

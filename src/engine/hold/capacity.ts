@@ -1,6 +1,6 @@
 import { batchSizesOf, type CheckedHandlers } from "../attempt/handlers.js";
 import type { ClaimAnswer } from "../claim/answer.js";
-import { type ClaimRoom, NO_ROOM } from "../claim/request.js";
+import { type ClaimRoom, type CrasherLimits, NO_ROOM } from "../claim/request.js";
 
 /** How many jobs a worker takes: one for each slot, those that it prefetches, and those that fill its handler batches. */
 export interface Capacity {
@@ -11,7 +11,7 @@ export interface Capacity {
   /** Reserves room for so many jobs that a claim may bring. The function that it returns ends the reservation. */
   reserve(jobs: number): () => void;
   /** The room that no claim has reserved, while so many slots are free and so many jobs wait for one. */
-  room(free: number, waiting: number, holdsSuspectedCrasher: boolean): ClaimRoom;
+  room(free: number, waiting: number, crashers: CrasherLimits): ClaimRoom;
   /** How many jobs one claim may ask for, at present. */
   mostClaimed(): number;
 }
@@ -39,11 +39,11 @@ export function createCapacity(
         held = 0;
       };
     },
-    room: (free, waiting, holdsSuspectedCrasher) =>
+    room: (free, waiting, crashers) =>
       batchRoom.with({
         free: Math.max(0, free - reserved),
         prefetch: prefetch.room(waiting + Math.max(0, reserved - free)),
-        holdsSuspectedCrasher,
+        ...crashers,
       }),
     mostClaimed() {
       const empty = { ...NO_ROOM, free: concurrency, prefetch: prefetch.room(0) };

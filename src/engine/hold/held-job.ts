@@ -4,7 +4,8 @@ import type { JobDefinition, JobMap } from "../../define/job-definition.js";
 import { AttemptError, type AttemptErrorCode } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
 import type { StoredError, StoredProgress } from "../../row/types.js";
-import { type ClaimedJob, isSuspectedCrasher } from "../claim/answer.js";
+import { type ClaimedJob, isSuspectedCrasher, needsIsolation } from "../claim/answer.js";
+import type { CrasherLimits } from "../claim/request.js";
 import type { RunOutput } from "./run-output.js";
 
 /** `waiting` prefetched · `running` in its handler · `ending` on its way to be settled · `over` no longer ours. */
@@ -313,15 +314,12 @@ export interface HeldJobs {
   /** Whether this attempt at a job is held. */
   has(attempt: Attempt): boolean;
   isEmpty(): boolean;
-  /** Whether a suspected crasher is held that has not proved harmless yet. */
-  hasSuspectedCrasher(): boolean;
+  /** Which suspected crashers may start beside the held jobs. */
+  crasherLimits(): CrasherLimits;
 }
 
-/**
- * A suspected crasher that has run for this long is no longer taken to kill its process, and another may
- * follow: if long jobs are what was lost, one at a time to its end would take for ever.
- */
-const TRIAL_MS = 2_000;
+/** Suspected crashers start this far apart, so that a job that crashes at once takes no other suspect with it. */
+const STAGGER_MS = 2_000;
 
 /**
  * Whether the outcome of a held job is written, and only the answer is still on its way: the same job has been
@@ -361,14 +359,16 @@ export function createHeldJobs(jobs: JobMap): HeldJobs {
       return job?.leaseVersion === leaseVersion && job.claimedUs === claimedUs;
     },
     isEmpty: () => byId.size === 0,
-    hasSuspectedCrasher() {
-      const nowMs = monotonicMs();
+    crasherLimits() {
+      let skipsIsolated = false;
       for (const { job, phase, startedAtMs } of suspectedCrashers) {
-        const isOnTrial = phase !== "running" || nowMs - startedAtMs < TRIAL_MS;
-        // Asked again, since storing a step resets `expiredLeases`.
-        if (isSuspectedCrasher(job) && isOnTrial) return true;
+        // Checked again, since storing a step resets `expiredLeases`.
+        if (!isSuspectedCrasher(job)) continue;
+        if (needsIsolation(job) || phase !== "running" || monotonicMs() - startedAtMs < STAGGER_MS)
+          return { holdsSuspectedCrasher: true };
+        skipsIsolated = true;
       }
-      return false;
+      return { holdsSuspectedCrasher: false, skipsIsolated };
     },
   };
 }

@@ -283,7 +283,7 @@ export function createHoldings(
     room: () =>
       isClosed || outcomes.isFull()
         ? NO_ROOM
-        : capacity.room(slots.free(), slots.waiting(), heldJobs.hasSuspectedCrasher()),
+        : capacity.room(slots.free(), slots.waiting(), heldJobs.crasherLimits()),
     hasFreeSlot: () => !isClosed && !outcomes.isFull() && slots.free() > 0,
     expire(held, noticedBy) {
       if (held.phase === "waiting") end(held, { kind: "release" });

@@ -155,10 +155,11 @@ export function createTurnsPlan(
 }
 
 /** Each claim in turns also finds the jobs that other workers have lost. */
-const scanOf = ({ free, prefetch, holdsSuspectedCrasher }: ClaimRoom): Scan => ({
+const scanOf = ({ free, prefetch, holdsSuspectedCrasher, skipsIsolated }: ClaimRoom): Scan => ({
   reachMs: null,
   exclusive: false,
   suspectedCrashers: !holdsSuspectedCrasher && free + prefetch > 0 ? 1 : 0,
+  skipsIsolated,
 });
 
 /**

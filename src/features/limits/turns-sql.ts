@@ -24,7 +24,13 @@
 import type { Value } from "../../db/executor.js";
 import type { ClaimShape } from "../../engine/claim/request.js";
 import { PRIORITIES } from "../../engine/claim/scan-positions.js";
-import { expiredLeases, foundColumns, IS_LOST, takenParts } from "../../engine/claim/scan-sql.js";
+import {
+  expiredLeases,
+  FITS_BESIDE_HELD,
+  foundColumns,
+  IS_LOST,
+  takenParts,
+} from "../../engine/claim/scan-sql.js";
 import { clock, given, readyIn, unpausedPairs } from "../../engine/claim/sql.js";
 import { hasNoLease, isBeforeLine, isDue, isInLine, isSetAside } from "../../row/states.js";
 import { CHECK_LINE, MAY_RUN_AGAIN } from "../../row/transitions.js";
@@ -229,7 +235,7 @@ const jobsOfKey = (shape: ClaimShape): string => `
         -- Not "name =": the index of ready jobs would have the order that is left.
         where ${OF_KEY} and (name, available_at, id) >= (named.job_name, named.first_at, named.first_id) and name <= named.job_name
           and (${hasNoLease()} or (${IS_LOST}))
-          and (${expiredLeases} < 2 or ${shape.room.suspectedCrashers} > 0)${shape.filter}
+          and (${expiredLeases} < 2 or (${shape.room.suspectedCrashers} > 0 and ${FITS_BESIDE_HELD}))${shape.filter}
         order by name, available_at, id
         limit turn.key_room
         for no key update skip locked

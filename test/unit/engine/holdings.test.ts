@@ -276,21 +276,33 @@ test.each([
   expect(holdings.outcomes.take(Infinity)).toMatchObject([{ outcome: { kind: "cancel" } }]);
 });
 
-test("a suspected crasher keeps others of its kind away until it has run for two seconds", () => {
-  const running: HeldJob[] = [];
-  const holdings = holdingsWith({
-    runJob: (held) => {
-      held.start(performance.now());
-      running.push(held);
-      return new Promise(() => {});
-    },
-  });
-  expect(holdings.room().holdsSuspectedCrasher).toBe(false);
-  holdings.take(answerWith({ ...claimed(3), expiredLeases: 2 }), 0, 2);
-  expect(holdings.room().holdsSuspectedCrasher).toBe(true);
-  for (const held of running) held.startedAtMs -= 2_000;
-  expect(holdings.room().holdsSuspectedCrasher).toBe(false);
-});
+test.for([
+  { attempts: 3, maxAttempts: 3, isIsolated: true },
+  { attempts: 3, maxAttempts: 4, isIsolated: false },
+  { attempts: 6, maxAttempts: 10, isIsolated: false },
+  { attempts: 7, maxAttempts: 10, isIsolated: true },
+])(
+  "a suspected crasher in attempt $attempts of $maxAttempts blocks others beyond two seconds: $isIsolated",
+  ({ isIsolated, ...job }) => {
+    const running: HeldJob[] = [];
+    const holdings = holdingsWith({
+      runJob: (held) => {
+        held.start(performance.now());
+        running.push(held);
+        return new Promise(() => {});
+      },
+    });
+    expect(holdings.room().holdsSuspectedCrasher).toBe(false);
+    holdings.take(answerWith({ ...claimed(3), ...job, expiredLeases: job.attempts - 1 }), 0, 2);
+    expect(holdings.room().holdsSuspectedCrasher).toBe(true);
+    for (const held of running) held.startedAtMs -= 2_000;
+    expect(holdings.room()).toMatchObject(
+      isIsolated
+        ? { holdsSuspectedCrasher: true }
+        : { holdsSuspectedCrasher: false, skipsIsolated: true },
+    );
+  },
+);
 
 test("while ten thousand outcomes cannot be written, there is no room for more jobs", async () => {
   const count = 10_000;
