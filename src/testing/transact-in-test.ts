@@ -76,9 +76,9 @@ export function transactInTest(db: PgDatabase | undefined): TransactInTest {
       let appTx: PgTransaction | undefined;
       return guarded(held, {
         ...work,
-        effect(tx, executor) {
+        effect(tx, executor, callOnce) {
           ({ appTx } = tx as StandIn);
-          return work.effect(appTx, executor);
+          return work.effect(appTx, executor, callOnce);
         },
         async guard(executor, result) {
           await askIfAborted(appTx);

@@ -223,6 +223,9 @@ function createContext(setup: WorkerSetup, rest: RestWorker, lifetime: Lifetime)
       db,
       transact: writingTransact(driver, connections.access.ask),
       own: connections.main,
+      onRetry: driver.hasOwnConnections
+        ? (error, retryInMs) => report("begin", error, retryInMs)
+        : undefined,
     }),
     report,
     duties: createDuties({ createAlarm: rest.createAlarm, onError: report }),

@@ -43,7 +43,7 @@ interface Silence {
 const GUARD = /lease_version = /;
 const SILENCES: Readonly<Record<string, Silence>> = {
   // postgres.js does not tell waiting for its pool from waiting for BEGIN.
-  "before BEGIN is heard": { at: /\bbegin\b/i, notOn: "postgres.js", isHeard: false, claims: 2 },
+  "before BEGIN is heard": { at: /\bbegin\b/i, notOn: "postgres.js", isHeard: false, claims: 1 },
   "before the effect is heard": { at: /insert into effects/, isHeard: false, claims: 2 },
   "before the effect is answered": { at: /insert into effects/, isHeard: true, claims: 2 },
   "before the guard is heard": { at: GUARD, notOn: "node-postgres", isHeard: false, claims: 2 },

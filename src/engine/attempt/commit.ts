@@ -32,7 +32,7 @@ export function createCommit(options: CommitOptions): CommitJob {
     held.commit = "committing";
     held.output?.noteEnd();
     const end = await options.transact(held, {
-      effect: (tx) => callEffect(held, tx, () => effect(tx as never)),
+      effect: (tx, _, callOnce) => callEffect(held, tx, () => callOnce(() => effect(tx as never))),
       guard: (executor, result) => complete(options, held, executor, result),
       onUnanswered() {
         held.commit = "unknown";

@@ -5,10 +5,19 @@
  * The transaction runs on the app's own pool and is explicitly READ COMMITTED: at a higher
  * level any renewal meanwhile would make the guard error (40001).
  */
-import { inBackground, jittered, monotonicMs, timing } from "../../base/time.js";
+import {
+  createRetryPause,
+  inBackground,
+  jittered,
+  monotonicMs,
+  pause,
+  timing,
+  within,
+} from "../../base/time.js";
 import type { Executor, PgDatabase, PgTransaction } from "../../db/executor.js";
 import { backendState, watchSilence } from "../../db/lost-answer.js";
-import { isAnswered } from "../../db/sql-errors.js";
+import { isReadOnlyRefusal } from "../../db/read-only.js";
+import { isAnswered, isOutage, sqlState } from "../../db/sql-errors.js";
 import { serverStatement } from "../../db/statement.js";
 import { SWAP_ROLES, TO_FIRST_ROLE } from "../../db/transaction-settings.js";
 import type { WritingLink, WritingTransact } from "../../db/writing-transact.js";
@@ -19,6 +28,8 @@ export interface GuardedTransactionOptions {
   readonly transact: WritingTransact;
   /** The worker's own connection, to ask what became of a transaction. */
   readonly own: Executor;
+  /** Reports a retry after an outage. Without it nothing is retried, as for a database inside the process. */
+  readonly onRetry?: ((error: unknown, retryInMs: number) => void) | undefined;
 }
 
 /** What became of a transaction; `unknown`: its COMMIT got no answer, and nobody could tell. */
@@ -26,10 +37,17 @@ export type TransactionFate<T> =
   | { readonly fate: "committed"; readonly result: T }
   | { readonly fate: "none" | "unknown"; readonly error: unknown };
 
+/** Calls the app's callback and rules out a retry. Throws instead if the transaction was abandoned. */
+type CallOnce = (callback: () => unknown) => unknown;
+
 /** The parts of a transaction. */
 export interface GuardedWork<T> {
-  /** The app's writes. `executor` is for statements of ours that come before them. */
-  readonly effect: (tx: PgTransaction, executor: Executor) => Promise<T> | T;
+  /**
+   * The app's writes. `executor` is for statements of ours that come before them.
+   *
+   * After an outage this runs again, unless it has called the app's callback, which it must do through `callOnce`.
+   */
+  readonly effect: (tx: PgTransaction, executor: Executor, callOnce: CallOnce) => Promise<T> | T;
   /** Statements of ours between the effect and the guard, under the role of the guard. If it throws, nothing is committed. */
   readonly beforeGuard?: (executor: Executor) => Promise<void>;
   /**
@@ -56,58 +74,135 @@ interface KnownTransaction<T> {
   begun?: Pick<WritingLink, "backend" | "transactionId">;
   /** Set once COMMIT has left, or nothing else is left to send. */
   complete?: { readonly result: T } | undefined;
+  hasCalledBack?: true;
+  /** Set once nothing awaits this try. The driver may still deliver a connection, or a hook may still return. */
+  isAbandoned?: true;
+  /** What the work itself threw. If the connection is lost, the driver rejects with another error. */
+  thrown?: unknown;
 }
 
 const LOST = "The connection of commit was lost: the server has ended its transaction.";
 
+/** The longest pause between tries. It is short, because a stopping worker waits only a second for aborted handlers. */
+const MAX_PAUSE_MS = 400;
+
 /** Creates the way to commit for all jobs of a worker. */
-export function createGuardedTransaction({
-  db,
-  transact,
-  own,
-}: GuardedTransactionOptions): GuardedTransaction {
+export function createGuardedTransaction(options: GuardedTransactionOptions): GuardedTransaction {
   return async <T>(held: Leased, work: GuardedWork<T>): Promise<TransactionFate<T>> => {
     const known: KnownTransaction<T> = {};
-    const { leaseMs } = held.definition;
-    const limitMs = (): number =>
-      Math.min(leaseEndMs(held) - monotonicMs(), work.limitMs ?? Number.POSITIVE_INFINITY);
-    let unwatch = (): void => {};
     try {
       if (held.output !== undefined) await held.output.stored();
-      await transact(db, limitMs, async (tx, link) => {
-        const { isLost, giveUp } = link;
-        // The app's pool may have kept it waiting for long.
-        refuseWhenAborted(held);
-        known.begun = link;
-        if (giveUp !== undefined)
-          unwatch = watchSilence({
-            everyMs: Math.min(timing.checkEveryMs, leaseMs),
-            isOver: () => isTransactionOver(own, known, leaseMs),
-            giveUp: () => giveUp(new Error(LOST)),
-          });
-        const result = await work.effect(tx, link.executor);
-        if (isLost()) throw new Error("The connection was lost before the effect was complete.");
-        if (work.beforeGuard !== undefined) await work.beforeGuard(beforeGuard(link));
-        if (held.output !== undefined) await held.output.storeIn(beforeGuard(link));
-        const executor = asFirstRole(link, (mayBeCommitted) => {
-          known.complete = mayBeCommitted ? { result } : undefined;
-        });
-        await work.guard?.(executor, result);
-        known.complete = { result };
-      });
     } catch (error) {
-      const { begun, complete } = known;
-      // Without the server's word it may have been carried out.
-      if (begun === undefined || complete === undefined || isAnswered(error))
-        return { fate: "none", error };
-      work.onUnanswered?.();
-      const fate = await fateOf(own, held, begun.transactionId);
-      return fate === "committed" ? { fate, result: complete.result } : { fate, error };
-    } finally {
-      unwatch();
+      return { fate: "none", error };
     }
-    return { fate: "committed", result: known.complete?.result as T };
+    const end = await tryOnce(options, held, work, known);
+    return options.onRetry && end.fate === "none" && isRetryable(end.error, known)
+      ? retry(options, held, work, end.error)
+      : end;
   };
+}
+
+/** Whether an outage ended the transaction before the app's callback. A read-only server releases the job instead. */
+const isRetryable = (error: unknown, known: KnownTransaction<unknown>): boolean =>
+  !known.hasCalledBack &&
+  (error === known.thrown
+    ? sqlState(error)?.startsWith("57P") === true
+    : isOutage(error) && !isReadOnlyRefusal(error));
+
+/** Retries until the attempt is aborted, as it is when its lease expires. */
+async function retry<T>(
+  options: GuardedTransactionOptions,
+  held: Leased,
+  work: GuardedWork<T>,
+  firstError: unknown,
+): Promise<TransactionFate<T>> {
+  const backoff = createRetryPause({ maxMs: MAX_PAUSE_MS });
+  // If only the app's pool is broken, renewals succeed and the lease never expires. The margin lets an expiry come first.
+  const untilMs = monotonicMs() + held.definition.leaseMs + MAX_PAUSE_MS;
+  let error = firstError;
+  while (held.abortReason === undefined && monotonicMs() < untilMs) {
+    const pauseMs = backoff.errored();
+    options.onRetry?.(error, pauseMs);
+    await pause(pauseMs);
+    const known: KnownTransaction<T> = {};
+    let trying: Promise<TransactionFate<T>> | undefined;
+    let end: TransactionFate<T> | undefined;
+    // A pool may take many seconds to reconnect, and an abort must not wait for that.
+    while (end === undefined && (held.abortReason === undefined || known.begun !== undefined))
+      end = await within(MAX_PAUSE_MS, (trying ??= tryOnce(options, held, work, known)));
+    known.isAbandoned = true;
+    if (end === undefined) break;
+    if (end.fate !== "none" || !isRetryable(end.error, known)) return end;
+    ({ error } = end);
+  }
+  return { fate: "none", error: held.abortReason ?? error };
+}
+
+/** Runs the transaction once, and records its progress in `known`. Never rejects. */
+async function tryOnce<T>(
+  { db, transact, own }: GuardedTransactionOptions,
+  held: Leased,
+  work: GuardedWork<T>,
+  known: KnownTransaction<T>,
+): Promise<TransactionFate<T>> {
+  const { leaseMs } = held.definition;
+  const limitMs = (): number =>
+    Math.min(leaseEndMs(held) - monotonicMs(), work.limitMs ?? Number.POSITIVE_INFINITY);
+  let unwatch = (): void => {};
+  try {
+    await transact(db, limitMs, async (tx, link) => {
+      const { isLost, giveUp } = link;
+      // The app's pool may have kept it waiting for long.
+      refuseWhenAborted(held);
+      if (known.isAbandoned) throw new Error(LOST);
+      known.begun = link;
+      if (giveUp !== undefined)
+        unwatch = watchSilence({
+          everyMs: Math.min(timing.checkEveryMs, leaseMs),
+          isOver: () => isTransactionOver(own, known, leaseMs),
+          giveUp: () => giveUp(new Error(LOST)),
+        });
+      const result = await runEffect(work, tx, link, known);
+      if (isLost()) throw new Error("The connection was lost before the effect was complete.");
+      if (work.beforeGuard !== undefined) await work.beforeGuard(beforeGuard(link));
+      if (held.output !== undefined) await held.output.storeIn(beforeGuard(link));
+      const executor = asFirstRole(link, (mayBeCommitted) => {
+        known.complete = mayBeCommitted ? { result } : undefined;
+      });
+      await work.guard?.(executor, result);
+      known.complete = { result };
+    });
+  } catch (error) {
+    known.isAbandoned = true;
+    const { begun, complete } = known;
+    // Without the server's word it may have been carried out.
+    if (begun === undefined || complete === undefined || isAnswered(error))
+      return { fate: "none", error };
+    work.onUnanswered?.();
+    const fate = await fateOf(own, held, begun.transactionId);
+    return fate === "committed" ? { fate, result: complete.result } : { fate, error };
+  } finally {
+    unwatch();
+  }
+  return { fate: "committed", result: known.complete?.result as T };
+}
+
+async function runEffect<T>(
+  work: GuardedWork<T>,
+  tx: PgTransaction,
+  link: WritingLink,
+  known: KnownTransaction<T>,
+): Promise<T> {
+  try {
+    return await work.effect(tx, link.executor, (callback) => {
+      if (known.isAbandoned) throw new Error(LOST);
+      known.hasCalledBack = true;
+      return callback();
+    });
+  } catch (error) {
+    if (!link.isLost()) known.thrown = error;
+    throw error;
+  }
 }
 
 /** The executor for statements of ours between the effect and the guard. */

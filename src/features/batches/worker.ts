@@ -303,13 +303,15 @@ export function createCommitBatch(options: CommitBatchOptions): CommitBatch {
     refuseNone(wanted, open);
     mark(open, "committing");
     const end = await options.transact(leaseOf(open.map(Member.heldOf)), {
-      async effect(tx, executor) {
+      async effect(tx, executor, callOnce) {
         // Some may have been cancelled while the transaction waited for a connection.
         const left = open.filter(isOpen);
         const ids = await options.hold(executor, left.map(attemptOf));
         held = left.filter((member) => ids.has(member.job.id));
         refuseNone(open, held);
-        return callEffect(Member.heldOf(held[0] as Member), tx, () => effect(tx as never, held));
+        return callEffect(Member.heldOf(held[0] as Member), tx, () =>
+          callOnce(() => effect(tx as never, held)),
+        );
       },
       async guard(executor, returned) {
         refuseRejected(held);
@@ -338,7 +340,12 @@ const leaseOf = (jobs: readonly HeldJob[]): Leased => ({
   get leasedAtMs() {
     return Math.min(...jobs.map(({ leasedAtMs }) => leasedAtMs));
   },
-  abortReason: undefined,
+  /** Set once all jobs are aborted. A stop takes precedence, since those jobs may still commit. */
+  get abortReason() {
+    const reasons = jobs.map(({ abortReason }) => abortReason);
+    if (reasons.includes(undefined)) return undefined;
+    return reasons.find((reason) => reason?.code === "WORKER_STOPPING") ?? reasons[0];
+  },
 });
 
 const attemptOf = (member: Member): Attempt => Member.heldOf(member).job;

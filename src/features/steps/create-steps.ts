@@ -92,8 +92,9 @@ export function createSteps(parts: StepsParts, held: HeldJob, holdings: Holdings
       let unanswered: { readonly text: string | null } | undefined;
       const end = await parts.transact(held, {
         limitMs: inTry?.timeoutMs,
-        async effect(tx) {
-          const called = (): unknown => callEffect(held, tx, () => callIn(of, effect, tx, inTry));
+        async effect(tx, _, callOnce) {
+          const called = (): unknown =>
+            callEffect(held, tx, () => callOnce(() => callIn(of, effect, tx, inTry)));
           const value = await (inTry?.inTime(called, true) ?? called());
           if (held.output !== undefined) await held.output.piped(of);
           return value;

@@ -1,0 +1,216 @@
+import { sql } from "drizzle-orm";
+import { createQueue, type Duration, defineJob, type TxOf } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
+import { createWorker } from "drizzle-queue/worker";
+import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { z } from "zod";
+import { type AppDatabase, DRIVERS, type DriverUnderTest } from "../drivers/drivers.js";
+import { createEventSpy } from "../support/events.js";
+import { createTcpProxy } from "../support/tcp-proxy.js";
+import { waitUntil } from "../support/wait-until.js";
+import { openRoom, type Room } from "../worker/room.js";
+
+type Tx = TxOf<AppDatabase["db"]>;
+const KINDS = ["commit", "step", "batch", "parent"] as const;
+type Kind = (typeof KINDS)[number];
+const BEGIN = /\bbegin\b/i;
+
+let room: Room;
+let close: () => Promise<void>;
+beforeAll(async () => {
+  room = await openRoom();
+  await room.rows("create table effects (n int)");
+});
+afterEach(async () => {
+  await close();
+  await room.clear();
+  await room.rows("delete from effects");
+});
+afterAll(() => room.close());
+
+interface Scenario {
+  /** Cuts the connections of the app's pool at this statement. Without it, the whole database goes down. */
+  readonly cutAt?: RegExp;
+  readonly times?: { readonly lease?: Duration; readonly timeout?: Duration };
+  readonly hookError?: Error;
+}
+
+/** Starts a job that fails at its first error. The outage begins just before its transaction. */
+async function start(
+  open: DriverUnderTest["open"],
+  kind: Kind,
+  { cutAt, times, hookError }: Scenario = {},
+) {
+  const payload = z.object({});
+  const job = defineJob({ payload, retryIf: () => false, ...times });
+  const child = defineJob({ payload, orderingKey: () => "a" });
+  const queue = createQueue({ jobs: { commit: job, step: job, batch: job, parent: job, child } });
+  const proxy = await createTcpProxy(room.url);
+  const app = open(proxy.url, { max: 2 });
+  const spy = createEventSpy();
+  let calls = 0;
+  let hasBroken = false;
+  const breakOnce = (): void => {
+    if (hasBroken) return;
+    hasBroken = true;
+    proxy.intercept((chunk, direction, connection) => {
+      if (direction === "toClient" || cutAt?.test(chunk.toString("latin1")) !== true) return "pass";
+      connection.cut();
+      return "drop";
+    });
+    if (cutAt !== undefined) return;
+    proxy.refuse();
+    proxy.cut();
+  };
+  const write = async (tx: Tx): Promise<void> => {
+    calls += 1;
+    await tx.execute(sql`insert into effects values (1)`);
+  };
+  const worker = createWorker({
+    queue,
+    db: app.db,
+    pollInterval: { milliseconds: 50 },
+    instrumentation: spy.listener,
+    async beforeCommit(tx) {
+      await tx.execute(sql`select 'in the hook'`);
+      if (hookError) throw hookError;
+    },
+    handlers: {
+      async commit({ commit }) {
+        breakOnce();
+        await commit(write);
+      },
+      async step({ step }) {
+        await step("load", () => 1);
+        breakOnce();
+        await step.commit("write", write);
+      },
+      batch: {
+        batch: { max: 10 },
+        async run({ commit }) {
+          breakOnce();
+          await commit(write);
+        },
+      },
+      async parent({ step }) {
+        await step("load", () => 1);
+        breakOnce();
+        await step.job("child", {});
+      },
+      child: ({ commit }) => commit(write),
+    },
+  });
+  close = async () => {
+    await worker.stop({ gracePeriod: { seconds: 0 } });
+    await app.close();
+    await proxy.close();
+  };
+  const { id } = await queue.enqueueNow(room.db, kind, {});
+  await worker.start();
+  const retries = (): number =>
+    spy.all("statement.errored").filter(({ statement }) => statement === "begin").length;
+  const state = async (): Promise<Record<string, unknown>> => {
+    const [row] = await room.rows<object>(
+      "select status, attempts, last_error as error, (select count(*)::int from effects) as effects from queue_jobs where id = $1",
+      [id],
+    );
+    return { ...row, calls };
+  };
+  return {
+    worker,
+    spy,
+    state,
+    retries,
+    cancel: () => createAdmin({ queue }).cancel(room.db, id),
+    // More often than the pool has connections, so that a leak shows.
+    retried: () => waitUntil("three retries", () => retries() >= 3),
+    heal(): void {
+      proxy.intercept(undefined);
+      proxy.resume();
+    },
+    async ended(): Promise<Record<string, unknown>> {
+      await waitUntil(
+        "the job has ended",
+        async () => !/queued|running/.test(String((await state())["status"])),
+      );
+      return state();
+    },
+  };
+}
+
+const DONE = { status: "done", attempts: 1, error: null, effects: 1, calls: 1 };
+
+describe.for(DRIVERS)("on $driver", ({ open }) => {
+  describe.for(KINDS)("the transaction of a $0", (kind) => {
+    test.for<[string, Scenario]>([
+      ["the database is down", {}],
+      ["BEGIN is cut off", { cutAt: BEGIN }],
+      [
+        "it is cut off after BEGIN",
+        { cutAt: kind === "parent" ? /insert into \S*queue_jobs/ : /in the hook/ },
+      ],
+    ])("is retried if %s", async ([, scenario]) => {
+      const run = await start(open, kind, scenario);
+      await run.retried();
+      run.heal();
+      expect(await run.ended()).toEqual(DONE);
+    });
+
+    test("releases the job if the worker stops during the retries", async () => {
+      const run = await start(open, kind, { cutAt: BEGIN });
+      await run.retried();
+      expect(await run.worker.stop({ gracePeriod: { seconds: 0 } })).toMatchObject({
+        abandoned: [],
+      });
+      expect(await run.state()).toMatchObject({ status: "queued", attempts: 0, calls: 0 });
+    });
+
+    test("stops retrying when the job is cancelled", async () => {
+      const run = await start(open, kind, { cutAt: BEGIN });
+      await run.retried();
+      await run.cancel();
+      expect(await run.ended()).toMatchObject({ status: "cancelled", calls: 0 });
+      expect(run.spy.all("handler.stuck")).toEqual([]);
+    });
+  });
+
+  test.for(["commit", "batch"] as const)("the retries of a %s end at the timeout", async (kind) => {
+    const run = await start(open, kind, {
+      cutAt: BEGIN,
+      times: { timeout: { milliseconds: 500 } },
+    });
+    expect(await run.ended()).toMatchObject({
+      error: expect.stringContaining("ATTEMPT_TIMED_OUT"),
+      calls: 0,
+    });
+    expect(run.spy.all("handler.stuck")).toEqual([]);
+  });
+
+  test("an outage that outlasts the lease uses no attempt", async () => {
+    const run = await start(open, "commit", { times: { lease: { seconds: 2 } } });
+    await run.spy.next("lease.lost");
+    run.heal();
+    expect(await run.ended()).toEqual(DONE);
+  });
+
+  test("the attempt errors after one lease if only the app's pool is broken", async () => {
+    const run = await start(open, "commit", { cutAt: BEGIN, times: { lease: { seconds: 2 } } });
+    await run.retried();
+    expect(await run.ended()).toMatchObject({ status: "failed", calls: 0 });
+  });
+
+  test.for(["commit", "step", "batch"] as const)(
+    "the callback of a %s is not called twice",
+    async (kind) => {
+      const run = await start(open, kind, { cutAt: /insert into effects/ });
+      expect(await run.ended()).toMatchObject({ status: "failed", calls: 1 });
+    },
+  );
+
+  test("an error of beforeCommit itself is not retried", async () => {
+    const hookError = Object.assign(new Error("The API is down."), { code: "ECONNREFUSED" });
+    const run = await start(open, "commit", { cutAt: /insert into effects/, hookError });
+    expect(await run.ended()).toMatchObject({ status: "failed", calls: 0 });
+    expect(run.retries()).toBe(0);
+  });
+});
