@@ -142,6 +142,8 @@ export interface WorkerFeature {
   afterSettle?(settled: Settled): void;
   /** Makes the passes that delete the feature's old rows. */
   prunes?(pruner: Pruner): readonly Pass[];
+  /** Deletes the feature's rows of jobs that were just pruned, `ageMs` or more after their end. Some of the jobs may have been kept. */
+  afterPrune?(pruner: Pruner, jobIds: readonly number[], ageMs: number): Promise<void>;
 }
 
 /** The alarms on which the claim loop and the settle loop sleep. */

@@ -3,7 +3,7 @@ import { blocked, free, listJobs, ofQueue } from "../../src/admin/sql/list-jobs.
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
-import { oldJobs } from "../../src/engine/prune/sql.js";
+import { oldJobs, pruneOwnedRows } from "../../src/engine/prune/sql.js";
 import { type SettleItem, settleJobs } from "../../src/engine/settle/sql.js";
 import { insertInDriverBatch } from "../../src/enqueue/in-driver-batch.js";
 import { insertJobs } from "../../src/enqueue/insert-many.js";
@@ -173,5 +173,7 @@ export const CALLS: readonly Call[] = [
         ]),
   ),
   (executor) => oldJobs(tables, FEATURE_SQL, { ...DONE, keepsJournal: true }).remove(executor, [1]),
+  (executor) => pruneOwnedRows(executor, tables, "steps", [1]),
+  (executor) => pruneOwnedRows(executor, tables, "output", [1]),
   (executor) => oldJobs(tables, FEATURE_SQL, DONE, CHILDREN_TO_PRUNE).remove(executor, [1]),
 ];

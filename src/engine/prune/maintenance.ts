@@ -58,6 +58,19 @@ export function createMaintenance(
       nowMs: monotonicMs,
     });
 
+  /** Separate statements, since a page of jobs may own millions of rows. After an error, the orphan sweep finds the rest. */
+  const cascading = (jobs: OldRows, ageMs: number): OldRows => ({
+    ...jobs,
+    async remove(executor, ids) {
+      const count = await jobs.remove(executor, ids);
+      for (const feature of count > 0 ? features : [])
+        await feature
+          .afterPrune?.(pruner, ids, ageMs)
+          .catch((error: unknown) => report("prune", error, INTERVAL_MS));
+      return count;
+    },
+  });
+
   const pruner: Pruner = {
     connection,
     isStopped: () => isStopped,
@@ -67,7 +80,13 @@ export function createMaintenance(
         const olderThanMs = ageMs[outcome];
         if (olderThanMs === null) return [];
         const rows = oldJobs(tables, featureSql, { outcome, olderThanMs, keepsJournal }, which);
-        return [pruning(rows, (count) => ({ type: "jobs.pruned", outcome, count }), unreferenced)];
+        return [
+          pruning(
+            cascading(rows, olderThanMs),
+            (count) => ({ type: "jobs.pruned", outcome, count }),
+            unreferenced,
+          ),
+        ];
       }),
   };
 

@@ -134,6 +134,39 @@ export const oldJobs = (
     { outcome, older_than_ms: olderThanMs },
   );
 
+/** A table with an index that starts with `job_id`. */
+type OwnedTable = "steps" | "output";
+
+const MAX_OWNED_ROWS = 10_000;
+
+const PRUNE_OWNED = statementByShape<OwnedTable>(
+  (table) => `prune_${table}_of_jobs`,
+  (table) => `
+  with deleted as (
+    delete from {${table}} where id = any(array(
+      select owned.id from unnest($ids::text::bigint[]) as old(id)
+      cross join lateral (select id from {${table}} where job_id = old.id offset 0) as owned
+      where (select id from {jobs} where id = old.id limit 1) is null
+      limit ${MAX_OWNED_ROWS}
+    ))
+    returning id
+  )
+  select count(*)::int as deleted from deleted`,
+);
+
+/** Deletes the rows that belong to those of these jobs that no longer exist. */
+export async function pruneOwnedRows(
+  executor: Executor,
+  tables: TableNames,
+  table: OwnedTable,
+  jobIds: readonly number[],
+): Promise<void> {
+  for (let hasMore = true; hasMore; ) {
+    const [row] = await executor.run(PRUNE_OWNED(tables, table, { ids: integerList(jobIds) }));
+    hasMore = Number(row?.["deleted"]) === MAX_OWNED_ROWS;
+  }
+}
+
 /** Processed keys that have expired. Nothing uses them any more. */
 export const oldProcessedKeys = (tables: TableNames): OldRows =>
   oldRows(tables, {

@@ -6,8 +6,15 @@
  */
 import type { Executor } from "../../db/executor.js";
 import { type Answers, LOCKED } from "../../db/gathering.js";
-import { readJson, statement, statementByShape, textList } from "../../db/statement.js";
+import {
+  readIntegers,
+  readJson,
+  statement,
+  statementByShape,
+  textList,
+} from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { SweptPage } from "../../engine/prune/orphans.js";
 import { type Attempt, FENCE, fenceOf, fenceValues } from "../../row/fence.js";
 import { isOwnStep } from "../../row/steps.js";
 
@@ -156,7 +163,7 @@ const MOST_JOBS = 2_000;
 const MOST_ROWS = 10_000;
 
 /** The rows of a deleted job stay until its last one is so old, so that its readers can finish. */
-const GRACE = "interval '10 minutes'";
+export const GRACE_MS = 600_000;
 
 const nextJob = (isBehind: string): string =>
   `select job_id, job_created_at from {output} where ${isBehind} order by job_id, job_created_at limit 1`;
@@ -180,27 +187,23 @@ const PRUNE_OUTPUT = statement(
       where (select created_at from {jobs} where id = writer.job_id limit 1) is distinct from writer.job_created_at
         and (
           select written_at from {output} where ${IS_OF_WRITER} order by lease_version desc, number desc limit 1
-        ) < statement_timestamp() - ${GRACE}
+        ) < statement_timestamp() - interval '${GRACE_MS} milliseconds'
       limit ${MOST_ROWS}
     ))
     returning id
   )
   select (select job_id::text from writer where nth = ${MOST_JOBS}) as last, (select count(*) from deleted)::int as deleted,
-    (select count(*) from writer) > 0 as has_rows`,
+    (select job_id from {output} order by job_id desc limit 1)::text as max`,
 );
 
-/**
- * Deletes the rows of jobs that are gone, as far as they are among the next jobs behind the id `after`.
- *
- * @returns Where the next call goes on, and whether that is worth doing at once.
- */
+/** Deletes the rows of jobs that are gone, as far as they are among the next jobs behind the id `after`. */
 export async function pruneOutput(
   executor: Executor,
   tables: TableNames,
   after: number,
-): Promise<{ readonly after: number; readonly goesOn: boolean; readonly hasRows: boolean }> {
+): Promise<SweptPage> {
   const [row] = await executor.run(PRUNE_OUTPUT(tables, { after }));
-  const [last, deleted] = [Number(row?.["last"] ?? 0), Number(row?.["deleted"])];
-  if (deleted === MOST_ROWS) return { after, goesOn: true, hasRows: true };
-  return { after: last, goesOn: last > 0 && deleted > 0, hasRows: row?.["has_rows"] === true };
+  const deleted = Number(row?.["deleted"]);
+  const next = deleted === MOST_ROWS ? after : (readIntegers(row?.["last"])[0] ?? null);
+  return { next, max: Number(row?.["max"]), deleted };
 }

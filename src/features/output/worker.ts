@@ -5,9 +5,11 @@ import { sqlState } from "../../db/sql-errors.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { RunOutput } from "../../engine/hold/run-output.js";
+import { createOrphanSweep } from "../../engine/prune/orphans.js";
 import type { Pruner } from "../../engine/prune/pruning.js";
+import { pruneOwnedRows } from "../../engine/prune/sql.js";
 import { RunWriter, type WriterParts } from "./run-writer.js";
-import { type Flush, loadOutput, mayUseOutput, pruneOutput, writeOutput } from "./sql.js";
+import { type Flush, GRACE_MS, loadOutput, mayUseOutput, pruneOutput, writeOutput } from "./sql.js";
 
 export interface OutputWorker extends WorkerFeature {
   /** The writer of a run, made at its first use. */
@@ -67,17 +69,22 @@ export function outputWorker(
       report("output", error);
     },
   });
-  let mayPrune = false;
-  let after = 0;
-  const prune = async ({ connection, isStopped }: Pruner): Promise<void> => {
-    if (!mayHaveRows) return;
-    mayPrune ||= await mayUseOutput(connection, tables, "select", "delete");
-    mayHaveRows = mayPrune;
-    for (let goesOn = mayPrune; goesOn && !isStopped(); ) {
-      const pruned = await pruneOutput(connection, tables, after);
-      mayHaveRows = after > 0 || pruned.hasRows;
-      ({ after, goesOn } = pruned);
-    }
+  let hasGrants = false;
+  const mayPrune = async ({ connection }: Pruner): Promise<boolean> =>
+    (hasGrants ||= await mayUseOutput(connection, tables, "select", "delete"));
+  return {
+    ...writers,
+    async afterPrune(pruner, jobIds, ageMs) {
+      if (ageMs >= GRACE_MS && (await mayPrune(pruner)))
+        await pruneOwnedRows(pruner.connection, tables, "output", jobIds);
+    },
+    prunes(pruner) {
+      const sweep = createOrphanSweep(async (after) => {
+        const page = await pruneOutput(pruner.connection, tables, after);
+        mayHaveRows = page.max > 0;
+        return page;
+      }, pruner.isStopped);
+      return [async () => ((mayHaveRows &&= await mayPrune(pruner)) ? sweep() : undefined)];
+    },
   };
-  return { ...writers, prunes: (pruner) => [() => prune(pruner)] };
 }

@@ -7,6 +7,7 @@ import type { Executor } from "../../db/executor.js";
 import { integerList, readIntegers, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { DuePiece } from "../../engine/next-due.js";
+import type { SweptPage } from "../../engine/prune/orphans.js";
 import { wakeFor } from "../../enqueue/wake.js";
 import { isOpen } from "../../row/states.js";
 import {
@@ -41,7 +42,8 @@ const wakeJobs = (jobIds: string): string => `
   woken as (
     update {jobs} as job
     set ${WAKE}
-    where id in (select id from sleeping)
+    -- An array: as a join that was planned for a tiny table, this would read all jobs.
+    where id = any(array(select id from sleeping))
     returning queue, name
   )`;
 
@@ -199,7 +201,7 @@ const DELIVER_MESSAGES = statement(
   left_out as materialized (select message_id from heard where ${isLeftOut("job_id")}),
   delivered as (
     update {messages} set delivered_at = statement_timestamp()
-    where id in (select id from fresh) and id not in (select message_id from left_out)
+    where id = any(array(select id from fresh)) and id not in (select message_id from left_out)
   )
   select (select max(id)::text from (select id from fresh offset ${MOST_MESSAGES - 1}) as last) as last,
     exists (select from left_out) as has_left_out, counted.*
@@ -242,24 +244,21 @@ const PRUNE_STEPS = statement(
     returning id
   )
   select (select max(id)::text from (select id from looked_at offset ${MOST_STEPS - 1}) as last) as last,
-    (select count(*) from deleted)::int as deleted`,
+    (select count(*) from deleted)::int as deleted, (select id::text from {steps} as step order by step.id desc limit 1) as max`,
 );
-
-/** How far a search for steps of jobs that are gone has come. */
-export interface PrunedSteps {
-  /** Where the next one goes on; 0: it begins anew. */
-  readonly last: number;
-  readonly deleted: number;
-}
 
 /** Deletes the steps of jobs that are gone, as far as they are among the next 10,000 steps. */
 export async function pruneSteps(
   executor: Executor,
   tables: TableNames,
   after: number,
-): Promise<PrunedSteps> {
+): Promise<SweptPage> {
   const [row] = await executor.run(PRUNE_STEPS(tables, { after }));
-  return { last: Number(row?.["last"] ?? 0), deleted: Number(row?.["deleted"]) };
+  return {
+    next: readIntegers(row?.["last"])[0] ?? null,
+    max: Number(row?.["max"]),
+    deleted: Number(row?.["deleted"]),
+  };
 }
 
 const PRUNE_MESSAGES = statement(

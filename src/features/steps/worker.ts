@@ -15,7 +15,9 @@ import { createRetryPause, jittered, monotonicMs } from "../../base/time.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { Holdings } from "../../engine/hold/holdings.js";
+import { createOrphanSweep } from "../../engine/prune/orphans.js";
 import type { Pass, Pruner } from "../../engine/prune/pruning.js";
+import { pruneOwnedRows } from "../../engine/prune/sql.js";
 import { MESSAGE_SENT } from "../messages/sql.js";
 import { createEnqueueChildren } from "./children.js";
 import { CHILDREN_TO_PRUNE } from "./children-sql.js";
@@ -81,6 +83,7 @@ export function stepsWorker(context: WorkerContext & Pick<StepsParts, "watchStep
     afterEnd({ parentId }) {
       if (parentId !== null) waiting.childEnded(parentId);
     },
+    afterPrune: ({ connection }, jobIds) => pruneOwnedRows(connection, tables, "steps", jobIds),
     prunes(pruner) {
       const pass = pruningSteps(context, pruner);
       return [async () => (waiting.isInUse() ? pass() : undefined)];
@@ -91,15 +94,13 @@ export function stepsWorker(context: WorkerContext & Pick<StepsParts, "watchStep
 /** Creates the pass that deletes old children, the steps of deleted jobs, and old messages. */
 function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass {
   const children = pruner.jobs(settings.retention.childrenMs, CHILDREN_TO_PRUNE);
-  let lastStep = 0;
+  const sweep = createOrphanSweep(
+    (after) => pruneSteps(pruner.connection, tables, after),
+    pruner.isStopped,
+  );
   return async () => {
     for (const pass of children) await pass();
-    for (let goesOn = true; goesOn && !pruner.isStopped(); ) {
-      const { last, deleted } = await pruneSteps(pruner.connection, tables, lastStep);
-      lastStep = last;
-      // Where nothing is to be deleted, the rest has time until the next minute: 100,000 jobs may sleep.
-      goesOn = last > 0 && deleted > 0;
-    }
+    await sweep();
     for (let goesOn = true; goesOn && !pruner.isStopped(); )
       goesOn = (await pruneMessages(pruner.connection, tables, MESSAGE_DAYS)) > 0;
   };

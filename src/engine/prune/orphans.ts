@@ -1,0 +1,48 @@
+/**
+ * The sweep for steps and output whose job was deleted without them: on completion, by hand, or just before a crash.
+ *
+ * No index finds such rows, so a cursor walks the table, a few pages in each pass. A drain lives for only one pass. Its
+ * cursor therefore also jumps to a random position, or live rows at the start would hide all later orphans (ADR 0017).
+ */
+import type { Pass } from "./pruning.js";
+
+/** The result of sweeping one page. */
+export interface SweptPage {
+  /** The cursor for the next page. Null at the end of the table. */
+  readonly next: number | null;
+  /** The highest cursor value in the table. 0 if it is empty. */
+  readonly max: number;
+  readonly deleted: number;
+}
+
+/** How many pages without an orphan the first pass reads, before its jump and again after it. Later passes stop at one. */
+const FIRST_PASS_PAGES = 5;
+
+export function createOrphanSweep(
+  sweepPage: (after: number) => Promise<SweptPage>,
+  isStopped: () => boolean,
+): Pass {
+  let cursor = 0;
+  let isFirst = true;
+
+  /** @returns The distance that is left to the end of the table. */
+  const sweep = async (maxCleanPages: number): Promise<number> => {
+    for (let cleanPages = 0; !isStopped(); ) {
+      const { next, max, deleted } = await sweepPage(cursor);
+      cursor = next ?? 0;
+      if (next === null) break;
+      if (deleted === 0) cleanPages += 1;
+      if (cleanPages === maxCleanPages) return max - cursor;
+    }
+    return 0;
+  };
+
+  return async () => {
+    const left = await sweep(isFirst ? FIRST_PASS_PAGES : 1);
+    if (isFirst && left > 0) {
+      cursor += Math.floor(Math.random() * left);
+      await sweep(FIRST_PASS_PAGES);
+    }
+    isFirst = false;
+  };
+}
