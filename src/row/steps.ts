@@ -137,4 +137,4 @@ export const isQueuedForWaits = (job: string): string => `
 /** SQL that ends the sleeps and pauses of jobs that do not run. The jobs still have to be made due. */
 export const sleepsEnded = (jobIds: string): string => `
   update {steps} as step set due_at = statement_timestamp()
-  where job_id in (${jobIds}) and ${IS_SLEEP} and ended_at is null and due_at > statement_timestamp()`;
+  where job_id = any(array(${jobIds})) and ${IS_SLEEP} and ended_at is null and due_at > statement_timestamp()`;

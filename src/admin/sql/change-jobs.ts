@@ -242,7 +242,7 @@ const FIND_KEY_MATES = statement(
   from unnest($ids::text::bigint[]) as given(id)
   -- Lateral: otherwise the query plan may not use the ids, if the statistics are wrong.
   cross join lateral (
-    select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null
+    select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null limit 1
   ) as job
   group by job.queue, job.ordering_key having count(*) > 1`,
 );

@@ -57,7 +57,7 @@ export const withTaken = (jobId: string, stepIds: string): string => `(
     )), '{}')
     from (
       select ${entryName("step")} as name, array_agg(message_id) as ids from {steps} as step
-      where job_id = ${jobId} and message_id is not null and id in (${stepIds}) group by 1
+      where job_id = ${jobId} and message_id is not null and (id in (${stepIds})) is true group by 1
     ) as deleted
   ))
   from (select coalesce(${startValue(jobId)}, '{}') as value) as present

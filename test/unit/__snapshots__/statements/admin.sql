@@ -776,7 +776,7 @@ order by row.id
 -- find_key_mates
 select string_agg(job.id::text, ',') as ids
 from unnest($ids::text::bigint[]) as given(id)
-cross join lateral ( select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null ) as job
+cross join lateral ( select id, queue, ordering_key from {jobs} where id = given.id and ordering_key is not null limit 1 ) as job
 group by job.queue, job.ordering_key
 having count(*) > 1
 
@@ -2965,7 +2965,7 @@ started as (
         from (
           select jsonb_build_array(step.message, step.key)::text as name, array_agg(message_id) as ids
           from {steps} as step
-          where job_id = forgetting.id and message_id is not null and id in (select id from forgotten)
+          where job_id = forgetting.id and message_id is not null and (id in (select id from forgotten)) is true
           group by 1
         ) as deleted
       )
@@ -3092,7 +3092,7 @@ forgotten as materialized (select id from wait where action = 'forg … 211 char
 deleted as ( delete from {steps} where id = any(array(select id from forgotten)) ),
 begun as (update {steps} set ended_at = null, posi … 261 characters as in requeue_jobs),
 reopened as (update {steps} set ended_at = null, posi … 202 characters as in requeue_jobs),
-started as (insert into {steps} (job_id, job_created … 1319 characters as in requeue_jobs)
+started as (insert into {steps} (job_id, job_created … 1329 characters as in requeue_jobs)
 select id::text as id,
 case
 when id in (select root from possible) then 'requeued'
@@ -3146,7 +3146,7 @@ waiting as materialized (
 woken_up as (
   update {steps} as step
   set due_at = statement_timestamp()
-  where job_id in (select id from chosen)
+  where job_id = any(array(select id from chosen))
   and kind in ('sleep', 'retry')
   and ended_at is null
   and due_at > statement_timestamp()

@@ -2234,7 +2234,15 @@ found_in_line as materialized (
       )
       and (
         expired_leases + (lease_until is not null)::int < 2
-        or least($suspected_crashers::int, (select room from allowed)) > 0
+        or (
+          least($suspected_crashers::int, (select room from allowed)) > 0
+          and not (
+            $skips_isolated::boolean
+            and attempts < max_attempts
+            and cancel_requested_at is null
+            and expired_leases + (lease_until is not null)::int > max_attempts - attempts
+          )
+        )
       )
       order by name, available_at, id
       limit turn.key_room
@@ -2696,7 +2704,7 @@ found_in_line as materialized (
   turn.per_ms
   from walked as turn
   cross join lateral (select at, id from line_position where p … 131 characters as in limited_claim_in_turns) as start
-  cross join lateral (with recursive named (job_name, first_at … 1748 characters as in limited_claim_in_turns) as job
+  cross join lateral (with recursive named (job_name, first_at … 1923 characters as in limited_claim_in_turns) as job
   where turn.key_room > 0 and true
   limit ((select room from allowed) + $seen::int - $wanted::int)
 ),
@@ -2885,6 +2893,7 @@ suspected_crasher as materialized (
     and (available_at, id) > (bound.from_at, bound.from_id)
     and (available_at, id) <= (bound.to_at, bound.to_id)
     and (lease_until is null or ((select is_on fr … 153 characters as in limited_scan)
+    and not ($skips_isolated::boolean and attempts <  … 162 characters as in limited_claim_in_turns)
     and expired_leases + (lease_until is not null)::int >= 2
     order by available_at, id
     limit 1
@@ -3064,6 +3073,23 @@ deleted_later_entry as (
 select id
 from deleted
 
+-- prune_output_of_jobs
+with deleted as (
+  delete from {output}
+  where id = any(
+    array(
+      select owned.id
+      from unnest($ids::text::bigint[]) as old(id)
+      cross join lateral (select id from {output} where job_id = old.id offset 0) as owned
+      where (select id from {jobs} where id = old.id limit 1) is null
+      limit 10000
+    )
+  )
+  returning id
+)
+select count(*)::int as deleted
+from deleted
+
 -- prune_processed_keys
 delete from {processedKeys}
 where id = any(
@@ -3079,6 +3105,23 @@ where id = any(
   )
 )
 returning id
+
+-- prune_steps_of_jobs
+with deleted as (
+  delete from {steps}
+  where id = any(
+    array(
+      select owned.id
+      from unnest($ids::text::bigint[]) as old(id)
+      cross join lateral (select id from {steps} where job_id = old.id offset 0) as owned
+      where (select id from {jobs} where id = old.id limit 1) is null
+      limit 10000
+    )
+  )
+  returning id
+)
+select count(*)::int as deleted
+from deleted
 
 -- register
 insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at)
@@ -3417,7 +3460,7 @@ due as materialized (
 suspected_crasher as materialized (
   select job.*, job.is_over or $free::int > 0 as is_taken
   from (select * from bound where is_before order by rank) as bound
-  cross join lateral (select id, available_at, priority, lease … 773 characters as in limited_scan) as job
+  cross join lateral (select id, available_at, priority, lease … 946 characters as in limited_scan) as job
   limit (select case when is_on then $suspected_crashers::int else 0 end from scan)
 ),
 ranked as materialized (
@@ -3531,7 +3574,7 @@ scan as materialized ( select not $exclusive::boolean or pg_try_advisory_xact_lo
 reach as materialized (select request.*, coalesce(statement_tim … 161 characters as in limited_scan),
 bound as materialized (select queue, priority, rank, true as is … 383 characters as in limited_scan),
 due as materialized (select job.*, bound.is_before from (sele … 997 characters as in scan),
-suspected_crasher as materialized (select job.*, job.is_over or $free::int  … 1007 characters as in scan),
+suspected_crasher as materialized (select job.*, job.is_over or $free::int  … 1180 characters as in scan),
 ranked as materialized (select id, available_at, priority, may_w … 216 characters as in scan),
 chosen as materialized (select id, is_lost from ranked where nth … 153 characters as in scan),
 found as materialized (select count(*) as number from ranked),

@@ -82,7 +82,7 @@ deleted as (
         where job_id = writer.job_id and job_created_at = writer.job_created_at
         order by lease_version desc, number desc
         limit 1
-      ) < statement_timestamp() - interval '10 minutes'
+      ) < statement_timestamp() - interval '600000 milliseconds'
       limit 10000
     )
   )
@@ -90,7 +90,7 @@ deleted as (
 )
 select (select job_id::text from writer where nth = 2000) as last,
 (select count(*) from deleted)::int as deleted,
-(select count(*) from writer) > 0 as has_rows
+(select job_id from {output} order by job_id desc limit 1)::text as max
 
 -- read_output
 select null::text as output

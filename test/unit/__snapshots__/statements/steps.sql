@@ -197,7 +197,7 @@ woken as (
   set available_at = greatest(clock_timestamp(), started_at + interval '1 microsecond'),
   waits_for = null,
   unshifted_at = null
-  where id in (select id from sleeping)
+  where id = any(array(select id from sleeping))
   returning queue, name
 ),
 left_out as materialized (
@@ -211,7 +211,7 @@ left_out as materialized (
 delivered as (
   update {messages}
   set delivered_at = statement_timestamp()
-  where id in (select id from fresh) and id not in (select message_id from left_out)
+  where id = any(array(select id from fresh)) and id not in (select message_id from left_out)
 )
 select (select max(id)::text from (select id from fresh offset 999) as last) as last,
 exists (select from left_out) as has_left_out,
@@ -1422,7 +1422,8 @@ deleted as (
   returning id
 )
 select (select max(id)::text from (select id from looked_at offset 9999) as last) as last,
-(select count(*) from deleted)::int as deleted
+(select count(*) from deleted)::int as deleted,
+(select id::text from {steps} as step order by step.id desc limit 1) as max
 
 -- read_cancelled_steps
 select null::text as steps
@@ -1545,7 +1546,7 @@ sleeping as materialized (
   and finished_at is null
   for no key update skip locked
 ),
-woken as (update {jobs} as job set available_at =  … 205 characters as in deliver_messages)
+woken as (update {jobs} as job set available_at =  … 214 characters as in deliver_messages)
 select (select max(id)::text from (select id from looked_at offset 9999) as last) as last, counted.*
 from (select (select count(*) from woken)::int … 454 characters as in deliver_messages) as counted
 
@@ -1564,7 +1565,7 @@ sleeping as materialized (
   where id = any(array(select job_id from answered)) and finished_at is null
   for no key update skip locked
 ),
-woken as (update {jobs} as job set available_at =  … 205 characters as in deliver_messages)
+woken as (update {jobs} as job set available_at =  … 214 characters as in deliver_messages)
 select counted.*,
 (
   select string_agg(id::text, ',')
@@ -1580,7 +1581,7 @@ with looked_at as materialized (
   where children is not null and ended_at is null and id = any($ids::text::bigint[])
 ),
 sleeping as materialized (select id from {jobs} where id = any(arr … 1306 characters as in wake_forgotten),
-woken as (update {jobs} as job set available_at =  … 205 characters as in deliver_messages)
+woken as (update {jobs} as job set available_at =  … 214 characters as in deliver_messages)
 select (select string_agg(id::text, ',') from looked_at) as open, counted.*
 from (select (select count(*) from woken)::int … 454 characters as in deliver_messages) as counted
 
