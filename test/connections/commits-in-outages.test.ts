@@ -105,7 +105,7 @@ async function start(
     await app.close();
     await proxy.close();
   };
-  const { id } = await queue.enqueueNow(room.db, kind, {});
+  const { id } = await queue.enqueueNow(room.db, kind as "commit", {});
   await worker.start();
   const retries = (): number =>
     spy.all("statement.errored").filter(({ statement }) => statement === "begin").length;
