@@ -125,17 +125,29 @@ async function retry<T>(
     options.onRetry?.(error, pauseMs);
     await pause(pauseMs);
     const known: KnownTransaction<T> = {};
-    let trying: Promise<TransactionFate<T>> | undefined;
-    let end: TransactionFate<T> | undefined;
-    // A pool may take many seconds to reconnect, and an abort must not wait for that.
-    while (end === undefined && (held.abortReason === undefined || known.begun !== undefined))
-      end = await within(MAX_PAUSE_MS, (trying ??= tryOnce(options, held, work, known)));
-    known.isAbandoned = true;
+    const end = await tryUnlessAborted(options, held, work, known);
     if (end === undefined) break;
     if (end.fate !== "none" || !isRetryable(end.error, known)) return end;
     ({ error } = end);
   }
   return { fate: "none", error: held.abortReason ?? error };
+}
+
+/** Returns undefined if the attempt is aborted before there is a connection. A pool may take many seconds to reconnect. */
+async function tryUnlessAborted<T>(
+  options: GuardedTransactionOptions,
+  held: Leased,
+  work: GuardedWork<T>,
+  known: KnownTransaction<T>,
+): Promise<TransactionFate<T> | undefined> {
+  let trying: Promise<TransactionFate<T>> | undefined;
+  while (held.abortReason === undefined || known.begun !== undefined) {
+    trying ??= tryOnce(options, held, work, known);
+    const end = await within(MAX_PAUSE_MS, trying);
+    if (end !== undefined) return end;
+  }
+  known.isAbandoned = true;
+  return undefined;
 }
 
 /** Runs the transaction once, and records its progress in `known`. Never rejects. */

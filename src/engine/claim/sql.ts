@@ -74,7 +74,7 @@ export function claimValues(request: ClaimRequest, tables: TableNames): Record<s
     ...pairValues(request.pairs),
     exclusive: request.scan?.exclusive ?? false,
     suspected_crashers: request.scan?.suspectedCrashers ?? 0,
-    skips_isolated: request.scan?.skipsIsolated ?? false,
+    skips_isolated: request.scan?.skipsIsolated === true,
     reach_ms: request.scan?.reachMs ?? null,
     held: integerList(request.held()),
     scan_lock: tables.sweepLock,

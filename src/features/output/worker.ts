@@ -84,7 +84,11 @@ export function outputWorker(
         mayHaveRows = page.max > 0;
         return page;
       }, pruner.isStopped);
-      return [async () => ((mayHaveRows &&= await mayPrune(pruner)) ? sweep() : undefined)];
+      const pass = async (): Promise<void> => {
+        mayHaveRows &&= await mayPrune(pruner);
+        if (mayHaveRows) await sweep();
+      };
+      return [pass];
     },
   };
 }
