@@ -140,7 +140,7 @@ async function start(
 
 const DONE = { status: "done", attempts: 1, error: null, effects: 1, calls: 1 };
 
-describe.for(DRIVERS)("on $driver", ({ open }) => {
+describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
   describe.for(KINDS)("the transaction of a $0", (kind) => {
     test.for<[string, Scenario]>([
       ["the database is down", {}],
@@ -151,7 +151,11 @@ describe.for(DRIVERS)("on $driver", ({ open }) => {
       ],
     ])("is retried if %s", async ([, scenario]) => {
       const run = await start(open, kind, scenario);
-      await run.retried();
+      // That driver's pool waits for the server instead of rejecting, so failed claims measure the outage.
+      if (driver === "drizzle-orm/postgres" && scenario.cutAt === undefined)
+        for (let failed = 0; failed < 4; failed += 1)
+          await run.spy.next("statement.errored", ({ statement }) => statement === "claim");
+      else await run.retried();
       run.heal();
       expect(await run.ended()).toEqual(DONE);
     });
