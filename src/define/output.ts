@@ -35,8 +35,8 @@ export interface Output<Chunk = unknown> {
    * Appends each chunk of an async iterable or a web stream, or the text of the AI SDK's `streamText`. Pass its result
    * itself or a UI message stream: its `textStream` hides the model's errors.
    *
-   * A UI message stream omits the provider's own finish reason, so the reason `"other"` always counts as cut off there.
-   * If your provider ends complete replies that way, create the stream with `sendFinish: false`.
+   * A UI message stream omits the provider's own finish reason, so it shows an early end only if its last part is left
+   * open. If your provider's package closes that part itself, throw unless `await result.rawFinishReason` is set.
    *
    * @throws if the model errors or its reply is cut off. A tool error or the token limit is no failure.
    * @throws what the source or `write` throws, or the reason of `signal` once that aborts. The source is closed then.

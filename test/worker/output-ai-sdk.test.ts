@@ -46,18 +46,19 @@ const SDKS = [
     version: 6,
     result: (settings: Settings) => ai6.streamText({ ...settings, ...agent }),
     parts: (settings: Settings) => ai6.streamText({ ...settings, ...agent }).fullStream,
-    ui: (settings: Settings) =>
-      ai6.streamText({ ...settings, ...agent }).toUIMessageStream({ onError: String }),
+    ui: (settings: Settings, options = {}) =>
+      ai6.streamText({ ...settings, ...agent }).toUIMessageStream({ onError: String, ...options }),
     object: (settings: Settings) => ai6.streamObject({ ...settings, schema }),
   },
   {
     version: 7,
     result: (settings: Settings) => ai7.streamText({ ...settings, ...agent }),
     parts: (settings: Settings) => ai7.streamText({ ...settings, ...agent }).stream,
-    ui: (settings: Settings) =>
+    ui: (settings: Settings, options = {}) =>
       ai7.toUIMessageStream({
         stream: ai7.streamText({ ...settings, ...agent }).stream,
         onError: String,
+        ...options,
       }),
     object: (settings: Settings) => ai7.streamObject({ ...settings, schema }),
   },
@@ -78,7 +79,8 @@ const toolCall = (toolName: string): ModelPart[] => [
   { type: "tool-call", toolCallId: "1", toolName, input: "{}" },
   finish("tool-calls"),
 ];
-const WHOLE = text("whole", finish("stop"));
+const END: ModelPart = { type: "text-end", id: "text" };
+const WHOLE = text("whole", END, finish("stop"));
 const retried = (message: string) => ({
   kind: "retry",
   output: [],
@@ -90,6 +92,7 @@ describe.each(SDKS)("output.pipe with AI SDK $version", (sdk) => {
     test.for<[string, ModelPart[][]]>([
       ["a complete reply", [WHOLE]],
       ["a reply that reaches its token limit", [text("whole", finish("length"))]],
+      ["a provider's own finish reason", [text("whole", END, finish("other", "eos"))]],
       ["a tool error", [toolCall("find"), WHOLE]],
       ["a call of an unknown tool", [toolCall("unknown"), WHOLE]],
     ])("completes the job after %s", async ([, replies]) => {
@@ -122,9 +125,22 @@ describe.each(SDKS)("output.pipe with AI SDK $version", (sdk) => {
     });
   });
 
-  test("accepts a provider's own finish reason", async () => {
-    const end = await pipe(sdk.result(settingsFor([text("whole", finish("other", "eos"))])));
-    expect(end).toMatchObject({ kind: "done", output: ["whole"] });
+  test.for(["result", "parts"] as const)(
+    "given the %s, retries a truncated text that the provider's package closes",
+    async (kind) => {
+      const end = await pipe(sdk[kind](settingsFor([text("half", END, finish("other"))])));
+      expect(end).toMatchObject(retried("cut off"));
+    },
+  );
+
+  test.for<[string, ModelPart[][], string]>([
+    ["a complete reply", [WHOLE], "done"],
+    ["a tool error", [toolCall("find"), WHOLE], "done"],
+    ["a failed request", [], "retry"],
+    ["a truncated reply", [text("half")], "retry"],
+  ])("checks a UI message stream without start and finish after %s", async ([, replies, kind]) => {
+    const stream = sdk.ui(settingsFor(replies), { sendStart: false, sendFinish: false });
+    expect(await pipe(stream)).toMatchObject({ kind });
   });
 
   test.for<[string, ModelPart[], string]>([
@@ -140,6 +156,29 @@ describe.each(SDKS)("output.pipe with AI SDK $version", (sdk) => {
 test("output.pipe reads a result that has stream but no fullStream", async () => {
   const { stream, textStream } = ai7.streamText(settingsFor([WHOLE]));
   expect(await pipe({ stream, textStream })).toMatchObject({ kind: "done", output: ["whole"] });
+});
+
+test("output.pipe throws if createUIMessageStream fails before it calls a model", async () => {
+  const stream = ai7.createUIMessageStream({
+    onError: String,
+    execute({ writer }) {
+      writer.write({ type: "data-status", data: "searching" });
+      return execute().then(() => undefined);
+    },
+  });
+  expect(await pipe(stream)).toMatchObject(retried("Not found."));
+});
+
+test.for<unknown[]>([
+  [{ type: "row" }, { type: "error", errorText: "Invalid." }, { type: "finish" }],
+  [{ type: "error", errorText: "Invalid.", row: 1 }],
+  [
+    { type: "start-step", name: "import" },
+    { type: "error", message: "Invalid." },
+    { type: "abort" },
+  ],
+])("output.pipe writes an app's own errors in a stream that starts with %j", async (output) => {
+  expect(await pipe(streamOf(output))).toMatchObject({ kind: "done", output });
 });
 
 test("output.pipe writes an app's own chunks that resemble those of the SDK", async () => {

@@ -8,7 +8,7 @@ interface Part {
   readonly textDelta?: string;
   readonly error?: unknown;
   /** The error, in a UI message stream. */
-  readonly errorText?: unknown;
+  readonly errorText?: string;
   readonly reason?: string;
   readonly finishReason?: string;
   /** The provider's own finish reason. UI message streams and `streamObject` omit it. */
@@ -21,7 +21,7 @@ const cutOff = (reason = "it ended without a known finish reason"): Error =>
 /** Tool errors have part types of their own and pass, since the model can recover from them. */
 function throwIfFailed(part: Part): void {
   const { type, finishReason } = part;
-  if (type === "error") throw part.error;
+  if (type === "error") throw "error" in part ? part.error : cutOff(part.errorText);
   if (type === "abort" || finishReason === "error")
     throw cutOff(part.reason ?? finishReason ?? "abort");
   if (type === "finish" && finishReason === "other" && !part.rawFinishReason) throw cutOff();
@@ -42,21 +42,56 @@ export async function* textOf(parts: AsyncIterable<unknown>, result: object): As
   if (isObject && !hasFinished) throw cutOff();
 }
 
+/** The chunk types that a UI message stream can have before its first model call. */
+const UI_PREAMBLE = /^(start$|message-metadata$|(data|text|reasoning|source)-)/;
+/** The chunk types that need a closing chunk. */
+const UNCLOSED = /^(text|reasoning|tool-input)-(start|delta)$/;
+
+const typeOf = ({ type }: Part): string => (typeof type === "string" ? type : "");
+
+const isUiError = (part: Part): boolean =>
+  part.type === "error" && typeof part.errorText === "string" && Object.keys(part).length === 2;
+
+const startsModelCall = (part: Part): boolean =>
+  part.type === "start-step" && ("warnings" in part || Object.keys(part).length === 1);
+
+const failsBeforeCall = (part: Part, previousType: string): boolean =>
+  isUiError(part) ||
+  (previousType === "start" && (part.type === "abort" || part.error instanceof Error));
+
+/** UI message streams omit the raw reason and the usage. There, "other" may also end a complete reply. */
+const isAmbiguousFinish = (part: Part): boolean =>
+  part.finishReason === "other" && !("totalUsage" in part);
+
 /**
- * Yields the chunks of any stream, and checks those of the SDK. An app's own chunks may have the type "error" too, so
- * the SDK is recognized by `errorText`, by "start-step", or by a request that fails right after "start".
+ * An app's own chunks may use the SDK's types. So a stream counts as the SDK's only once a model call starts, or if it
+ * fails before any chunk that the SDK would not send.
  */
-export async function* checkChunks(chunks: AsyncIterable<unknown>): AsyncGenerator {
+function createSdkDetector(): (part: Part, previousType: string) => boolean {
   let isFromSdk = false;
-  let previous: Part | undefined;
+  let isInPreamble = true;
+  return (part, previousType) => {
+    isFromSdk ||= startsModelCall(part) || (isInPreamble && failsBeforeCall(part, previousType));
+    isInPreamble &&= UI_PREAMBLE.test(typeOf(part));
+    return isFromSdk;
+  };
+}
+
+/** Yields the chunks of any stream, and checks those of the SDK. */
+export async function* checkChunks(chunks: AsyncIterable<unknown>): AsyncGenerator {
+  const isFromSdk = createSdkDetector();
+  let isTruncated = false;
+  let previousType = "";
   for await (const chunk of chunks) {
     const part: Part = Object(chunk);
-    if (part.type === "error" && typeof part.errorText === "string") throw cutOff(part.errorText);
-    const failsAtStart =
-      previous?.type === "start" && (part.type === "abort" || part.error instanceof Error);
-    isFromSdk ||= part.type === "start-step" || failsAtStart;
-    if (isFromSdk) throwIfFailed(part);
-    previous = part;
+    if (isFromSdk(part, previousType)) {
+      if (part.type === "finish-step") isTruncated = UNCLOSED.test(previousType);
+      if (isTruncated || !isAmbiguousFinish(part)) throwIfFailed(part);
+      if (part.type === "finish") isTruncated = false;
+    }
+    previousType = typeOf(part);
     yield chunk;
   }
+  // With `sendFinish: false` there is no finish reason.
+  if (isTruncated) throw cutOff();
 }
