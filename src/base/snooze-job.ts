@@ -25,7 +25,7 @@ interface SnoozeOptionsInMs extends Pick<SnoozeOptions, "holds"> {
 /**
  * Throw it in a handler to run the job again after `delay`. The attempt does not count.
  *
- * A step that throws it uses no try. A step with options, or in `step.race`, pauses like a wait: no `catch` or `finally`
+ * A step that throws it uses no try. A step with options pauses like a wait: no `catch` or `finally`
  * around it runs, so put a limiter that several jobs share inside the step. Any other step rethrows it and ends the run:
  * `catch` and `finally` run, but cannot take a step, commit, or prevent the snooze.
  *

@@ -143,7 +143,7 @@ const STORIES: Readonly<Record<string, readonly [Story, ...string[]]>> = {
         throw new SnoozeJob({ delay: { hours: 3 } });
       };
       await step.race([
-        step("card", card).catch(() => note("catch")),
+        step("card", card, { maxAttempts: 1 }).catch(() => note("catch")),
         step.sleep("limit", { hours: 1 }),
       ]);
       await step("invoice", () => note("invoice"));

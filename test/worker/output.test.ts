@@ -1,3 +1,4 @@
+import { Readable } from "node:stream";
 import { setTimeout } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/pglite";
 import {
@@ -196,6 +197,30 @@ describe("a reader gets the chunks of a step that fails the job once", () => {
   ])("%s", async ([, tell]) => {
     const { id, chunks } = await run(tell, "failed");
     expect([chunks, await sent(id)]).toEqual([["half"], ["half"]]);
+  });
+
+  test("if catch writes a chunk and rethrows", async () => {
+    const { id, chunks } = await run(async (context) => {
+      try {
+        await context.step("talk", talk(context, new FailJob("no")));
+      } catch (error) {
+        await context.step("unlock", () => undefined);
+        context.output.write("sorry");
+        throw error;
+      }
+    }, "failed");
+    expect(chunks).toEqual(["half", "sorry"]);
+    expect(await sent(id)).toEqual(chunks);
+  });
+
+  test("and loses them as soon as catch pipes a fallback", async () => {
+    const { id } = await run(async (context) => {
+      await context
+        .step("talk", talk(context, new Error("no")))
+        .catch(() => context.output.pipe(Readable.from(["fallback"])));
+      await shows(context.job.id, "fallback");
+    });
+    expect(await sent(id)).toEqual(["half", "fallback"]);
   });
 
   test("in the job's last attempt", async () => {

@@ -1,5 +1,5 @@
 import { sql } from "drizzle-orm";
-import { SnoozeJob } from "drizzle-queue";
+import { FailJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createTestSteps, runHandler } from "drizzle-queue/testing";
 import pLimit from "p-limit";
@@ -23,7 +23,7 @@ const TAKES: Record<string, (step: Step, call: () => Promise<string>) => Promise
   "a step with one try": (step, call) => step("call", call, { maxAttempts: 1 }),
   "step.commit with tries": (step, call) => step.commit("call", call, { maxAttempts: 5 }),
   "a race with a longer sleep": (step, call) =>
-    step.race([step("call", call), step.sleep("limit", { days: 1 })]),
+    step.race([step("call", call, TRIES), step.sleep("limit", { days: 1 })]),
   "Promise.all": async (step, call) =>
     (await Promise.all([step("call", call, TRIES), step("other", () => 1)]))[0],
 };
@@ -86,6 +86,14 @@ describe.each(["step", "step.commit"])("SnoozeJob in a %s without options", (kin
     expect(await once(flow)).toMatchObject({ kind: "done", result: ["ok", "ok"] });
   });
 
+  test("releases a limiter around step.race", async () => {
+    const limit = pLimit(1);
+    const end = await once(({ step }) =>
+      limit(() => step.race([take(step, "call", limited()), step.sleep("limit", { days: 1 })])),
+    );
+    expect([end, limit.activeCount]).toEqual([{ kind: "snooze", delayMs: HOUR_MS }, 0]);
+  });
+
   test("runs no step in catch or finally, and uses no attempt", async () => {
     const call = limited();
     const seen: string[] = [];
@@ -123,6 +131,23 @@ test.for([undefined, TRIES])(
       ]).finally(() => setImmediate(returned.open)),
     );
     expect(end).toMatchObject({ kind: "done", result: "fast" });
+  },
+);
+
+test.for([
+  ["FailJob", new FailJob("Declined."), { kind: "fail" }],
+  ["a snooze", new SnoozeJob({ delayMs: 1, holds: "queue" }), { kind: "snooze", holds: "queue" }],
+] as const)(
+  "a late snooze does not override %s from a parallel step",
+  async ([, error, expected]) => {
+    const thrown = createGate();
+    const end = await once(({ step }) =>
+      Promise.all([
+        step("slow", () => thrown.opened.then(limited())),
+        step("fast", () => Promise.reject(error)),
+      ]).finally(() => setImmediate(thrown.open)),
+    );
+    expect(end).toMatchObject(expected);
   },
 );
 
@@ -194,7 +219,7 @@ describe("a snoozed step is not called again after it has lost a race", () => {
   test("to a message", async () => {
     const call = limited();
     await using _worker = await app.start(({ step }) =>
-      step.race([step("call", call), step.waitFor("approved", "ada")]),
+      step.race([step("call", call, TRIES), step.waitFor("approved", "ada")]),
     );
     const id = await app.add();
     await app.room.spy.next("job.waits");
@@ -202,7 +227,11 @@ describe("a snoozed step is not called again after it has lost a race", () => {
     expect([await app.result(id), call.mock.calls.length]).toEqual(["yes", 1]);
   });
 
-  test.for(["before", "after"])("to a step that ends %s the snooze", async (when) => {
+  test.for([
+    ["before", TRIES],
+    ["after", TRIES],
+    ["before", undefined],
+  ] as const)("to a step that ends %s the snooze (options: %j)", async ([when, options]) => {
     const gate = createGate();
     const call = vi.fn<() => Promise<string>>(async () => {
       if (when === "before") await gate.opened;
@@ -211,7 +240,7 @@ describe("a snoozed step is not called again after it has lost a race", () => {
     });
     await using _worker = await app.start(async ({ step }) => {
       const winner = await step.race([
-        step("call", call),
+        options ? step("call", call, options) : step("call", call),
         step("other", async () => (when === "after" && (await gate.opened), "other")),
       ]);
       gate.open();

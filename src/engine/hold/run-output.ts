@@ -29,6 +29,8 @@ export interface RunOutput extends Output {
   noteError(step: string): void;
   /** Removes the chunks of a step's errored try, if there is one: the step is tried again. */
   discard(step: string): void;
+  /** The handler has thrown, so the outcome decides whether the chunks of an errored step stay. */
+  noteThrow(): void;
   /** The function has come to its end. */
   noteEnd(): void;
 }

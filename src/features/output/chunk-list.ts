@@ -52,6 +52,8 @@ export class ChunkList {
   readonly #unrecorded = new Set<Chunk>();
   /** The errored steps whose chunks are still in the list, each with the steps that were writing beside it. */
   readonly #failed = new Map<string, ReadonlySet<Author>>();
+  /** The errored steps after which the handler has written. Their chunks stay until the next flush, in case it rethrows. */
+  #dropAtFlush = new Set<string>();
   /** The errored step whose chunks were taken back last, and the list before that. */
   #errored:
     | { readonly step: string; readonly chunks: Chunk[]; readonly isCut: boolean }
@@ -119,11 +121,16 @@ export class ChunkList {
     if (authors.has(step) || this.#cut.has(step)) this.#failed.set(step, authors);
   }
 
+  noteThrow(): void {
+    this.#dropAtFlush.clear();
+  }
+
   /** Removes the chunks of errored steps: by default of all. */
   dropFailed(isDropped?: (step: string, beside: ReadonlySet<Author>) => boolean): void {
     for (const [step, beside] of this.#failed) {
       if (isDropped?.(step, beside) === false) continue;
       this.#failed.delete(step);
+      this.#dropAtFlush.delete(step);
       this.#errored = { step, chunks: this.#chunks, isCut: this.#cut.has(step) };
       this.#dropAuthors((author) => author === step);
     }
@@ -131,6 +138,7 @@ export class ChunkList {
 
   /** Puts back the chunks of a step whose error fails the job, if later chunks had replaced them. */
   restoreStep(step: string | undefined): void {
+    this.#dropAtFlush.clear();
     if (step === undefined || this.#errored?.step !== step) return;
     const left = new Set(this.#chunks);
     const before = this.#errored.chunks.filter(
@@ -174,6 +182,7 @@ export class ChunkList {
 
   /** Gives the rows that bring readers up to date. Chunks behind one that was taken back are in them again. */
   takeRows(): readonly Partial<OutputRow>[] {
+    this.dropFailed((step) => this.#dropAtFlush.has(step));
     let from = this.#changedFrom;
     if (from === undefined) return [];
     this.#changedFrom = undefined;
@@ -187,8 +196,11 @@ export class ChunkList {
   }
 
   #dropReplacedBy(author: Author): void {
-    if (this.#failed.size > 0)
-      this.dropFailed((_, beside) => author === OUTSIDE || !beside.has(author));
+    if (this.#failed.size === 0) return;
+    // At the size limit, the new chunk needs their space now.
+    if (this.#cut.size > 0) this.dropFailed();
+    else if (author === OUTSIDE) this.#dropAtFlush = new Set(this.#failed.keys());
+    else this.dropFailed((_, beside) => !beside.has(author));
   }
 
   #rowFrom(from: number): Omit<OutputRow, "log"> {

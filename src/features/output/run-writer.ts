@@ -115,6 +115,10 @@ export class RunWriter implements RunOutput {
     this.#flushSoon();
   }
 
+  noteThrow(): void {
+    this.#chunks.noteThrow();
+  }
+
   noteEnd(): void {
     this.#chunks.dropFailed();
     this.#chunks.endReplay();

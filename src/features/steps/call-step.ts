@@ -115,6 +115,9 @@ export function callStep(
   const lastPause = (): StoredFailure | undefined =>
     waits.ended(pauseId)?.value as StoredFailure | undefined;
 
+  /** Whether the handler has finished without this step, so that a snooze has nothing to resume. */
+  const isAbandoned = (): boolean => interest.isOutrun || run.hasHandlerThrown;
+
   const tryOnce = async (tries: Tries | undefined): Promise<EndedStep | undefined> => {
     const attempt = (lastPause()?.attempts ?? 0) + 1;
     const of: TryOfStep = { name, hasFailed: false };
@@ -133,9 +136,7 @@ export function callStep(
       if (run.isBrokenBy(error)) throw error;
       held.output?.noteError(name);
       if (errorKind(error) !== "SnoozeJob") return failed(error, startedAtMs, attempt, tries);
-      // The handler has finished without this step, so there is nothing to resume.
-      if (interest.isOutrun) return failed(error, startedAtMs, attempt, undefined);
-      return snooze(error);
+      return isAbandoned() ? failed(error, startedAtMs, attempt, undefined) : snooze(error);
     }
   };
 
@@ -143,10 +144,11 @@ export function callStep(
    * Pauses the step without using a try. If the function has nothing else to do, the job's own due time is the pause.
    * Otherwise the pause is stored, so that another wait cannot resume the step early, and so that it can lose a race.
    *
-   * Outside of a race, a step without options rethrows and ends the run instead, so that a limiter around it is released.
+   * A step without options rethrows and ends the run instead, so that a limiter around it is released. One that has
+   * already lost a race must not delay the job, so it pauses too.
    */
   const snooze = async (error: unknown): Promise<undefined> => {
-    const canPause = options !== undefined || interest.isRaced;
+    const canPause = options !== undefined || interest.isLost;
     const outcome = outcomeOf(error, held);
     // An invalid `holds` makes the outcome an error of the attempt.
     if (!canPause || outcome.kind !== "snooze") {

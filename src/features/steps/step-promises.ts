@@ -9,8 +9,6 @@ import { misused } from "./step-rules.js";
  */
 export class Interest {
   isLost = false;
-  /** Whether it was passed to `step.race`. */
-  isRaced = false;
   /** How often it has lost in this run. */
   losses = 0;
   /** Whether the handler has looked at the step's promise. */
@@ -163,7 +161,6 @@ export function raceSteps(
         "step.race takes a list of steps and waits, each as it comes from step, or from its .then(). Put other work into a step, and pass the promise of an async function to Promise.race.",
       ),
     );
-  for (const each of interests) each.isRaced = true;
   /** Once the race is decided, only its winner is in it. */
   let entrants = interests;
   const listen = (): void =>

@@ -114,6 +114,10 @@ export class StepRun {
     this.attempts = new RunAttempts(held, this.errors, () => this.#isGivenBack());
   }
 
+  get hasHandlerThrown(): boolean {
+    return this.#handlerEnd === "threw";
+  }
+
   /** Takes a step or a wait, new or recorded, unless it is misused or the run is over. */
   async take<T>({ kind, name, shown = name }: NamedStep, take: () => Promise<T>): Promise<T> {
     this.#hasSteps = true;
@@ -288,6 +292,7 @@ export class StepRun {
     if (this.#left === "waits" && this.#handlerEnd === undefined && this.#refusals === 0)
       this.#tellIgnored("return");
     if (end === "returned") this.#beginRestart?.();
+    else this.#held.output?.noteThrow();
     this.#handlerEnd = end;
     this.#lastGivenAtEnd ??= this.order.lastGiven;
     this.waits.stop();
