@@ -41,7 +41,9 @@ export interface Output<Chunk = unknown> {
    * @throws if the model errors or its reply is cut off. A tool error or the token limit is no failure.
    * @throws what the source or `write` throws, or the reason of `signal` once that aborts. The source is closed then.
    */
-  readonly pipe: (
+  // A method, so that a stand-in which accepts fewer kinds of source still fits.
+  pipe(
+    this: void,
     source:
       | AsyncIterable<Chunk>
       | ChunkStream<Chunk>
@@ -50,7 +52,7 @@ export interface Output<Chunk = unknown> {
           readonly stream: ModelReply<Chunk>["fullStream"];
           readonly textStream: AsyncIterable<Chunk>;
         },
-  ) => Promise<void>;
+  ): Promise<void>;
 }
 
 /** What `pipe` needs of the result of the AI SDK's `streamText`. */

@@ -259,7 +259,15 @@ export interface Step<M extends JobMap, S extends MessageMap, Tx, P = never> {
  *   return step(name, run);
  * };
  */
-export type StepValue<T> = JsonForm<Awaited<T>>;
+export type StepValue<T> = JsonForm<Awaited<T>> & IfGeneric<Awaited<T>>;
+
+/**
+ * Assignable to `T` while `T` depends on a type parameter, so a generic helper may return `Promise<T>`. For a concrete type it is
+ * `unknown`. Like {@link AnyIfRefused}, it relies on the compiler ignoring an `any` branch of a deferred conditional type.
+ */
+type IfGeneric<T> = { generic: T; [concrete: string]: unknown }[[JsonForm<T>] extends [never]
+  ? "generic"
+  : ReturnType<typeof JSON.parse>];
 
 /** Refuses a value of which JSON would lose something. A type parameter passes, so that helpers compile. */
 export type MustBeStorable<T> = [AnyIfRefused<JsonForm<T>>] extends [never]
