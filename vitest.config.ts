@@ -189,6 +189,7 @@ export default defineConfig({
       releaseRoom("installs", 300_000),
       frozenRelease("0.1.0"),
       frozenRelease("0.2.0"),
+      frozenRelease("0.3.0"),
     ],
   },
 });

@@ -1,4 +1,3 @@
-import { readFileSync } from "node:fs";
 import { FailJob } from "drizzle-queue";
 import type { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
@@ -8,7 +7,7 @@ import { openRoom, type Room } from "../worker/room.js";
 import { admin, openShop, queue, type Shop } from "./requeue-fixture.js";
 
 /** Imported by a variable, so that the compiler reads no second copy of the types. */
-const PREVIOUS = "drizzle-queue-0.2.0/admin";
+const PREVIOUS = "drizzle-queue-0.3.0/admin";
 const previous: { readonly createAdmin: typeof createAdmin } = await import(PREVIOUS);
 
 let room: Room;
@@ -183,16 +182,13 @@ describe("a requeue", () => {
     expect((await admin.getJob(room.db, id))?.result).toBe("charge");
   });
 
-  test("by 0.2.0, after a rollback, tries a step again that has failed for good", async () => {
+  test("by 0.3.0, after a rollback, tries a step again that has failed for good", async () => {
     const shop = openShop(room, "card");
     const id = await shop.run(async ({ step }) => {
       await step("card", tried(shop, "card"), TWICE);
       await step.waitFor("answer", "ada");
     });
-    const [, rollBack = ""] =
-      /### Roll back.*?```sql(.*?)```/s.exec(readFileSync("docs/upgrading.md", "utf8")) ?? [];
     const requeue = async (): Promise<void> => {
-      await room.rows(rollBack);
       expect(await previous.createAdmin({ queue }).requeue(room.db, id)).toBe("requeued");
       await shop.drain();
     };

@@ -1,21 +1,25 @@
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import process from "node:process";
+import type { Admin } from "drizzle-queue/admin";
 import { FIVE_YEARS, MOVE_BACK } from "../scheduler/user-fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createTablesOf, type ReleasedTables } from "./released-tables.js";
-import { folderOf, importRelease } from "./releases.js";
+import { folderOf, importRelease, type Release, type Version } from "./releases.js";
 import { BOOKINGS, createWorld, type Order, shopOn, startShop, type World } from "./shop.js";
 
-const second = await importRelease("0.2.0");
-const shop = shopOn(second);
-const admin = second.admin.createAdmin({ queue: shop });
+/** A release with the shop and its admin. */
+interface Writer {
+  readonly release: Release;
+  readonly shop: ReturnType<typeof shopOn>;
+  readonly admin: Admin;
+}
 
-/** What `drizzle-queue sql --enqueue` of 0.2.0 prints. It stays in a database that is upgraded. */
-export const enqueueFunction = (): string =>
+/** What `drizzle-queue sql --enqueue` of a release prints. It stays in a database that is upgraded. */
+export const enqueueFunction = (version: Version = "0.2.0"): string =>
   execFileSync(
     process.execPath,
-    [join(folderOf("0.2.0"), "dist/cli/main.js"), "sql", "--enqueue"],
+    [join(folderOf(version), "dist/cli/main.js"), "sql", "--enqueue"],
     {
       encoding: "utf8",
     },
@@ -28,27 +32,30 @@ export interface SecondDatabase extends ReleasedTables {
   readonly ids: Awaited<ReturnType<typeof endJobs>> & Awaited<ReturnType<typeof leaveJobs>>;
 }
 
-/** Has 0.2.0 fill a database, on a day on which much goes wrong. */
-export async function createSecondDatabase(): Promise<SecondDatabase> {
-  const database = await createTablesOf("0.2.0");
+/** Has 0.2.0 or a later release fill a database, on a day on which much goes wrong. */
+export async function createSecondDatabase(version: Version = "0.2.0"): Promise<SecondDatabase> {
+  const release = await importRelease(version);
+  const shop = shopOn(release);
+  const writer: Writer = { release, shop, admin: release.admin.createAdmin({ queue: shop }) };
+  const database = await createTablesOf(version);
   await database.pool.query(BOOKINGS);
-  await database.pool.query(enqueueFunction());
+  await database.pool.query(enqueueFunction(version));
   const world = { ...createWorld(), isBroken: true };
-  const ended = await endJobs(database, world);
-  const orders = await beginOrders(database, world);
-  await storeSchedules(database);
-  return { ...database, world, orders, ids: { ...ended, ...(await leaveJobs(database)) } };
+  const ended = await endJobs(writer, database, world);
+  const orders = await beginOrders(writer, database, world);
+  await storeSchedules(writer, database);
+  return { ...database, world, orders, ids: { ...ended, ...(await leaveJobs(writer, database)) } };
 }
 
 /** Two jobs go to the journal and leave their keys. One fails, holds its key and has a follow-up. */
-async function endJobs({ db, pool }: ReleasedTables, world: World) {
+async function endJobs({ release, shop }: Writer, { db, pool }: ReleasedTables, world: World) {
   const { id: charged } = await shop.enqueueNow(db, "charge", { key: "app", n: 19.9 });
   const { rows } = await pool.query<{ id: number }>(
     `select queue_enqueue('charge', '{"key": "sql", "n": 19.90}', idempotency_key => 'sql')::int as id`,
   );
   const { id: holder } = await shop.enqueueNow(db, "post", { key: "a", n: 1 });
   const { id: held } = await shop.enqueueNow(db, "post", { key: "a", n: 2 });
-  await using deployed = await startShop(second, db, world, { retention: { done: "journal" } });
+  await using deployed = await startShop(release, db, world, { retention: { done: "journal" } });
   await deployed.spy.next("job.done", ({ jobName }) => jobName === "alarm");
   const moved = "select from queue_journal where name = 'charge'";
   await waitUntil("both are moved", async () => (await pool.query(moved)).rowCount === 2);
@@ -56,8 +63,12 @@ async function endJobs({ db, pool }: ReleasedTables, world: World) {
 }
 
 /** Each order gets as far as it can. */
-async function beginOrders({ db }: ReleasedTables, world: World): Promise<Map<Order, number>> {
-  const { worker, spy } = await startShop(second, db, world);
+async function beginOrders(
+  { release, shop, admin }: Writer,
+  { db }: ReleasedTables,
+  world: World,
+): Promise<Map<Order, number>> {
+  const { worker, spy } = await startShop(release, db, world);
   const orders = new Map<Order, number>();
   const begin = async (order: Order): Promise<number> => {
     const { id } = await shop.enqueueNow(db, "order", order);
@@ -87,10 +98,13 @@ async function beginOrders({ db }: ReleasedTables, world: World): Promise<Map<Or
 }
 
 /** A user schedule that has missed five years, and two schedules in code, of which one is paused. */
-async function storeSchedules({ db, pool }: ReleasedTables): Promise<void> {
+async function storeSchedules(
+  { release, shop, admin }: Writer,
+  { db, pool }: ReleasedTables,
+): Promise<void> {
   const yearly = { job: "digest", cron: "0 0 0 1 1 * 2070", payload: { key: "all" } } as const;
   const schedules = { yearly, paused: yearly };
-  await using scheduler = second.scheduler.createScheduler({ queue: shop, db, schedules });
+  await using scheduler = release.scheduler.createScheduler({ queue: shop, db, schedules });
   await scheduler.start();
   await admin.pauseSchedule(db, "paused");
   const options = { key: "ada", cron: FIVE_YEARS, missed: "all", maxMissed: 3 } as const;
@@ -99,7 +113,7 @@ async function storeSchedules({ db, pool }: ReleasedTables): Promise<void> {
 }
 
 /** Jobs that nobody has begun. */
-async function leaveJobs({ db, pool }: ReleasedTables) {
+async function leaveJobs({ shop, admin }: Writer, { db, pool }: ReleasedTables) {
   await admin.pauseQueue(db, "fair");
   for (const n of [1, 2, 3]) await shop.enqueueNow(db, "sync", { key: "a", n });
   for (const n of [3, 1, 2]) await shop.enqueueNow(db, "apply", { key: "b", n });

@@ -9,16 +9,14 @@ import { createTablesOf, type ReleasedTables, upgradeTables } from "./released-t
 import { folderOf, importRelease, present } from "./releases.js";
 import { BOOKINGS, createWorld, oneByOne, shopOn, startShop, type World } from "./shop.js";
 
-const previous = await importRelease("0.2.0");
+const previous = await importRelease("0.3.0");
 const both = [previous, present];
-/** The admin of 0.2.0 does not see that a job of the present release has steps. */
-const presentAdmin = present.admin.createAdmin({ queue: shopOn(present) });
 const PATIENT = { timeout: 30_000 };
 
 let database: ReleasedTables;
 let world: World;
 beforeEach(async () => {
-  database = await createTablesOf("0.2.0");
+  database = await createTablesOf("0.3.0");
   await database.pool.query(BOOKINGS);
   await upgradeTables(database);
   world = createWorld();
@@ -45,7 +43,7 @@ describe.each([
       await deployed.spy.next(type, ({ jobId }) => jobId === id, PATIENT.timeout);
     };
     await runUntil(one, "job.waits");
-    await presentAdmin.runNow(db, id);
+    await admin.runNow(db, id);
     await runUntil(other, "job.waits");
     await db.transaction((tx) => shopOn(other).send(tx, "approved", "does all", "yes"));
     await runUntil(one, "job.waits");
@@ -76,7 +74,7 @@ describe.each([
     };
     await until("job.failed", [parent, failed, holder]);
     world.isBroken = false;
-    await presentAdmin.requeue(db, parent.id);
+    await admin.requeue(db, parent.id);
     await admin.requeue(db, holder.id);
     await admin.requeue(db, failed.id, { anew: true });
     await until("job.done", [parent, failed, held]);
@@ -117,8 +115,7 @@ test("old and new workers share jobs with limit keys, keep sequence numbers, and
   await Promise.all(deployed.map(({ worker }) => worker.stop()));
 
   expect(deployed.every(({ spy }) => spy.all("job.done").length > 0)).toBe(true);
-  // Workers of 0.2.0 do not see the limit keys of the present release.
-  expect(logOf("sync").sort()).toEqual(oneByOne(...numbers.map((n) => `sync a ${n}`)).toSorted());
+  expect(logOf("sync")).toEqual(oneByOne(...numbers.map((n) => `sync a ${n}`)));
   expect(logOf("apply")).toEqual(oneByOne(...numbers.map((n) => `apply b ${n}`)));
   expect(await count("queue_journal")).toBe(60);
 });
@@ -161,11 +158,11 @@ test("a scheduler of the previous release keeps the pause of a user schedule", a
   expect(rows).toEqual([{ payload: { key: "other", n: 0 } }]);
 });
 
-describe("roles with the grants of the previous manual", () => {
+describe.for(["0.2.0", "0.3.0"] as const)("roles with the grants documented for %s", (version) => {
   /** Creates the roles of that manual under names of this test, and connects as each. */
   async function connectRoles() {
     const { name, pool, url } = database;
-    const page = readFileSync(join(folderOf("0.2.0"), "docs/schema.md"), "utf8");
+    const page = readFileSync(join(folderOf(version), "docs/schema.md"), "utf8");
     const grants = [...page.matchAll(/```sql\n(create role.*?)```/gs)].map(([, block]) => block);
     await pool.query(
       grants.join("").replaceAll("app_", `${name}_`).replaceAll("login", "login password 'test'"),
@@ -186,7 +183,7 @@ describe("roles with the grants of the previous manual", () => {
   }
 
   test("enqueue from the app, within a limit and by the previous SQL function, and run the jobs", async () => {
-    await database.pool.query(enqueueFunction());
+    await database.pool.query(enqueueFunction(version));
     await using roles = await connectRoles();
     const shop = shopOn(present);
     await roles.web.$client.query(

@@ -1,17 +1,16 @@
-import { readFileSync } from "node:fs";
 import { afterEach, beforeEach, expect, test } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../support/events.js";
 import { createTablesOf, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { importRelease, present, type Release } from "./releases.js";
 
-const previous = await importRelease("0.2.0");
+const previous = await importRelease("0.3.0");
 
 let database: ReleasedTables;
 let log: string[];
 let isDeclined: boolean;
 beforeEach(async () => {
-  database = await createTablesOf("0.2.0");
+  database = await createTablesOf("0.3.0");
   await upgradeTables(database);
   log = [];
   isDeclined = true;
@@ -35,7 +34,6 @@ const card = (): string => {
   return "card";
 };
 
-/** The app's code for 0.2.0 has neither options of steps nor `step.race`. That release ignores the options. */
 async function runUntil(release: Release, type: "job.waits" | "job.failed" | "job.done") {
   const spy = createEventSpy();
   const worker = release.worker.createWorker({
@@ -47,9 +45,8 @@ async function runUntil(release: Release, type: "job.waits" | "job.failed" | "jo
       async pay({ payload, step }) {
         if (payload === "tries")
           return step("card", card, { maxAttempts: 2, backoff: { days: 1 } });
-        const race = release === present ? step.race : Promise.race.bind(Promise);
         const paid = await (payload === "races"
-          ? race([step.waitFor("paid", "a"), step("invoice", () => "invoice")])
+          ? step.race([step.waitFor("paid", "a"), step("invoice", () => "invoice")])
           : step("card", card).catch(() =>
               step("invoice", () => (log.push("invoice"), "invoice")),
             ));
@@ -77,13 +74,21 @@ async function goThrough(id: number, releases: readonly Release[]): Promise<unkn
 }
 
 test("an error that was caught under 0.2.0 is tried once more, and stays handled from then on", async () => {
-  const paid = await goThrough(await add("falls back"), [previous, present, present, present]);
+  const paid = await goThrough(await add("falls back"), [
+    await importRelease("0.2.0"),
+    present,
+    present,
+    present,
+  ]);
   expect([paid, log]).toEqual(["invoice", ["card", "invoice", "card"]]);
 });
 
-test("a worker of 0.2.0 ignores a stored error, and the next one finds it again", async () => {
-  const paid = await goThrough(await add("falls back"), [present, previous, present, present]);
-  expect([paid, log]).toEqual(["invoice", ["card", "invoice", "card"]]);
+test.for([
+  { writer: "0.3.0", releases: [previous, present, previous, present] },
+  { writer: "this release", releases: [present, previous, present, previous] },
+])("both releases replay an error that $writer stored", async ({ releases }) => {
+  const paid = await goThrough(await add("falls back"), releases);
+  expect([paid, log]).toEqual(["invoice", ["card", "invoice"]]);
 });
 
 test("a function goes back and forth behind a wait that has lost a race", async () => {
@@ -92,7 +97,7 @@ test("a function goes back and forth behind a wait that has lost a race", async 
   );
 });
 
-test("a worker of 0.2.0 goes on from the pause of a step", async () => {
+test("a worker of 0.3.0 goes on from the pause of a step", async () => {
   const id = await add("tries");
   await runUntil(present, "job.waits");
   isDeclined = false;
@@ -101,17 +106,11 @@ test("a worker of 0.2.0 goes on from the pause of a step", async () => {
   expect(log).toEqual(["card", "card"]);
 });
 
-test("after the manual's statement for a rollback, a requeue by 0.2.0 gives a step new tries after its final failure", async () => {
+test("a requeue by 0.3.0 gives a step new tries after its final failure", async () => {
   const id = await add("tries");
   await runUntil(present, "job.waits");
   await adminOn(present).runNow(database.db, id);
   await runUntil(present, "job.failed");
-  // Without the statement the job fails again, and repeats nothing.
-  await adminOn(previous).requeue(database.db, id);
-  await runUntil(present, "job.failed");
-  const [, statement = ""] =
-    /### Roll back.*?```sql(.*?)```/s.exec(readFileSync("docs/upgrading.md", "utf8")) ?? [];
-  await database.pool.query(statement);
   await adminOn(previous).requeue(database.db, id);
   await runUntil(present, "job.waits");
   isDeclined = false;

@@ -5,7 +5,7 @@ import { createEventSpy, type EventSpy } from "../support/events.js";
 import { createTablesOf, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { type App, appOn, importRelease, present, type Release } from "./releases.js";
 
-const previous = await importRelease("0.2.0");
+const previous = await importRelease("0.3.0");
 
 /** A process of a deploy: the app on one of the releases, with a worker that writes down what it does. */
 interface Deployed {
@@ -20,7 +20,7 @@ type Log = number[];
 let database: ReleasedTables;
 let log: Log;
 beforeEach(async () => {
-  database = await createTablesOf("0.2.0");
+  database = await createTablesOf("0.3.0");
   await upgradeTables(database);
   log = [];
 });

@@ -8,12 +8,17 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createFirstDatabase } from "./database-of-0.1.0.js";
 import { createSecondDatabase } from "./database-of-0.2.0.js";
+import { createThirdDatabase } from "./database-of-0.3.0.js";
 import { migrationsOf } from "./released-tables.js";
 import { VERSIONS, type Version } from "./releases.js";
 
 const tables = Object.fromEntries(Object.entries(schema).filter(([, part]) => is(part, PgTable)));
 
-const FILLED = { "0.1.0": createFirstDatabase, "0.2.0": createSecondDatabase };
+const FILLED = {
+  "0.1.0": createFirstDatabase,
+  "0.2.0": createSecondDatabase,
+  "0.3.0": createThirdDatabase,
+};
 
 let fresh: TestDatabase;
 beforeAll(async () => {
@@ -46,6 +51,10 @@ async function definitionsIn({ pool }: TestDatabase): Promise<readonly string[]>
   );
   return rows.map(({ definition }) => definition);
 }
+
+test("the tables of 0.3.0 need no migration", async () => {
+  expect(await upgradeFrom("0.3.0")).toEqual([]);
+});
 
 test.for(VERSIONS)(
   "the migration that drizzle-kit generates turns the tables of %s into the present ones",

@@ -7,6 +7,7 @@ import { expect, test } from "vitest";
 import { COMMANDS, COMMON_OPTIONS } from "../../src/cli/run-command-line.js";
 import { createFirstDatabase } from "./database-of-0.1.0.js";
 import { createSecondDatabase } from "./database-of-0.2.0.js";
+import { createThirdDatabase } from "./database-of-0.3.0.js";
 import { upgradeTables } from "./released-tables.js";
 import { appOn, folderOf, importRelease, present, type Release, VERSIONS } from "./releases.js";
 import { shopOn } from "./shop.js";
@@ -27,23 +28,26 @@ const FIRST_ACTIONS = [
   "run-now:shown",
 ];
 
+const SECOND_ACTIONS = [
+  ...FIRST_ACTIONS,
+  "cancel-with-children",
+  "cancel:all",
+  "requeue-anew",
+  "requeue:alike",
+  "requeue:all",
+  "run-now:all",
+  "skip",
+];
+
 /** For each release: an app, a database that it has filled, and the actions of its buttons. */
 const DASHBOARDS = {
   "0.1.0": { queueOn: appOn, fill: createFirstDatabase, actions: FIRST_ACTIONS },
   "0.2.0": {
     queueOn: shopOn,
     fill: createSecondDatabase,
-    actions: [
-      ...FIRST_ACTIONS,
-      "cancel-with-children",
-      "cancel:all",
-      "requeue-anew",
-      "requeue:alike",
-      "requeue:all",
-      "run-now:all",
-      "skip",
-    ],
+    actions: SECOND_ACTIONS,
   },
+  "0.3.0": { queueOn: shopOn, fill: createThirdDatabase, actions: [...SECOND_ACTIONS] },
 };
 
 /** What each command takes, by its name. */
@@ -61,8 +65,8 @@ async function optionsOf(commands: typeof COMMANDS, common: object): Promise<obj
 
 test.for(VERSIONS)("the command line has each command and option of %s", async (version) => {
   const file = (name: string) => pathToFileURL(join(folderOf(version), "dist/cli", name)).href;
-  const list = await import(file("command-list.js"));
-  const help = await import(file("help.js"));
+  const list = await import(file(version === "0.3.0" ? "run-command-line.js" : "command-list.js"));
+  const help = version === "0.3.0" ? list : await import(file("help.js"));
   const then = await optionsOf(list.COMMANDS, help.COMMON_OPTIONS);
   expect(Object.keys(then).length).toBeGreaterThan(10);
   expect(await optionsOf(COMMANDS, COMMON_OPTIONS)).toMatchObject(then);

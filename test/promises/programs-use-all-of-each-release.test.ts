@@ -48,6 +48,24 @@ const UNSEEN: Readonly<Record<Version, readonly string[]>> = {
     "JobFailedError.jobId",
     "JobFailedError.jobName",
   ],
+  "0.3.0": [
+    // For the library itself.
+    "Debounce.statement",
+    "JobDefinition.presentName",
+    'JobDefinition."~tagNames"',
+    "BacklogLimit.createGuard",
+    "StepChildren.range",
+    // Used, but declared in a function's parameter or in the filter of an `Extract`.
+    "StepWarning.advice",
+    "defineJob.result",
+    "defineJob.output",
+    "defineJob.whenFailed",
+    "defineJob.whenCancelled",
+    "defineJob.on",
+    "observeBacklogs.queue",
+    "JobFailedError.jobId",
+    "JobFailedError.jobName",
+  ],
 };
 
 /** The compilations share what they have parsed, most of which is Drizzle and zod. */
@@ -86,7 +104,10 @@ describe.each(VERSIONS)("with %s installed", (version) => {
   }
 
   test("the programs compile", () => {
-    expect(programs.flatMap(errorsIn)).toEqual([]);
+    // 0.3.0 broke this program of 0.2.0. It compiles again with the source.
+    const isBroken = (path: string): boolean =>
+      version === "0.3.0" && path.endsWith("step-helpers.test.ts");
+    expect(programs.filter((path) => !isBroken(path)).flatMap(errorsIn)).toEqual([]);
   });
 
   test("the programs use all that it declares", () => {

@@ -12,6 +12,7 @@ import { enqueueFunctionSql } from "../../src/enqueue/sql-function.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { createEventSpy } from "../support/events.js";
 import { dropRoles, uniqueRole } from "../support/roles.js";
+import { createTenantWorker, tenantAppOn } from "./database-of-0.3.0.js";
 import { present } from "./releases.js";
 import { BOOKINGS, createWorld, shopOn, startShop } from "./shop.js";
 
@@ -283,6 +284,104 @@ describe("with the grants of an earlier manual, a role", () => {
       await runGrants(remedies.join(), role);
       await use(role.db);
     });
+  });
+});
+
+describe("with the grants documented for 0.3.0, a role", () => {
+  const app = tenantAppOn(present);
+  const appAdmin = createAdmin({ queue: app });
+  const context = { org: "acme" };
+  const worker = [...WORKER, "delete on queue_limits", "select, insert, delete on queue_output"];
+  const debounces = [
+    ...DEBOUNCES,
+    "update (fair_key, line_checked_at, unshifted_at) on queue_jobs",
+  ];
+  const keepsKeys = [
+    ...WEB,
+    "select (keep_key_ms), update (idempotency_key, freed_key) on queue_jobs",
+    "select (id, processed_at), update (idempotency_key, expires_at) on queue_processed_keys",
+  ];
+  const waits = [...WAITS, "select (error_history, created_at) on queue_jobs"];
+
+  test.for<[string, readonly string[], Use]>([
+    ["runs a worker", worker, work],
+    ["runs a drain", worker, drain],
+    ["debounces jobs with limit keys", debounces, debounce(() => "tenant")],
+    ["debounces beside a far job", debounces, debounceBesideFarJob],
+    ["waits for jobs", waits, wait],
+  ])("%s", async ([, grants, use]) => {
+    await expect(use((await roleWith(grants)).db).then(() => "works")).resolves.toBe("works");
+  });
+
+  test.for([
+    ["unique", keepsKeys],
+    ["latest", [...DEBOUNCES, "update (start_by, context, tags, tag_hashes) on queue_jobs"]],
+  ] as const)("enqueues a tenant's %s job twice", async ([name, grants]) => {
+    const { db } = await roleWith(grants);
+    const { id } = await app.enqueueNow(db, name as "unique", "a", { context });
+    expect(await app.enqueueNow(db, name as "unique", "a", { context })).toMatchObject({
+      id,
+      created: false,
+    });
+  });
+
+  test("finds the running job of a keepKey", async () => {
+    const { db } = await roleWith(keepsKeys);
+    const { id } = await app.enqueueNow(db, "unique", "a", { context });
+    await database.pool.query(
+      "update queue_jobs set status = 'running', lease_until = now(), started_at = now(), locked_by = 'w'",
+    );
+    const again = await db.transaction((tx) => app.enqueue(tx, "unique", "a", { context }));
+    expect(again).toMatchObject({ id, status: "running" });
+  });
+
+  test("sends a message with an idempotency key", async () => {
+    const { db } = await roleWith([
+      ...SENDS,
+      "select (name, idempotency_key, input_hash) on queue_messages",
+    ]);
+    for (const created of [true, false])
+      expect(
+        await db.transaction((tx) =>
+          app.send(tx, "go", "a", "yes", { context, idempotencyKey: "a" }),
+        ),
+      ).toEqual({ created });
+  });
+
+  test("writes or follows the output of the current tenant's job", async () => {
+    const { db } = await roleWith([...waits, "select on queue_output"]);
+    const web = tenantAppOn(present, () => context);
+    const job = await web.enqueueNow(db, "flow", "retries");
+    await using running = createTenantWorker(present, (await roleWith(worker)).db, {
+      isBroken: false,
+      calls: [],
+    });
+    await running.start();
+    expect(await web.waitForJob(db, job)).toMatchObject({ status: "done" });
+    const chunks: string[] = [];
+    for await (const { output } of web.watch(db, job, { showOutput: true }))
+      chunks.push(...output.chunks);
+    expect(chunks).toEqual(["first", "last"]);
+  });
+
+  test("finds jobs by tags, changes limits or ends holds", async () => {
+    const { id } = await app.enqueueNow(owner, "flow", "retries", { context });
+    const reader = await roleWith([
+      "select on queue_jobs, queue_controls, queue_limits, queue_steps",
+    ]);
+    expect(await appAdmin.findJobs(reader.db, { tags: { tenant: "acme" } })).toMatchObject([
+      { id },
+    ]);
+    const target = { queue: "rated", limitKey: "acme" };
+    const limiter = await roleWith([...WEB, `${ALL} on queue_controls`]);
+    expect(await appAdmin.setLimit(limiter.db, target, { running: 1 })).toBe(true);
+    expect(await appAdmin.setLimit(limiter.db, target, null)).toBe(true);
+    expect(
+      await appAdmin.endHold(
+        (await roleWith([...WEB, "select, delete on queue_limits"])).db,
+        target,
+      ),
+    ).toBe(false);
   });
 });
 

@@ -7,7 +7,7 @@ import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { examine } from "../../src/admin/doctor/examine.js";
 import { createTablesOf, type ReleasedTables, upgradeTables } from "./released-tables.js";
-import { present, VERSIONS } from "./releases.js";
+import { present } from "./releases.js";
 import { shopOn } from "./shop.js";
 
 const queue = shopOn(present);
@@ -15,51 +15,55 @@ const admin = createAdmin({ queue });
 const payload = { key: "a" };
 const REMEDY = "run drizzle-kit generate and migrate";
 
-describe.for(VERSIONS)("on the tables of %s, before the migration,", (version) => {
-  let database: ReleasedTables;
-  beforeAll(async () => {
-    database = await createTablesOf(version);
-  });
-  afterAll(() => database.drop());
-
-  const options = () => ({
-    queue,
-    db: database.db,
-    only: ["digest"] as const,
-    handlers: { digest: () => undefined },
-  });
-  const schedules = { tick: { job: "digest", payload, cron: "0 8 * * *" } } as const;
-
-  test.for<[string, () => Promise<unknown>]>([
-    ["a worker", () => createWorker(options()).start()],
-    ["a drain", () => createDrain({ ...options(), maxDurationMs: 20_000 }).now()],
-    ["drainJobs", () => drainJobs(options())],
-    ["a scheduler", () => createScheduler({ queue, db: database.db, schedules }).start()],
-    ["an enqueue with a limit key", () => queue.enqueueNow(database.db, "sync", payload)],
-    ["an operator's call", () => admin.getJob(database.db, 1)],
-  ])("%s says which commands to run", async ([, call]) => {
-    await expect(call()).rejects.toMatchObject({
-      code: "TABLES_MISSING",
-      message: expect.stringContaining(REMEDY),
+// The tables of 0.3.0 need no migration.
+describe.for(["0.1.0", "0.2.0"] as const)(
+  "on the tables of %s, before the migration,",
+  (version) => {
+    let database: ReleasedTables;
+    beforeAll(async () => {
+      database = await createTablesOf(version);
     });
-  });
+    afterAll(() => database.drop());
 
-  test("the dashboard and doctor say so too", async () => {
-    const { db } = database;
-    const dashboard = createDashboard({ queue, db, basePath: "/q", authorize: () => true });
-    expect(await (await dashboard(new Request("http://localhost/q"))).text()).toContain(REMEDY);
-    const { findings } = await examine(db, { admin, tables: queue.tables, isPooled: false });
-    expect(findings[0]).toMatchObject({
-      check: "tables",
-      remedy: expect.stringContaining("run drizzle-kit generate and drizzle-kit migrate"),
+    const options = () => ({
+      queue,
+      db: database.db,
+      only: ["digest"] as const,
+      handlers: { digest: () => undefined },
     });
-  });
+    const schedules = { tick: { job: "digest", payload, cron: "0 8 * * *" } } as const;
 
-  test("a plain enqueue fails no transaction, and its job runs after the migration", async () => {
-    await using own = await createTablesOf(version);
-    await own.db.transaction((tx) => queue.enqueue(tx, "digest", payload));
-    await upgradeTables(own);
-    const drain = createDrain({ ...options(), db: own.db, maxDurationMs: 20_000 });
-    expect(await drain.now()).toMatchObject({ done: 1 });
-  });
-});
+    test.for<[string, () => Promise<unknown>]>([
+      ["a worker", () => createWorker(options()).start()],
+      ["a drain", () => createDrain({ ...options(), maxDurationMs: 20_000 }).now()],
+      ["drainJobs", () => drainJobs(options())],
+      ["a scheduler", () => createScheduler({ queue, db: database.db, schedules }).start()],
+      ["an enqueue with a limit key", () => queue.enqueueNow(database.db, "sync", payload)],
+      ["an operator's call", () => admin.getJob(database.db, 1)],
+    ])("%s says which commands to run", async ([, call]) => {
+      await expect(call()).rejects.toMatchObject({
+        code: "TABLES_MISSING",
+        message: expect.stringContaining(REMEDY),
+      });
+    });
+
+    test("the dashboard and doctor say so too", async () => {
+      const { db } = database;
+      const dashboard = createDashboard({ queue, db, basePath: "/q", authorize: () => true });
+      expect(await (await dashboard(new Request("http://localhost/q"))).text()).toContain(REMEDY);
+      const { findings } = await examine(db, { admin, tables: queue.tables, isPooled: false });
+      expect(findings[0]).toMatchObject({
+        check: "tables",
+        remedy: expect.stringContaining("run drizzle-kit generate and drizzle-kit migrate"),
+      });
+    });
+
+    test("a plain enqueue fails no transaction, and its job runs after the migration", async () => {
+      await using own = await createTablesOf(version);
+      await own.db.transaction((tx) => queue.enqueue(tx, "digest", payload));
+      await upgradeTables(own);
+      const drain = createDrain({ ...options(), db: own.db, maxDurationMs: 20_000 });
+      expect(await drain.now()).toMatchObject({ done: 1 });
+    });
+  },
+);

@@ -27,7 +27,7 @@ const jobsOf = (release: { defineJob: typeof defineJob; defineJobs: typeof defin
     ordered: release.defineJob({ payload: note, orderingKey: () => "one" }),
   });
 
-const previous: typeof present = await import(`drizzle-queue-0.2.0${""}`);
+const previous: typeof present = await import(`drizzle-queue-0.3.0${""}`);
 const earlier = previous.createQueue({ jobs: jobsOf(previous) });
 
 /** While a second database is watched, a worker takes only the use of its own `db` for that of its process. */
