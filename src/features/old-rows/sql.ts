@@ -1,8 +1,8 @@
 /**
- * Converts the *old rows*: the rows that 0.2.0 has written in its own format (ADR 0048). It writes such rows for as long as
- * it runs beside this release.
+ * Converts the *old rows*: the rows that 0.2.0 has written in its own format (ADR 0048). Its SQL function may still write such
+ * rows after an upgrade.
  *
- * The release after this one does not run beside 0.2.0. If it requires that no old row is left, it may drop this folder, and:
+ * A release that requires that no old row is left may drop this folder, and:
  *
  * - `worker/start.ts`, `worker/find-next-due.ts`, `admin/features.ts`: the duty, `OLD_ROWS_DUE` and the check `old_rows`.
  * - `row/true-times.ts`, and its uses in `row/states.ts`, `row/transitions.ts`, `row/insert.ts` and `admin/requeue/sql.ts`.
