@@ -144,7 +144,7 @@ export const DBOS_ENTRIES: readonly Entry[] = [
 ];
 
 /** The releases that the tests of the promises install, with their migrations. */
-export const RELEASES = ["0.1.0", "0.2.0"] as const;
+export const RELEASES = ["0.1.0", "0.2.0", "0.3.0"] as const;
 export type Release = (typeof RELEASES)[number];
 
 /** The same entry on an earlier release and its tables, for `--release`. */

@@ -117,7 +117,8 @@ export const fairTurns: Benchmark = {
     if (kept === undefined) throw new Error("There is no entry with defaults.");
     const ours = ofTenants(kept, 9, 3);
     const lines = withRelease(ours, bench.release).flatMap((entry) => {
-      const [of, big] = entry === ours ? ["", BIG] : [`, ${bench.release}`, BIG_OF_RELEASE];
+      const of = entry === ours ? "" : `, ${bench.release}`;
+      const big = entry !== ours && bench.release === "0.2.0" ? BIG_OF_RELEASE : BIG;
       return [
         { label: `alone${of}`, entry, fill: "", runs: [] as Delays[] },
         { label: `beside 1,000,000 waiting jobs${of}`, entry, fill: big, runs: [] as Delays[] },

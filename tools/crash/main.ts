@@ -7,7 +7,7 @@ import { besideOldRelease, LEVELS, type Level, OLD_RELEASE } from "./plan/level.
 import { makePlan } from "./plan/make-plan.js";
 import { createProgressLine } from "./report/progress-line.js";
 
-const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.2.0] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
+const usage = `npm run crash-test -- [--level T0|T1|T2|throughput] [--beside 0.3.0] [--seed n] [--plan file] [--only kind] [--out file] [--keep]
   --level  how big the run is (T0)
   --beside upgrade from this release, roll back to it and upgrade again, under the same faults
   --seed   which plan of faults and jobs (1)

@@ -27,7 +27,7 @@ import { openJournal } from "./ledger/journal.js";
 import { createLedger } from "./ledger/ledger-tables.js";
 import { type Ledger, type RunFacts, readLedger } from "./ledger/read-ledger.js";
 import type { FaultPlan } from "./plan/fault.js";
-import type { Level } from "./plan/level.js";
+import { type Level, SQL_FUNCTION_RELEASE } from "./plan/level.js";
 import { slots } from "./plan/make-plan.js";
 import { type Contender, machineMs } from "./programs/surroundings.js";
 import { createProxy, type Proxy } from "./proxy/proxy.js";
@@ -104,7 +104,7 @@ const SETTINGS = {
 async function prepare(url: string, { beside }: Level): Promise<void> {
   const client = await connectDirectly(url);
   await migrate(drizzle(client), { migrationsFolder });
-  if (beside !== undefined) await client.query(enqueueFunctionOf(beside));
+  if (beside !== undefined) await client.query(enqueueFunctionOf(SQL_FUNCTION_RELEASE));
   await createLedger(client);
   await client.end();
 }

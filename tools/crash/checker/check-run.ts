@@ -88,10 +88,6 @@ const INVARIANTS: readonly Invariant[] = [
   stepsAreTheHoldersOwn,
   stepsNeverRunAgain,
   childrenAreHeard,
-];
-
-/** These are about steps, rates, holds and output that 0.2.0 does not have, so a fleet of two versions has none of them. */
-const OF_ONE_VERSION: readonly Invariant[] = [
   handledErrorsStay,
   triesAreCounted,
   valuesAreWhole,
@@ -113,6 +109,6 @@ const OF_TWO_VERSIONS: readonly Invariant[] = [
 /** Judges a run by its ledgers alone. */
 export function checkRun(ledger: Ledger): Verdict[] {
   const histories = historiesOf(ledger);
-  const further = ledger.facts.level.beside === undefined ? OF_ONE_VERSION : OF_TWO_VERSIONS;
+  const further = ledger.facts.level.beside === undefined ? [] : OF_TWO_VERSIONS;
   return [...INVARIANTS, ...further].map((invariant) => invariant(ledger, histories));
 }

@@ -146,7 +146,7 @@ export const isReplacement = ({ name, old, new: now }: AuditEntry): boolean =>
 export const nosOf = ({ audit }: JobHistory): ReadonlySet<number> =>
   new Set(audit.map(({ no }) => no));
 
-/** The processes that run 0.2.0. */
+/** The processes that run 0.3.0. */
 export const oldProcesses = ({ fleet }: Ledger): ReadonlySet<string> =>
   new Set(fleet.flatMap((entry) => (entry.what === "spawn" && entry.isOld ? [entry.who] : [])));
 

@@ -11,7 +11,7 @@ import type { Proxy } from "../proxy/proxy.js";
 import type { Fleet } from "./fleet.js";
 import { connectDirectly } from "./server-faults.js";
 
-/** The ids of the jobs that were open at the rollback, and of those among them that 0.2.0 did not end. */
+/** The ids of the jobs that were open at the rollback, and of those among them that 0.3.0 did not end. */
 export interface Rollback {
   readonly open: readonly number[];
   readonly left: readonly number[];
@@ -43,7 +43,7 @@ export interface DeployOptions {
  * Takes a fleet through the phases of an upgrade. Call it before the fleet starts.
  *
  * The rollback lasts until the jobs that were open at its beginning have ended. Otherwise our workers would end what
- * 0.2.0 cannot, and nobody would notice.
+ * 0.3.0 cannot, and nobody would notice.
  */
 export async function deployInPhases(options: DeployOptions): Promise<Rollback> {
   const { fleet, proxy, level, folder, url, signal } = options;

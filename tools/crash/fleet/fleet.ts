@@ -40,7 +40,7 @@ export interface FleetOptions {
   readonly seed: number;
   readonly folder: string;
   readonly bundle: string;
-  /** The program of the slots that run 0.2.0. */
+  /** The program of the slots that run 0.3.0. */
   readonly oldBundle?: string | undefined;
   readonly startedAtMs: number;
   readonly urlFor: (slot: Slot) => Promise<string>;
@@ -54,7 +54,7 @@ export interface FleetOptions {
 interface Member {
   readonly slot: Slot;
   incarnation: number;
-  /** Whether its next process runs 0.2.0. */
+  /** Whether its next process runs 0.3.0. */
   isOld: boolean;
   /** When its process was started, if that runs the version that the slot is to have. */
   deployedAtMs: number | undefined;

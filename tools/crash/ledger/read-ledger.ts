@@ -36,7 +36,7 @@ export interface RunFacts {
   readonly rollCall: readonly { readonly slot: string; readonly silentMs: number }[];
   /** What each worker that is up at the end sends while there is nothing to do. */
   readonly idle: readonly IdleWorker[];
-  /** In a fleet of two versions: the jobs that were open at the rollback, and those of them that 0.2.0 did not end alone. */
+  /** In a fleet of two versions: the jobs that were open at the rollback, and those of them that 0.3.0 did not end alone. */
   readonly rollback?: Rollback | undefined;
 }
 

@@ -9,8 +9,8 @@ export const CONVERSION_MUTANTS: readonly Mutant[] = [
     needsOldRelease: true,
   },
   {
-    name: "a conversion takes the century of a job with steps off twice",
-    changes: [["${wasMarked} then «${centuries(1)}» else '0' end", "${centuries(2)}"]],
+    name: "a conversion subtracts a century too many",
+    changes: [["${mayHaveLimitKey} then «${centuries(5)}»", "${centuries(6)}"]],
     expects: ["V2"],
     needsOldRelease: true,
   },

@@ -1,5 +1,8 @@
 /** The earlier release that may run beside this one. */
-export const OLD_RELEASE = "0.2.0";
+export const OLD_RELEASE = "0.3.0";
+
+/** The release whose SQL function enqueues in a mixed fleet. It survives upgrades, and its rows need conversion. */
+export const SQL_FUNCTION_RELEASE = "0.2.0";
 
 /** How big a run is. The counts of faults are those of the goals that tools/crash/crash-report.md is measured against. */
 export interface Level {
@@ -197,8 +200,6 @@ export const POINT: Level = {
 export const besideOldRelease = (level: Level): Level => ({
   ...level,
   beside: OLD_RELEASE,
-  // 0.2.0 has no rates for limit keys.
-  rated: 0,
   chaosMs: Math.max(level.chaosMs, 30_000),
 });
 

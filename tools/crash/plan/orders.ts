@@ -282,7 +282,8 @@ function debounced(level: Level, seed: number): Order[] {
   if (level.beside === undefined) return [];
   const random = createRandom(seed ^ 0xdeb0);
   const spanMs = level.chaosMs * 0.9;
-  const first = level.jobs + level.unwanted + level.durable + level.batched + level.limited + 1;
+  const others = level.jobs + level.unwanted + level.durable + level.batched + level.limited;
+  const first = others + level.rated + Math.floor(level.durable / 2) + 1;
   return Array.from({ length: level.limited }, (_, index) =>
     makeOrder(random, level, { no: first + index, kind: "debounced", spanMs }),
   );
@@ -291,7 +292,7 @@ function debounced(level: Level, seed: number): Order[] {
 /** Each tenant gets more jobs in a burst than its rate lets start. */
 const BURST = 5 * TENANTS;
 
-/** Drawn by themselves too. They never meet debounced jobs, so they can have their numbers. */
+/** Drawn by themselves too. */
 function rated(level: Level, seed: number): Order[] {
   const random = createRandom(seed ^ 0x4a7ed);
   const first = level.jobs + level.unwanted + level.durable + level.batched + level.limited + 1;
@@ -306,7 +307,6 @@ function rated(level: Level, seed: number): Order[] {
 
 /** Drawn by themselves too, half as many as take other steps. */
 function streaming(level: Level, seed: number): Order[] {
-  if (level.beside !== undefined) return [];
   const random = createRandom(seed ^ 0x57ea);
   const spanMs = level.chaosMs * 0.8;
   const others = level.jobs + level.unwanted + level.durable + level.batched + level.limited;

@@ -44,7 +44,6 @@ export interface Context {
   readonly step: CrashStep;
   readonly progress: (progress: { readonly note: string }) => void;
   readonly output: { write(chunk: string): void };
-  /** 0.2.0 has none. */
   readonly log?: { info(message: string): void };
 }
 

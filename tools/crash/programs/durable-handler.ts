@@ -94,7 +94,6 @@ async function fetchWithTries(attempt: Attempt): Promise<string> {
       { maxAttempts: FETCH_TRIES, backoff: { seconds: NAP_SECONDS } },
     );
   } catch (error) {
-    // By its name, since this file is also bundled with 0.2.0, which does not have the class.
     if ((error as Error).name !== "StepFailedError") throw error;
     return `failed after ${(error as StepFailedError).attempts} tries`;
   }

@@ -39,15 +39,13 @@ export function createCrashQueue({ name, leaseMs, beside }: Level) {
     backoff: fixed({ delayMs: 200, jitter: 0.5 }),
   };
   const key = ({ no }: { readonly no: number }): string => `key-${no}`;
-  // Steps and limit keys together have the most formats in 0.2.0.
   const halfWithKey = {
     queue: "limited",
     limitKey: ({ no }: { readonly no: number }) => (no % 2 === 0 ? customerOf(no) : null),
   };
-  // 0.2.0 would refuse the limits of their queue. Nobody orders them beside it.
   const rated = {
     ...usual,
-    queue: beside === undefined ? "rated" : "limited",
+    queue: "rated",
     limitKey: ({ no }: { readonly no: number }) => tenantOf(no),
   };
   const jobs = defineJobs({
@@ -72,8 +70,7 @@ export function createCrashQueue({ name, leaseMs, beside }: Level) {
     hanging: defineJob({ ...usual, timeoutMs: 700, maxAttempts: 2, whenFailed: "echo" }),
     echo: defineJob({ ...usual, payload: z.looseObject({ payload: z.unknown().optional() }) }),
     durable: defineJob({ ...usual, priority: 3, ...(beside !== undefined && halfWithKey) }),
-    // 0.2.0 would refuse the option. Nobody orders them beside it.
-    streaming: defineJob({ ...usual, ...(beside === undefined && { output: z.string() }) }),
+    streaming: defineJob({ ...usual, output: z.string() }),
     leaf: defineJob({ ...usual, result: z.object({ jobId: z.number(), dice: z.string() }) }),
     // Only for a child with a key does its parent look for a deadlock.
     "broken-leaf": defineJob({ ...usual, orderingKey: key, whenFailed: "echo" }),
@@ -89,7 +86,7 @@ export function createCrashQueue({ name, leaseMs, beside }: Level) {
       ...usual,
       ...halfWithKey,
       orderingKey: ({ no }) => `debounced ${lineOf(no)}`,
-      // Only at crash points: 0.2.0 lacks the option, and it costs an idle worker statements.
+      // Only at crash points: it costs an idle worker statements.
       debounce: keepLatest({
         delayMs: 700,
         maxDelayMs: 2_000,
@@ -100,7 +97,7 @@ export function createCrashQueue({ name, leaseMs, beside }: Level) {
   });
   const limits = {
     limited: { running: 3 * PLACES, perKey: { running: PLACES } },
-    ...(beside === undefined && { rated: { starts: QUEUE_RATE, perKey: TENANT_LIMIT } }),
+    rated: { starts: QUEUE_RATE, perKey: TENANT_LIMIT },
   };
   return createQueue({ jobs, limits, messages: { answer: z.string() } });
 }

@@ -7,7 +7,6 @@ import { createAdmin } from "drizzle-queue/admin";
 import type pg from "pg";
 import type { AckEntry } from "../ledger/entries.js";
 import { type Journal, openJournal, readJournal } from "../ledger/journal.js";
-import type { Level } from "../plan/level.js";
 import { customerOf, lineOf, makeOrders, type Order } from "../plan/orders.js";
 import { untilPhaseOf } from "../plan/phases.js";
 import { changedLimitOf, tenantOf } from "../plan/rates.js";
@@ -23,7 +22,6 @@ const AT_ONCE = 4;
 
 interface Producer {
   readonly who: string;
-  readonly level: Level;
   readonly db: ReturnType<typeof openPool>["db"];
   readonly queue: CrashQueue;
   readonly journal: Journal<AckEntry>;
@@ -44,7 +42,7 @@ export async function runProducer(surroundings: Surroundings): Promise<void> {
   const queue = createCrashQueue(level);
   const messages = createMessages({ db, queue, path: join(folder, `sent-p${index}.jsonl`) });
   const journal = openJournal<AckEntry>(path);
-  const producer: Producer = { who, level, db, queue, journal, messages };
+  const producer: Producer = { who, db, queue, journal, messages };
   const orders = makeOrders(level, seed).filter((order) => order.producer === index);
   // Whatever it was about to do when it was killed stays unknown, as it would for an app.
   const left = orders.filter(({ no }) => !before.has(no));
@@ -145,10 +143,10 @@ const codeOf = (error: unknown): string => {
 type Answers = readonly { readonly id: number; readonly created: boolean }[];
 
 async function waysOf(producer: Producer, orders: readonly Order[]): Promise<Answers> {
-  const { db, queue, who, level } = producer;
+  const { db, queue, who } = producer;
   const [first] = orders as readonly [Order];
   if (first.way === "now") {
-    return [await queue.enqueueNow(db, nameOf(first), payloadOf(first, level), optionsOf(first))];
+    return [await queue.enqueueNow(db, nameOf(first), payloadOf(first), optionsOf(first))];
   }
   return db.transaction(async (tx) => {
     const answers = await enqueueIn(tx, producer, orders);
@@ -172,34 +170,30 @@ async function changeLimit(tx: Tx, queue: CrashQueue, { no }: Order): Promise<vo
   );
 }
 
-async function enqueueIn(
-  tx: Tx,
-  { queue, level }: Producer,
-  orders: readonly Order[],
-): Promise<Answers> {
+async function enqueueIn(tx: Tx, { queue }: Producer, orders: readonly Order[]): Promise<Answers> {
   const [first] = orders as readonly [Order];
-  if (first.way === "sql") return [await enqueueBySql(tx, first, level)];
+  if (first.way === "sql") return [await enqueueBySql(tx, first)];
   if (first.way !== "batch")
-    return [await queue.enqueue(tx, nameOf(first), payloadOf(first, level), optionsOf(first))];
+    return [await queue.enqueue(tx, nameOf(first), payloadOf(first), optionsOf(first))];
   return queue.enqueueMany(
     tx,
     orders.map((order) => ({
       name: nameOf(order),
-      payload: payloadOf(order, level),
+      payload: payloadOf(order),
       options: optionsOf(order),
     })),
   );
 }
 
 /** The function refuses a limit key until a worker has stored the limit, so it is not called before. */
-async function enqueueBySql(tx: Tx, order: Order, level: Level): Promise<Answers[number]> {
+async function enqueueBySql(tx: Tx, order: Order): Promise<Answers[number]> {
   const { kind, no } = order;
   const { rows } = await tx.execute(sql`
-    select public.queue_enqueue(${kind}, ${JSON.stringify(payloadOf(order, level))}, max_attempts => ${PLENTY},
+    select public.queue_enqueue(${kind}, ${JSON.stringify(payloadOf(order))}, max_attempts => ${PLENTY},
       queue => ${kind === "limited" || kind === "keyless" ? "limited" : "default"},
       ordering_key => ${kind === "ordered" ? lineOf(no) : null},
       limit_key => ${kind === "limited" ? customerOf(no) : null}) as id
-    from public.queue_limits where max_per_key is not null`);
+    from public.queue_limits where queue = 'limited' and max_per_key is not null`);
   if (rows[0] === undefined) throw new RolledBack();
   return { id: Number(rows[0]["id"]), created: true };
 }
@@ -207,14 +201,12 @@ async function enqueueBySql(tx: Tx, order: Order, level: Level): Promise<Answers
 /** All jobs have one payload, so that the compiler may take any name for one. */
 const nameOf = ({ kind }: Order): "effect" => kind as "effect";
 
-const payloadOf = ({ no, kind, workMs, fails }: Order, { beside }: Level) => ({
+const payloadOf = ({ no, kind, workMs, fails }: Order) => ({
   no,
   kind,
   workMs,
   fails,
   text: kind === "nasty" ? (NASTY[no % NASTY.length] as string) : "",
-  // The first round takes steps that 0.2.0 does not have.
-  ...(kind === "durable" && beside !== undefined && { round: 1 }),
 });
 
 const optionsOf = ({ kind, no }: Order) =>

@@ -3,7 +3,7 @@ import type { Verdict } from "../checker/verdict.js";
 import { NETWORK_KINDS } from "../fleet/network-faults.js";
 import type { Ledger } from "../ledger/read-ledger.js";
 import type { FaultPlan } from "../plan/fault.js";
-import type { Level } from "../plan/level.js";
+import { type Level, SQL_FUNCTION_RELEASE } from "../plan/level.js";
 import { availabilityOf } from "./availability.js";
 import { PATIENCE_MS, recoveriesOf } from "./recoveries.js";
 import { describeThroughput } from "./throughput.js";
@@ -28,8 +28,7 @@ export const besideNotes = ({ beside }: Level): string[] =>
   beside === undefined
     ? []
     : [
-        `Phases: ${beside} alone, both versions, ours alone, a rollback to ${beside}, both, and ours to the end. The SQL function of ${beside} enqueues in all of them.`,
-        `Not judged: D6 to D9, K2 and K3, which are about steps, rates and holds that ${beside} does not have. K1 does not count the jobs that ${beside} holds, since a key may exceed its limit while that runs.`,
+        `Phases: ${beside} alone, both versions, ours alone, a rollback to ${beside}, both, and ours to the end. The SQL function of ${SQL_FUNCTION_RELEASE} enqueues in all of them.`,
       ];
 
 /** The whole report of a run. */

@@ -41,9 +41,9 @@ function isDueAnew({ old, new: now, name, hasSteps, atMs }: AuditEntry): boolean
   return mayMove && Math.abs(now.dueMs - atMs) < LONGEST_DELAY_MS;
 }
 
-/** V3: after a rollback 0.2.0 does not wait for the new version to come back. */
+/** V3: after a rollback 0.3.0 does not wait for the new version to come back. */
 export function rollbackEndsJobs({ facts }: Ledger): Verdict {
-  const inquiry = inquire("V3", "0.2.0 alone ends every job that is open at the rollback");
+  const inquiry = inquire("V3", "0.3.0 alone ends every job that is open at the rollback");
   const { open = [], left = [] } = facts.rollback ?? {};
   for (const jobId of open) inquiry.look(left.includes(jobId) && `job ${jobId} stayed open`);
   return inquiry.verdict();
@@ -68,7 +68,7 @@ export function jobsCrossVersions(ledger: Ledger, histories: Histories): Verdict
     for (const isOld of [true, false])
       inquiry.look(
         !crossings.has(`${kind} ${isOld}`) &&
-          `no ${kind} job has gone over to ${isOld ? "0.2.0" : "this version"}`,
+          `no ${kind} job has gone over to ${isOld ? "0.3.0" : "this version"}`,
       );
   return inquiry.verdict();
 }
