@@ -67,12 +67,12 @@ test("resumes each function with the same step keys and output, and runs the pen
   await using worker = createTenantWorker(present, db, service, [spy.listener]);
   await worker.start();
 
+  const anyKey: string = expect.any(String);
   const results: Record<string, unknown> = {};
   for (const [flow, id] of flows) {
     await spy.next("job.done", ({ jobId }) => jobId === id);
     results[flow] = (await admin.getJob(db, id))?.result;
-    const key =
-      flow === "waits" ? expect.any(String) : earlier.findLast((call) => call.id === id)?.key;
+    const key = flow === "waits" ? anyKey : earlier.findLast((call) => call.id === id)?.key;
     expect(service.calls.filter((call) => call.id === id)).toEqual([{ id, step: "last", key }]);
     expect((await admin.readOutput(db, id)).chunks).toEqual(["first", "last"]);
   }

@@ -47,7 +47,11 @@ const DASHBOARDS = {
     fill: createSecondDatabase,
     actions: SECOND_ACTIONS,
   },
-  "0.3.0": { queueOn: shopOn, fill: createThirdDatabase, actions: [...SECOND_ACTIONS] },
+  "0.3.0": {
+    queueOn: shopOn,
+    fill: createThirdDatabase,
+    actions: [...SECOND_ACTIONS, "end-hold", "requeue-from", "reset-limit"],
+  },
 };
 
 /** What each command takes, by its name. */

@@ -118,29 +118,17 @@ export const codes: [
   ["drain", "waits"],
 ];
 
-export function describeEvent(event: QueueEvent): string | undefined {
-  switch (event.type) {
-    case "step.errored":
-      return `${event.step}: ${event.error.message}, ${event.retryInMs}`;
-    case "step.repeated":
-    case "step.not_repeated":
-      return `${event.step}: ${event.advice}`;
-    case "step.error_class_unlisted":
-      return `${event.step}: ${event.errorClass}, ${event.advice}`;
-    case "job.restarted":
-      return event.jobName;
-    case "job.snoozed":
-      return event.holds;
-    case "job.released":
-      return event.handOver;
-    case "job.failed":
-      return event.error.step;
-    case "job.cancelled":
-    case "defer.errored":
-      return event.error?.message;
-    case "row_security.found":
-      return event.remedy;
-    default:
-      return undefined;
-  }
-}
+export const formatters: { [E in QueueEvent as E["type"]]?: (event: E) => string | undefined } = {
+  "step.errored": ({ step, error, retryInMs }) => `${step}: ${error.message}, ${retryInMs}`,
+  "step.repeated": ({ step, advice }) => `${step}: ${advice}`,
+  "step.not_repeated": ({ step, advice }) => `${step}: ${advice}`,
+  "step.error_class_unlisted": ({ step, errorClass, advice }) =>
+    `${step}: ${errorClass}, ${advice}`,
+  "job.restarted": ({ jobName }) => jobName,
+  "job.snoozed": ({ holds }) => holds,
+  "job.released": ({ handOver }) => handOver,
+  "job.failed": ({ error }) => error.step,
+  "job.cancelled": ({ error }) => error?.message,
+  "defer.errored": ({ error }) => error.message,
+  "row_security.found": ({ remedy }) => remedy,
+};

@@ -103,7 +103,10 @@ test("a function races a message against a sleep, and restarts", async () => {
 test("a generic helper returns the JSON form of a value", async () => {
   const chat: Chat = async ({ step }) => {
     const declared = <T>(run: () => Promise<T>): Promise<StepValue<T>> => step("a", run);
-    const awaited = async <T>(run: () => T): Promise<StepValue<T>> => await step("b", run);
+    const awaited = async <T>(run: () => T): Promise<StepValue<T>> => {
+      const value = await step("b", run);
+      return value;
+    };
     const inferred = <T>(run: () => T) => step("c", run);
     const values = [
       await declared(async () => 1n),

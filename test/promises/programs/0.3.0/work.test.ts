@@ -53,7 +53,7 @@ import {
   type WorkerHealth,
   type WorkerSetup,
 } from "drizzle-queue/worker";
-import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { afterAll, afterEach, assert, beforeAll, expect, test } from "vitest";
 import { openRoom, type Room } from "../../../worker/room.js";
 import { context, DAY, decline, handlers, jobs, like, queue } from "./app.js";
 
@@ -258,11 +258,14 @@ test("a failure names its step, and the job can be requeued from there", async (
     end?.status === "failed" && [end.code, end.cause?.step, end.cause?.cause?.message],
   ).toEqual(["DECLINED", "pay", "Declined."]);
   const error = (await admin.getJob(db, job.id))?.errors[0];
-  expect([error?.step, error?.stepRanMs?.length, error?.afterStep]).toEqual(["pay", 2, undefined]);
+  assert(error);
+  expect([error.step, error.stepRanMs?.length, error.afterStep]).toEqual(["pay", 2, undefined]);
   const [stored] = (await admin.listSteps(db, job.id)).steps;
-  expect([stored?.attempts, stored?.error?.message]).toEqual([1, "Declined."]);
+  assert(stored);
+  expect([stored.attempts, stored.error?.message]).toEqual([1, "Declined."]);
   const [details] = await admin.getStepDetails(db, job.id, { names: ["pay"] });
-  expect(details?.value).toBeUndefined();
+  assert(details);
+  expect(details.value).toBeUndefined();
   expect(details).toMatchObject(
     like<StepDetails>({
       kind: "step",
