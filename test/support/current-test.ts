@@ -20,12 +20,13 @@ const MARGIN_MS = 500;
 /** The timeout of `beforeAll` and other hooks, and of helpers that run outside a test. */
 export const HOOK_TIMEOUT_MS = 60_000;
 
-let current: RunningTest | undefined;
+/** Global, because in a project that isolates its files the runner has its own copy of this module. */
+const shared = globalThis as { runningTest?: RunningTest | undefined };
 
 /** How long a helper may still wait. */
 export function timeLeftMs(): number {
-  if (current === undefined) return HOOK_TIMEOUT_MS - MARGIN_MS;
-  return Math.max(1, current.deadlineMs - MARGIN_MS - nowMs());
+  if (shared.runningTest === undefined) return HOOK_TIMEOUT_MS - MARGIN_MS;
+  return Math.max(1, shared.runningTest.deadlineMs - MARGIN_MS - nowMs());
 }
 
 /** Returns a function that tells whether `ms` have passed on the real clock. */
@@ -36,27 +37,31 @@ export function createDeadline(ms: number): () => boolean {
 
 /** Runs `cleanup` when the test ends, before its `afterEach` hooks. Does nothing outside a test. */
 export function afterTest(cleanup: () => unknown): void {
-  current?.cleanups.push(cleanup);
+  shared.runningTest?.cleanups.push(cleanup);
 }
 
 /** Runs `cleanup` once if the test fails, after the cleanups of `afterTest`. */
 export function afterFailedTest(cleanup: () => void): void {
-  current?.failureCleanups.add(cleanup);
+  shared.runningTest?.failureCleanups.add(cleanup);
 }
 
 export function beginTest(timeoutMs: number): void {
-  current = { deadlineMs: nowMs() + timeoutMs, cleanups: [], failureCleanups: new Set() };
+  shared.runningTest = {
+    deadlineMs: nowMs() + timeoutMs,
+    cleanups: [],
+    failureCleanups: new Set(),
+  };
 }
 
 export async function endTest({ hasFailed }: { readonly hasFailed: boolean }): Promise<void> {
-  if (current === undefined) return;
-  const { cleanups, failureCleanups } = current;
+  if (shared.runningTest === undefined) return;
+  const { cleanups, failureCleanups } = shared.runningTest;
   try {
     // A test that timed out is still running, and may register more while these are awaited.
     while (cleanups.length > 0)
       await Promise.all(cleanups.splice(0).map(async (cleanup) => cleanup()));
     if (hasFailed) for (const cleanup of failureCleanups) cleanup();
   } finally {
-    current = undefined;
+    shared.runningTest = undefined;
   }
 }
