@@ -1,5 +1,6 @@
 /** Reads whatever was thrown into texts that are safe to store and to log. */
 import { errorCode, isOfAnotherJob, withoutValue } from "../errors.js";
+import { withoutQueryParameters } from "./query-parameters.js";
 
 /**
  * An error as it may be stored and logged: texts of limited length that PostgreSQL can store,
@@ -100,13 +101,17 @@ function ofDriver(thrown: unknown, depth = 0): unknown {
 
 function notAnError(thrown: unknown): string {
   const text = tried(() => `: ${String(thrown)}`) ?? ", which cannot be read as text.";
-  return clean(`Not an error but ${typeof thrown} was thrown${text}`, THROWN.message);
+  return cleanMessage(`Not an error but ${typeof thrown} was thrown${text}`, THROWN.message);
 }
 
 /** Shortens a long message before the stack, since the stack is more useful. */
 function stackOf(error: unknown, maxLength: number): string | null {
-  const stack = propertyOf(error, "stack");
-  if (typeof stack !== "string") return null;
+  const [given, quoted] = [propertyOf(error, "stack"), propertyOf(error, "message")];
+  if (typeof given !== "string") return null;
+  // Cutting the message first keeps the frames after it.
+  const stack = withoutQueryParameters(
+    typeof quoted === "string" ? given.replace(quoted, withoutQueryParameters) : given,
+  );
   const message = stack.split(/\n[ \t]+at /, 1)[0] ?? "";
   return clean(message.slice(0, maxLength / 2) + stack.slice(message.length), maxLength);
 }
@@ -114,7 +119,7 @@ function stackOf(error: unknown, maxLength: number): string | null {
 /** Reads a text property. Null if it is missing or of another type. */
 function textOf(thrown: unknown, property: string, maxLength: number): string | null {
   const value = propertyOf(thrown, property);
-  return typeof value === "string" ? clean(value, maxLength) : null;
+  return typeof value === "string" ? cleanMessage(value, maxLength) : null;
 }
 
 const propertyOf = (thrown: unknown, property: string): unknown =>
@@ -135,6 +140,10 @@ export function tried<T>(read: () => T): T | undefined {
  */
 export const clean = (text: string, maxLength: number): string =>
   text.slice(0, maxLength).toWellFormed().replaceAll("\0", "\uFFFD");
+
+/** Like {@link clean}, for a string that may quote a query error. */
+export const cleanMessage = (text: string, maxLength: number): string =>
+  clean(withoutQueryParameters(text), maxLength);
 
 /** An error in an event, with texts of limited length. */
 export interface EventError {

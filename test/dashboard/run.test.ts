@@ -296,6 +296,22 @@ test("texts in the output are joined, also between chunks of other kinds", async
   expect(body.replaceAll("&quot;", '"')).toContain('>Hello\n{"tool":1}\n{"tool":2}\nBye<');
 });
 
+test("fields that are logged without a message are shown only with showPayloads", async () => {
+  const { id } = await queue.enqueueNow(room.db, "report", {});
+  await using _worker = await start(({ log }) => {
+    const fields = { password: "s3cret", id: 1 };
+    const query = { ...fields, query: "select", params: [1] };
+    for (const given of [fields, [fields], query, { ...fields, long: "x".repeat(5_000) }])
+      log.info(given as never);
+    log.info("Signed in", fields);
+  });
+  await ended(id);
+  const { body } = await browse(room).get(`/jobs/${id}`);
+  expect(body).toContain("Signed in");
+  expect(body).not.toContain("s3cret");
+  expect((await browse(room, { showPayloads: true }).get(`/jobs/${id}`)).body).toContain("s3cret");
+});
+
 test("a job that is cancelled while it runs shows how long it ran, and in which step", async () => {
   const { id } = await queue.enqueueNow(room.db, "report", {});
   await using _worker = await start(async ({ step, signal }) => {

@@ -126,6 +126,52 @@ test("a value that the database cannot read is not quoted in what is stored and 
   expect(`${await storedText()}${recorded.text()}`).not.toContain(MARKER);
 });
 
+test.for<[string, (error: Error) => string]>([
+  ["message", (error) => error.message],
+  ["message on one line", (error) => error.message.replaceAll("\n", " ")],
+  ["message in JSON", (error) => JSON.stringify({ reason: error.message })],
+  ["stack", (error) => String(error.stack)],
+  ["JSON", (error) => JSON.stringify(error)],
+  ["inspected form", (error) => inspect(error)],
+  ["cause", (error) => String(error.cause)],
+])("bound parameters are cut from strings that quote a query error's %s", async ([, quote]) => {
+  const recorded = recorder();
+  // A parameter may itself look like a stack trace.
+  const value = `${MARKER}\n    at ${MARKER}`;
+  const text = await room.db
+    .execute(sql`select ${value}::uuid`)
+    .then(String, (error: Error) => `Saving failed: ${quote(error)}`);
+  expect(text).toContain(MARKER);
+  const error = Object.assign(new Error(text, { cause: text }), { reason: text });
+  await using worker = createWorker({
+    queue,
+    db: room.db,
+    instrumentation: recorded.listener,
+    only: ["insert"],
+    handlers: {
+      async insert({ job, log, step, progress }) {
+        log.error(text, { reason: text, error });
+        progress({ done: 1, note: text });
+        for (const thrown of [text, error])
+          await step(typeof thrown, () => Promise.reject(thrown), { maxAttempts: 1 }).catch(String);
+        await step("fallback", () => undefined);
+        await Promise.reject(job.attempt === 1 ? text : error);
+      },
+    },
+  });
+  const { id } = await queue.enqueueNow(room.db, "insert", { value: "" });
+  await worker.start();
+  await room.spy.next("job.failed");
+  await worker.stop();
+  for (const table of ["queue_jobs", "queue_steps", "queue_output"]) {
+    const dump = JSON.stringify(await room.rows(`table ${table}`));
+    expect(dump).toContain("Saving failed: ");
+    expect(dump).not.toContain(MARKER);
+  }
+  expect(recorded.text()).not.toContain(MARKER);
+  expect((await room.job(id))?.errors.at(-1)?.stack).toContain("secrets.test.ts");
+});
+
 test("a result that does not fit is described without its values", async () => {
   const recorded = recorder();
   await using worker = createWorker({

@@ -86,6 +86,13 @@ function waitFacts({ now }: PageRequest, { message, key, dueAt, endedAt }: Store
 ${endedAt === null && dueAt !== null && html`<br>${due} ${fullMoment(dueAt, now)}`}`;
 }
 
+/** A call without a message, such as `log.info(payload)`, has the JSON of its fields as its message. */
+const repeatsFields = (message: string, fields: StoredLogLine["fields"]): boolean =>
+  fields !== undefined &&
+  [JSON.stringify(fields), fields["text"]].some(
+    (json) => typeof json === "string" && json.startsWith(message),
+  );
+
 /** The fields of a line may hold what payloads hold, so they are shown with these. */
 export const logList = (
   { showPayloads }: PageRequest,
@@ -94,5 +101,5 @@ export const logList = (
 ): Markup =>
   html`<ol class="log" tabindex="0" aria-label="Log">${lines.map(
     ({ at, level, message, fields, error, step }) =>
-      html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${utcText(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${message}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}${error !== undefined && html`<br><small>${error}</small>`}</span></li>`,
+      html`<li class="log-${level}"><time datetime="${at.toISOString()}" title="${utcText(at)}">${at.toISOString().slice(11, -1)}</time> <b>${level}</b> <span>${withSteps && step !== null && html`<small class="tag">${step}</small> `}${showPayloads || !repeatsFields(message, fields) ? message : html`<small>Fields hidden</small>`}${showPayloads && fields !== undefined && html` <small>${JSON.stringify(fields)}</small>`}${error !== undefined && html`<br><small>${error}</small>`}</span></li>`,
   )}</ol>`;

@@ -1,6 +1,13 @@
 /** The lines that one run adds to the log of its job. */
 import { isObject } from "../../base/options.js";
-import { attemptEventError, clean, type EventError, tried } from "../../base/read-error.js";
+import { withoutQueryParameters } from "../../base/query-parameters.js";
+import {
+  attemptEventError,
+  clean,
+  cleanMessage,
+  type EventError,
+  tried,
+} from "../../base/read-error.js";
 import { readJson } from "../../db/statement.js";
 import type { LogLine } from "../../define/output.js";
 import { addedRows, latestOf } from "./rounds.js";
@@ -99,7 +106,7 @@ function contentOf([first, second]: readonly unknown[]): Pick<
   const { error, fields } = tried(() => takeError(rest)) ?? { fields: rest };
   const message = typeof text === "string" ? text : (error?.message ?? jsonOf(first));
   return {
-    message: clean(message, MOST_LENGTH),
+    message: cleanMessage(message, MOST_LENGTH),
     ...(fields != null && { fields: fieldsOf(fields) }),
     ...(error && { error: clean(errorText(error), MOST_LENGTH) }),
   };
@@ -139,6 +146,7 @@ function jsonOf(value: unknown): string {
 
 /** JSON would write an error or a collection as `{}`, and refuse a bigint. */
 function readable(_: string, value: unknown): unknown {
+  if (typeof value === "string") return withoutQueryParameters(value);
   if (value instanceof Error) return attemptEventError(value);
   if (value instanceof Map || value instanceof Set) return [...value];
   return typeof value === "bigint" ? String(value) : value;

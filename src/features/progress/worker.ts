@@ -1,6 +1,6 @@
 /** Writes the progress that handlers report, and which steps run for long: one statement a second at most, for all jobs of a worker. */
 import { checkNumber, invalidOption, refuseUnknownOptions } from "../../base/options.js";
-import { clean } from "../../base/read-error.js";
+import { cleanMessage } from "../../base/read-error.js";
 import { monotonicMs, pause } from "../../base/time.js";
 import type { WorkerContext } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
@@ -97,5 +97,5 @@ export function checkProgress(given: Progress): Progress {
   if (of !== undefined) checkNumber("progress(): of", of, 0, Number.MAX_VALUE);
   if (note === undefined) return { done, of };
   if (typeof note !== "string") throw invalidOption("progress(): note", "a string", note);
-  return { done, of, note: clean(note, MAX_NOTE_LENGTH) };
+  return { done, of, note: cleanMessage(note, MAX_NOTE_LENGTH) };
 }

@@ -1,5 +1,5 @@
 /** Stores a step's error as JSON, and makes an error of that in later runs (ADR 0047). */
-import { clean, type ReadError, readError, tried } from "../../base/read-error.js";
+import { clean, cleanMessage, type ReadError, readError, tried } from "../../base/read-error.js";
 import { SnoozeJob } from "../../base/snooze-job.js";
 import { DRIZZLE_ERROR_CLASSES } from "../../db/statement-error.js";
 import type { ErrorClasses } from "../../define/messages.js";
@@ -115,7 +115,7 @@ function copyOf(thrown: unknown, copying: Copying): ErrorCopy {
   if (!isObject(thrown)) {
     if (typeof thrown !== "string")
       return { ...shown, primitive: isSimple(thrown) ? [thrown] : [] };
-    const message = clean(thrown, limits.message);
+    const message = cleanMessage(thrown, limits.message);
     return { ...shown, message, primitive: [message] };
   }
   copying.path.push(thrown);
@@ -277,7 +277,7 @@ function keysOf(error: object, kept: object): readonly (readonly [string, string
  * requests with their secrets. Of the issues of a validation, the place and the message are kept.
  */
 function keptOf(value: unknown, mayBeIssues = false): unknown {
-  if (typeof value === "string") return clean(value, MAX_FIELD_LENGTH);
+  if (typeof value === "string") return cleanMessage(value, MAX_FIELD_LENGTH);
   if (!Array.isArray(value)) return isSimple(value) ? value : undefined;
   const items = Array.from(value.slice(0, MAX_FIELD_LENGTH), (item: unknown) => {
     if (!isObject(item)) return keptOf(item);

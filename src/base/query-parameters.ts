@@ -1,0 +1,20 @@
+/** The forms in which a query error is quoted: how each starts, and where its values begin. */
+const FORMS = [
+  // Drizzle's message, also if it was put on one line or escaped as JSON.
+  { start: /Failed query: /, values: /(?:\s|\\n)params: / },
+  // Drizzle's error after `JSON.stringify`.
+  { start: /"query":/, values: /(?<="),\s*"params":\s*\[/ },
+  // PostgreSQL's message for a value of the wrong type.
+  { start: /invalid input (?:syntax for type|value for enum) /, values: /: \\?"/ },
+] as const;
+
+/**
+ * Cuts the bound parameters from a string that quotes the error of a failed query. Everything after
+ * them is cut too, because nothing marks where they end.
+ */
+export const withoutQueryParameters = (text: string): string =>
+  FORMS.reduce((rest, { start, values }) => {
+    const from = rest.search(start);
+    const length = from === -1 ? -1 : rest.slice(from).search(values);
+    return length === -1 ? rest : rest.slice(0, from + length);
+  }, text);
