@@ -93,3 +93,6 @@ export function fingerprint(text: string): bigint {
   }
   return hash;
 }
+
+/** SQL for the name of the jobs table as text. A string literal would break on a name with an apostrophe. */
+export const JOBS_TABLE = "pg_typeof(null::{jobs})::text";

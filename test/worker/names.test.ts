@@ -1,9 +1,12 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createWorker, type Worker } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { drizzleExecutor } from "../../src/db/executor.js";
+import { unreferencedJobs } from "../../src/engine/prune/sql.js";
 import { openRoom, type Room } from "./room.js";
 
 const payload = z.object({ n: z.number() });
@@ -136,8 +139,7 @@ describe("a worker", () => {
 describe("tables in a schema with an odd name", () => {
   const place = { schema: "My 'odd' schéma; $1 -- {jobs}", prefix: "Q's $2 " };
 
-  test("serve enqueue, worker, wake-up and commit, with an empty search path", async () => {
-    const { spy } = room;
+  beforeEach(async () => {
     // Made as a migration would make them: the columns are those of the tables in public.
     await room.rows(`create schema "${place.schema}"`);
     const tables = await room.rows<{ table: string }>(
@@ -148,6 +150,44 @@ describe("tables in a schema with an odd name", () => {
         `create table "${place.schema}"."${place.prefix}${table}" (like public.queue_${table} including all)`,
       );
     }
+  });
+  afterEach(async () => {
+    await Promise.all(workers.map((worker) => worker.stop({ gracePeriodMs: 0 })));
+    await room.rows(`drop schema "${place.schema}" cascade`);
+  });
+
+  const app = createQueue({
+    jobs: { sync: defineJob({ payload, idempotencyKey: () => "key", keepKey: "while open" }) },
+    tables: place,
+  });
+  const admin = createAdmin({ queue: app });
+  const enqueue = () => app.enqueueNow(room.db, "sync", { n: 1 });
+
+  test("support a requeue", async () => {
+    const { id } = await enqueue();
+    await admin.cancel(room.db, id);
+    expect(await admin.requeue(room.db, id)).toBe("requeued");
+  });
+
+  test("support pruning around a foreign key", async () => {
+    const { id } = await enqueue();
+    await room.rows(`create table "${place.schema}".orders (job bigint references ${app.tables.jobs});
+      insert into "${place.schema}".orders values (${id})`);
+    expect(await unreferencedJobs(drizzleExecutor(room.db), app.tables, [id, id + 1])).toEqual([
+      id + 1,
+    ]);
+  });
+
+  test("support the check for a job that is being cancelled", async () => {
+    const { id } = await enqueue();
+    await room.rows(`update ${app.tables.jobs} set status = 'running', attempts = 1, lease_version = 1,
+      started_at = now(), lease_until = now() + interval '1 hour'`);
+    await admin.cancel(room.db, id);
+    await expect(enqueue()).rejects.toThrow("is being cancelled");
+  });
+
+  test("serve enqueue, worker, wake-up and commit, with an empty search path", async () => {
+    const { spy } = room;
     const queue = createQueue({
       jobs: defineJobs({ note: defineJob({ payload, idempotencyKey: ({ n }) => String(n) }) }),
       tables: place,

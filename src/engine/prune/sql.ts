@@ -1,7 +1,8 @@
 /** The statements that find and delete old rows. */
+
 import type { Executor } from "../../db/executor.js";
 import { integerList, statement, statementByShape, type Values } from "../../db/statement.js";
-import { fingerprint, type TableNames } from "../../db/table-names.js";
+import { fingerprint, JOBS_TABLE, type TableNames } from "../../db/table-names.js";
 import { isHolder } from "../../row/states.js";
 import type { JobOutcome } from "../../row/types.js";
 import type { FeatureSql, JournalSql } from "../settle/sql.js";
@@ -185,7 +186,7 @@ const FIND_REFERENCES = statement(
     ' and ' order by con.oid
   ) as conditions
   from pg_catalog.pg_constraint as con join pg_catalog.pg_attribute on attrelid = conrelid and attnum = conkey[1]
-  where contype = 'f' and confrelid = '{jobs}'::regclass and confdeltype in ('a', 'r')
+  where contype = 'f' and confrelid = ${JOBS_TABLE}::regclass and confdeltype in ('a', 'r')
     and cardinality(conkey) = 1 and conparentid = 0`,
 );
 

@@ -5,6 +5,7 @@
  * transaction ends, and until then workers skip it. The statement that would insert the job does that. A second statement would
  * be sent after an `await`. If the app forgets to await the enqueue, it could end up in another transaction.
  */
+import { JOBS_TABLE } from "../../db/table-names.js";
 import { IS_ALIVE } from "../../enqueue/wake.js";
 import { failureFact } from "../../row/failure-facts.js";
 import {
@@ -118,7 +119,7 @@ const LATEST = 1_000;
 /** The id that was drawn last. Null if this role may not know it. */
 const lastDrawn = `(
   select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
-  from (select pg_get_serial_sequence('{jobs}', 'id')::regclass as sequence) as own
+  from (select pg_get_serial_sequence(${JOBS_TABLE}, 'id')::regclass as sequence) as own
 )`;
 
 /** The jobs that a table knows of. A job is in the jobs table or in the journal, never in both. */

@@ -6,6 +6,7 @@
  *
  * All parts read rows `given` that have `name`, `idempotency_key` and `keep_key_ms`.
  */
+import { JOBS_TABLE } from "../../db/table-names.js";
 import { FREED_KEY, RESULT_STAYS } from "../../row/how-it-ended.js";
 import { BY_IDEMPOTENCY_KEY, milliseconds, rowsOfIdempotencyKey } from "../../row/insert.js";
 
@@ -50,9 +51,6 @@ export const FREE_KEYS = {
   )`,
   done: "(select count(*) from freed_jobs), (select count(*) from freed_keys)",
 };
-
-/** The name of the jobs table as a value. A string literal would break on a name with a quote. */
-const JOBS_TABLE = "pg_typeof(null::{jobs})::text";
 
 /**
  * SQL for whether a job has been cancelled but is still running.

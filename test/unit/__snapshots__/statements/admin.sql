@@ -2682,7 +2682,7 @@ complete as materialized (
   where exists (select from debounced)
   and id + nth = (
     select case when has_sequence_privilege(sequence, 'usage, select') then pg_sequence_last_value(sequence) end
-    from (select pg_get_serial_sequence('{jobs}', 'id')::regclass as sequence) as own
+    from (select pg_get_serial_sequence(pg_typeof(null::{jobs})::text, 'id')::regclass as sequence) as own
   ) + 1
 ),
 kept as materialized (
@@ -3059,7 +3059,7 @@ complete as materialized (
     limit 1000
   ) as latest
   where exists (select from debounced)
-  and id + nth = (select case when has_sequence_privilege( … 190 characters as in requeue_jobs) + 1
+  and id + nth = (select case when has_sequence_privilege( … 211 characters as in requeue_jobs) + 1
 ),
 kept as materialized (
   select name,

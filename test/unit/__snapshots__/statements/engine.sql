@@ -1244,7 +1244,7 @@ select string_agg(
 from pg_catalog.pg_constraint as con
 join pg_catalog.pg_attribute on attrelid = conrelid and attnum = conkey[1]
 where contype = 'f'
-and confrelid = '{jobs}'::regclass
+and confrelid = pg_typeof(null::{jobs})::text::regclass
 and confdeltype in ('a', 'r')
 and cardinality(conkey) = 1
 and conparentid = 0
