@@ -358,12 +358,10 @@ test.each([
 describe("a user schedule and an enqueue with the same idempotency key", () => {
   const base = z.object({ user: z.string(), at: z.string(), format: z.string().default("pdf") });
   const idempotencyKey = ({ at }: { readonly at: string }): string => at;
-  const random = base.extend({ nonce: z.string().default(() => crypto.randomUUID()) });
   const app = createQueue({
     context: { schema: z.string(), tenant: (tenant: string) => tenant },
     jobs: {
       fixed: defineJob({ payload: base, idempotencyKey, earlierNames: ["report"] }),
-      random: defineJob({ payload: random, idempotencyKey }),
       lowered: defineJob({
         payload: base.extend({ user: z.string().toLowerCase() }),
         idempotencyKey,
@@ -371,7 +369,7 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
     },
   });
   /** All take the same input, but `enqueue` rejects a union of names. */
-  const NAMES = ["fixed", "random", "lowered"] as readonly "fixed"[];
+  const NAMES = ["fixed", "lowered"] as readonly "fixed"[];
   type Name = (typeof NAMES)[number];
   const input = { user: "Ada", at: "2024-01-01T00:00:00.000Z" };
   const options = { context: "acme" };
@@ -400,22 +398,28 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
     await schedule(name);
     await runDue({ queue: app });
     await expectDuplicate(name);
+    await expectDuplicate(name, { format: "pdf" });
     expect(await enqueued(room)).toHaveLength(1);
   });
 
-  test.for(NAMES)("share one job if the enqueue comes first: %s", async (name) => {
-    const { id } = await app.enqueueNow(room.db, name, input, options);
-    await schedule(name);
+  test("share one job if an enqueue that spells out the default comes first", async () => {
+    const { id } = await app.enqueueNow(room.db, "fixed", { ...input, format: "pdf" }, options);
+    await schedule("fixed");
     await runDue({ queue: app });
     expect(room.spy.all("schedule.enqueued")).toMatchObject([{ jobId: id, created: false }]);
   });
 
-  test("share one job if the schedule has no stored input, like those of 0.3.0", async () => {
+  test("skip the occurrence if an enqueue that omits the default comes first", async () => {
+    await app.enqueueNow(room.db, "fixed", input, options);
     await schedule("fixed");
-    await room.rows("update queue_user_schedules set settings = settings - 'input'");
     await runDue({ queue: app });
-    await expectDuplicate("fixed");
+    expect(room.spy.all("schedule.skipped")).toMatchObject([{ reason: "conflict" }]);
     expect(await enqueued(room)).toHaveLength(1);
+  });
+
+  test("do not store a value that the schema overwrites", async () => {
+    await schedule("lowered");
+    expect(JSON.stringify(await room.rows("table queue_user_schedules"))).not.toContain("Ada");
   });
 
   test("share one job without storing the fields that the schema drops", async () => {

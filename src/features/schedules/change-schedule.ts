@@ -49,12 +49,8 @@ export async function schedule(
   const occurrences = occurrencesOf("schedule()", cron, timeZone);
   const nextDueMs = occurrences.nextAfter(mark.nowMs) ?? null;
   const triedMs = nextDueMs ?? mark.nowMs;
-  const { payload, input, context } = storedJob(call, { name, payload: given, settings }, triedMs);
-  const stored = {
-    ...settings,
-    context: JSON.parse(context ?? "null") ?? undefined,
-    input: inputToStore(input, payload),
-  };
+  const { payload, context } = storedJob(call, { name, payload: given, settings }, triedMs);
+  const stored = { ...settings, context: JSON.parse(context ?? "null") ?? undefined };
   tryOccurrence(
     call,
     { name, payload: JSON.parse(payload), settings: stored },
@@ -77,19 +73,6 @@ export async function schedule(
   const nextDueAt = nextDueMs === null || row["paused"] === true ? null : new Date(nextDueMs);
   return { id: Number(row["id"]), nextDueAt };
 }
-
-/** An input is not stored if the schema drops any of its fields, because those may be secret. */
-function inputToStore(input: string | null, payload: string): unknown {
-  const value: unknown = input === null ? undefined : JSON.parse(input);
-  return hasFieldsOf(JSON.parse(payload), value) ? value : undefined;
-}
-
-const hasFieldsOf = (payload: unknown, input: unknown): boolean =>
-  !isObject(input) ||
-  Object.entries(input).every(
-    ([key, field]) =>
-      isObject(payload) && Object.hasOwn(payload, key) && hasFieldsOf(payload[key], field),
-  );
 
 /** The key of a user schedule belongs to the tenant of its context, which is JSON text. */
 const ownerOfKey = (

@@ -16,10 +16,7 @@ import { hasConstantKey } from "./define.js";
 import type { Occurrences } from "./occurrences.js";
 
 /** The options of `schedule` that have no column of their own. */
-export type StoredSettings = Omit<UserScheduleOptions<string>, "key" | "cron" | "timeZone"> & {
-  /** The payload before defaults were applied, for the input hash. If absent, the payload is hashed. */
-  readonly input?: unknown;
-};
+export type StoredSettings = Omit<UserScheduleOptions<string>, "key" | "cron" | "timeZone">;
 
 /** What a user schedule says about its jobs. */
 export interface JobPattern {
@@ -83,11 +80,7 @@ export function occurrenceJob(
   }
   const hasContext = (jobContext ?? settings.context) !== undefined;
   const context = hasContext ? JSON.stringify(settings.context ?? null) : undefined;
-  const input =
-    settings.input === undefined
-      ? stored
-      : JSON.stringify(payloadAt({ ...pattern, payload: settings.input }, dueMs));
-  const parsed = { output: read.output, stored, input, context };
+  const parsed = { output: read.output, stored, input: stored, context };
   const options = { ...settings.options, ...timeOfOccurrence(definition, dueMs), [PARSED]: parsed };
   return { name, payload, options };
 }
