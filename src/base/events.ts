@@ -328,7 +328,7 @@ export type SchedulerEvent =
   | (EventOccurrence & {
       /**
        * An occurrence was skipped: the job of the one before has not ended, it is too late, or its
-       * idempotency key belongs to another input.
+       * idempotency key belongs to another input or to a `keepKey` job that is being cancelled.
        */
       readonly type: "schedule.skipped";
       readonly reason: "overlap" | "late" | "conflict";

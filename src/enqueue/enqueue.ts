@@ -18,7 +18,7 @@ import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
 import { insertOrFindMany } from "./insert-many.js";
 import { type IdleWorkerCache, insertOrFind } from "./insert-one.js";
-import { BEING_CANCELLED, type Gate } from "./insert-rows.js";
+import { BEING_CANCELLED_MESSAGE, type Gate } from "./insert-rows.js";
 import type { EnqueueOptions } from "./options.js";
 import { type Admission, findDuplicates, prepareEnqueueBatch, prepareJob } from "./prepare-job.js";
 import type { BatchDatabase, Enqueue, Enqueued, EnqueueItem } from "./types.js";
@@ -186,7 +186,7 @@ export const idempotencyKeyTaken = (name: string | undefined): string =>
   `Job "${name}": its idempotency key belongs to another input`;
 
 const conflictMessage = ({ name, keepKeyMs }: NewJob): string =>
-  keepKeyMs === null ? idempotencyKeyTaken(name) : `Job "${name}": ${BEING_CANCELLED}`;
+  keepKeyMs === null ? idempotencyKeyTaken(name) : `Job "${name}": ${BEING_CANCELLED_MESSAGE}`;
 
 function refuseConflicts(jobs: readonly NewJob[], indexes: readonly number[]): void {
   const issues = indexes.map((index) => ({

@@ -11,7 +11,7 @@ import {
   PAYLOAD_HASH,
   type When,
 } from "./insert-one.js";
-import { BEING_CANCELLED } from "./insert-rows.js";
+import { BEING_CANCELLED_MESSAGE } from "./insert-rows.js";
 
 /**
  * Fails with a text, so that the whole batch is rolled back. Plain SQL can only do that by reading
@@ -46,7 +46,7 @@ const AS_ROWS = enqueueBatchStatement(
   (shape) => `
 with ${enqueueBatchParts(shape)}
 select case
-    when is_conflict then ${fail(`IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED}`, "place")}
+    when is_conflict then ${fail(`IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}`, "place")}
     else coalesce(known_id::text, (select id::text from written), ${contended("place")})
   end as id, known_id is null as created
 from item where ${WAKE_FOR_WRITTEN} >= 0`,

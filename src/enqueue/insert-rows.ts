@@ -61,7 +61,7 @@ const CONFLICTS_WITH_KEPT_KEY = `case when keep_key_ms is null then ${HAS_OTHER_
       when keep_key_ms = 0 and ${hasStatus("running", "known.")} then ${isBeingCancelled("known.id")} end`;
 
 /** The message for an enqueue that finds such a job. It is also used in SQL string literals. */
-export const BEING_CANCELLED =
+export const BEING_CANCELLED_MESSAGE =
   "the job with this idempotency key is being cancelled, but is still running. Enqueue again once it has ended. To restart a running job, replace keepKey with debounce: { key, cancelsRunning: true }";
 
 /**

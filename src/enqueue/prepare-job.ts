@@ -230,7 +230,7 @@ export function findDuplicates(jobs: readonly NewJob[]): EnqueueBatchDuplicates 
     const first = firstOfIdempotencyKey.get(identity) ?? unique.length;
     const earlier = unique[first];
     if (earlier === undefined) firstOfIdempotencyKey.set(identity, add(job));
-    else if (job.keepKeyMs === null && !sameInput(earlier, job)) conflicts.push(index);
+    else if (job.keepKeyMs === null && !matchesInput(earlier, job)) conflicts.push(index);
     return first;
   });
   return { unique, uniqueIndexes, conflicts };
@@ -238,8 +238,8 @@ export function findDuplicates(jobs: readonly NewJob[]): EnqueueBatchDuplicates 
 
 const orderOf = ({ queue, orderingKey }: NewJob): string => `${queue}\0${orderingKey}`;
 
-/** Compares two inputs as the database does: the order of keys does not count. */
-function sameInput(earlier: NewJob, { input, payload }: NewJob): boolean {
+/** Whether a job's input or payload equals the earlier input. As in jsonb, key order is ignored. */
+function matchesInput(earlier: NewJob, { input, payload }: NewJob): boolean {
   const known = earlier.input ?? earlier.payload;
   return [input ?? payload, payload].some(
     (text) => text === known || canonicalText(text) === canonicalText(known),

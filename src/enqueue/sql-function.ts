@@ -13,7 +13,7 @@ import { MAX_TAG_BYTES, MAX_TAGS } from "../features/tags/define.js";
 import { blockersOf, headOf } from "../row/heads.js";
 import { hashOf, insertSql, rowsOfIdempotencyKey, type Shape, tagColumns } from "../row/insert.js";
 import { DEBOUNCED, hasStatus, NEVER_CHECKED } from "../row/states.js";
-import { BEING_CANCELLED } from "./insert-rows.js";
+import { BEING_CANCELLED_MESSAGE } from "./insert-rows.js";
 import { tooLate, wakeForOne } from "./wake.js";
 
 // PostgreSQL keeps the digits of a number in JSON, and JavaScript reads the nearest double.
@@ -177,7 +177,7 @@ const REFUSE_CONFLICT = `
 
 const REJECT_CANCELLED = `
     if found_id is not null and new_keep_ms = 0 and (${indented(isBeingCancelled("found_id"), 2)}) then
-      raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED}';
+      raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}';
     end if;`;
 
 const ENQUEUE_SHAPE: Shape = ["ordered", "keyed", "ruled", "perKey", "limited", "far"];

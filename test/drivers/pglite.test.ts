@@ -1,6 +1,7 @@
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/pglite";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import { expect, test } from "vitest";
 import { z } from "zod";
@@ -61,4 +62,26 @@ test("on PGlite a worker enqueues, runs, commits, is woken and stops", {
   // The app's instance is the app's: still open, and its one session as it was.
   expect((await db.execute(settings)).rows).toEqual(before.rows);
   await close();
+});
+
+test("on PGlite an enqueue detects that a keepKey job is being cancelled", async ({
+  onTestFinished,
+}) => {
+  const { client, close } = await openPglite();
+  onTestFinished(close);
+  const db = drizzle(client);
+  const sync = defineJob({
+    payload: z.object({}),
+    idempotencyKey: () => "ada",
+    keepKey: "while open",
+  });
+  const queue = createQueue({ jobs: { sync } });
+  const { id } = await queue.enqueueNow(db, "sync", {});
+  await db.execute(sql`update queue_jobs set status = 'running', attempts = 1, lease_version = 1,
+    started_at = now(), lease_until = now() + interval '1 hour'`);
+  expect(await queue.enqueueNow(db, "sync", {})).toMatchObject({ id, created: false });
+  await createAdmin({ queue }).cancel(db, id);
+  await expect(queue.enqueueNow(db, "sync", {})).rejects.toMatchObject({
+    code: "IDEMPOTENCY_CONFLICT",
+  });
 });

@@ -231,6 +231,16 @@ test("of jobs that could not replace each other, only the last one starts", asyn
   expect(log).toEqual(expect.arrayContaining(["first is replaced", "second is replaced"]));
 });
 
+test("a requeue reports a replaced job as outdated even if it was enqueued without debounce", async () => {
+  const before = createQueue({ jobs: { answer: defineJob({ payload, orderingKey }) } });
+  const old = await before.enqueueNow(room.db, "answer", { text: "old", does: "sleep" });
+  await drain();
+  await enqueue("new");
+  await drain();
+  expect(log).toContain("old is replaced");
+  expect(await admin.requeue(room.db, old.id)).toBe("outdated");
+});
+
 test.for(["listens", "sleep"])("a cancel by an operator is not a replacement: %s", async (does) => {
   const old = await enqueue("old", does);
   await using _ = await start({ pollIntervalMs: 20 });

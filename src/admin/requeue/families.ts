@@ -10,7 +10,6 @@ import {
   hasLiveLease,
   hasOutcome,
   hasStatus,
-  isDebounced,
   isFromSql,
   isHolder,
   lacksFollowUp,
@@ -115,8 +114,9 @@ export type Families = ReadonlyMap<number, FamilyJob>;
 
 /** 0.2.0 has no column for it. It took the idempotency key from a replaced child, and left the hash of its input. */
 const IS_REPLACED = `(
-  -- For a debounced job, the search for later jobs of its key decides.
-  (replaced_at is not null and (${isDebounced()}) is not true) or case when freed_key is not null then ${HAS_BAD_STATUS}
+  -- cancelsRunning also sets replaced_at. Only a child, or a job that has lost its idempotency key, counts here.
+  (replaced_at is not null and idempotency_key is null and (parent_id is not null or length(input_hash) > 0)) is true
+  or case when freed_key is not null then ${HAS_BAD_STATUS}
     else parent_id is not null and idempotency_key is null and length(input_hash) > 0 end is true
 )`;
 

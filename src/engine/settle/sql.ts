@@ -289,7 +289,7 @@ const DELAY_MS = `${ITEM.text("delayMs")}::bigint`;
 /** An attempt that puts its job off without an error has snoozed it. */
 const DELAY_REASON = `case when ${ITEM.json("error")} is null then 'snooze' else 'retry' end`;
 /** A worker cancels a job without a stored request only for `cancelsRunning`. */
-const IS_OUTDATED = `${ITEM.text("status")} = 'cancelled' and cancel_requested_at is null and ordering_key is not null`;
+const IS_CANCELLED_BY_NEWER_JOB = `${ITEM.text("status")} = 'cancelled' and cancel_requested_at is null and ordering_key is not null`;
 
 function settleParts(shape: SettleShape, features: FeatureSql): string {
   const { ways, followUps } = shape;
@@ -351,7 +351,7 @@ function setOf(
   if (way === "complete")
     return `${toDone(keepsJournal)}${keepsDetails ? `, result = ${NEW_RESULT}` : ""}`;
   const facts = factsIfFailed(ITEM.text("status"), ITEM.json("facts"));
-  return `${endAttempt(ITEM.text("status"), keepsJournal)}, ${markReplaced(IS_OUTDATED)},
+  return `${endAttempt(ITEM.text("status"), keepsJournal)}, ${markReplaced(IS_CANCELLED_BY_NEWER_JOB)},
       ${dueAt(`statement_timestamp() + interval '1 millisecond' * ${DELAY_MS}`, DELAY_REASON, `${DELAY_MS} is not null`)},
       attempts = attempts - (${ITEM.json("isUncounted")} is not null)::int,
       ${countExpiredLease(`${ITEM.json("hasLostLease")} is not null`)},

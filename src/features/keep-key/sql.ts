@@ -9,6 +9,7 @@
 import { JOBS_TABLE } from "../../db/table-names.js";
 import { FREED_KEY, RESULT_STAYS } from "../../row/how-it-ended.js";
 import { BY_IDEMPOTENCY_KEY, milliseconds, rowsOfIdempotencyKey } from "../../row/insert.js";
+import { isOpen } from "../../row/states.js";
 
 const known = rowsOfIdempotencyKey("given.name", "given.idempotency_key");
 
@@ -60,7 +61,7 @@ export const FREE_KEYS = {
  */
 export const isBeingCancelled = (id: string): string => `case
     when has_column_privilege(${JOBS_TABLE}, 'cancel_requested_at', 'select') then query_to_xml(
-      format('select from %s where id = %L and finished_at is null and cancel_requested_at is not null', ${JOBS_TABLE}, ${id}),
+      format('select from %s where id = %L and ${isOpen()} and cancel_requested_at is not null', ${JOBS_TABLE}, ${id}),
       false, true, ''
     )::text <> ''
   end`;

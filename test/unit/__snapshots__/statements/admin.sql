@@ -2209,7 +2209,7 @@ from (
       freed_key,
       ordering_key,
       (
-        (replaced_at is not null and (input_hash = ''::bytea) is not true)
+        (replaced_at is not null and idempotency_key is null and (parent_id is not null or length(input_hash) > 0)) is true
         or case
         when freed_key is not null then status in ('failed', 'cancelled')
         else parent_id is not null
@@ -2420,7 +2420,7 @@ from (
                         and coalesce(idempotency_key = listed.key, length(input_hash) > 0)
                       )
                     ) is true
-                    and not ((replaced_at is not null and (input_hash … 234 characters as in read_families)
+                    and not ((replaced_at is not null and idempotency … 283 characters as in read_families)
                     limit 1
                   ) as child on true
                 ) end
@@ -2476,7 +2476,7 @@ from (select generate_series(1, 1000000000000000) where (select false)) as nothi
 union all
 select *
 from (
-  with job as materialized (select found.* from unnest($ids::text::b … 1162 characters as in read_families),
+  with job as materialized (select found.* from unnest($ids::text::b … 1211 characters as in read_families),
   sharable as materialized (select id, idempotency_key from job where idempotency_key is not null and status in ('failed', 'cancelled')),
   link as materialized (select id, parent_id as step_id from job … 622 characters as in read_families),
   parents as materialized (select json_object_agg(id, steps) as by_ … 500 characters as in read_families)
@@ -2561,7 +2561,7 @@ from (
                   )
                   from rows
                   from (unnest((step.children ->> 'ids')::bigint … 147 characters as in read_families) as listed(id, key, recorded)
-                  left join lateral (select id, status, keep_key_ms from {job … 494 characters as in read_families) as child on true
+                  left join lateral (select id, status, keep_key_ms from {job … 543 characters as in read_families) as child on true
                 ) end
               )
               order by id
