@@ -4,8 +4,12 @@ const FORMS = [
   { start: /Failed query: /, values: /(?:\s|\\n)params: / },
   // Drizzle's error after `JSON.stringify`.
   { start: /"query":/, values: /(?<="),\s*"params":\s*\[/ },
-  // PostgreSQL's message for a value of the wrong type.
-  { start: /invalid input (?:syntax for type|value for enum) /, values: /: \\?"/ },
+  // PostgreSQL's common messages for a value that does not fit its type.
+  {
+    start:
+      /invalid input (?:syntax for type|value for enum) |field value out of range|malformed \w+ literal/,
+    values: /: \\?"/,
+  },
 ] as const;
 
 /**

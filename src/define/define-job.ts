@@ -98,8 +98,8 @@ export interface JobSpec<
    * may be stored. A default is left out if it would not parse to the same value again, as beside a
    * transform that reads the clock. The worker would then draw another random default.
    *
-   * Unknown keys stay where it cannot be told that a transform ignores them: inside a `z.preprocess`
-   * whose fields are renamed, or in another library's schema whose output differs each time or has
+   * Unknown keys stay if a transform may depend on them: if it renames fields after a loose object or
+   * a `z.preprocess`, or if its input is not a zod object and its output differs each time or has
    * instances without `toJSON`.
    *
    * If waiting jobs have an earlier shape, make the schema with `changedShape`.

@@ -21,23 +21,24 @@ export function storedInput(
   const { value, text } = given;
   if (isAlike(value, output)) return text;
   const verified = verifier(schema, output, maxBytes);
+  const used = (): unknown => JSON.parse(keptInput(schema, { input: text, stored: text }));
   if (isZod(schema)) {
     const declared = (input: unknown): unknown => withoutUnknownKeys(schema, input);
     return (
       verified(() => encode(schema, output)) ??
       verified(() => declared(completed(value, output, false))) ??
+      verified(() => declared(completed(used(), output, true)), haveSameJson) ??
       verified(() => declared(completed(value, output, true)), haveSameJson) ??
       // Outputs may be impossible to compare, such as after a transform that reads the clock.
       verified(() => declared(value), "any output") ??
       text
     );
   }
-  const used: unknown = JSON.parse(keptInput(schema, { input: text, stored: text }));
   return (
-    verified(() => completed(used, output, false)) ??
+    verified(() => completed(used(), output, false)) ??
     verified(() => completed(value, output, false)) ??
-    verified(() => completed(used, output, true), haveSameJson) ??
-    verified(() => used, haveSameJson) ??
+    verified(() => completed(used(), output, true), haveSameJson) ??
+    verified(used, haveSameJson) ??
     // With all of its keys, the input produces the same instances again.
     verified(
       () => completed(value, output, true),

@@ -171,8 +171,8 @@ describe("tables in a schema with an odd name", () => {
 
   test("support pruning around a foreign key", async () => {
     const { id } = await enqueue();
-    await room.rows(`create table "${place.schema}".orders (job bigint references ${app.tables.jobs});
-      insert into "${place.schema}".orders values (${id})`);
+    await room.rows(`create table orders (job bigint references ${app.tables.jobs});
+      insert into orders values (${id})`);
     expect(await unreferencedJobs(drizzleExecutor(room.db), app.tables, [id, id + 1])).toEqual([
       id + 1,
     ]);

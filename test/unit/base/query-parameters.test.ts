@@ -31,3 +31,11 @@ test.for(["Invalid params: page", "Failed query: select 1", 'invalid input from 
   "keeps %j",
   (text) => expect(withoutQueryParameters(text)).toBe(text),
 );
+
+test.for([
+  "invalid input value for enum plan",
+  "date/time field value out of range",
+  "malformed array literal",
+])("cuts the value after %j", (message) => {
+  expect(withoutQueryParameters(`${message}: "s3cret"`)).toBe(message);
+});

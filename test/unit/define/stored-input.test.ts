@@ -36,6 +36,14 @@ test.each<[string, Schema, unknown, unknown]>([
   ["a transform to a class", plain.transform((it) => new Account(it)), row, safe],
   ["a field that becomes a URL", plain.extend({ email: z.string().transform(toUrl) }), row, safe],
   ["an overwrite", plain.extend({ email: z.string().overwrite(exclaim) }), row, safe],
+  ["a pipe from unknown", z.unknown().pipe(renamed), row, { ...safe, ...rename(safe) }],
+  ["a custom type", z.custom<typeof safe>().transform(rename), row, { ...safe, ...rename(safe) }],
+  [
+    "a union that would pick another option",
+    z.union([plain.strict(), renamed]),
+    row,
+    { ...safe, ...rename(safe) },
+  ],
   ["a pipe", user.pipe(plain), row, safe],
   ["a preprocess", z.preprocess((it) => ({ ...Object(it) }), user), row, safe],
   [
@@ -131,7 +139,6 @@ test.each<[string, Schema]>([
       v.transform((it) => new Account(it)),
     ),
   ],
-  ["a union that would pick another option", z.union([plain.strict(), renamed])],
 ])("keeps the keys that the output may depend on: %s", (_, schema) => {
   expect(JSON.parse(parse(schema, row).stored)).toMatchObject(row);
 });
