@@ -173,7 +173,7 @@ export function createQueue<
   };
   const functions = createEnqueue<M, SchemaInput<C>>(enqueueParts);
   const send = createSend<S, SchemaInput<C>>(enqueueParts, messages);
-  const answers = createAnswers<M>({ jobs, tables, emit, follow });
+  const answers = createAnswers<M>({ jobs, jobContext, tables, emit, follow });
   const parts = { jobs, tables, maxPayloadBytes, limits, messages, jobContext, instrumentation };
   return Object.freeze({
     ...parts,

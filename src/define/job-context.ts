@@ -114,6 +114,29 @@ export const currentTenant = (jobContext: JobContext): string | null =>
   tenantIn(jobContext, jobContext.current) ?? runningJob.get()?.expected[0] ?? null;
 
 /**
+ * The tenant that `watch` and `waitForJob` are scoped to, or null for none. In a handler it is the
+ * job's tenant, unless the handler has made another one current.
+ */
+export function readingTenant(jobContext: JobContext | undefined): string | null {
+  if (!jobContext?.tenant) return null;
+  const current = tenantIn(jobContext, jobContext.current);
+  const job = runningJob.get();
+  if (job === undefined) return current ?? unvalidatedTenant(jobContext);
+  if (current !== null && !job.expected.includes(current)) return current;
+  return job.sharedKeys ? null : (job.expected[0] ?? null);
+}
+
+/** A context that names a tenant but fails validation must not give access to all tenants. */
+function unvalidatedTenant({ tenant, current }: JobContext): string | null {
+  try {
+    const context = current?.();
+    return tenant && context != null ? (tenant(context as never)?.toString() ?? null) : null;
+  } catch {
+    return null;
+  }
+}
+
+/**
  * Refuses a call that would act for the running job's tenant, while the handler has made another one current.
  *
  * @param remedy A sentence that says what to do.

@@ -76,20 +76,22 @@ export interface WantedJob {
  * If several processed keys fit, none of them counts: the result of another job must never be handed out.
  *
  * @param readsJournal A statement that names the journal is refused to a role without a grant on it.
+ * @param extra SQL for one more column, `extra`, from each table.
  */
 export function deletedJob(
   { id, isItsProcessedKey, isItsEntry }: WantedJob,
   readsJournal: boolean,
+  extra?: { readonly ofProcessedKey: string; readonly ofEntry: string },
 ): string {
   const processed = `
-    select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
+    select name, 'done' as status, result, true as has_result, null::timestamptz as created_at${extra ? ", extra" : ""}
     from (
-      select name, result, count(*) over () as fitting
+      select name, result, count(*) over () as fitting${extra ? `, ${extra.ofProcessedKey} as extra` : ""}
       -- The scan sees only the id. Otherwise it may go by the index of names, and read all keys of the name for each job.
       from (select name, idempotency_key, result from {processedKeys} where job_id = ${id} offset 0) as of_id
       where ${isItsProcessedKey}
     ) as processed
     where fitting = 1`;
-  const journaled = `select name, outcome, null, false, created_at from {journal} where id = ${id} and ${isItsEntry}`;
+  const journaled = `select name, outcome, null, false, created_at${extra ? `, ${extra.ofEntry}` : ""} from {journal} where id = ${id} and ${isItsEntry}`;
   return `${processed} ${readsJournal ? `union all ${journaled}` : ""} limit 1`;
 }

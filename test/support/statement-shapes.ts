@@ -42,6 +42,7 @@ export const SHAPES: Readonly<Record<string, readonly unknown[]>> = {
     createdAt: reads,
     errors: reads,
     output: reads,
+    owner: reads && { tags: true, context: true },
   })),
   OF_KIND: [CLAIM_IN_TURNS],
   READ_FAMILIES: BOTH,

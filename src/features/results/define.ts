@@ -6,6 +6,7 @@ import type { QueueEvent } from "../../base/events.js";
 import type { QueueWork } from "../../base/instrumentation.js";
 import type { PgExecutor } from "../../db/executor.js";
 import type { TableNames } from "../../db/table-names.js";
+import type { JobContext } from "../../define/job-context.js";
 import type { JobMap, ResultOutput } from "../../define/job-definition.js";
 import type { ChunkOutput } from "../../define/output.js";
 import type { JobError } from "../../errors.js";
@@ -26,6 +27,8 @@ export interface WaitOptions {
   readonly timeout?: Duration | undefined;
   /** @deprecated Use `timeout`, which takes a duration. This one takes milliseconds. */
   readonly timeoutMs?: number | undefined;
+  /** Also reads other tenants' jobs, which are otherwise unknown while a tenant is current. @default false */
+  readonly allTenants?: boolean | undefined;
   /** Ends the wait, such as the `signal` of a request whose sender has gone. @default none */
   readonly signal?: AbortSignal | undefined;
 }
@@ -57,6 +60,8 @@ export interface WatchOptions {
    * is sent from the start. A browser's `Last-Event-ID` goes before it. @default from the start
    */
   readonly after?: string | null | undefined;
+  /** Also reads other tenants' jobs, which are otherwise unknown while a tenant is current. @default false */
+  readonly allTenants?: boolean | undefined;
   /** Ends the watch: a response is closed, and `for await` throws the signal's reason. @default none */
   readonly signal?: AbortSignal | undefined;
 }
@@ -131,6 +136,8 @@ export interface Answers<M extends JobMap> {
    * grant. A rolled-back enqueue and a wrong `db` look like a deleted job. On a read replica, a wait for a deleted job
    * lasts until it times out.
    *
+   * While a tenant is current, another tenant's job throws `JOB_DELETED`, like an unknown id.
+   *
    * In a handler use `step.job`, which holds no worker while it waits.
    *
    * @returns The end, or undefined if the job has not ended after `timeout`.
@@ -151,7 +158,7 @@ export interface Answers<M extends JobMap> {
 
   /**
    * Follows a job, from a browser or with `for await`. Ids are easy to guess, so check first whether the visitor may see
-   * this job.
+   * this job. While a tenant is current, another tenant's job is `deleted`, like an unknown id.
    *
    * @param job Its id, or what an enqueue has returned. With a name, chunks have the type of the job's `output`
    * schema, and a job of another name is refused.
@@ -174,6 +181,7 @@ export type WatchArguments = [db: PgExecutor, job: number | JobReference, option
 /** What these functions need of a queue. */
 export interface AnswerParts {
   readonly jobs: JobMap;
+  readonly jobContext: JobContext | undefined;
   readonly tables: TableNames;
   readonly emit: ((event: QueueEvent) => void) | undefined;
   readonly follow: ((work: QueueWork) => void) | undefined;

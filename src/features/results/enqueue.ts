@@ -1,4 +1,5 @@
 import { captureContext } from "../../base/async-context.js";
+import { readingTenant } from "../../define/job-context.js";
 import type { JobMap } from "../../define/job-definition.js";
 import type { AnswerParts, Answers, JobWatch, WatchArguments } from "./define.js";
 
@@ -9,15 +10,24 @@ import type { AnswerParts, Answers, JobWatch, WatchArguments } from "./define.js
 export function createAnswers<M extends JobMap>(queue: Omit<AnswerParts, "inContext">): Answers<M> {
   const parts = { ...queue, inContext: captureContext() };
   const functions = {
-    waitForJob: async (...given: Parameters<Answers<JobMap>["waitForJob"]>) =>
-      (await import("./wait-for-job.js")).waitForJob(parts, ...given),
-    watch: (...given: WatchArguments): JobWatch => ({
-      toResponse: async (request) =>
-        (await import("./job-stream.js")).jobStream(parts, given, request),
-      async *[Symbol.asyncIterator]() {
-        yield* (await import("./job-stream.js")).jobUpdates(parts, given);
-      },
-    }),
+    async waitForJob(...given: Parameters<Answers<JobMap>["waitForJob"]>) {
+      const tenant = readingTenant(queue.jobContext);
+      return (await import("./wait-for-job.js")).waitForJob(parts, tenant, ...given);
+    },
+    watch(...given: WatchArguments): JobWatch {
+      // A framework may consume the stream outside of the request's async context.
+      const creator = readingTenant(queue.jobContext);
+      return {
+        async toResponse(request) {
+          const tenant = creator ?? readingTenant(queue.jobContext);
+          return (await import("./job-stream.js")).jobStream(parts, tenant, given, request);
+        },
+        async *[Symbol.asyncIterator]() {
+          const tenant = creator ?? readingTenant(queue.jobContext);
+          yield* (await import("./job-stream.js")).jobUpdates(parts, tenant, given);
+        },
+      };
+    },
   };
   return functions as unknown as Answers<M>;
 }

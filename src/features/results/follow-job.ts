@@ -177,6 +177,8 @@ export interface Follower extends AskedJob {
    * comes once the job has ended and no output is left.
    */
   readonly hear: (job: SeenJob | "missing", page?: OutputPage) => void;
+  /** Set if the reader is scoped to a tenant. A job that fails this check is reported as missing. */
+  readonly isVisible?: ((job: SeenJob) => boolean) | undefined;
   /** Whether it has not got rid of what it has heard. Nothing is read for it then, so a slow reader falls behind. */
   readonly isBusy?: () => boolean;
   /** Hears of an error that no retry can cure. Then nothing more comes. */
@@ -233,6 +235,7 @@ class FollowedJob {
       key,
       position,
       isBehind: this.#isBehind,
+      ...(this.#needsOwner() && { wantsOwner: true }),
       wantsAll: wantsAll || this.#seen?.createdUs === undefined,
     };
   }
@@ -254,11 +257,21 @@ class FollowedJob {
   hear({ found, writers, pages }: Look): boolean {
     const job = found.get(this.follower.id);
     if (job === undefined || (job === "missing" && !this.#isGone(writers))) return false;
-    if (job !== "missing" && this.#isAnother(job)) {
+    if (this.#isHidden(job) || (job !== "missing" && this.#isAnother(job))) {
       this.follower.hear("missing");
       return true;
     }
     return this.#tell(job, pages?.get(pageKey(this.follower)));
+  }
+
+  /** A job's tenant never changes, so it is checked once. */
+  #needsOwner(): boolean {
+    return this.follower.isVisible !== undefined && this.#seen === undefined;
+  }
+
+  /** Output outlives its job and records no tenant, so a missing job's output is hidden too. */
+  #isHidden(job: SeenJob | "missing"): boolean {
+    return this.#needsOwner() && (job === "missing" || !this.follower.isVisible?.(job));
   }
 
   #tell(job: SeenJob | "missing", page: OutputPage | undefined): boolean {

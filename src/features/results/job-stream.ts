@@ -34,6 +34,7 @@ const HEADERS = {
  */
 export function jobStream(
   parts: AnswerParts,
+  tenant: string | null,
   given: WatchArguments,
   request: Request | undefined,
 ): Response {
@@ -44,7 +45,7 @@ export function jobStream(
     const id = hasEnded ? ENDED : position;
     return encoder.encode(`retry: ${retryMs}\n${id ? `id: ${id}\n` : ""}data: ${json}\n\n`);
   };
-  const watch = watchJob(parts, given, eventOf, lastId);
+  const watch = watchJob(parts, tenant, given, eventOf, lastId);
   if (lastId === ENDED) {
     watch.end();
     return new Response(null, { status: 204 });
@@ -66,9 +67,10 @@ export function jobStream(
 /** Gives the messages that a browser would get, as `JobWatch` describes it. */
 export async function* jobUpdates(
   parts: AnswerParts,
+  tenant: string | null,
   given: WatchArguments,
 ): AsyncGenerator<WatchedJob> {
-  const watch = watchJob(parts, given, (update) => update);
+  const watch = watchJob(parts, tenant, given, (update) => update);
   const signal = given[2]?.signal;
   watch.endAt(signal);
   try {

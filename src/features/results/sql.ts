@@ -30,6 +30,23 @@ export interface AskedJob extends Reader {
   readonly key: string | null | undefined;
   /** Whether to tell of a job that has not ended. */
   readonly wantsAll: boolean;
+  /** Whether to read {@link SeenJob.owner}. */
+  readonly wantsOwner?: boolean;
+}
+
+/** What identifies a job's tenant. A field is absent if the table or the role's grants lack it. */
+interface StoredOwner {
+  readonly context?: unknown;
+  readonly tag?: string | null;
+  /** Its idempotency key and ordering key, which have the tenant as a prefix. */
+  readonly keys: readonly (string | null)[];
+  /** The role's column privileges on the jobs table. */
+  readonly grants?: OwnerGrants;
+}
+
+interface OwnerGrants {
+  readonly tags: boolean;
+  readonly context: boolean;
 }
 
 /** A job as it stands. */
@@ -49,6 +66,7 @@ export interface SeenJob {
   readonly error: string | null;
   /** The error with which it has failed. Null if it has not, or if this role may not read that. */
   readonly thrown: ErrorChain | null;
+  readonly owner?: StoredOwner;
 }
 
 /** What a look has found. */
@@ -102,7 +120,29 @@ interface Reads {
   readonly createdAt: boolean;
   readonly errors: boolean;
   readonly output: boolean;
+  /** False unless a reader needs a job's tenant. */
+  readonly owner: OwnerGrants | false;
 }
+
+const OWNER_KEYS = "'keys', array[idempotency_key, ordering_key]";
+const OWNER_TAG = "'tag', tags ->> 'tenant'";
+
+/** SQL for the {@link StoredOwner} of a job's row. */
+const ownerOfRow = ({ tags, context }: OwnerGrants): string => `json_build_object(
+  ${OWNER_KEYS}${tags ? `, ${OWNER_TAG}` : ""}${context ? ", 'context', context" : ""},
+  'grants', (select json_build_object(
+    'tags', has_column_privilege($table::text, 'tags', 'select'),
+    'context', has_column_privilege($table::text, 'context', 'select')
+  ))
+)`;
+
+const OWNER_OF_DELETED = {
+  ofProcessedKey: "json_build_object('keys', array[idempotency_key])",
+  ofEntry: `json_build_object(${OWNER_KEYS}, ${OWNER_TAG})`,
+};
+
+const ownerSuffix = (owner: Reads["owner"]): string =>
+  owner ? `_o${Number(owner.tags)}${Number(owner.context)}` : "";
 
 const lookText = (reads: Reads): string => `
   -- Each list is read once here. A cast from a text would be repeated for each row.
@@ -127,13 +167,13 @@ const lookText = (reads: Reads): string => `
         (select has_column_privilege($table::text, 'created_at', 'select')) as may_read_created_at,
         ${reads.errors ? errorChain() : "null::json"} as thrown,
         (select has_column_privilege($table::text, 'error_history', 'select')) as may_read_errors,
-        ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children
+        ${MAY_WAIT_FOR_CHILDREN} as may_wait_for_children${reads.owner ? `, ${ownerOfRow(reads.owner)} as owner` : ""}
       from {jobs} where id = told.id limit 1
     ) as job
     union all
     select gone.id, deleted.status, deleted.name, null, null, deleted.result, deleted.has_result, null,
-      ${microsecondsOf("deleted.created_at")}, false, null, false, false
-    from gone left join lateral (${deletedJob(GONE, reads.journal)}) as deleted on true
+      ${microsecondsOf("deleted.created_at")}, false, null, false, false${reads.owner ? ", deleted.extra" : ""}
+    from gone left join lateral (${deletedJob(GONE, reads.journal, reads.owner ? OWNER_OF_DELETED : undefined)}) as deleted on true
   )
   select to_json(found)::text as job, null as writers, null as may_read_journal from found
   union all
@@ -152,8 +192,8 @@ const withOutput = (look: string): string => `
   select null, null, null, page from (${withoutJit(pagesText, "page")}) as pages`;
 
 const LOOK_AT_JOBS = statementByShape<Reads>(
-  ({ journal, createdAt, errors, output }) =>
-    `look_at_jobs${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
+  ({ journal, createdAt, errors, output, owner }) =>
+    `look_at_jobs${ownerSuffix(owner)}${output ? "_and_output" : ""}${journal ? "_and_journal" : ""}${createdAt ? "_with_times" : ""}${errors ? "_errors" : ""}`,
   (reads) => (reads.output ? withOutput(lookText(reads)) : lookText(reads)),
 );
 
@@ -188,6 +228,7 @@ export function lookAtJobs(
   const role = { mayCount: false };
   let createdAt = false;
   let errors = false;
+  let grants: OwnerGrants = { tags: false, context: false };
   let counted: ReadonlyMap<number, Progress> = new Map();
   let nextCountMs = 0;
   const look = async (
@@ -196,12 +237,17 @@ export function lookAtJobs(
     journal: boolean,
   ): Promise<Answer> => {
     const output = readsOutput(jobs);
-    const reads = { journal, createdAt, errors, output };
+    const owner = jobs.some(({ wantsOwner }) => wantsOwner) && grants;
+    const reads = { journal, createdAt, errors, output, owner };
     const values = { ...valuesOf(jobs, tables), ...(output && pageValues(jobs)) };
     const answer = readLook(await executor.run(LOOK_AT_JOBS(tables, reads, values)));
     createdAt ||= answer.mayReadCreatedAt;
     errors ||= answer.hasReadableError;
-    return answer.hasReadableError && !reads.errors ? look(executor, jobs, journal) : answer;
+    grants = answer.grants ?? grants;
+    const hasNewGrants = ownerSuffix(owner) !== ownerSuffix(owner && grants);
+    return hasNewGrants || (answer.hasReadableError && !reads.errors)
+      ? look(executor, jobs, journal)
+      : answer;
   };
   const lookAndCount = async (executor: Executor, jobs: readonly AskedJob[]): Promise<Answer> => {
     const answer = await look(executor, jobs, false);
@@ -256,6 +302,8 @@ interface Answer extends Required<Look> {
   readonly mayReadCreatedAt: boolean;
   /** Whether a job has failed, and this role may read its error. */
   readonly hasReadableError: boolean;
+  /** Undefined unless the owner of a job's row was read. */
+  readonly grants: OwnerGrants | undefined;
   /** The jobs that may wait for children. */
   readonly parents: readonly (SeenJob & { readonly id: number })[];
 }
@@ -273,6 +321,7 @@ function readLook(rows: readonly Row[]): Answer {
     mayReadJournal: mayRead === true,
     mayReadCreatedAt: jobs.some((job) => job.may_read_created_at),
     hasReadableError: jobs.some((job) => job.status === "failed" && job.may_read_errors),
+    grants: jobs.find((job) => job.owner?.grants)?.owner?.grants,
     parents: jobs
       .filter((job) => job.may_wait_for_children)
       .map((job) => ({ ...(seenJob(job) as SeenJob), id: job.id })),
@@ -280,9 +329,19 @@ function readLook(rows: readonly Row[]): Answer {
 }
 
 function seenJob(job: FoundJson): SeenJob | "missing" {
-  const { status, name, key, progress, error, thrown } = job;
+  const { status, name, key, progress, error, thrown, owner } = job;
   if (status === null) return "missing";
   const result = job.has_result ? job.result : undefined;
   const createdUs = job.created_us ?? (job.may_read_created_at ? undefined : null);
-  return { status, name, key, createdUs, progress: readProgress(progress), result, error, thrown };
+  return {
+    status,
+    name,
+    key,
+    createdUs,
+    progress: readProgress(progress),
+    result,
+    error,
+    thrown,
+    ...(owner && { owner }),
+  };
 }

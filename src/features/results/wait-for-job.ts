@@ -12,12 +12,14 @@ import type { AnswerParts, JobEnd, JobReference, WaitOptions } from "./define.js
 import { followJob, hasEnded } from "./follow-job.js";
 import { namedJob } from "./named-job.js";
 import type { SeenJob } from "./sql.js";
+import { tenantScope } from "./tenant-scope.js";
 
 const WHO = "waitForJob()";
 
 /** Waits for the end of a job, as `Answers` describes it. */
 export async function waitForJob(
   parts: AnswerParts,
+  tenant: string | null,
   db: PgExecutor,
   job: JobReference,
   options: WaitOptions = {},
@@ -31,6 +33,7 @@ export async function waitForJob(
   const seen = await untilHeard(wait, (resolve, fail) =>
     followJob(parts, WHO, db, {
       ...asked,
+      isVisible: tenantScope(parts, WHO, tenant, options),
       wantsAll: false,
       hear(heard) {
         if (heard === "missing") return void refuseMissing().catch(fail);
@@ -77,7 +80,7 @@ interface CheckedWait {
 }
 
 function checkWait(options: WaitOptions): CheckedWait {
-  refuseUnknownOptions(WHO, options, ["timeout", "timeoutMs", "signal"]);
+  refuseUnknownOptions(WHO, options, ["timeout", "timeoutMs", "signal", "allTenants"]);
   const { signal } = options;
   const timeoutMs = readTimeOption(`${WHO}: `, options, "timeout", [1, MAX_INT32]);
   if (signal !== undefined)
@@ -113,5 +116,5 @@ const resultGone = (id: number, name: string): QueueError =>
 const notKnown = (id: number, name: string): QueueError =>
   new QueueError(
     "JOB_DELETED",
-    `It is not known how job ${id} ("${name}") ended: no table that this role may read has it. With retention: { done: 0 }, workers delete each job as soon as it is done: ${KEEP_RESULTS} With done: "journal", grant this role select on the journal. Otherwise the job or its key has expired, somebody has deleted it, a restore has lost it, or its enqueue was rolled back.`,
+    `It is not known how job ${id} ("${name}") ended: no table that this role may read has it. With retention: { done: 0 }, workers delete each job as soon as it is done: ${KEEP_RESULTS} With done: "journal", grant this role select on the journal. Otherwise the job or its key has expired, somebody has deleted it, a restore has lost it, or its enqueue was rolled back. To read another tenant's job, pass allTenants: true.`,
   );

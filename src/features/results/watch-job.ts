@@ -11,6 +11,7 @@ import { createMessageStream, type MessageStream } from "./message-stream.js";
 import { namedJob } from "./named-job.js";
 import { emptySplice, type OutputPage, positionOf } from "./output-pages.js";
 import type { SeenJob } from "./sql.js";
+import { tenantScope } from "./tenant-scope.js";
 
 const WHO = "watch()";
 
@@ -34,6 +35,7 @@ export interface Update {
  */
 export function watchJob<T>(
   parts: AnswerParts,
+  tenant: string | null,
   [db, job, options = {}]: WatchArguments,
   messageOf: (update: Update) => T,
   lastId?: string | null,
@@ -57,6 +59,7 @@ export function watchJob<T>(
 
   const stop = followJob(parts, WHO, db, {
     ...asked,
+    isVisible: tenantScope(parts, WHO, tenant, options),
     wantsAll: true,
     get position() {
       return position;
@@ -76,7 +79,7 @@ export function watchJob<T>(
 
 function checkWatch(options: WatchOptions): void {
   const shown = ["showResult", "showError", "showOutput"] as const;
-  refuseUnknownOptions(WHO, options, [...shown, "after", "signal"]);
+  refuseUnknownOptions(WHO, options, [...shown, "after", "signal", "allTenants"]);
   for (const name of shown)
     if (options[name] !== undefined) checkBoolean(`${WHO}: ${name}`, options[name]);
   const { after = null, signal, showOutput } = options;

@@ -110,7 +110,7 @@ when not pg_is_in_recovery() then (
 has_table_privilege($journal::text, 'select')
 where exists (select from found where status is null)
 
--- look_at_jobs_and_output_and_journal_with_times_errors
+-- look_at_jobs_o11_and_output_and_journal_with_times_errors
 select look.*, null as page
 from (
   with asked as materialized (select unnest($ids::text::bigint[]) as id),
@@ -165,7 +165,25 @@ from (
       case
       when status = 'queued' then lease_version > 0
       when status = 'running' then lease_version > 1
-      else false end as may_wait_for_children
+      else false end as may_wait_for_children,
+      json_build_object(
+        'keys',
+        array[idempotency_key,
+        ordering_key],
+        'tag',
+        tags ->> 'tenant',
+        'context',
+        context,
+        'grants',
+        (
+          select json_build_object(
+            'tags',
+            has_column_privilege($table::text, 'tags', 'select'),
+            'context',
+            has_column_privilege($table::text, 'context', 'select')
+          )
+        )
+      ) as owner
       from {jobs}
       where id = told.id
       limit 1
@@ -183,14 +201,24 @@ from (
     false,
     null,
     false,
-    false
+    false,
+    deleted.extra
     from gone
     left join lateral (
-      select name, 'done' as status, result, true as has_result, null::timestamptz as created_at
-      from (select name, result, count(*) over () as … 331 characters as in look_at_jobs) as processed
+      select name, 'done' as status, result, true as has_result, null::timestamptz as created_at, extra
+      from (
+        select name, result, count(*) over () as fitting, json_build_object('keys', array[idempotency_key]) as extra
+        from (select name, idempotency_key, result from {processedKeys} where job_id = gone.id offset 0) as of_id
+        where (known is null or (name = known ->> 0 and … 168 characters as in look_at_jobs)
+      ) as processed
       where fitting = 1
       union all
-      select name, outcome, null, false, created_at
+      select name,
+      outcome,
+      null,
+      false,
+      created_at,
+      json_build_object('keys', array[idempotency_key, ordering_key], 'tag', tags ->> 'tenant')
       from {journal}
       where id = gone.id and (known ->> 1 is null or idempotency_key = known ->> 1)
       limit 1
