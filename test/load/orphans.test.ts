@@ -56,8 +56,8 @@ test.for<Retention>([{}, { done: "journal" }])(
       await insert(outcome, 2, outcome === "done" ? 6_000 : 5);
       await end(outcome, outcome);
     }
-    await insert("sleeper", 100);
-    expect(await drain(retention)).toEqual(rowsOf(10_200));
+    await insert("sleeper", 2_100);
+    expect(await drain(retention)).toEqual(rowsOf(12_200));
   },
 );
 
@@ -99,10 +99,15 @@ test.for([0, "journal"] as const)(
   },
 );
 
-test("a drain reaches the rows of jobs deleted by hand, however many sleepers come first", async () => {
-  vi.spyOn(Math, "random").mockReturnValue(0.5);
+test.for([
+  { where: "at the end of the table, after the shortest jump", random: 0, later: 0 },
+  { where: "near the end of the table, after the longest jump", random: 0.999, later: 100 },
+  { where: "in the middle of the table, by jumping", random: 0.5, later: 2_100 },
+])("a drain finds orphans $where", async ({ random, later }) => {
+  vi.spyOn(Math, "random").mockReturnValue(random);
   await insert("sleeper", 22_000);
   await insert("deleted", 10);
+  await insert("sleeper", later);
   await room.rows("delete from queue_jobs where name = 'deleted'");
-  expect(await drain()).toEqual(rowsOf(22_000));
+  expect(await drain()).toEqual(rowsOf(22_000 + later));
 });

@@ -1,8 +1,9 @@
 /**
  * The sweep for steps and output whose job was deleted without them: on completion, by hand, or just before a crash.
  *
- * No index finds such rows, so a cursor walks the table, a few pages in each pass. A drain lives for only one pass. Its
- * cursor therefore also jumps to a random position, or live rows at the start would hide all later orphans (ADR 0017).
+ * No index finds such rows, so a cursor walks the table, a few pages in each pass. A drain lives for only one pass, so
+ * live rows at the start would hide all later orphans. The first pass therefore also jumps to a random position, and then to
+ * the last page, which has the rows of the latest jobs (ADR 0017).
  */
 import type { Pass } from "./pruning.js";
 
@@ -15,11 +16,13 @@ export interface SweptPage {
   readonly deleted: number;
 }
 
-/** How many pages without an orphan the first pass reads, before its jump and again after it. Later passes stop at one. */
+/** How many pages without an orphan the first pass reads, from each position. Later passes stop at one. */
 const FIRST_PASS_PAGES = 5;
 
+/** @param pageSize How many distinct cursor values `sweepPage` reads at a time. */
 export function createOrphanSweep(
   sweepPage: (after: number) => Promise<SweptPage>,
+  pageSize: number,
   isStopped: () => boolean,
 ): Pass {
   let cursor = 0;
@@ -38,10 +41,12 @@ export function createOrphanSweep(
   };
 
   return async () => {
-    const left = await sweep(isFirst ? FIRST_PASS_PAGES : 1);
-    if (isFirst && left > 0) {
-      cursor += Math.floor(Math.random() * left);
-      await sweep(FIRST_PASS_PAGES);
+    let left = await sweep(isFirst ? FIRST_PASS_PAGES : 1);
+    // Each jump skips this fraction of the distance to the last page.
+    for (const fraction of isFirst ? [Math.random(), 1] : []) {
+      if (left <= 0) break;
+      cursor += Math.floor(fraction * Math.max(0, left - pageSize));
+      left = await sweep(FIRST_PASS_PAGES);
     }
     isFirst = false;
   };

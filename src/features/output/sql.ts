@@ -159,7 +159,7 @@ export async function mayUseOutput(
 }
 
 /** How many jobs one statement looks at, and how many rows it deletes. */
-const MOST_JOBS = 2_000;
+export const JOBS_PER_PAGE = 2_000;
 const MOST_ROWS = 10_000;
 
 /** The rows of a deleted job stay until its last one is so old, so that its readers can finish. */
@@ -179,7 +179,7 @@ const PRUNE_OUTPUT = statement(
     union all
     select nth + 1, later.* from writer
     cross join lateral (${nextJob("(job_id, job_created_at) > (writer.job_id, writer.job_created_at)")}) as later
-    where nth < ${MOST_JOBS}
+    where nth < ${JOBS_PER_PAGE}
   ),
   deleted as (
     delete from {output} where id = any(array(
@@ -192,7 +192,7 @@ const PRUNE_OUTPUT = statement(
     ))
     returning id
   )
-  select (select job_id::text from writer where nth = ${MOST_JOBS}) as last, (select count(*) from deleted)::int as deleted,
+  select (select job_id::text from writer where nth = ${JOBS_PER_PAGE}) as last, (select count(*) from deleted)::int as deleted,
     (select job_id from {output} order by job_id desc limit 1)::text as max`,
 );
 

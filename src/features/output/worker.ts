@@ -9,7 +9,15 @@ import { createOrphanSweep } from "../../engine/prune/orphans.js";
 import type { Pruner } from "../../engine/prune/pruning.js";
 import { pruneOwnedRows } from "../../engine/prune/sql.js";
 import { RunWriter, type WriterParts } from "./run-writer.js";
-import { type Flush, GRACE_MS, loadOutput, mayUseOutput, pruneOutput, writeOutput } from "./sql.js";
+import {
+  type Flush,
+  GRACE_MS,
+  JOBS_PER_PAGE,
+  loadOutput,
+  mayUseOutput,
+  pruneOutput,
+  writeOutput,
+} from "./sql.js";
 
 export interface OutputWorker extends WorkerFeature {
   /** The writer of a run, made at its first use. */
@@ -79,11 +87,15 @@ export function outputWorker(
         await pruneOwnedRows(pruner.connection, tables, "output", jobIds);
     },
     prunes(pruner) {
-      const sweep = createOrphanSweep(async (after) => {
-        const page = await pruneOutput(pruner.connection, tables, after);
-        mayHaveRows = page.max > 0;
-        return page;
-      }, pruner.isStopped);
+      const sweep = createOrphanSweep(
+        async (after) => {
+          const page = await pruneOutput(pruner.connection, tables, after);
+          mayHaveRows = page.max > 0;
+          return page;
+        },
+        JOBS_PER_PAGE,
+        pruner.isStopped,
+      );
       const pass = async (): Promise<void> => {
         mayHaveRows &&= await mayPrune(pruner);
         if (mayHaveRows) await sweep();

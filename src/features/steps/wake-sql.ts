@@ -130,13 +130,13 @@ export async function wakeWatched(
 }
 
 /** So many steps are looked at in one statement. */
-const MOST_STEPS = 10_000;
+export const STEPS_PER_PAGE = 10_000;
 
 const WAKE_FORGOTTEN = statement(
   "wake_forgotten",
   `
-  with ${wakeAmong(`id > $after::bigint order by id limit ${MOST_STEPS}`)}
-  select (select max(id)::text from (select id from looked_at offset ${MOST_STEPS - 1}) as last) as last, counted.*
+  with ${wakeAmong(`id > $after::bigint order by id limit ${STEPS_PER_PAGE}`)}
+  select (select max(id)::text from (select id from looked_at offset ${STEPS_PER_PAGE - 1}) as last) as last, counted.*
   from (${countWoken}) as counted`,
 );
 
@@ -233,7 +233,7 @@ const PRUNE_STEPS = statement(
   "prune_steps",
   `
   with looked_at as materialized (
-    select id, job_id, job_created_at, started_at, ended_at from {steps} where id > $after::bigint order by id limit ${MOST_STEPS}
+    select id, job_id, job_created_at, started_at, ended_at from {steps} where id > $after::bigint order by id limit ${STEPS_PER_PAGE}
   ),
   deleted as (
     delete from {steps} where id = any(array(
@@ -243,7 +243,7 @@ const PRUNE_STEPS = statement(
     ))
     returning id
   )
-  select (select max(id)::text from (select id from looked_at offset ${MOST_STEPS - 1}) as last) as last,
+  select (select max(id)::text from (select id from looked_at offset ${STEPS_PER_PAGE - 1}) as last) as last,
     (select count(*) from deleted)::int as deleted, (select id::text from {steps} as step order by step.id desc limit 1) as max`,
 );
 

@@ -29,6 +29,7 @@ import {
   deliverMessages,
   pruneMessages,
   pruneSteps,
+  STEPS_PER_PAGE,
   stepsInUse,
   WAKE_DUTY,
   wakeForgotten,
@@ -96,6 +97,7 @@ function pruningSteps({ tables, settings }: WorkerContext, pruner: Pruner): Pass
   const children = pruner.jobs(settings.retention.childrenMs, CHILDREN_TO_PRUNE);
   const sweep = createOrphanSweep(
     (after) => pruneSteps(pruner.connection, tables, after),
+    STEPS_PER_PAGE,
     pruner.isStopped,
   );
   return async () => {
