@@ -32,19 +32,25 @@ interface Scenario {
   /** Cuts the connections of the app's pool at this statement. Without it, the whole database goes down. */
   readonly cutAt?: RegExp;
   readonly times?: { readonly lease?: Duration; readonly timeout?: Duration };
-  readonly hookError?: Error;
+  /** Runs at the end of `beforeCommit`. */
+  readonly hook?: (tx: Tx) => Promise<unknown>;
+  readonly stepOptions?: { readonly timeout: Duration; readonly maxAttempts: number };
+  readonly writesOutput?: boolean;
 }
 
 /** Starts a job that fails at its first error. The outage begins just before its transaction. */
 async function start(
   open: DriverUnderTest["open"],
   kind: Kind,
-  { cutAt, times, hookError }: Scenario = {},
+  { cutAt, times, hook, stepOptions, writesOutput }: Scenario = {},
 ) {
   const payload = z.object({});
   const job = defineJob({ payload, retryIf: () => false, ...times });
+  const writer = defineJob({ payload, output: z.string(), retryIf: () => false, ...times });
   const child = defineJob({ payload, orderingKey: () => "a" });
-  const queue = createQueue({ jobs: { commit: job, step: job, batch: job, parent: job, child } });
+  const queue = createQueue({
+    jobs: { commit: writer, step: job, batch: job, parent: job, child },
+  });
   const proxy = await createTcpProxy(room.url);
   const app = open(proxy.url, { max: 2 });
   const spy = createEventSpy();
@@ -73,17 +79,23 @@ async function start(
     instrumentation: spy.listener,
     async beforeCommit(tx) {
       await tx.execute(sql`select 'in the hook'`);
-      if (hookError) throw hookError;
+      await hook?.(tx);
     },
     handlers: {
-      async commit({ commit }) {
+      async commit({ commit, output, log }) {
         breakOnce();
+        if (writesOutput) {
+          log.info("a line");
+          output.write("a chunk");
+        }
         await commit(write);
       },
       async step({ step }) {
         await step("load", () => 1);
         breakOnce();
-        await step.commit("write", write);
+        await (stepOptions
+          ? step.commit("write", write, stepOptions)
+          : step.commit("write", write));
       },
       batch: {
         batch: { max: 10 },
@@ -211,9 +223,40 @@ describe.for(DRIVERS)("on $driver", ({ driver, open }) => {
     },
   );
 
+  test("a commit with unsaved output waits out an outage", async () => {
+    const run = await start(open, "commit", { writesOutput: true });
+    for (let failed = 0; failed < 4; failed += 1)
+      await run.spy.next("statement.errored", ({ statement }) => statement === "claim");
+    run.heal();
+    expect(await run.ended()).toEqual(DONE);
+  });
+
+  test("a step that times out in beforeCommit does not run the hook again", async () => {
+    let hooks = 0;
+    const run = await start(open, "step", {
+      cutAt: /insert into effects/,
+      times: { lease: { seconds: 3 } },
+      stepOptions: { timeout: { milliseconds: 300 }, maxAttempts: 1 },
+      async hook() {
+        hooks += 1;
+        await room.rows("select pg_sleep(0.6)");
+        throw new Error("The API is slow.");
+      },
+    });
+    const state = await run.ended();
+    expect(hooks).toBe(1);
+    expect(state).toMatchObject({
+      error: expect.stringMatching(/timeout, 300 ms|25P03/),
+      calls: 0,
+    });
+  });
+
   test("an error of beforeCommit itself is not retried", async () => {
     const hookError = Object.assign(new Error("The API is down."), { code: "ECONNREFUSED" });
-    const run = await start(open, "commit", { cutAt: /insert into effects/, hookError });
+    const run = await start(open, "commit", {
+      cutAt: /insert into effects/,
+      hook: () => Promise.reject(hookError),
+    });
     expect(await run.ended()).toMatchObject({ status: "failed", calls: 0 });
     expect(run.retries()).toBe(0);
   });

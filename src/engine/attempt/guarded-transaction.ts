@@ -74,11 +74,11 @@ interface KnownTransaction<T> {
   begun?: Pick<WritingLink, "backend" | "transactionId">;
   /** Set once COMMIT has left, or nothing else is left to send. */
   complete?: { readonly result: T } | undefined;
-  hasCalledBack?: true;
+  hasCallbackStarted?: true;
   /** Set once nothing awaits this try. The driver may still deliver a connection, or a hook may still return. */
   isAbandoned?: true;
   /** What the work itself threw. If the connection is lost, the driver rejects with another error. */
-  thrown?: unknown;
+  workError?: unknown;
 }
 
 const LOST = "The connection of commit was lost: the server has ended its transaction.";
@@ -102,10 +102,14 @@ export function createGuardedTransaction(options: GuardedTransactionOptions): Gu
   };
 }
 
-/** Whether an outage ended the transaction before the app's callback. A read-only server releases the job instead. */
+/**
+ * Whether an outage ended the transaction before the app's callback. On a read-only server the job is released instead.
+ *
+ * `isOutage` accepts any error without a SQLSTATE, so an error of the work counts only if the server ended the session (57P).
+ */
 const isRetryable = (error: unknown, known: KnownTransaction<unknown>): boolean =>
-  !known.hasCalledBack &&
-  (error === known.thrown
+  !known.hasCallbackStarted &&
+  (error === known.workError
     ? sqlState(error)?.startsWith("57P") === true
     : isOutage(error) && !isReadOnlyRefusal(error));
 
@@ -163,7 +167,7 @@ async function tryOnce<T>(
   let unwatch = (): void => {};
   try {
     await transact(db, limitMs, async (tx, link) => {
-      const { isLost, giveUp } = link;
+      const { giveUp } = link;
       // The app's pool may have kept it waiting for long.
       refuseWhenAborted(held);
       if (known.isAbandoned) throw new Error(LOST);
@@ -174,10 +178,7 @@ async function tryOnce<T>(
           isOver: () => isTransactionOver(own, known, leaseMs),
           giveUp: () => giveUp(new Error(LOST)),
         });
-      const result = await runEffect(work, tx, link, known);
-      if (isLost()) throw new Error("The connection was lost before the effect was complete.");
-      if (work.beforeGuard !== undefined) await work.beforeGuard(beforeGuard(link));
-      if (held.output !== undefined) await held.output.storeIn(beforeGuard(link));
+      const result = await runUpToGuard(held, work, { tx, link }, known);
       const executor = asFirstRole(link, (mayBeCommitted) => {
         known.complete = mayBeCommitted ? { result } : undefined;
       });
@@ -199,20 +200,24 @@ async function tryOnce<T>(
   return { fate: "committed", result: known.complete?.result as T };
 }
 
-async function runEffect<T>(
+async function runUpToGuard<T>(
+  held: Leased,
   work: GuardedWork<T>,
-  tx: PgTransaction,
-  link: WritingLink,
+  { tx, link }: { readonly tx: PgTransaction; readonly link: WritingLink },
   known: KnownTransaction<T>,
 ): Promise<T> {
   try {
-    return await work.effect(tx, link.executor, (callback) => {
+    const result = await work.effect(tx, link.executor, (callback) => {
       if (known.isAbandoned) throw new Error(LOST);
-      known.hasCalledBack = true;
+      known.hasCallbackStarted = true;
       return callback();
     });
+    if (link.isLost()) throw new Error("The connection was lost before the effect was complete.");
+    if (work.beforeGuard !== undefined) await work.beforeGuard(beforeGuard(link));
+    if (held.output !== undefined) await held.output.storeIn(beforeGuard(link));
+    return result;
   } catch (error) {
-    if (!link.isLost()) known.thrown = error;
+    if (!link.isLost()) known.workError = error;
     throw error;
   }
 }

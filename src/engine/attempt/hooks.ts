@@ -80,7 +80,7 @@ export interface Hooks<Tx, C = unknown, D = unknown, N extends string = string> 
    * Called and awaited at the start of each `commit` and `step.commit`, in its transaction. Set the
    * tenant's role here. The queue's own statements in that transaction, such as those of `enqueue`,
    * run under the role with which it began, which costs two small statements each. If the hook throws, so
-   * does the commit.
+   * does the commit. If the connection breaks before your callback starts, the hook runs again in a new transaction.
    *
    * Return or await each query, since Drizzle sends no other. @default none
    */

@@ -78,6 +78,8 @@ export class Try {
     const { timeoutMs } = this;
     if (timeoutMs === undefined) return call();
     const { signal } = this.#timeout;
+    // The server ends the session of a `step.commit` at its timeout, which can look like an outage and cause a second call.
+    signal.throwIfAborted();
     const endMs = monotonicMs() + timeoutMs;
     const end = (): void =>
       this.#timeout.abort(

@@ -1,0 +1,29 @@
+import { expect, test, vi } from "vitest";
+import type { PgDatabase, PgTransaction } from "../../../src/db/executor.js";
+import type { WritingLink } from "../../../src/db/writing-transact.js";
+import { createGuardedTransaction } from "../../../src/engine/attempt/guarded-transaction.js";
+import type { RunOutput } from "../../../src/engine/hold/run-output.js";
+
+test("does not retry an output error in a transaction without a callback", async () => {
+  const error = new Error("The output could not be stored.");
+  const output: Partial<RunOutput> = {
+    stored: async () => {},
+    storeIn: () => Promise.reject(error),
+  };
+  const onRetry = vi.fn<() => void>();
+  const transact = createGuardedTransaction({
+    db: {} as PgDatabase,
+    own: { run: async () => [] },
+    transact: (_db, _limitMs, work) =>
+      work({} as PgTransaction, { isLost: () => false } as WritingLink),
+    onRetry,
+  });
+  const held = {
+    definition: { leaseMs: 100 },
+    leasedAtMs: performance.now(),
+    abortReason: undefined,
+    output: output as RunOutput,
+  };
+  expect(await transact(held, { effect: () => 1 })).toEqual({ fate: "none", error });
+  expect(onRetry).not.toHaveBeenCalled();
+});
