@@ -115,6 +115,10 @@ test("a deleted job's output reaches the tenant that was watching it, and no oth
 test.each(["tags", "context"])("a queued job without %s still has its tenant", async (column) => {
   const job = await enqueue("plain");
   await room.rows(`update queue_jobs set ${column} = null`);
+  const own = asTenant("a", () =>
+    queue.waitForJob(room.db, job, { timeout: { milliseconds: 100 } }),
+  );
+  expect(await own).toBeUndefined();
   await expectUnknownToB(job);
 });
 

@@ -12,7 +12,7 @@ export function createAnswers<M extends JobMap>(queue: Omit<AnswerParts, "inCont
   const functions = {
     async waitForJob(...given: Parameters<Answers<JobMap>["waitForJob"]>) {
       const tenant = readingTenant(queue.jobContext);
-      return (await import("./wait-for-job.js")).waitForJob(parts, tenant, ...given);
+      return (await import("./wait-for-job.js")).waitForJob(parts, tenant, given);
     },
     watch(...given: WatchArguments): JobWatch {
       // A framework may consume the stream outside of the request's async context.

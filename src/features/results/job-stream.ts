@@ -45,7 +45,7 @@ export function jobStream(
     const id = hasEnded ? ENDED : position;
     return encoder.encode(`retry: ${retryMs}\n${id ? `id: ${id}\n` : ""}data: ${json}\n\n`);
   };
-  const watch = watchJob(parts, tenant, given, eventOf, lastId);
+  const watch = watchJob(parts, tenant, given, { messageOf: eventOf, lastId });
   if (lastId === ENDED) {
     watch.end();
     return new Response(null, { status: 204 });
@@ -70,7 +70,7 @@ export async function* jobUpdates(
   tenant: string | null,
   given: WatchArguments,
 ): AsyncGenerator<WatchedJob> {
-  const watch = watchJob(parts, tenant, given, (update) => update);
+  const watch = watchJob(parts, tenant, given, { messageOf: (update) => update });
   const signal = given[2]?.signal;
   watch.endAt(signal);
   try {

@@ -20,9 +20,7 @@ const WHO = "waitForJob()";
 export async function waitForJob(
   parts: AnswerParts,
   tenant: string | null,
-  db: PgExecutor,
-  job: JobReference,
-  options: WaitOptions = {},
+  [db, job, options = {}]: [db: PgExecutor, job: JobReference, options?: WaitOptions | undefined],
 ): Promise<JobEnd<JobDefinition> | undefined> {
   const wait = checkWait(options);
   const { id, name, definition, asked, refusalOf } = namedJob(parts.jobs, WHO, job);

@@ -24,21 +24,25 @@ export interface Update {
   readonly position: string | undefined;
 }
 
+interface Transport<T> {
+  readonly messageOf: (update: Update) => T;
+  /** The position that a browser has sent. */
+  readonly lastId?: string | null | undefined;
+}
+
 /**
  * Follows a job until its end, or until the stream is ended.
  *
  * A state may replace one that the watcher has not taken yet, but no output may. So output is read only for a watcher
  * who has taken all, and waits in the database otherwise.
  *
- * @param lastId The position that a browser has sent.
  * @throws {QueueError} `INVALID_OPTION` or `UNKNOWN_JOB` for a wrong argument.
  */
 export function watchJob<T>(
   parts: AnswerParts,
   tenant: string | null,
   [db, job, options = {}]: WatchArguments,
-  messageOf: (update: Update) => T,
-  lastId?: string | null,
+  { messageOf, lastId }: Transport<T>,
 ): MessageStream<T> {
   checkWatch(options);
   const named = typeof job === "object" ? namedJob(parts.jobs, WHO, job) : undefined;
