@@ -58,7 +58,6 @@ async function runUntil(
       parent: ({ step }) =>
         Promise.all([step.job("child", { tenant }), step.waitFor("approved", "k")]),
       child: () => "of child",
-      index: () => undefined,
     },
   });
   await worker.start();
