@@ -24,7 +24,7 @@ import type { ByTags } from "./tag-lookup.js";
  * Each function takes the app's database or a transaction. In a transaction, changes are committed
  * together with yours. Each function also works alone, without the object.
  *
- * `N` is the names of the jobs, and `T` the tags by which they can be found. The functions that take tags are
+ * `N` is the names of the jobs, and `T` the tags by which they can be found. The functions that take ids or tags are
  * declared as methods, so that every admin fits the plain type `Admin`.
  *
  * A plain id matches a job of any tenant. If the queue has a context or a tag `tenant`, `Ref` is
@@ -35,7 +35,7 @@ export interface Admin<N extends string = string, T = TagFilter, Ref = never>
     JobChanges<N, T, Ref>,
     FeatureAdmin<T, Ref> {
   /** Reads a job with its payload, result and errors. Undefined if there is no such job. */
-  readonly getJob: (db: PgExecutor, id: number | Ref) => Promise<StoredJobDetails | undefined>;
+  getJob(db: PgExecutor, id: number | Ref): Promise<StoredJobDetails | undefined>;
 
   /**
    * Explains why a job runs, waits or has ended. Gives all reasons, the most important first.
@@ -47,10 +47,7 @@ export interface Admin<N extends string = string, T = TagFilter, Ref = never>
    * const reasons = await admin.explainJob(db, jobId);
    * console.log(reasons?.map(({ text }) => text).join(" "));
    */
-  readonly explainJob: (
-    db: PgExecutor,
-    id: number | Ref,
-  ) => Promise<readonly JobReason[] | undefined>;
+  explainJob(db: PgExecutor, id: number | Ref): Promise<readonly JobReason[] | undefined>;
 
   /**
    * Groups failed jobs by their error. Errors are alike if they differ only in words with a digit, a
@@ -201,10 +198,10 @@ export interface JobChanges<N extends string, T, Ref = never> {
    * @example
    * await admin.cancel(db, { name: "report", idempotencyKey: reportId });
    */
-  readonly cancel: (
+  cancel(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
-  ) => Promise<CancelAnswer>;
+  ): Promise<CancelAnswer>;
 
   /**
    * Cancels any number of jobs, and answers in their order. If one job cannot be cancelled, the
@@ -261,11 +258,11 @@ export interface JobChanges<N extends string, T, Ref = never> {
    * @throws {QueueError} `INVALID_OPTION` when `job` is no id and no key. Errors of the database pass
    * through.
    */
-  readonly requeue: (
+  requeue(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
     options?: RequeueOptions,
-  ) => Promise<RequeueAnswer>;
+  ): Promise<RequeueAnswer>;
 
   /**
    * Requeues any number of jobs. They are queued in the order in which they were enqueued. Answers
@@ -299,10 +296,10 @@ export interface JobChanges<N extends string, T, Ref = never> {
    * @throws {QueueError} `INVALID_OPTION` when `job` is no id and no key. Errors of the database pass
    * through.
    */
-  readonly runNow: (
+  runNow(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
-  ) => Promise<RunNowAnswer>;
+  ): Promise<RunNowAnswer>;
 
   /**
    * Makes any number of jobs due now, and answers in their order. An ordering key or tags stand
@@ -321,10 +318,10 @@ export interface JobChanges<N extends string, T, Ref = never> {
    * @example
    * await admin.skip(db, jobId);
    */
-  readonly skip: (
+  skip(
     db: PgExecutor,
     job: number | Ref | (ByIdempotencyKey & NamedFilter<N>),
-  ) => Promise<SkipAnswer>;
+  ): Promise<SkipAnswer>;
 
   /** Skips any number of jobs, the failed job that holds an ordering key, or all such jobs with some tags. */
   skipMany(

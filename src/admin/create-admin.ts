@@ -66,7 +66,9 @@ export function createAdmin<const M extends AnyJobs, C = unknown>(options: {
   keyof M & string,
   TagFilter<TagNames<M, C>>,
   "tenant" extends TagNames<M, C> ? ById : never
-> {
+> &
+  // Overloads with plain ids: `Parameters` and mocks see these, and a copy still fits `Admin`.
+  Admin<keyof M & string, TagFilter<TagNames<M, C>>> {
   refuseUnknownOptions("createAdmin()", options, ["queue"], QUEUE_ITSELF);
   const { queue } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || !isObject(queue.tables))

@@ -162,7 +162,14 @@ test.for([
   const id = await add("mail");
   const { findJobs, countTaggedJobs, listJobIds, listJournal, listJobs, countJobs } = admin;
   const { cancelMany, requeueMany, runNowMany, skipMany } = admin;
-  const calls = [findJobs, countTaggedJobs, listJobIds, listJournal, listJobs, countJobs];
+  const calls: ((tx: typeof db, filter: never) => Promise<unknown>)[] = [
+    findJobs,
+    countTaggedJobs,
+    listJobIds,
+    listJournal,
+    listJobs,
+    countJobs,
+  ];
   for (const call of [...calls, cancelMany, requeueMany, runNowMany, skipMany])
     await expect(call(db, { tags } as never)).rejects.toMatchObject({
       code: "INVALID_OPTION",

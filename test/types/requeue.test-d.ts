@@ -6,8 +6,8 @@ import {
   type JobDefinition,
   type JobSpec,
 } from "drizzle-queue";
-import { type Admin, type ById, createAdmin } from "drizzle-queue/admin";
-import { expectTypeOf, test } from "vitest";
+import { type Admin, createAdmin } from "drizzle-queue/admin";
+import { assertType, expectTypeOf, test } from "vitest";
 import { z } from "zod";
 
 const payload = z.object({ order: z.string() });
@@ -39,10 +39,29 @@ test("whenFailed is read as a string", () => {
   expectTypeOf<Sources["whenFailed"]>().toEqualTypeOf<string | undefined>();
 });
 
-test("only the admin of a queue with tenants takes { id, tenant }", () => {
-  const jobs = { a: defineJob({ payload, tags: ({ order }) => ({ tenant: order }) }) };
-  const admin = createAdmin({ queue: createQueue({ jobs }) });
-  expectTypeOf(admin.getJob).parameter(1).toEqualTypeOf<number | ById>();
-  expectTypeOf(admin).toExtend<Admin>();
-  expectTypeOf<Admin["getJob"]>().parameter(1).toEqualTypeOf<number>();
+const tagged = { a: defineJob({ payload, tags: ({ order }) => ({ tenant: order }) }) };
+const admin = createAdmin({ queue: createQueue({ jobs: tagged }) });
+declare const db: Parameters<Admin["getJob"]>[0];
+
+test("only the admin of a queue with tenants takes { id, tenant }", async () => {
+  expectTypeOf(await admin.getJob(db, { id: 1, tenant: "a" })).toEqualTypeOf(
+    await admin.getJob(db, 1),
+  );
+  const plain = createAdmin({ queue: createQueue({ jobs: { a: defineJob({ payload }) } }) });
+  // @ts-expect-error The queue has no tenants.
+  await plain.getJob(db, { id: 1, tenant: "a" });
+});
+
+test("wrappers and mocks of an admin with tenants may take plain ids", () => {
+  expectTypeOf<Parameters<typeof admin.getJob>[1]>().toEqualTypeOf<number>();
+  const call = (method: "cancel" | "requeue" | "getJob") => admin[method](db, 1);
+  expectTypeOf(call).returns.resolves.not.toBeAny();
+  const callMany = (method: "cancelMany" | "requeueMany") => admin[method](db, [1]);
+  expectTypeOf(callMany).returns.resolves.not.toBeAny();
+  const wrapped: typeof admin = {
+    ...admin,
+    getJob: (tx, id: number) => admin.getJob(tx, id),
+    cancel: (tx, job) => admin.cancel(tx, job),
+  };
+  assertType<Admin>({ ...wrapped });
 });

@@ -41,14 +41,14 @@ export interface OutputAdmin<Ref = never> {
    * @example
    * const { chunks, log } = await admin.readOutput(db, jobId);
    */
-  readonly readOutput: (
+  readOutput(
     db: PgExecutor,
     id: number | Ref,
     options?: {
       /** How much of each is given, as JSON: the first chunks, and the latest lines. 0 to 2,147,483,647. @default all */
       readonly maxBytes?: number | undefined;
     },
-  ) => Promise<StoredOutput>;
+  ): Promise<StoredOutput>;
 }
 
 const readText = `

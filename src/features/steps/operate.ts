@@ -118,14 +118,14 @@ export interface StepsAdmin<Ref = never> {
    * const { steps } = await admin.listSteps(db, jobId);
    * const open = steps.filter(({ endedAt }) => endedAt === null);
    */
-  readonly listSteps: (
+  listSteps(
     db: PgExecutor,
     id: number | Ref,
     options?: {
       /** Values that take more bytes in the table are left out: 0 to 2,147,483,647. @default all are read */
       readonly maxValueBytes?: number | undefined;
     },
-  ) => Promise<StoredSteps>;
+  ): Promise<StoredSteps>;
 
   /**
    * Tells more of some steps of a job: their values, their failed tries, and how their jobs stand. A name without a step
@@ -136,7 +136,7 @@ export interface StepsAdmin<Ref = never> {
    * const [pages] = await admin.getStepDetails(db, jobId, { names: ["page"] });
    * console.log(pages?.counts.failed);
    */
-  readonly getStepDetails: (
+  getStepDetails(
     db: PgExecutor,
     id: number | Ref,
     options: {
@@ -145,7 +145,7 @@ export interface StepsAdmin<Ref = never> {
       /** As for `listSteps`. @default all are read */
       readonly maxValueBytes?: number | undefined;
     },
-  ) => Promise<readonly StepDetails[]>;
+  ): Promise<readonly StepDetails[]>;
 
   /**
    * Finds the jobs that steps of these jobs have enqueued and that have not ended, and those of
@@ -156,10 +156,7 @@ export interface StepsAdmin<Ref = never> {
    * await admin.cancel(db, jobId);
    * await admin.cancelMany(db, await admin.listOpenChildren(db, [jobId]));
    */
-  readonly listOpenChildren: (
-    db: PgExecutor,
-    ids: readonly (number | Ref)[],
-  ) => Promise<readonly number[]>;
+  listOpenChildren(db: PgExecutor, ids: readonly (number | Ref)[]): Promise<readonly number[]>;
 }
 
 export const stepsAdmin = ({ tables, jobContext }: AdminQueue): StepsAdmin<ById> => ({
