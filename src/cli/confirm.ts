@@ -10,9 +10,11 @@ export const isInteractive = (): boolean =>
 export async function confirm(question: string): Promise<boolean> {
   process.stderr.write(`${question} [y/N] `);
   const lines = createInterface({ input: process.stdin });
-  const reply = await new Promise<string>((resolve) => {
-    lines.once("line", resolve).once("close", () => resolve(""));
+  const reply = await new Promise<string | undefined>((resolve) => {
+    lines.once("line", resolve).once("close", resolve);
   });
   lines.close();
-  return /^y(es)?$/i.test(reply.trim());
+  // A terminal echoes no newline for Ctrl-D.
+  if (reply === undefined) process.stderr.write("\n");
+  return /^y(es)?$/i.test(reply?.trim() ?? "");
 }

@@ -141,6 +141,17 @@ describe("a job with a compensating follow-up", () => {
     expect(results(await shop.requeueAll("cancelled"))).toEqual(["gave_up"]);
   });
 
+  test("is skipped after a second failure, and its errors have no internal fields", async () => {
+    const shop = openShop(room, "ship");
+    const id = await shop.add("refunded", "ship");
+    await shop.drain();
+    await admin.requeue(room.db, id);
+    await shop.drain();
+    expect(results(await admin.requeueMany(room.db, [id]))).toEqual(["gave_up"]);
+    const job = await admin.getJob(room.db, id);
+    expect(job?.errors.map((error) => "whenFailed" in error)).toEqual([false, false]);
+  });
+
   test("is requeued if a cancel preempted its failure", async () => {
     const shop = openShop(room, "ship");
     shop.flows["order"] = async () => {
@@ -191,8 +202,21 @@ describe("the dashboard", () => {
     const question = await browse(room).post(FAILED, { action: "requeue:all" });
     expect(question.text).toMatch(/follow-up .*followUp.* for 1 job\b/);
     expect(await Promise.all(ids.map(shop.statusOf))).toEqual(["failed", "failed"]);
-    await click(question, "Requeue", FAILED);
+    const skipped = await click(question, "Requeue", FAILED);
     expect(await Promise.all(ids.map(shop.statusOf))).toEqual(["queued", "failed"]);
+    await click(skipped, "Requeue anyway", FAILED);
+    expect(await Promise.all(ids.map(shop.statusOf))).toEqual(["queued", "queued"]);
+  });
+
+  test("asks before it forces a skipped job that has had a plain follow-up", async () => {
+    const shop = openShop(room, "ship");
+    await shop.run(({ step }) => step.job("alerted", "ship").catch(() => null));
+    const id = await shop.idOf("ship");
+    const skipped = await browse(room).post(FAILED, { action: "requeue:all" });
+    const question = await click(skipped, "Requeue anyway", FAILED);
+    expect(await shop.statusOf(id)).toBe("failed");
+    await click(question, "Requeue", FAILED);
+    expect(await shop.statusOf(id)).toBe("queued");
   });
 
   test("asks first if the parent has had a follow-up", async () => {

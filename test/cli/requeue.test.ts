@@ -78,7 +78,8 @@ test.each([
   { typed: "\n", flags: [], asks: true, code: 2, statuses: ["failed", "failed"] },
   { typed: "", flags: [], asks: true, code: 2, statuses: ["failed", "failed"] },
   { typed: "", flags: ["--yes"], asks: false, code: 0, statuses: ["queued", "failed"] },
-  { typed: "", flags: ["--force"], asks: false, code: 0, statuses: ["queued", "queued"] },
+  { typed: "n\n", flags: ["--force"], asks: true, code: 2, statuses: ["failed", "failed"] },
+  { typed: "", flags: ["--force", "--yes"], asks: false, code: 0, statuses: ["queued", "queued"] },
   { flags: [], asks: false, code: 0, statuses: ["queued", "failed"] },
 ])(
   "asks about follow-ups only on a terminal: %j",

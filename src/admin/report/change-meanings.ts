@@ -64,9 +64,8 @@ export const REQUEUE_MEANINGS: Meanings<RequeueAnswer> = {
   },
   gave_up: {
     text: "skipped: it has expired, or its work may have been undone",
-    counted: "skipped: it has expired, or later steps or a follow-up may have undone its work",
-    despite:
-      "queued again, although it has expired, or later steps or a follow-up may have undone its work",
+    counted: "skipped: expired, or possibly undone by later steps or a follow-up",
+    despite: "queued again, although expired, or possibly undone by later steps or a follow-up",
     advice:
       "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --anew to repeat undone steps.",
   },

@@ -66,8 +66,8 @@ export interface RequeueOptions {
    */
   readonly evenIfHandled?: boolean | undefined;
   /**
-   * Requeues the job even if the answer would be `handled`, `gave_up` or `unknown`. That may repeat
-   * an effect or restore old data. It implies `evenIfHandled`. @default false
+   * Requeues the job even if it is `handled`, `gave_up` or `unknown`, or its parent is `outdated`.
+   * That may repeat an effect or restore old data. It implies `evenIfHandled`. @default false
    */
   readonly force?: boolean | undefined;
   /**
@@ -181,7 +181,6 @@ export async function followUpWarning(
 ): Promise<string | undefined> {
   const mode = modeOf("requeueMany", options);
   checkRefs("requeueMany(): ids", ids);
-  if (mode.force) return undefined;
   const found: (readonly string[])[] = [];
   for (let start = 0; start < ids.length; start += WARNING_CHUNK) {
     const request = {

@@ -396,15 +396,18 @@ function actionOfWait(
   return hasFailed || isOverdue ? "begin" : undefined;
 }
 
-/** The `whenFailed` follow-ups of the job, its ended ancestors and the children requeued with it. */
+/**
+ * The `whenFailed` follow-ups that an operator should confirm: those of the job, its ended ancestors
+ * and the children requeued with it. `force` already confirms the compensating ones.
+ */
 export function followUpsOf(
   families: Families,
   root: FamilyJob,
   mode: RequeueMode,
 ): readonly string[] {
   const members = jobsOf(families, membersOf(families, root, mode, new Set()).keys());
-  return [...members, ...endedAncestors(families, root)].flatMap(
-    ({ whenFailed }) => whenFailed?.job ?? [],
+  return [...members, ...endedAncestors(families, root)].flatMap(({ whenFailed }) =>
+    !whenFailed || (mode.force && whenFailed.compensates) ? [] : whenFailed.job,
   );
 }
 

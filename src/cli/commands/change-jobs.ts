@@ -315,7 +315,7 @@ On a terminal, it asks first if a whenFailed follow-up has run.
   flags: [
     {
       name: "force",
-      about: "also requeue jobs that are handled, gave_up or unknown; implies --yes",
+      about: "also requeue jobs that are handled, gave_up or unknown",
     },
     { name: "yes", about: "do not ask for confirmation" },
     { name: "anew", about: "run all steps again, with other keys", takesIds: true },
