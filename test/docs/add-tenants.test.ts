@@ -64,12 +64,12 @@ async function runUntil(
   await room.spy.next(event, ({ jobName }) => jobName === name);
 }
 
-test("the script in docs/tenants.md moves keys, schedules and waits to their tenant", async () => {
+test("the script in docs/add-tenants.md moves keys, schedules and waits to their tenant", async () => {
   expect(await store(before)).toEqual([true, true, true]);
   await runUntil(before, "parent", "job.waits");
   await runUntil(before, "child", "job.done");
 
-  const script = codeBlocks(readPage("docs/tenants.md")).find(({ language }) => language === "sql");
+  const script = codeBlocks(readPage("docs/add-tenants.md")).find(({ language }) => language === "sql");
   await room.pool.query(script?.code ?? "");
 
   const schedules = await room.rows("select key, settings from queue_user_schedules");

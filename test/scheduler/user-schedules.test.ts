@@ -418,7 +418,7 @@ describe("a user schedule and an enqueue with the same idempotency key", () => {
   });
 
   test("do not store a value that the schema overwrites", async () => {
-    await schedule("lowered");
+    await schedule("lowered" as Name);
     expect(JSON.stringify(await room.rows("table queue_user_schedules"))).not.toContain("Ada");
   });
 
