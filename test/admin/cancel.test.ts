@@ -170,7 +170,7 @@ test("of jobs that are cancelled while workers run them, each ends as the answer
   await Promise.all(jobs.filter(({ id }) => !early.includes(id)).map(({ id }) => cancel(id)));
 
   const open = () => room.rows("select id from queue_jobs where finished_at is null");
-  await expect.poll(open, { timeout: 20_000 }).toEqual([]);
+  await expect.poll(open).toEqual([]);
   await Promise.all(workers.map((worker) => worker.stop()));
   const rows = await room.rows<{ id: string; status: string }>("select id, status from queue_jobs");
   for (const { id, status } of rows) {

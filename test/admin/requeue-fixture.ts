@@ -74,7 +74,7 @@ export function openShop(room: Room, ...failing: string[]) {
   const add = async (name: Name, input: string, options?: Options): Promise<number> =>
     (await queue.enqueueNow(room.db, name as "flow", input, options)).id;
   const drain = (runsScheduled = false) =>
-    drainJobs({ queue, db: room.db, handlers, runsScheduled, timeoutMs: 25_000 });
+    drainJobs({ queue, db: room.db, handlers, runsScheduled });
   return {
     down,
     effects,

@@ -47,7 +47,7 @@ const handlersOf = () =>
     oldAlert: () => undefined,
   });
 const drain = (runsScheduled = true) =>
-  drainJobs({ queue, db: room.db, handlers: handlersOf(), runsScheduled, timeoutMs: 25_000 });
+  drainJobs({ queue, db: room.db, handlers: handlersOf(), runsScheduled });
 const order = async (given: z.input<typeof payload>): Promise<number> =>
   (await queue.enqueueNow(room.db, "order", given)).id;
 

@@ -269,14 +269,10 @@ test("each queued job tells in one word what it waits for", async () => {
   });
   await worker.start();
   try {
-    await waitUntil(
-      "one waits for its retry, and one runs",
-      async () => {
-        const { running } = await admin.countTaggedJobs(db, { ...ACME, name: "sync" });
-        return running === 1 && (await admin.getJob(db, retried))?.waitsFor === "retry";
-      },
-      { timeoutMs: 25_000 },
-    );
+    await waitUntil("one waits for its retry, and one runs", async () => {
+      const { running } = await admin.countTaggedJobs(db, { ...ACME, name: "sync" });
+      return running === 1 && (await admin.getJob(db, retried))?.waitsFor === "retry";
+    });
     expect(await words()).toEqual(["retry", null, "limit", "time", "order", "worker"]);
     await admin.pauseQueue(db, "default");
     expect((await words()).at(-1)).toBe("pause");
@@ -300,9 +296,6 @@ test("the journal keeps the tags, and lists by them from both tables", async () 
   await waitUntil(
     "all have moved",
     async () => (await room.rows("select from queue_journal")).length === 3,
-    {
-      timeoutMs: 25_000,
-    },
   );
   const page = await admin.listJournal(db, { ...ACME, limit: 2 });
   expect(page.entries).toMatchObject([{ id: failed }, { id: second, ...ACME }]);

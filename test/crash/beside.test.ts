@@ -9,6 +9,8 @@ test("nothing is lost, doubled or out of order through an upgrade from 0.3.0 and
   const { isGreen, verdicts } = run;
   expect(isGreen, describeFailure(run)).toBe(true);
   // A run in which nothing happened would prove nothing.
-  const idle = verdicts.filter(({ id, checked }) => /^(V|K1|K2|I8|D1|D6)/.test(id) && checked === 0);
+  const idle = verdicts.filter(
+    ({ id, checked }) => /^(V|K1|K2|I8|D1|D6)/.test(id) && checked === 0,
+  );
   expect(idle).toEqual([]);
 });

@@ -69,7 +69,9 @@ test("the script in docs/add-tenants.md moves keys, schedules and waits to their
   await runUntil(before, "parent", "job.waits");
   await runUntil(before, "child", "job.done");
 
-  const script = codeBlocks(readPage("docs/add-tenants.md")).find(({ language }) => language === "sql");
+  const script = codeBlocks(readPage("docs/add-tenants.md")).find(
+    ({ language }) => language === "sql",
+  );
   await room.pool.query(script?.code ?? "");
 
   const schedules = await room.rows("select key, settings from queue_user_schedules");

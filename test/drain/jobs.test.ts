@@ -94,7 +94,7 @@ describe("a call runs", () => {
     const answer = await drain.now();
     expect(answer.done).toBe(0);
     expect(inMs(answer)).toBeLessThan(4_000);
-    await expect.poll(async () => (await drain.now()).done, { timeout: 10_000 }).toBe(1);
+    await expect.poll(async () => (await drain.now()).done).toBe(1);
     expect(await room.job(id)).toMatchObject({ status: "done", attempts: 2 });
   });
 

@@ -40,7 +40,7 @@ describe.each(STORIES)("$name", ({ tell, ends }) => {
       room,
       async after(change) {
         await room.db.transaction(change);
-        await drainJobs({ ...options(), timeoutMs: 20_000 });
+        await drainJobs({ ...options() });
       },
     });
     expect(await states(room)).toEqual(ends);

@@ -67,14 +67,10 @@ test("the effects of one key come in the order of its jobs, each once, while wor
   isOver = true;
   const counts = await producing;
   expect(Math.min(...counts)).toBeGreaterThan(10);
-  await waitUntil(
-    "all are done",
-    async () => {
-      const { rows } = await pool.query("select from queue_jobs where status <> 'done'");
-      return rows.length === 0;
-    },
-    { timeoutMs: 30_000 },
-  );
+  await waitUntil("all are done", async () => {
+    const { rows } = await pool.query("select from queue_jobs where status <> 'done'");
+    return rows.length === 0;
+  });
 
   const { rows } = await pool.query<{ account: string; steps: number[] }>(
     "select account, array_agg(n order by place) as steps from steps group by account order by account",

@@ -79,9 +79,7 @@ test("shares idempotency keys with the library: open, committed and processed on
     const waiting = again(1);
     const blocked =
       "select from pg_stat_activity where datname = current_database() and wait_event = 'transactionid'";
-    await waitUntil("it waits for the key", async () => (await room.rows(blocked)).length > 0, {
-      timeoutMs: 25_000,
-    });
+    await waitUntil("it waits for the key", async () => (await room.rows(blocked)).length > 0);
     return { id: job.id, racing: waiting };
   });
   expect(await racing).toBe(id);
@@ -261,9 +259,7 @@ async function statusAfterOtherVersion(id: number): Promise<string | undefined> 
     handlers: { latest: () => undefined },
   });
   await worker.start();
-  await waitUntil("it was tried", async () => (await room.job(id))?.lastError !== null, {
-    timeoutMs: 25_000,
-  });
+  await waitUntil("it was tried", async () => (await room.job(id))?.lastError !== null);
   return (await room.job(id))?.status;
 }
 

@@ -78,9 +78,7 @@ test("at least 95 % of claims and renewals touch no index, also of jobs with tag
     }
   }
   const expected = JOBS * (1 + RENEWALS);
-  await waitUntil("the statistics have come in", async () => (await updates()).all >= expected, {
-    timeoutMs: 15_000,
-  });
+  await waitUntil("the statistics have come in", async () => (await updates()).all >= expected);
   const { all, hot } = await updates();
   expect(all).toBe(expected);
   expect(hot / all).toBeGreaterThanOrEqual(0.95);

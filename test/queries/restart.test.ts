@@ -190,7 +190,7 @@ test("the ids shrink past the messages of another tenant", async () => {
     expect(await hear("ada", "acme")).toBeUndefined();
     return (await entry()).ids.length;
   };
-  await expect.poll(listedAfterRound, { timeout: 30_000 }).toBe(0);
+  await expect.poll(listedAfterRound).toBe(0);
 });
 
 test("the ids shrink again on another server, whose transactions have lower numbers", async () => {

@@ -47,7 +47,7 @@ function stopwatch(): () => number {
 async function drain(main: Main, other: Other = () => undefined) {
   const { db } = room;
   const handlers = { main, other };
-  const report = await drainJobs({ queue, db, handlers, runsScheduled: true, timeoutMs: 20_000 });
+  const report = await drainJobs({ queue, db, handlers, runsScheduled: true });
   expect([report.failed, report.lost]).toEqual([[], []]);
   return report;
 }
@@ -137,7 +137,7 @@ test("a function goes on in the next call at its own time, and a new job at the 
   await drain(main);
   expect((await drain(main)).waiting).toHaveLength(1);
   await pay();
-  await drainJobs({ queue, db: room.db, handlers: { main }, only: ["main"], timeoutMs: 20_000 });
+  await drainJobs({ queue, db: room.db, handlers: { main }, only: ["main"] });
   await queue.enqueueNow(room.db, "other", {});
   await drain(main, () => void seen.push(passed()));
   expect(seen).toEqual([24, 24, 0]);

@@ -63,7 +63,7 @@ const handlers = defineHandlers(queue, {
   },
 });
 const drain = (more: object = {}) =>
-  drainJobs({ queue, db: room.db, handlers, runsScheduled: true, timeoutMs: 20_000, ...more });
+  drainJobs({ queue, db: room.db, handlers, runsScheduled: true, ...more });
 
 test("sleeps and time-outs are over at once, however long they are", async () => {
   const { id } = await queue.enqueueNow(room.db, "trial", {});

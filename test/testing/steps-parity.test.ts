@@ -82,7 +82,7 @@ async function onWorker(story: Story): Promise<readonly string[]> {
   const handlers = { main, child: () => undefined };
   const warnings: string[] = [];
   for (;;) {
-    const report = await drainJobs({ queue, db, handlers, runsScheduled: true, timeoutMs: 20_000 });
+    const report = await drainJobs({ queue, db, handlers, runsScheduled: true });
     warnings.push(...(report.warnings ?? []).map(({ type }) => type));
     if (report.snoozed.length > 0) continue;
     return [...notes, report.failed.length > 0 ? "fail" : "done", ...warnings];

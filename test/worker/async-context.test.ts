@@ -211,7 +211,7 @@ test("in the test kit, handlers start in the test's context and leave it as it i
   };
   await enqueueByTurns();
   await tenant.run("test", async () => {
-    await drainJobs({ queue, db: room.db, handlers, timeoutMs: 20_000 });
+    await drainJobs({ queue, db: room.db, handlers });
     await runHandler({ queue, handlers, name: "other", payload: 1 });
     await runHandler({ queue, handlers, name: "plain", payload: 1 });
     see();

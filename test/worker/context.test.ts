@@ -62,7 +62,7 @@ async function drain(parent?: HandlerFor<typeof queue, "parent", Room["db"]>): P
   const note = ({ job, context }: { job: { name: string }; context: unknown }): undefined =>
     void seen.push([job.name, context]);
   const handlers = { ...forEveryJob(queue, note), parent: parent ?? note };
-  await drainJobs({ queue, db: room.db, handlers, runsScheduled: true, timeoutMs: 20_000 });
+  await drainJobs({ queue, db: room.db, handlers, runsScheduled: true });
   return seen;
 }
 
@@ -282,7 +282,7 @@ describe("schedules", () => {
     await scheduler.start();
     const made = () =>
       room.rows("select distinct payload ->> 'n' as n, context from queue_jobs order by 1");
-    await expect.poll(made, { timeout: 20_000 }).toHaveLength(3);
+    await expect.poll(made).toHaveLength(3);
     expect((await made()).map((row) => row["context"])).toEqual([ADA, BEN, null]);
   });
 
@@ -309,7 +309,7 @@ test.for([
     queue: createQueue({ jobs, messages, context: { schema, tenant: ({ tenant }) => tenant } }),
     db: room.db,
     only: ["plain"],
-    timeoutMs: 20_000,
+
     around: ({ context }, run) => run({ hooked: context.tenant }),
     handlers: {
       plain: {

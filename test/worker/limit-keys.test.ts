@@ -49,8 +49,7 @@ afterAll(() => room.close());
 
 const open = async (): Promise<number> =>
   (await room.rows("select from queue_jobs where finished_at is null")).length;
-const allDone = () =>
-  waitUntil("all are done", async () => (await open()) === 0, { timeoutMs: 25_000 });
+const allDone = () => waitUntil("all are done", async () => (await open()) === 0);
 
 /** Starts so many workers, with handlers that do nothing unless told otherwise. */
 async function startWorkers(count: number, handlers: Partial<Handlers> = {}, pollIntervalMs = 50) {
@@ -289,8 +288,7 @@ test("a drain runs the jobs that are older than the limit", async () => {
     report: nothing,
     note: nothing,
   };
-  // The default time is meant for a few jobs, and this is no test of speed.
-  const { done } = await drainJobs({ queue, db: room.db, handlers, timeout: { seconds: 15 } });
+  const { done } = await drainJobs({ queue, db: room.db, handlers });
   expect(done).toHaveLength(1_200);
 });
 

@@ -90,7 +90,6 @@ test("a worker lets go of its attempts, whatever their handlers have used", asyn
   await waitUntil(
     "all jobs have ended",
     async () => (await room.rows("select from queue_jobs where finished_at is null")).length === 0,
-    { timeoutMs: 25_000 },
   );
   expect(payloads.length).toBeGreaterThan(items.length);
   const keptWays = (): readonly string[] => {

@@ -193,14 +193,10 @@ const rowsOf = (name: string) =>
   );
 
 const untilThere = (names: readonly string[]) =>
-  waitUntil(
-    "each job is there",
-    async () => {
-      const there = await room.rows(`select name from queue_jobs where payload <> '{"at": "old"}'`);
-      return names.every((name) => there.some((row) => row["name"] === name));
-    },
-    { timeoutMs: 25_000 },
-  );
+  waitUntil("each job is there", async () => {
+    const there = await room.rows(`select name from queue_jobs where payload <> '{"at": "old"}'`);
+    return names.every((name) => there.some((row) => row["name"] === name));
+  });
 
 const each =
   (enqueue: (name: string) => PromiseLike<unknown>) => async (names: readonly string[]) => {

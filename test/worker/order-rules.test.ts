@@ -162,7 +162,7 @@ describe("jobs with sequence numbers", () => {
     const { error } = await room.spy.next("statement.errored", undefined, 20_000);
     await room.rows("alter table queue_jobs drop constraint refuses");
     expect(error.message).toContain("could not be checked");
-    await waitUntil("both have run", () => ran.length === 2, { timeoutMs: 20_000 });
+    await waitUntil("both have run", () => ran.length === 2);
     expect(ran).toEqual([1, 2]);
   });
 });
@@ -209,7 +209,7 @@ test("while workers, producers and an operator race, no job passes a failed one"
     for (const n of numbersOf(key)) {
       await enqueue(room.db, key < 2 ? "holding" : "both", { key: String(key), n });
       // The next enqueue meets the failure of this job, or its requeue.
-      await waitUntil(`${n} has begun`, () => ran.includes(n), { timeoutMs: 20_000 });
+      await waitUntil(`${n} has begun`, () => ran.includes(n));
     }
   };
   const decide = async () => {
@@ -217,10 +217,7 @@ test("while workers, producers and an operator race, no job passes a failed one"
       await admin.requeue(room.db, head.id);
     return room.spy.all("job.done").length === 24;
   };
-  await Promise.all([
-    ...keys.map(produce),
-    waitUntil("all are done", decide, { timeoutMs: 50_000 }),
-  ]);
+  await Promise.all([...keys.map(produce), waitUntil("all are done", decide)]);
   for (const key of keys)
     expect(ran.filter((n) => numbersOf(key).includes(n))).toEqual(
       numbersOf(key).flatMap((n) => (fails(n) ? [n, n] : [n])),

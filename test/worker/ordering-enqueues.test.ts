@@ -163,7 +163,7 @@ describe("batches of several callers over the same keys", () => {
     await using worker = at.workerWith(log.handlers, 200);
     await worker.start();
     await Promise.all(CALLERS.map(call));
-    await at.untilDone(CALLERS.length * ROUNDS * (2 * KEYS + 1), 25_000);
+    await at.untilDone(CALLERS.length * ROUNDS * (2 * KEYS + 1));
     expect(log.overlaps).toEqual([]);
     for (const caller of CALLERS) {
       for (let key = 0; key < KEYS; key += 1) {

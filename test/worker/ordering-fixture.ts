@@ -2,6 +2,7 @@ import { createQueue, defineJob, defineJobs } from "drizzle-queue";
 import { createWorker, type WorkerOptions } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll } from "vitest";
 import { z } from "zod";
+import { timeLeftMs } from "../support/current-test.js";
 import { waitUntil } from "../support/wait-until.js";
 import { openRoom, type Room } from "./room.js";
 
@@ -79,7 +80,7 @@ export function useOrderingRoom() {
       (await room.rows("select blockers from queue_jobs order by id")).map(
         (row) => row["blockers"],
       ),
-    untilDone: (count: number, timeoutMs = 10_000) =>
+    untilDone: (count: number, timeoutMs = timeLeftMs()) =>
       waitUntil(`${count} jobs are done`, () => room.spy.all("job.done").length >= count, {
         timeoutMs,
       }),

@@ -88,7 +88,7 @@ test.for([
   // The window of the claim passes.
   await pause(PER_MS);
   busy.freeSlot();
-  await waitUntil("both were called", () => calls.length === 2, { timeoutMs: 25_000 });
+  await waitUntil("both were called", () => calls.length === 2);
   const [first = 0, second = 0] = calls;
   expect(second - first).toBeGreaterThanOrEqual(PER_MS);
 });
@@ -106,9 +106,7 @@ test("a job is given back with its start if its handler could not be called in t
   onTestFinished(() => clock.mockRestore());
   busy.freeSlot();
   await room.spy.next("job.released", ({ jobName }) => jobName === "call", 25_000);
-  await waitUntil("it is called within the same window", () => claims.length > 0, {
-    timeoutMs: 15_000,
-  });
+  await waitUntil("it is called within the same window", () => claims.length > 0);
   expect(claims).toEqual([2]);
 });
 

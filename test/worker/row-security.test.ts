@@ -44,7 +44,7 @@ test("a worker, a drain and drainJobs that see no job refuse to start, with SQL 
   await expect(createDrain({ ...options(), maxDurationMs: 20_000 }).now()).rejects.toMatchObject(
     refusal,
   );
-  await expect(drainJobs({ ...options(), timeoutMs: 20_000 })).rejects.toMatchObject(refusal);
+  await expect(drainJobs({ ...options() })).rejects.toMatchObject(refusal);
   await room.rows(sqlOf((error as Error).message));
   await worker.start();
   await room.spy.next("job.done");

@@ -102,8 +102,7 @@ const enqueue = (
   name: Exclude<keyof typeof queue.jobs, "missed">,
   given: z.input<typeof payload> = {},
 ) => queue.enqueueNow(room.db, name as "plain", given);
-const skipTime = () =>
-  drainJobs({ queue, db: room.db, handlers, runsScheduled: true, timeoutMs: 20_000 });
+const skipTime = () => drainJobs({ queue, db: room.db, handlers, runsScheduled: true });
 const isDone = ({ id }: { readonly id: number }) =>
   room.spy.next("job.done", ({ jobId }) => jobId === id);
 const hasStarted = ({ id }: { readonly id: number }) =>

@@ -33,7 +33,7 @@ async function order(flow: (context: Context, acts: Acts) => Promise<unknown>) {
     [...app.room.spy.all("job.done"), ...app.room.spy.all("job.failed")].find(
       ({ jobId }) => jobId === id,
     );
-  await expect.poll(ended, { timeout: 10_000, interval: 10 }).toBeDefined();
+  await expect.poll(ended, { interval: 10 }).toBeDefined();
   return { status: (await app.room.job(id))?.status, effects };
 }
 

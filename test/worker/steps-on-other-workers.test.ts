@@ -40,7 +40,7 @@ test("a worker that starts wakes a parent that nobody else is left to wake", asy
       select id, 'jobs', 'child', '{"name": "child", "count": 1, "ids": "{999999}"}' from parent`);
   await using _worker = await app.start(() => null);
   const due = `select from queue_jobs where name = 'flow' and available_at <= now()`;
-  await expect.poll(() => app.room.rows(due), { timeout: 10_000 }).toHaveLength(1);
+  await expect.poll(() => app.room.rows(due)).toHaveLength(1);
 });
 
 test("a child runs though the steps of its parent are long gone", async () => {

@@ -199,5 +199,5 @@ test("two jobs that need each other's ordering keys at the same moment do not wa
   );
   expect((await app.room.spy.next("job.failed")).error).toMatchObject({ code: "STEP_MISUSED" });
   const open = () => app.room.rows("select from queue_jobs where finished_at is null");
-  await expect.poll(open, { timeout: 10_000 }).toEqual([]);
+  await expect.poll(open).toEqual([]);
 });

@@ -68,7 +68,7 @@ async function enqueueForBoth(name: "keyed" | "shared" | "latest" | "fair" | "pa
 
 const idle = forEveryJob(queue, () => undefined);
 const drain = (parent: HandlerFor<typeof queue, "parent", Room["db"]>) =>
-  drainJobs({ queue, db: room.db, handlers: { ...idle, parent }, timeoutMs: 20_000 });
+  drainJobs({ queue, db: room.db, handlers: { ...idle, parent } });
 
 test("a context must say whether it names tenants", () => {
   expect(() => createQueue({ ...app, context: { schema } as never })).toThrow(
@@ -134,7 +134,7 @@ describe("each tenant has its own", () => {
       await inRequest(each, (tx) => strict.schedule(tx, "latest", {}, options));
     const scheduler = createScheduler({ queue: strict, db: room.db, userSchedules: true });
     await scheduler.start();
-    await expect.poll(() => column("ordering_key"), { timeout: 20_000 }).toHaveLength(2);
+    await expect.poll(() => column("ordering_key")).toHaveLength(2);
     await scheduler.stop();
     expect((await column("ordering_key")).map(String).toSorted()).toEqual([OF_ADA, OF_BEN]);
     expect((await column("tags ->> 'tenant'")).map(String).toSorted()).toEqual(["ada", "ben"]);
@@ -376,7 +376,6 @@ describe("a handler", () => {
           });
         },
       },
-      timeoutMs: 20_000,
     });
     expect(written).toEqual(["ada"]);
     expect(errors).toMatchObject([

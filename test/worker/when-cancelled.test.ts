@@ -75,7 +75,7 @@ const handlers = {
   keyed: flow,
   undo: ({ payload: cancelled }) => void undone.push(cancelled),
 } satisfies Handlers;
-const drain = () => drainJobs({ queue, db: room.db, handlers, timeoutMs: 10_000 });
+const drain = () => drainJobs({ queue, db: room.db, handlers });
 const enqueue = async (text: string, name: "trip" | "quick" | "plain" = "trip") =>
   (await queue.enqueueNow(room.db, name as "trip", text)).id;
 const undoneIds = () => undone.map(({ id }) => id).toSorted((a, b) => a - b);
