@@ -2,7 +2,7 @@ import { type FieldFault, testsIn } from "./fault.js";
 
 const PLANS = "guarantees/statements-keep-their-plans.test.ts";
 const WAKING = "queries/insert-jobs-wake-up.test.ts";
-const ORDERING = "worker/ordering-keys.test.ts";
+const ORDERING = "worker/ordering-keys.slow.test.ts";
 
 /** C: the claim, its plans and its order; being woken. */
 export const CLAIMING: readonly FieldFault[] = [
@@ -57,7 +57,7 @@ export const CLAIMING: readonly FieldFault[] = [
         "does not wait for the next poll with 600,000 dead entries that an old snapshot keeps in the index",
       ),
       ...testsIn(
-        "queries/hot-updates.test.ts",
+        "queries/hot-updates.slow.test.ts",
         "at least 95 % of claims and renewals touch no index, also of jobs with tags, with the optional settings and no snapshot held",
       ),
     ],

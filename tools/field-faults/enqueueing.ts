@@ -1,7 +1,7 @@
 import { type FieldFault, testsIn } from "./fault.js";
 
 const KEYS = "queries/insert-jobs-keys.test.ts";
-const RACES = "queries/insert-jobs-races.test.ts";
+const RACES = "queries/insert-jobs-races.slow.test.ts";
 
 /** D: enqueue, uniqueness, batches, ids. */
 export const ENQUEUEING: readonly FieldFault[] = [
@@ -130,7 +130,7 @@ export const ENQUEUEING: readonly FieldFault[] = [
     seen: ["riverqueue/river#121", "riverqueue/river#679", "timgit/pg-boss#861"],
     tests: [
       ...testsIn(
-        "queries/insert-jobs-ways.test.ts",
+        "queries/insert-jobs-ways.slow.test.ts",
         "the same options make the same row, whichever way a job is enqueued",
       ),
       ...testsIn(

@@ -231,7 +231,7 @@ export const LEASES: readonly FieldFault[] = [
         "that is not noticed before its worker stops is carried out with its release",
       ),
       ...testsIn(
-        "admin/cancel.test.ts",
+        "admin/cancel.slow.test.ts",
         "of jobs that are cancelled while workers run them, each ends as the answer allows, and runs once at most",
       ),
     ],
