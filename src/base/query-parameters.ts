@@ -10,6 +10,7 @@ const FORMS = [
       /invalid input (?:syntax for type|value for enum) |field value out of range|malformed \w+ literal/,
     values: /: \\?"/,
   },
+  { start: /value \\?"[^"]*" is out of range/, values: / / },
 ] as const;
 
 /**

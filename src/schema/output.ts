@@ -59,7 +59,7 @@ export function defineOutputTable<Name extends string>(
     // Two JSON arrays. They are texts, since jsonb refuses a NUL and half of a surrogate pair.
     chunks: text("chunks"),
     log: text("log"),
-    // JSON for later runs of the job: which step has written which chunks.
+    // JSON for later runs of the job: which step has written which chunks. A run's first row may name the tenant.
     notes: text("notes"),
   };
   return table(tableName, columns, (row) => [

@@ -112,6 +112,23 @@ test("a deleted job's output reaches the tenant that was watching it, and no oth
   await expectUnknownToB(job);
 });
 
+test.each([0, "journal"] as const)(
+  "only its tenant gets the output of an untagged job after retention %s",
+  async (done) => {
+    const job = await enqueue("plain");
+    await room.rows("update queue_jobs set tags = null");
+    await runJob(done);
+    expect(await watchAs("a", job.id)).toMatchObject([{ output: { chunks: ["chunk"] } }]);
+    expect(await watchAs("b", job.id)).toMatchObject([{ output: { chunks: [] } }]);
+  },
+);
+
+test("every tenant gets the output of a deleted job without a tenant", async () => {
+  const job = await queue.enqueueNow(room.db, "plain", {});
+  await runJob(0);
+  expect(await watchAs("b", job.id)).toMatchObject([{ output: { chunks: ["chunk"] } }]);
+});
+
 test.each(["tags", "context"])("a queued job without %s still has its tenant", async (column) => {
   const job = await enqueue("plain");
   await room.rows(`update queue_jobs set ${column} = null`);

@@ -17,6 +17,8 @@ import type { Earlier, Flush, FlushAnswer, OutputRow } from "./sql.js";
 
 /** What the writers of all runs share, in a worker or in a test. */
 export interface WriterParts {
+  /** Null for a job that all tenants may read. Undefined if the queue has no tenants. */
+  readonly tenantOf?: (held: HeldJob) => string | null | undefined;
   load(attempt: Attempt): Promise<Earlier>;
   write(flush: Flush): Promise<FlushAnswer>;
   writeIn(executor: Executor, flush: Flush): Promise<unknown>;
@@ -270,7 +272,15 @@ export class RunWriter implements RunOutput {
     return { attempt: this.#held.job, rows: this.#rows, replacesEarlier };
   }
 
-  #addRows(rows: readonly Partial<OutputRow>[]): void {
+  /** A run's first row names the tenant, because readers may come after the job is deleted. */
+  #headerRows(): readonly Partial<OutputRow>[] {
+    if (this.#nextNumber > 0 || !this.#hasSchema()) return [];
+    const tenant = this.#parts.tenantOf?.(this.#held);
+    return tenant === undefined ? [] : [{ notes: JSON.stringify({ tenant }) }];
+  }
+
+  #addRows(added: readonly Partial<OutputRow>[]): void {
+    const rows = [...this.#headerRows(), ...added];
     const numbered = rows.map((row, at) => ({
       ...EMPTY_ROW,
       ...row,

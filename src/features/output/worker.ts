@@ -1,7 +1,9 @@
 /** What output and logs add to a worker: a writer for each run that uses them, their shared flushes, and pruning. */
+import { tried } from "../../base/read-error.js";
 import { monotonicMs, pause } from "../../base/time.js";
 import { createGathering } from "../../db/gathering.js";
 import { sqlState } from "../../db/sql-errors.js";
+import { ownerOf } from "../../define/tenant.js";
 import type { WorkerContext, WorkerFeature } from "../../engine/context.js";
 import type { HeldJob } from "../../engine/hold/held-job.js";
 import type { RunOutput } from "../../engine/hold/run-output.js";
@@ -54,7 +56,7 @@ export function outputWorker(
   context: WorkerContext,
   cancel: (held: HeldJob) => void,
 ): OutputWorker {
-  const { tables, connections, report, inContext } = context;
+  const { tables, connections, report, inContext, jobContext } = context;
   /** An app may log without the table or its grant. That must not cost each job an error. */
   let refusal: { readonly error: unknown; readonly untilMs: number } | undefined;
   const unlessRefused = <T>(send: () => Promise<T>): Promise<T> =>
@@ -66,6 +68,10 @@ export function outputWorker(
     ({ rows }) => rows.reduce((sum, row) => sum + `${row.chunks}`.length + `${row.log}`.length, 0),
   );
   const writers = createWriters({
+    tenantOf({ job, definition }) {
+      if (!jobContext?.tenant) return undefined;
+      return definition.sharedKeys ? null : tried(() => ownerOf(jobContext, job.context).tenant);
+    },
     load: (attempt) => unlessRefused(() => loadOutput(connections.main, tables, attempt)),
     write: (flush) => unlessRefused(() => write(flush)).finally(() => (mayHaveRows = true)),
     writeIn: (executor, flush) => writeOutput(executor, tables, [flush], true),

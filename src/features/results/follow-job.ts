@@ -17,6 +17,7 @@ import { isQueueError, QueueError } from "../../errors.js";
 import type { AnswerParts } from "./define.js";
 import { type OutputPage, pageKey } from "./output-pages.js";
 import { type AskedJob, type Look, lookAtJobs, PREPARED, type SeenJob } from "./sql.js";
+import type { IsVisible } from "./tenant-scope.js";
 
 /**
  * The jobs that share a statement: those of one queue object on one pool. Readers of output have a statement of their
@@ -178,7 +179,7 @@ export interface Follower extends AskedJob {
    */
   readonly hear: (job: SeenJob | "missing", page?: OutputPage) => void;
   /** Set if the reader is scoped to a tenant. A job that fails this check is reported as missing. */
-  readonly isVisible?: ((job: SeenJob) => boolean) | undefined;
+  readonly isVisible?: IsVisible | undefined;
   /** Whether it has not got rid of what it has heard. Nothing is read for it then, so a slow reader falls behind. */
   readonly isBusy?: () => boolean;
   /** Hears of an error that no retry can cure. Then nothing more comes. */
@@ -257,11 +258,12 @@ class FollowedJob {
   hear({ found, writers, pages }: Look): boolean {
     const job = found.get(this.follower.id);
     if (job === undefined || (job === "missing" && !this.#isGone(writers))) return false;
-    if (this.#isHidden(job) || (job !== "missing" && this.#isAnother(job))) {
+    const page = pages?.get(pageKey(this.follower));
+    if (this.#isHidden(job, page) || (job !== "missing" && this.#isAnother(job))) {
       this.follower.hear("missing");
       return true;
     }
-    return this.#tell(job, pages?.get(pageKey(this.follower)));
+    return this.#tell(job, page);
   }
 
   /** A job's tenant never changes, so it is checked once. */
@@ -269,9 +271,8 @@ class FollowedJob {
     return this.follower.isVisible !== undefined && this.#seen === undefined;
   }
 
-  /** Output outlives its job and records no tenant, so a missing job's output is hidden too. */
-  #isHidden(job: SeenJob | "missing"): boolean {
-    return this.#needsOwner() && (job === "missing" || !this.follower.isVisible?.(job));
+  #isHidden(job: SeenJob | "missing", page: OutputPage | undefined): boolean {
+    return this.#needsOwner() && !this.follower.isVisible?.(job, page);
   }
 
   #tell(job: SeenJob | "missing", page: OutputPage | undefined): boolean {

@@ -1,6 +1,6 @@
 /** Reads the output of jobs in pages. Each row is a splice, so a reader needs only to know the last row that it has. */
 import type { Row } from "../../db/executor.js";
-import type { Values } from "../../db/statement.js";
+import { readJson, type Values } from "../../db/statement.js";
 import { microsecondsOf } from "../../row/fence.js";
 
 /** The position of a reader that has nothing. */
@@ -35,6 +35,8 @@ export interface OutputPage {
   /** `from`, `chunks` and `isCut` as JSON. Undefined if the rows have only lines of the log. */
   readonly splice: string | undefined;
   readonly hasMore: boolean;
+  /** The tenant that the output belongs to. Null for none, undefined if that was not recorded. */
+  readonly tenant?: string | null | undefined;
 }
 
 /** Gives the splice that changes nothing for a reader at this position, as JSON. */
@@ -56,7 +58,10 @@ const IS_OF_JOB = "job_id = asked.id and job_created_at = job.created_at";
  * page begins at the start. It never reads the log.
  */
 export const OUTPUT_PAGES = `
-  select asked.id as job_id, json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
+  select asked.id as job_id, json_build_array(
+    asked.key, known is null, page.has_more, coalesce(page.taken, '[]'),
+    (select notes from {output} where ${IS_OF_JOB} order by lease_version, number limit 1)
+  )::text as page
   from json_to_recordset($readers::text::json)
     as asked (key text, id bigint, version int, number int, written_us bigint, max_rows int, max_bytes int)
   cross join lateral (select ${createdAtOf("asked.id")} as created_at offset 0) as job
@@ -112,7 +117,13 @@ type RowJson = [
   chunks: string | null,
   isCut: boolean,
 ];
-type PageJson = [key: string, isFromStart: boolean, hasMore: boolean, rows: RowJson[]];
+type PageJson = [
+  key: string,
+  isFromStart: boolean,
+  hasMore: boolean,
+  rows: RowJson[],
+  header: string | null,
+];
 
 /** Reads the pages among the rows of an answer. @returns them by their {@link pageKey}. */
 export function readPages(answer: readonly Row[]): ReadonlyMap<string, OutputPage> {
@@ -125,7 +136,7 @@ export function readPages(answer: readonly Row[]): ReadonlyMap<string, OutputPag
   return pages;
 }
 
-function pageOf([key, isFromStart, hasMore, rows]: PageJson): OutputPage {
+function pageOf([key, isFromStart, hasMore, rows, header]: PageJson): OutputPage {
   const splice = joined(rows, isFromStart);
   const last = rows.at(-1)?.slice(0, 3);
   // Lines of the log leave the count as it was.
@@ -134,7 +145,8 @@ function pageOf([key, isFromStart, hasMore, rows]: PageJson): OutputPage {
       ? key.split(".").slice(3)
       : [splice.from + splice.chunks.length, ...(splice.isCut ? ["cut"] : [])];
   const position = last === undefined ? START : [...last, ...count].join(".");
-  return { position, splice: splice && JSON.stringify(splice), hasMore };
+  const tenant = readJson<Pick<OutputPage, "tenant">>(header)?.tenant;
+  return { position, splice: splice && JSON.stringify(splice), hasMore, tenant };
 }
 
 interface Splice {

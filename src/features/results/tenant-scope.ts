@@ -4,7 +4,10 @@ import { presentNameOf } from "../../define/earlier-names.js";
 import { tenantIn } from "../../define/job-context.js";
 import { isKeyOfTenant, keyOfTenant } from "../../define/tenant.js";
 import type { AnswerParts, WaitOptions } from "./define.js";
+import type { OutputPage } from "./output-pages.js";
 import type { SeenJob } from "./sql.js";
+
+export type IsVisible = (job: SeenJob | "missing", page: OutputPage | undefined) => boolean;
 
 /**
  * Returns a check for whether the tenant may read a job, or undefined if the caller may read all
@@ -15,10 +18,13 @@ export function tenantScope(
   who: string,
   tenant: string | null,
   { allTenants = false }: Pick<WaitOptions, "allTenants">,
-): ((job: SeenJob) => boolean) | undefined {
+): IsVisible | undefined {
   checkBoolean(`${who}: allTenants`, allTenants);
   if (allTenants || tenant === null || jobContext === undefined) return undefined;
-  return ({ name, owner }) => {
+  return (job, page) => {
+    if (page?.tenant != null) return page.tenant === tenant;
+    if (job === "missing") return page?.tenant === null;
+    const { name, owner } = job;
     if (owner === undefined) return false;
     // A shared job has the context of the tenant that happened to enqueue it first.
     const isShared = jobs[presentNameOf(jobs, name)]?.sharedKeys;

@@ -39,3 +39,8 @@ test.for([
 ])("cuts the value after %j", (message) => {
   expect(withoutQueryParameters(`${message}: "s3cret"`)).toBe(message);
 });
+
+test("cuts a number that is out of range", () => {
+  const message = 'Failed: value "4111111111111111" is out of range for type integer';
+  expect(withoutQueryParameters(message)).toBe("Failed: value");
+});

@@ -244,7 +244,19 @@ from (
     select page
     from (
       select asked.id as job_id,
-      json_build_array(asked.key, known is null, page.has_more, coalesce(page.taken, '[]'))::text as page
+      json_build_array(
+        asked.key,
+        known is null,
+        page.has_more,
+        coalesce(page.taken, '[]'),
+        (
+          select notes
+          from {output}
+          where job_id = asked.id and job_created_at = job.created_at
+          order by lease_version, number
+          limit 1
+        )
+      )::text as page
       from json_to_recordset($readers::text::json) as asked (key text, id bigint, version int, number int, written_us bigint, max_rows int, max_bytes int)
       cross join lateral (
         select coalesce(
