@@ -18,34 +18,39 @@ export function storedInput(
   output: unknown,
   maxBytes: number,
 ): string {
-  const { value, text } = given;
-  if (isAlike(value, output)) return text;
+  if (isAlike(given.value, output)) return given.text;
   const verified = verifier(schema, output, maxBytes);
+  for (const candidate of candidates(schema, given, output)) {
+    const text = verified(...candidate);
+    if (text !== undefined) return text;
+  }
+  return given.text;
+}
+
+/** An input to try, and how to compare its output with the original one. */
+type Candidate = readonly [makeInput: () => unknown, compare?: CompareInstances | "any output"];
+
+function candidates(schema: Schema, { value, text }: Json, output: unknown): readonly Candidate[] {
   const used = (): unknown => JSON.parse(keptInput(schema, { input: text, stored: text }));
   if (isZod(schema)) {
     const declared = (input: unknown): unknown => withoutUnknownKeys(schema, input);
-    return (
-      verified(() => encode(schema, output)) ??
-      verified(() => declared(completed(value, output, false))) ??
-      verified(() => declared(completed(used(), output, true)), haveSameJson) ??
-      verified(() => declared(completed(value, output, true)), haveSameJson) ??
+    return [
+      [() => encode(schema, output)],
+      [() => declared(completed(value, output, false))],
+      [() => declared(completed(used(), output, true)), haveSameJson],
+      [() => declared(completed(value, output, true)), haveSameJson],
       // Outputs may be impossible to compare, such as after a transform that reads the clock.
-      verified(() => declared(value), "any output") ??
-      text
-    );
+      [() => declared(value), "any output"],
+    ];
   }
-  return (
-    verified(() => completed(used(), output, false)) ??
-    verified(() => completed(value, output, false)) ??
-    verified(() => completed(used(), output, true), haveSameJson) ??
-    verified(used, haveSameJson) ??
+  return [
+    [() => completed(used(), output, false)],
+    [() => completed(value, output, false)],
+    [() => completed(used(), output, true), haveSameJson],
+    [used, haveSameJson],
     // With all of its keys, the input produces the same instances again.
-    verified(
-      () => completed(value, output, true),
-      () => true,
-    ) ??
-    text
-  );
+    [() => completed(value, output, true), () => true],
+  ];
 }
 
 /**
@@ -71,7 +76,7 @@ const haveSameJson: CompareInstances = (a, b) =>
 /** Creates a function that returns the JSON text of an input if it parses to `output`, otherwise undefined. */
 const verifier =
   (schema: Schema, output: unknown, maxBytes: number) =>
-  (makeInput: () => unknown, compare?: CompareInstances | "any output"): string | undefined => {
+  (...[makeInput, compare]: Candidate): string | undefined => {
     try {
       const { value, text } = toJson(makeInput(), maxBytes);
       const again = check(schema, value);
@@ -84,6 +89,7 @@ const verifier =
   };
 
 /** Removes the keys that a zod schema ignores in an input, at any depth. */
+// oxlint-disable-next-line complexity -- One flat case for each kind of schema.
 function withoutUnknownKeys(schema: $ZodType | null | undefined, input: unknown): unknown {
   if (!schema || !isObject(input)) return input;
   const { def } = (schema as $ZodTypes)._zod;
@@ -95,6 +101,7 @@ function withoutUnknownKeys(schema: $ZodType | null | undefined, input: unknown)
         schemaOf(key) ? [[key, withoutUnknownKeys(schemaOf(key), field)]] : [],
       ),
     );
+  // oxlint-disable-next-line typescript/switch-exhaustiveness-check -- The other kinds are leaves or wrappers.
   switch (def.type) {
     case "object":
       return fields((key) => (Object.hasOwn(def.shape, key) ? def.shape[key] : def.catchall));
@@ -136,9 +143,11 @@ function merged(a: unknown, b: unknown): unknown {
 function isAlike(a: unknown, b: unknown, compare?: CompareInstances): boolean {
   if (a === b) return true;
   if (!isObject(a) || !isObject(b)) return false;
-  const kind = classOf(a);
-  if (kind !== classOf(b)) return false;
-  switch (kind) {
+  return classOf(a) === classOf(b) && areAlikeInstances(a, b, compare);
+}
+
+function areAlikeInstances(a: Properties, b: Properties, compare?: CompareInstances): boolean {
+  switch (classOf(a)) {
     case Object:
     case Array:
       return haveAlikeParts(a, b, compare);

@@ -41,7 +41,9 @@ describe("a test that times out", () => {
       statusesInAfterEach = workers.map((worker) => worker.health().status);
     });
 
-    test.fails("fails", { timeout: 10 }, () => never);
+    test.fails("fails", { timeout: 10 }, async () => {
+      await expect(never).resolves.toBeUndefined();
+    });
   });
 
   test("has stopped its workers before its afterEach hooks", () => {
@@ -72,7 +74,7 @@ describe("when the test's time is up", () => {
   });
 
   test("expect.poll gives up", async () => {
-    const poll = vi.fn(() => 1);
+    const poll = vi.fn<() => number>(() => 1);
     await expect(expect.poll(poll).toBe(2)).rejects.toThrow("expected 1 to be 2");
     expect(poll.mock.calls.length).toBeLessThan(5);
   });
