@@ -81,7 +81,7 @@ export interface WatchedJob {
    * these. Null if there is neither.
    */
   readonly progress: Progress | null;
-  /** Only with `showResult`. As it is stored. Left out if only the journal knows the job. */
+  /** Only with `showResult`. As it is stored, before the schema's transforms. Left out if only the journal knows the job. */
   readonly result?: unknown;
   /** Only with `showError`. */
   readonly error?: string | null;
