@@ -21,10 +21,7 @@ export function tenantScope(
 ): IsVisible | undefined {
   checkBoolean(`${who}: allTenants`, allTenants);
   if (allTenants || tenant === null || jobContext === undefined) return undefined;
-  return (job, page) => {
-    if (page?.tenant != null) return page.tenant === tenant;
-    if (job === "missing") return page?.tenant === null;
-    const { name, owner } = job;
+  const mayReadJob = ({ name, owner }: SeenJob): boolean => {
     if (owner === undefined) return false;
     // A shared job has the context of the tenant that happened to enqueue it first.
     const isShared = jobs[presentNameOf(jobs, name)]?.sharedKeys;
@@ -34,5 +31,9 @@ export function tenantScope(
     return owner.keys.every(
       (key) => key === null || !isKeyOfTenant(key) || key.startsWith(keyOfTenant(tenant, "")),
     );
+  };
+  return (job, page) => {
+    if (page?.tenant != null) return page.tenant === tenant;
+    return job === "missing" ? page?.tenant === null : mayReadJob(job);
   };
 }
