@@ -8,7 +8,6 @@ import type { PgExecutor } from "../db/executor.js";
 import { usageError } from "../errors.js";
 import { encodeResults } from "./layout.js";
 import {
-  OPT_IN_ACTIONS,
   type Page,
   type PageRequest,
   parseJobsQuery,
@@ -73,7 +72,7 @@ const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
   ["run-now", async (admin, db, ids) => toResultCodes(await admin.runNowMany(db, ids))],
 ]);
 
-/** Performs one of the {@link OPT_IN_ACTIONS} on a single job, if the app has enabled it. */
+/** Reschedules or deletes a single job, if the app has enabled that action. */
 async function performOptInAction(
   request: PageRequest,
   form: URLSearchParams,
@@ -146,7 +145,8 @@ export async function performAction(
 ): Promise<string | Page> {
   const { admin, db } = request;
   const [action = "", scope] = (form.get("action") ?? "").split(":");
-  if (OPT_IN_ACTIONS.includes(action)) return performOptInAction(request, form, action);
+  if (action === "reschedule" || action === "delete")
+    return performOptInAction(request, form, action);
   const jobAction = JOB_ACTIONS.get(action);
   if (jobAction !== undefined)
     return encodeResults(await jobAction(admin, db, await resolveJobIds(request, form, scope)));

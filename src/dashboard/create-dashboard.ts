@@ -65,7 +65,7 @@ export interface DashboardOptions {
    * permanently deleting a finished one. Read-only users can use neither.
    * @default []
    */
-  readonly allow?: readonly ("reschedule" | "delete")[] | undefined;
+  readonly allow?: readonly ("enqueue" | "send" | "reschedule" | "delete")[] | undefined;
   /**
    * Whether to show payloads, contexts, results, step values, output and log fields. These may
    * contain private data.
@@ -153,7 +153,9 @@ export function createDashboard(options: DashboardOptions): Dashboard {
 function parseAllow(allow: readonly string[] = []): ReadonlySet<string> {
   if (Array.isArray(allow) && allow.every((action) => OPT_IN_ACTIONS.includes(action)))
     return new Set(allow);
-  throw usageError('createDashboard(): allow must be an array of "reschedule" or "delete".');
+  throw usageError(
+    'createDashboard(): allow must be an array of "enqueue", "send", "reschedule" or "delete".',
+  );
 }
 
 const ACCESS_DENIED_TEXT = "You do not have permission to view this dashboard.";

@@ -22,7 +22,7 @@ export interface AppLabels {
 }
 
 /** The form actions that are disabled unless the `allow` option lists them. */
-export const OPT_IN_ACTIONS: readonly string[] = ["reschedule", "delete"];
+export const OPT_IN_ACTIONS: readonly string[] = ["enqueue", "send", "reschedule", "delete"];
 
 /** Dependencies and settings shared by all requests. */
 export interface DashboardDeps {
