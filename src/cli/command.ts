@@ -55,6 +55,8 @@ export type TransactionRunner = <T>(
 /** The CLI's connection to the queue tables. The app's job definitions are not available. */
 export interface QueueConnection {
   readonly admin: Admin;
+  /** The host and port in the URL. Empty if the URL has no single host. */
+  readonly host: string;
   /**
    * Runs statements outside a transaction. Job updates use it: they skip locked rows, so they need
    * no timeout for lock waits.
@@ -82,6 +84,8 @@ export interface CommandResult {
   readonly text: (output: Terminal) => string;
   /** True if an operation failed or a problem was found. Sets the exit code to 1. */
   readonly isFailure?: boolean;
+  /** True if the command started a server, which needs the connection until the process exits. */
+  readonly keepsRunning?: boolean;
 }
 
 /** A CLI command. It returns its output instead of printing it. */

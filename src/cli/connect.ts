@@ -37,6 +37,7 @@ export async function connectToQueue(url: string, tables: TableNames): Promise<Q
     };
   return {
     admin: createAdmin({ queue: { jobs: {}, tables } }),
+    host: URL.canParse(url) ? new URL(url).host : "",
     db,
     readTransaction: createTransactionRunner({ accessMode: "read only" }),
     writeTransaction: createTransactionRunner({ accessMode: "read write" }),
@@ -106,6 +107,7 @@ async function connectWithNodePostgres(url: string, tls: TlsMode): Promise<Conne
   // Ignore pool errors, which would crash the process if unhandled. The current or next query
   // reports the lost connection.
   pool.on("error", () => undefined);
+  pool.on("connect", (client) => client.on("error", () => undefined));
   return { db: drizzleOrm.drizzle({ client: pool }), close: () => pool.end() };
 }
 

@@ -1,7 +1,7 @@
 /**
  * Resolves the connection URL and TLS mode from options, environment variables or a `.env` file.
  */
-import { readFileSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import process from "node:process";
 import { serverMessage } from "../db/sql-errors.js";
 import { UsageError } from "./command.js";
@@ -17,18 +17,47 @@ const CONNECTION_URL_HINT =
  * @throws {UsageError} If there is no valid URL. The message omits the value, which may contain a
  * password.
  */
-export function resolveDatabaseUrl(url: string | undefined, file: string | undefined): string {
+export function resolveDatabaseUrl(url: string | undefined, env: string | undefined): string {
   if (url !== undefined) return normalizeUrl(url, "--url");
+  const file = selectEnvFile(url, env);
   if (file === undefined) return normalizeUrl(process.env["DATABASE_URL"] ?? "", "DATABASE_URL");
   const variables = readEnvFile(file);
   applyTlsVariables(variables);
   const rawUrl = variables["DATABASE_URL"];
-  if (rawUrl === undefined) throw new UsageError(missingUrlMessage(file, variables));
+  const label = env === undefined ? "No database specified" : "--env";
+  if (rawUrl === undefined) throw new UsageError(`${label}: ${missingUrlMessage(file, variables)}`);
   const reference = /\$\{(\w+)[^}]*\}|^\$(\w+)$/.exec(rawUrl);
   if (reference === null) return normalizeUrl(rawUrl, `DATABASE_URL in ${file}`);
   throw new UsageError(
     `DATABASE_URL in ${file} refers to the variable ${reference[1] ?? reference[2]}, but --env does not expand variables. Write out the full URL, or set DATABASE_URL in your shell.`,
   );
+}
+
+/** Returns ".env" if it is a file. A Python virtual environment may have the same name. */
+const findDefaultEnvFile = (): string | undefined =>
+  statSync(".env", { throwIfNoEntry: false })?.isDirectory() === false ? ".env" : undefined;
+
+/**
+ * Returns the `--env` file, or `./.env` if nothing else names a database. An empty DATABASE_URL
+ * stays an error: a script whose secret is missing must not change another database.
+ */
+export const selectEnvFile = (url?: string, env?: string): string | undefined =>
+  env ?? ((url ?? process.env["DATABASE_URL"]) === undefined ? findDefaultEnvFile() : undefined);
+
+/** Sets a file's variables. As with `node --env-file`, existing variables take precedence. */
+export function loadEnvFile(file: string | undefined, except?: RegExp): void {
+  if (file === undefined) return;
+  for (const [name, value] of Object.entries(readEnvFile(file)))
+    if (except?.test(name) !== true) process.env[name] ??= value;
+}
+
+/** Gives the app's modules their usual variables, with DATABASE_URL set to the CLI's database. */
+export function setAppEnvironment(url?: string, env?: string): void {
+  const file = selectEnvFile(url, env);
+  process.env["DATABASE_URL"] = resolveDatabaseUrl(url, env);
+  // If the URL is from elsewhere, a variable such as PGPORT could redirect the next connection.
+  if (file === undefined) loadEnvFile(findDefaultEnvFile(), /^PG[A-Z]/);
+  else loadEnvFile(file);
 }
 
 /**
@@ -53,7 +82,7 @@ function missingUrlMessage(file: string, variables: EnvVariables): string {
   const names = Object.keys(variables);
   const others = names.filter((name) => POSTGRES_URL_PATTERN.test(variables[name] ?? ""));
   const found = others.length === 0 ? "" : ` Found a connection URL in ${others.join(" and ")}.`;
-  return `--env: ${file} does not set DATABASE_URL.${found} Add or uncomment a DATABASE_URL=… line, or pass --url.`;
+  return `${file} does not set DATABASE_URL.${found} Add or uncomment a DATABASE_URL=… line, or pass --url.`;
 }
 
 type EnvVariables = Readonly<Record<string, string>>;
@@ -64,7 +93,7 @@ type EnvVariables = Readonly<Record<string, string>>;
  *
  * @throws {UsageError} If the file cannot be read.
  */
-export function readEnvFile(file: string): EnvVariables {
+function readEnvFile(file: string): EnvVariables {
   try {
     return parseEnvFile(readFileSync(file));
   } catch (error) {

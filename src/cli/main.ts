@@ -18,9 +18,9 @@ try {
   process.exitCode = 2;
 }
 
-// The app modules that `check` imports may leave timers or connections open, so exit explicitly
+// The app modules that a command imports may leave timers or connections open, so exit explicitly
 // once the output is flushed.
-if (process.argv[2] === "check")
+if (process.argv[2] === "check" || (process.argv[2] === "studio" && process.exitCode !== 0))
   process.stdout.write("", () =>
     process.stderr.write("", () => setImmediate(() => process.exit())),
   );

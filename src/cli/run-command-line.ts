@@ -30,7 +30,7 @@ type ExitCode = 0 | 1 | 2;
 export async function runCommandLine(argv: readonly string[]): Promise<ExitCode> {
   const [name, ...rest] = argv;
   if (name === undefined) return print(formatMainHelp(), 2);
-  if (["help", "--help", "-h"].includes(name)) return print(formatMainHelp(), 0);
+  if (["help", "--help", "-h"].includes(name)) return print(await formatHelp(rest[0]), 0);
   if (name === "--version") return print(version(), 0);
   const command = await findCommand(name).load();
   const { values, positionals } = parseCommandArgs(name, command, rest);
@@ -45,6 +45,11 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
       ? toSanitizedJson(data)
       : isolateRtlText(text(detectTerminal(process.stdout)));
   return print(rendered, isFailure ? 1 : 0);
+}
+
+async function formatHelp(name = "help"): Promise<string> {
+  if (name === "help" || name.startsWith("-")) return formatMainHelp();
+  return formatCommandHelp(name, await findCommand(name).load());
 }
 
 function version(): string {
@@ -85,10 +90,17 @@ async function executeCommand(
     if (!allowHiddenRows) await queue.assertJobsVisible();
     return queue;
   };
+  let result: CommandResult | undefined;
   try {
-    return await command.run({ args, options: values as CommandContext["options"], tables, open });
+    result = await command.run({
+      args,
+      options: values as CommandContext["options"],
+      tables,
+      open,
+    });
+    return result;
   } finally {
-    await Promise.all(opened.map((queue) => queue.close()));
+    if (result?.keepsRunning !== true) await Promise.all(opened.map((queue) => queue.close()));
   }
 }
 
@@ -99,7 +111,7 @@ function print(text: string, exitCode: ExitCode): ExitCode {
 
 /** Options that every command takes. */
 export const COMMON_OPTIONS = {
-  url: stringOption("url", "Connection URL, postgres://… (default: DATABASE_URL)"),
+  url: stringOption("url", "Connection URL, postgres://… (default: DATABASE_URL, then ./.env)"),
   // Not named --env-file, because Node 20 intercepts that option anywhere on the command line.
   env: stringOption("file", "Read DATABASE_URL from this file, such as .env"),
   schema: stringOption("name", "PostgreSQL schema of the queue tables (default: public)"),
@@ -168,6 +180,11 @@ export const COMMANDS: readonly CommandEntry[] = [
     name: "status",
     summary: "Show job counts, recent activity and workers",
     load: async () => (await import("./commands/status.js")).status,
+  },
+  {
+    name: "studio",
+    summary: "Serve the dashboard on this machine",
+    load: async () => (await import("./commands/studio.js")).studio,
   },
   {
     name: "doctor",

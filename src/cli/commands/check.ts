@@ -1,19 +1,14 @@
 /** The `check` command, which imports the app's modules and runs `checkJobs` on them. */
-import { existsSync } from "node:fs";
-import { createRequire } from "node:module";
-import { resolve } from "node:path";
-import process from "node:process";
-import { pathToFileURL } from "node:url";
-import { findUnservedQueues, isQueue } from "../../admin/check-jobs.js";
+import { findUnservedQueues } from "../../admin/check-jobs.js";
 import {
   type CheckedName,
   type CheckedWaits,
-  type CheckJobsOptions,
   checkJobs,
   type JobsCheck,
 } from "../../admin/index.js";
 import { defineCommand, stringOption, UsageError } from "../command.js";
-import { readEnvFile } from "../database-url.js";
+import { loadEnvFile, selectEnvFile } from "../database-url.js";
+import { loadApp } from "../load-app.js";
 import { formatTable, joinParagraphs, type Terminal, toPrintable, wrapText } from "../output.js";
 
 export const check = defineCommand({
@@ -31,7 +26,7 @@ never prints payload values.`,
   },
   examples: ["check src/queue.ts", "check dist/queue.js dist/handlers.js --json"],
   async run({ args, options, open }) {
-    const { schema, prefix, env } = options as Readonly<Record<string, string | undefined>>;
+    const { schema, prefix, url, env } = options as Readonly<Record<string, string | undefined>>;
     if (args.length === 0)
       throw new UsageError(
         "check requires the file that exports your queue. Example: drizzle-queue check src/queue.ts",
@@ -41,9 +36,7 @@ never prints payload values.`,
         "Omit --schema and --prefix: check reads them from your queue definition.",
       );
     const { db } = await open();
-    // As with `node --env-file`, existing environment variables take precedence.
-    if (env !== undefined)
-      for (const [name, value] of Object.entries(readEnvFile(env))) process.env[name] ??= value;
+    loadEnvFile(selectEnvFile(url, env));
     const queues = options.queue === undefined ? undefined : [options.queue];
     const served = options.served?.split(",").map((queue) => queue.trim());
     const result = await checkJobs({ ...(await loadApp(args)), db, queues, served });
@@ -133,63 +126,3 @@ const getCheckAdvice = (
     unserved.length > 0 &&
       `No job definition uses these queues, so their jobs would wait forever: ${unserved.join(", ")}. Add them to a worker's "queues" option, and pass them to --served.`,
   ].filter((remark) => remark !== false);
-
-type ModuleExports = Readonly<Record<string, unknown>>;
-
-/**
- * Imports files of the app, and finds its queue and its `handlers` among their exports.
- *
- * @throws {UsageError} When a file cannot be imported, or there is not exactly one queue.
- */
-async function loadApp(
-  files: readonly string[],
-): Promise<Pick<CheckJobsOptions, "queue" | "handlers">> {
-  const modules: ModuleExports[] = [];
-  for (const file of files) modules.push(await importModule(file));
-  const queues = new Set(modules.flatMap((exports) => Object.values(exports).filter(isQueue)));
-  const [queue] = queues;
-  if (queue === undefined || queues.size > 1)
-    throw new UsageError(
-      `Found ${queues.size} queues in ${files.join(", ")}. Specify a file that exports exactly one: export const queue = createQueue({ jobs })`,
-    );
-  const unusedAt = modules.findIndex(
-    (exports) => !hasHandlers(exports) && !Object.values(exports).includes(queue),
-  );
-  if (unusedAt !== -1)
-    throw new UsageError(`${files[unusedAt]} exports neither the queue nor a "handlers" object.`);
-  const handlers = modules.filter(hasHandlers).map((exports) => exports["handlers"]);
-  if (handlers.length === 0) return { queue };
-  return { queue, handlers: Object.assign(Object.create(null), ...handlers) };
-}
-
-const hasHandlers = ({ handlers }: ModuleExports): boolean => typeof handlers === "object";
-
-async function importModule(file: string): Promise<ModuleExports> {
-  const path = resolve(file);
-  if (!existsSync(path)) throw new UsageError(`File not found: ${path}.`);
-  try {
-    if (/\.[cm]?tsx?$/.test(path)) await loadTsx(path);
-    const exports: ModuleExports = await import(pathToFileURL(path).href);
-    // A CommonJS module's exports appear under `default`.
-    return { ...Object(exports["default"]), ...exports };
-  } catch (error) {
-    throw new UsageError(
-      `${file} could not be imported: ${String(error)}\nSpecify a file that Node can run, such as your build output. For TypeScript: npm install --save-dev tsx. To load environment variables: --env .env`,
-    );
-  }
-}
-
-/** Registers tsx, if the app has it, so that `import` supports TypeScript and path aliases. */
-async function loadTsx(resolveFrom: string): Promise<void> {
-  // Bun and Deno support TypeScript natively.
-  if ("bun" in process.versions || "deno" in process.versions) return;
-  let loader: string;
-  try {
-    loader = createRequire(resolveFrom).resolve("tsx");
-  } catch {
-    // tsx is not installed, which is fine on Node versions that run TypeScript natively. On older
-    // versions, importing the app's module fails later with its own error.
-    return;
-  }
-  await import(pathToFileURL(loader).href);
-}
