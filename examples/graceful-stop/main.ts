@@ -1,7 +1,7 @@
 /**
  * Graceful shutdown: running jobs get time to finish, and unstarted jobs stay queued.
  *
- * In production, call `worker.stop({ gracePeriod: { seconds: 30 } })` from `process.on("SIGTERM")`.
+ * In production, `runUntilSignal(worker)` calls `worker.stop` on SIGINT or SIGTERM.
  * Avoid `process.once`: with no listener left, a second signal would kill the process.
  */
 import { once } from "node:events";

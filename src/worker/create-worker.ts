@@ -27,7 +27,7 @@ import {
 } from "./options.js";
 import { assertBeforeCommitNotNeeded } from "./setup.js";
 import { assembleWorker, type RunningWorker } from "./start.js";
-import type { StopReport } from "./stop.js";
+import { RELEASE_RUNNING_JOBS, type StopReport } from "./stop.js";
 
 /** Claims and runs jobs between `start()` and `stop()`. */
 export interface Worker {
@@ -86,8 +86,7 @@ export interface Worker {
  * the option.
  * @example
  * const worker = createWorker({ queue, db, concurrency: 10, handlers });
- * process.on("SIGTERM", () => worker.stop({ gracePeriod: { seconds: 30 } }));
- * await worker.start();
+ * await runUntilSignal(worker);
  */
 export function createWorker<
   M extends JobMap,
@@ -169,6 +168,7 @@ export function createInternalWorker<
       run = undefined;
       stopping = undefined;
     });
+    if (stopOptions === RELEASE_RUNNING_JOBS) inContext(running.releaseRunningJobs);
     return stopping;
   };
 

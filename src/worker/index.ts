@@ -43,5 +43,6 @@ export type { Progress } from "../row/types.js";
 export { createWorker, type Worker } from "./create-worker.js";
 export type { WorkerHealth } from "./health.js";
 export type { StopOptions, WorkerOptions, WorkerSettings } from "./options.js";
+export { runUntilSignal } from "./run-until-signal.js";
 export { defineWorker, handlersFor, type WorkerSetup } from "./setup.js";
 export type { StopReport } from "./stop.js";

@@ -310,10 +310,10 @@ export interface StopOptions {
 const DEFAULT_GRACE_MS = 30_000;
 
 /** @throws {QueueError} `INVALID_OPTION` unless the grace period is between 0 and 24 days. */
-export function parseGracePeriod(argument: StopOptions | undefined): number {
+export function parseGracePeriod(argument: StopOptions = {}, caller: string = "stop()"): number {
   // If `stop` is a signal handler, its argument is the name of the signal.
-  const options = typeof argument === "object" ? argument : {};
-  assertKnownOptions("stop()", options, ["gracePeriod", "gracePeriodMs"]);
-  const graceMs = readTimeOption("stop(): ", options, "gracePeriod", [0, MAX_INT32, true]);
+  const options = typeof argument === "object" || caller !== "stop()" ? argument : {};
+  assertKnownOptions(caller, options, ["gracePeriod", "gracePeriodMs"]);
+  const graceMs = readTimeOption(`${caller}: `, options, "gracePeriod", [0, MAX_INT32, true]);
   return graceMs ?? DEFAULT_GRACE_MS;
 }

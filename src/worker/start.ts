@@ -1,5 +1,6 @@
 import { bindToContext } from "../base/async-context.js";
 import { monotonicMs } from "../base/time.js";
+import { withResolvers } from "../base/with-resolvers.js";
 import { isFatal } from "../db/dedicated-connections.js";
 import type { Executor } from "../db/executor.js";
 import { assertRowsVisible } from "../db/row-security.js";
@@ -58,6 +59,8 @@ export interface RunningWorker {
   readonly workload: WorkMonitor;
   start(): Promise<void>;
   stop(gracePeriodMs: number): Promise<StopReport>;
+  /** Cuts short a `stop` that is in progress. The process must exit afterwards. */
+  readonly releaseRunningJobs: () => void;
   healthSnapshot(): HealthSnapshot;
 }
 
@@ -135,6 +138,7 @@ export function assembleWorker(baseSetup: WorkerSetup): RunningWorker {
   const workload = createWorkMonitor(context, lifecycle, loops);
   tasks.add(createMaintenanceTask(context, features, FEATURE_SQL));
 
+  const forced = withResolvers<void>();
   let hasStarted = false;
   const status = (): HealthSnapshot["status"] => {
     if (isStopping(lifetime)) return "stopping";
@@ -144,6 +148,10 @@ export function assembleWorker(baseSetup: WorkerSetup): RunningWorker {
 
   return {
     workload,
+    releaseRunningJobs() {
+      lifecycle.releaseRunning();
+      forced.resolve();
+    },
     healthSnapshot() {
       const { lastClaimMs, ...pending } = loops.progress();
       return {
@@ -176,7 +184,7 @@ export function assembleWorker(baseSetup: WorkerSetup): RunningWorker {
     async stop(gracePeriodMs) {
       lifetime.graceEndsAtMs = monotonicMs() + gracePeriodMs;
       idleMode.stop();
-      const components = { lifecycle, loops, leaseKeeper, wakeUp };
+      const components = { lifecycle, loops, leaseKeeper, wakeUp, forced: forced.promise };
       const stopReport = await stopWorker(context, components, gracePeriodMs);
       emit?.({ type: "worker.stopped", workerId, ...stopReport });
       return stopReport;

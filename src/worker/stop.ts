@@ -1,9 +1,10 @@
-import { awaitAtMost, monotonicMs } from "../base/time.js";
+import { awaitAtMost, monotonicMs, sleep } from "../base/time.js";
 import type { WorkerContext } from "../engine/context.js";
 import type { JobLoops } from "../engine/job-loops.js";
 import type { AttemptLifecycle } from "../engine/lease/lifecycle.js";
 import type { LeaseRenewer } from "../engine/lease/renewal.js";
 import type { WakeUpListener } from "../engine/listen/wake-up.js";
+import type { StopOptions } from "./options.js";
 
 /** What happened to the worker's leased jobs during shutdown. */
 export interface StopReport {
@@ -23,7 +24,13 @@ interface ShutdownDeps {
   readonly loops: JobLoops;
   readonly leaseKeeper: LeaseRenewer;
   readonly wakeUp: WakeUpListener | undefined;
+  /** Resolves if the running jobs are released, so that their handlers need not be awaited. */
+  readonly forced: Promise<void>;
 }
+
+/** Makes `worker.stop`, which compares it by identity, release jobs whose handlers still run. */
+export const RELEASE_RUNNING_JOBS: StopOptions = { gracePeriod: { seconds: 1 } };
+const RELEASE_TIMEOUT_MS = 1_000;
 
 /** How long to wait for handlers to return after aborting them. */
 export const WAIT_AFTER_ABORT_MS = 1_000;
@@ -42,28 +49,31 @@ const DISCONNECT_TIMEOUT_MS = 400;
  */
 export async function stopWorker(
   { connections, tasks }: WorkerContext,
-  { lifecycle, loops, leaseKeeper, wakeUp }: ShutdownDeps,
+  { lifecycle, loops, leaseKeeper, wakeUp, forced }: ShutdownDeps,
   gracePeriodMs: number,
 ): Promise<StopReport> {
   const graceEndsAtMs = monotonicMs() + gracePeriodMs;
+  let isForced = false;
+  const releaseTimeout = forced.then(() => {
+    isForced = true;
+    return sleep(RELEASE_TIMEOUT_MS);
+  });
   connections.readOnlyMonitor.stop();
   tasks.stop();
   lifecycle.close();
-  await awaitAtMost(gracePeriodMs, lifecycle.idle());
+  await awaitAtMost(gracePeriodMs, Promise.race([lifecycle.idle(), forced]));
   if (lifecycle.running().length > 0) {
     lifecycle.abortAll();
-    await awaitAtMost(WAIT_AFTER_ABORT_MS, lifecycle.idle());
+    await awaitAtMost(WAIT_AFTER_ABORT_MS, Promise.race([lifecycle.idle(), forced]));
   }
   const stuck = lifecycle.running();
   const cleanedUp = stuck.map(lifecycle.abandonAtShutdown);
   const stillRunning = stuck.filter(({ hasRunEnded }) => !hasRunEnded);
-  // Deduplicate, since several attempts of the same job may be stuck.
-  const abandoned = [...new Set(stillRunning.map(({ job }) => job.id))];
   const remainingGraceMs = Math.max(0, graceEndsAtMs - monotonicMs());
   const settled = lifecycle.awaitOutputFlushes().then(loops.finish);
   await awaitAtMost(
     remainingGraceMs + FINAL_WRITE_TIMEOUT_MS,
-    Promise.all([settled, ...cleanedUp]),
+    Promise.race([Promise.all([settled, ...cleanedUp]), releaseTimeout]),
   );
   loops.end();
   leaseKeeper.stop();
@@ -72,5 +82,8 @@ export async function stopWorker(
   await awaitAtMost(FINAL_WRITE_TIMEOUT_MS, tasks.finish());
   const closed = connections.close(DISCONNECT_TIMEOUT_MS, wakeUp?.stop(DISCONNECT_TIMEOUT_MS));
   await awaitAtMost(DISCONNECT_TIMEOUT_MS * 1.25, closed);
+  const left = isForced ? stuck.filter(({ phase }) => phase !== "finished") : stillRunning;
+  // Deduplicate, since several attempts of the same job may be stuck.
+  const abandoned = [...new Set(left.map(({ job }) => job.id))];
   return { released: lifecycle.releasedCount(), abandoned };
 }

@@ -82,7 +82,7 @@ export function spawnWorkerProcess(
 const bundles = new Map<string, string>();
 
 /** Bundles a script with the library. A bundle starts in about 0.3 s, while tsx needs over 1 s. */
-function bundle(path: string): string {
+export function bundle(path: string): string {
   const cached = bundles.get(path);
   if (cached !== undefined) return cached;
   const outfile = join(buildFolder("processes"), `${basename(path, ".ts")}.mjs`);

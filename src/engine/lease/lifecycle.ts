@@ -447,6 +447,12 @@ export class AttemptLifecycle {
     for (const leased of this.running()) leased.abort("WORKER_STOPPING", "the worker is stopping.");
   }
 
+  /** Aborts all handlers, and ends their attempts as if they had thrown at once. */
+  releaseRunning(): void {
+    this.abortAll();
+    for (const leased of this.running()) this.#terminator.forceOutcome(leased);
+  }
+
   /** The number of unstarted jobs released since `close`. */
   readonly releasedCount = (): number => this.#idsReleasedAtShutdown.size;
 

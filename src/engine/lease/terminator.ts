@@ -49,7 +49,7 @@ export class AttemptTerminator {
   timeOut(leased: LeasedJob): void {
     const { timeoutMs } = leased.definition;
     leased.abort("ATTEMPT_TIMED_OUT", `it exceeded its timeout of ${timeoutMs} ms.`);
-    if (!this.#mustWaitForHandler(leased)) this.#forceOutcome(leased);
+    if (!this.#mustWaitForHandler(leased)) this.forceOutcome(leased);
   }
 
   cancel(leased: LeasedJob): void {
@@ -66,7 +66,7 @@ export class AttemptTerminator {
     void runRemainingCleanups(leased);
     if (mustDelayCancelJob(leased)) this.#stuckAfterCancel.add(leased);
     else if (leased.hasLostLease) this.#stuckWithLostLease.add(leased);
-    else this.#forceOutcome(leased);
+    else this.forceOutcome(leased);
   }
 
   /**
@@ -75,7 +75,7 @@ export class AttemptTerminator {
    * finished.
    */
   abandonAtShutdown(leased: LeasedJob): Promise<void> {
-    if (getPendingOutcome(leased) !== undefined) this.#forceOutcome(leased);
+    if (getPendingOutcome(leased) !== undefined) this.forceOutcome(leased);
     return runRemainingCleanups(leased);
   }
 
@@ -89,7 +89,7 @@ export class AttemptTerminator {
       if (!mustDelayCancelJob(leased) && this.#stuckAfterCancel.delete(leased))
         this.onHandlerStuck(leased);
     if (this.#stuckWithLostLease.size === 0 || !this.#deps.canWriteOutcomes()) return;
-    for (const leased of this.#stuckWithLostLease) this.#forceOutcome(leased);
+    for (const leased of this.#stuckWithLostLease) this.forceOutcome(leased);
     this.#stuckWithLostLease.clear();
   }
 
@@ -120,7 +120,7 @@ export class AttemptTerminator {
    * the two. A hung deferred function does not change the outcome. However, a job is not done until
    * the `around` hook returns, since it may still have to save the handler's work.
    */
-  #forceOutcome(leased: LeasedJob): void {
+  forceOutcome(leased: LeasedJob): void {
     const pending = getPendingOutcome(leased);
     const isFinal =
       pending !== undefined && !(leased.hooks?.isInAroundHook && pending.kind === "done");

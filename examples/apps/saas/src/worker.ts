@@ -1,13 +1,11 @@
-import { once } from "node:events";
 import { serve } from "@hono/node-server";
-import { createWorker } from "drizzle-queue/worker";
+import { createWorker, runUntilSignal } from "drizzle-queue/worker";
 import { Hono } from "hono";
 import { env } from "./env.js";
 import { handlers } from "./handlers.js";
 import { setup } from "./worker-setup.js";
 
 const worker = createWorker({ ...setup, handlers });
-await worker.start();
 
 const probes = new Hono()
   .get("/alive", (c) => c.json(worker.health(), worker.health().isAlive ? 200 : 503))
@@ -16,6 +14,5 @@ serve({ fetch: probes.fetch, port: env.PROBE_PORT }, ({ port }) =>
   console.log(`Probes on port ${port}`),
 );
 
-await Promise.race([once(process, "SIGTERM"), once(process, "SIGINT")]);
-await worker.stop({ gracePeriod: { seconds: 25 } }); // your platform must wait longer before it kills the process
-process.exit(); // a stuck handler would keep the process open
+await runUntilSignal(worker, { gracePeriod: { seconds: 25 } }); // your platform must wait longer before it kills the process
+process.exit(); // the probe server would keep the process open

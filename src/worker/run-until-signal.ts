@@ -1,0 +1,96 @@
+/**
+ * Ties a worker to the signals of its process.
+ *
+ * Invariant: a job is released while its handler runs only if the process is about to exit.
+ */
+import { invalidOption } from "../base/options.js";
+import { monotonicMs, unrefTimer } from "../base/time.js";
+import { withResolvers } from "../base/with-resolvers.js";
+import type { Worker } from "./create-worker.js";
+import { parseGracePeriod, type StopOptions } from "./options.js";
+import { RELEASE_RUNNING_JOBS } from "./stop.js";
+
+/** One Ctrl-C can arrive twice: from the terminal, and forwarded by npm or a file watcher. */
+const DUPLICATE_SIGNAL_MS = 250;
+const STATUS_POLL_MS = 250;
+/** How long the app's own cleanup may take if abandoned handlers keep the process alive. */
+const CLEANUP_MS = 1_000;
+
+const workers = new Set<Worker>();
+let hasAbandonedJobs = false;
+let exiting: Promise<never> | undefined;
+
+/**
+ * Starts a worker, and stops it gracefully on SIGINT or SIGTERM. Resolves once it has stopped, also
+ * if your code calls `worker.stop()`. For several workers, use `Promise.all`.
+ *
+ * A second signal releases the running jobs without using an attempt, and exits the process with
+ * code 130 or 143. With `DRIZZLE_QUEUE_DEV=1` in the environment, the first signal does that.
+ *
+ * If a handler outlasts the grace period and ignores its abort signal, its job is left to its lease.
+ * The process then exits with code 1, unless it ends within a second after this resolves.
+ *
+ * @throws {QueueError} `INVALID_OPTION`, or whatever `worker.start()` throws.
+ * @example
+ * await runUntilSignal(createWorker({ queue, db, handlers }), { gracePeriod: { seconds: 25 } });
+ * await db.$client.end();
+ */
+export async function runUntilSignal(worker: Worker, options?: StopOptions): Promise<void> {
+  if (typeof worker?.health !== "function")
+    throw invalidOption("runUntilSignal(): worker", "created by createWorker()", worker);
+  const gracePeriodMs = parseGracePeriod(options, "runUntilSignal()");
+  const stopRequested = withResolvers<void>();
+  let signalledAtMs: number | undefined;
+  const onSignal = (signal: NodeJS.Signals): void => {
+    const isSecond = monotonicMs() - (signalledAtMs ?? Infinity) > DUPLICATE_SIGNAL_MS;
+    // Even a short grace period is too long for `tsx watch`, which sends SIGKILL on the next save.
+    if (isSecond || process.env["DRIZZLE_QUEUE_DEV"] === "1") exiting ??= releaseAndExit(signal);
+    else if (signalledAtMs === undefined) announceWait(worker, gracePeriodMs);
+    signalledAtMs ??= monotonicMs();
+    stopRequested.resolve();
+  };
+  const removeListeners = (): unknown => process.off("SIGINT", onSignal).off("SIGTERM", onSignal);
+  process.on("SIGINT", onSignal).on("SIGTERM", onSignal);
+  workers.add(worker);
+  let poll: NodeJS.Timeout | undefined;
+  try {
+    await Promise.race([worker.start(), stopRequested.promise]);
+    poll = setInterval(() => {
+      if (["stopping", "stopped"].includes(worker.health().status)) stopRequested.resolve();
+    }, STATUS_POLL_MS);
+    await stopRequested.promise;
+    const { abandoned } = await worker.stop(options);
+    await exiting;
+    warnOfAbandoned(abandoned);
+    hasAbandonedJobs ||= signalledAtMs !== undefined && abandoned.length > 0;
+  } finally {
+    clearInterval(poll);
+    workers.delete(worker);
+    // An idle worker can stop before the duplicate arrives, which would kill the app's cleanup.
+    if (signalledAtMs === undefined) removeListeners();
+    else unrefTimer(setTimeout(removeListeners, DUPLICATE_SIGNAL_MS));
+  }
+  if (hasAbandonedJobs && workers.size === 0)
+    unrefTimer(setTimeout(() => process.exit(1), CLEANUP_MS));
+}
+
+async function releaseAndExit(signal: NodeJS.Signals): Promise<never> {
+  await Promise.allSettled(
+    [...workers].map(async (worker) => {
+      if (worker.health().runningHandlers > 0) console.warn("Releasing running jobs.");
+      warnOfAbandoned((await worker.stop(RELEASE_RUNNING_JOBS)).abandoned);
+    }),
+  );
+  process.exit(signal === "SIGINT" ? 130 : 143);
+}
+
+function announceWait(worker: Worker, gracePeriodMs: number): void {
+  const count = worker.health().runningHandlers;
+  const [jobs, them] = count === 1 ? ["job", "it"] : ["jobs", "them"];
+  const wait = `Waiting up to ${gracePeriodMs / 1_000} s for ${count} running ${jobs}. Press Ctrl-C again to release ${them} and exit.`;
+  console.warn(`Stopping the worker. ${count === 0 ? "No jobs are running." : wait}`);
+}
+
+function warnOfAbandoned(ids: readonly number[]): void {
+  if (ids.length > 0) console.warn(`Abandoned until their leases expire: jobs ${ids.join(", ")}.`);
+}

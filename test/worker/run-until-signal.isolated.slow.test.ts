@@ -1,0 +1,162 @@
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { appendFileSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import process from "node:process";
+import { fileURLToPath } from "node:url";
+import { createQueue, defineJob } from "drizzle-queue";
+import { createWorker, runUntilSignal, type Worker } from "drizzle-queue/worker";
+import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
+import { z } from "zod";
+import { afterTest } from "../support/current-test.js";
+import { type Fixture, openFixture } from "../support/fixture.js";
+import { createTcpProxy } from "../support/tcp-proxy.js";
+import { waitUntil } from "../support/wait-until.js";
+import { bundle, spawnWorkerProcess, type WorkerProcess } from "../support/worker-process.js";
+
+const SCRIPT = fileURLToPath(new URL("./signal-process.ts", import.meta.url));
+const RELEASED = { status: "queued", attempts: 0 };
+const payload = z.object({ waitsIn: z.string() });
+const queue = createQueue({ jobs: { slow: defineJob({ payload, maxAttempts: 1 }) } });
+
+let fixture: Fixture;
+beforeAll(async () => {
+  fixture = await openFixture();
+});
+afterEach(() => {
+  vi.restoreAllMocks();
+  return fixture.clear();
+});
+afterAll(() => fixture.close());
+
+const enqueue = (waitsIn: string): Promise<unknown> =>
+  fixture.db.transaction((tx) => queue.enqueue(tx, "slow", { waitsIn }));
+const jobs = (): Promise<unknown[]> => fixture.rows("select status, attempts from queue_jobs");
+const idleWorker = (): Worker => createWorker({ queue, db: fixture.db, handlers: { slow() {} } });
+const listeners = (): unknown[] => [process.listeners("SIGINT"), process.listeners("SIGTERM")];
+
+async function runJobs(waits: string[], args = ["600"], url = fixture.url): Promise<WorkerProcess> {
+  for (const waitsIn of waits) await enqueue(waitsIn);
+  const child = spawnWorkerProcess(SCRIPT, { args, env: { DATABASE_URL: url } });
+  for (const _ of waits) await child.waitFor("running");
+  return child;
+}
+
+/** Repeats the signal until it no longer counts as a duplicate of the first. */
+const signalAgain = (child: WorkerProcess, signal: NodeJS.Signals): Promise<unknown> =>
+  waitUntil("the jobs are being released", () => {
+    if (child.stderr().includes("Releasing")) return true;
+    child.kill(signal);
+    return false;
+  });
+
+test("the first signal says what the worker waits for, and lets its jobs finish", async () => {
+  const child = await runJobs(["handler", "commit"]);
+  child.kill("SIGTERM");
+  await waitUntil("the worker is stopping", () => child.stderr().includes("Stopping"));
+  child.kill("SIGUSR2");
+  expect(await child.exit).toEqual({ code: 0, signal: null });
+  expect(child.stderr()).toBe(
+    "Stopping the worker. Waiting up to 600 s for 2 running jobs. Press Ctrl-C again to release them and exit.\n",
+  );
+  expect(await jobs()).toMatchObject([{ status: "done" }, { status: "done" }]);
+});
+
+test("a second signal releases the jobs of all workers, runs deferred functions and exits", async () => {
+  const child = await runJobs(["handler", "commit", "step", "step.commit"], ["600", "600"]);
+  await signalAgain(child, "SIGINT");
+  expect(await child.exit).toEqual({ code: 130, signal: null });
+  expect(await jobs()).toEqual(Array(4).fill(RELEASED));
+  expect(child.messages.slice(4)).toEqual(Array(4).fill({ type: "deferred" }));
+  expect(child.stderr()).not.toContain("Abandoned");
+});
+
+test("a second signal exits if the database is unreachable, and names the jobs left", async () => {
+  const proxy = await createTcpProxy(fixture.url);
+  afterTest(() => proxy.close());
+  const child = await runJobs(["handler"], ["600"], proxy.url);
+  proxy.stall();
+  await signalAgain(child, "SIGTERM");
+  expect(await child.exit).toEqual({ code: 143, signal: null });
+  expect(child.stderr()).toMatch(/Abandoned until their leases expire: jobs \d+\./);
+});
+
+test("an abandoned handler does not keep the process alive", async () => {
+  const child = await runJobs(["commit"], ["0"]);
+  child.kill("SIGTERM");
+  await child.waitFor("resolved");
+  expect(await child.exit).toEqual({ code: 1, signal: null });
+  expect(child.stderr()).toContain("Abandoned");
+});
+
+test("a signal stops a worker that is still connecting", async () => {
+  const proxy = await createTcpProxy(fixture.url);
+  afterTest(() => proxy.close());
+  proxy.stall();
+  const child = await runJobs([], ["600"], proxy.url);
+  await waitUntil("the worker connects", () => proxy.connections.length > 0);
+  child.kill("SIGINT");
+  expect(await child.exit).toEqual({ code: 0, signal: null });
+});
+
+test("a forwarded copy of the first signal is ignored, and the listeners are removed", async () => {
+  const before = listeners();
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  const running = runUntilSignal(idleWorker());
+  const onSignal = process.listeners("SIGINT").at(-1);
+  onSignal?.("SIGINT");
+  onSignal?.("SIGINT");
+  await running;
+  expect(warn.mock.calls).toEqual([["Stopping the worker. No jobs are running."]]);
+  await expect.poll(listeners).toEqual(before);
+});
+
+test("resolves if the app stops the worker", async () => {
+  const before = listeners();
+  const worker = idleWorker();
+  const running = runUntilSignal(worker);
+  await waitUntil("the worker is ready", () => worker.health().isReady);
+  await worker.stop();
+  await running;
+  expect(listeners()).toEqual(before);
+});
+
+test("rejects bad arguments and a failed start, leaving no listeners", async () => {
+  const before = listeners();
+  const worker = { ...idleWorker(), start: () => Promise.reject(new Error("no tables")) };
+  await expect(runUntilSignal(undefined as never)).rejects.toThrow("created by createWorker()");
+  for (const options of [30, null, { grace: 1 }, { gracePeriod: 30 }])
+    await expect(runUntilSignal(worker, options as never)).rejects.toThrow("runUntilSignal()");
+  await expect(runUntilSignal(worker)).rejects.toThrow("no tables");
+  expect(listeners()).toEqual(before);
+});
+
+test.each([
+  ["tsx watch", [join(process.cwd(), "node_modules/tsx/dist/cli.mjs"), "watch"]],
+  ["node --watch", ["--watch"]],
+])("under %s, saves and Ctrl-C cost a running job no attempt", async (_, args) => {
+  const cwd = mkdtempSync(join(tmpdir(), "watched-worker-"));
+  const file = join(cwd, "worker.mjs");
+  copyFileSync(bundle(SCRIPT), file);
+  await enqueue("handler");
+  const env = { ...process.env, DATABASE_URL: fixture.url, DRIZZLE_QUEUE_DEV: "1" };
+  const watcher = spawn(process.execPath, [...args, file, "600"], { cwd, env, detached: true });
+  const closed = once(watcher, "close");
+  const signalGroup = (signal: string): unknown => process.kill(-Number(watcher.pid), signal);
+  afterTest(() => {
+    if (watcher.stdout.readable) signalGroup("SIGKILL");
+    rmSync(cwd, { recursive: true });
+  });
+  let output = "";
+  watcher.stdout.on("data", (chunk: Buffer) => {
+    output += chunk.toString();
+  });
+  for (const run of [1, 2, 3]) {
+    if (run > 1) appendFileSync(file, "\n");
+    await waitUntil(`run ${run} starts`, () => output.split('"attempt":1').length > run);
+  }
+  signalGroup("SIGINT");
+  await closed;
+  expect(await jobs()).toEqual([RELEASED]);
+});
