@@ -9,6 +9,7 @@ export type {
 } from "./base/events.js";
 export type {
   EnqueuedJob,
+  HandlerLogLine,
   Instrumentation,
   Listeners,
   QueueWork,

@@ -75,6 +75,17 @@ export interface EnqueuedJob {
   readonly created: boolean;
 }
 
+/** A line of a handler's `log`, truncated and redacted as in the job's stored log. */
+export interface HandlerLogLine extends EventAttempt {
+  readonly level: "debug" | "info" | "warn" | "error";
+  readonly message: string;
+  readonly fields?: Readonly<Record<string, unknown>>;
+  /** The message, stack and causes of a logged error. */
+  readonly error?: string;
+  /** The step that logged the line. */
+  readonly step?: string;
+}
+
 /** Listens to what happens in a queue. Logging, metrics and tracing are listeners. */
 export interface Instrumentation {
   /**
@@ -87,6 +98,11 @@ export interface Instrumentation {
    * context of your span. Errors are handled as for `event`.
    */
   around?(work: QueueWork): void | Promise<void>;
+  /**
+   * Receives each line of a handler's `log`, except those that a replay repeats. Unlike events,
+   * lines may contain the app's data. Errors are handled as for `event`.
+   */
+  handlerLog?(line: HandlerLogLine): void;
 }
 
 /** One or more listeners. Every listener receives all events. */
@@ -95,6 +111,12 @@ export type Listeners = Instrumentation | readonly Instrumentation[];
 /** Combines listeners into one emit function that never throws. */
 export const createEmitter = (listeners: Listeners | undefined): Emit =>
   createSafeDispatcher(listeners, "event");
+
+export type EmitLog = ((line: HandlerLogLine) => void) | undefined;
+
+/** Combines the listeners' `handlerLog` methods into one function that never throws. */
+export const createLogEmitter = (listeners: Listeners | undefined): EmitLog =>
+  createSafeDispatcher(listeners, "handlerLog");
 
 export type AroundHook = ((work: QueueWork) => void) | undefined;
 

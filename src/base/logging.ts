@@ -1,6 +1,7 @@
 /** Listeners that write events to the app's logger or to the console. */
 import type { QueueEvent } from "./events.js";
 import type { Instrumentation } from "./instrumentation.js";
+import { formatEvent, formatLogLine, printAs } from "./log-format.js";
 import { checkFunction } from "./options.js";
 import { monotonicMs } from "./time.js";
 
@@ -78,8 +79,15 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
   "worker.awake": "info",
 };
 
+/** Events that recur on an idle worker. The console treats them as debug events. */
+const IDLE_EVENTS = /\.pruned$|^worker\.(resting|awake)$/;
+
 /**
- * Writes every event to a logger such as `console` or pino.
+ * Writes events, and the lines of each handler's `log`, to a logger such as `console` or pino.
+ *
+ * The console prints one line for each, followed by any stack trace. It omits debug, pruning and
+ * idle-mode events: pass `{ ...console, debug: console.log }` to see them. Other loggers receive
+ * every event with its fields.
  *
  * @throws {QueueError} `INVALID_OPTION` when the logger lacks `debug`, `info`, `warn` or `error`.
  * @example
@@ -87,13 +95,27 @@ const LOG_LEVELS: Readonly<Record<QueueEvent["type"], EventLogLevel>> = {
  */
 export function logEvents(logger: ConsoleLogger | PinoLogger): Instrumentation {
   const candidate = logger as Partial<ConsoleLogger> | null | undefined;
-  for (const level of ["debug", "info", "warn", "error"] as const)
+  const levels = ["debug", "info", "warn", "error"] as const;
+  for (const level of levels)
     checkFunction(`logEvents(): ${level} of the logger`, candidate?.[level]);
+  const isConsole = Object.prototype.toString.call(logger) === "[object console]";
+  // oxlint-disable-next-line no-console -- A copy of the console may replace some of its methods.
+  const textLevels = levels.filter((level) => isConsole || logger[level] === console[level]);
   return {
     event({ type, ...fields }) {
-      const level = LOG_LEVELS[type];
+      const isHidden = textLevels.includes("info") && IDLE_EVENTS.test(type);
+      const level = isHidden ? "debug" : LOG_LEVELS[type];
       if ("bindings" in logger) logger[level]({ event: type, ...fields }, type);
-      else logger[level](type, fields);
+      else if (!textLevels.includes(level)) logger[level](type, fields);
+      else if (level !== "debug") logger[level](type, printAs(fields, formatEvent(fields)));
+    },
+    handlerLog(line) {
+      const { level, message, fields, ...source } = line;
+      // The handler's fields stay at the top level, where the logger's redaction rules apply.
+      const all = { ...fields, ...source };
+      if ("bindings" in logger) logger[level]({ ...all, event: "job.log" }, message);
+      else if (!textLevels.includes(level)) logger[level]("job.log", { ...all, message });
+      else logger[level]("job.log", printAs({ ...all, message }, formatLogLine(line)));
     },
   };
 }
@@ -133,7 +155,7 @@ export function createConsoleWarnings(): Instrumentation {
       }
       written.add(problem);
       const { type, ...fields } = event;
-      writeToConsole(level, type, fields);
+      writeToConsole(level, type, printAs(fields, formatEvent(fields)));
     },
   };
 }

@@ -89,7 +89,7 @@ export type LogLevel = "debug" | "info" | "warn" | "error";
 /**
  * A per-job log, shown on the job's page in the dashboard. Lines from attempts that errored are
  * kept, and a replay does not duplicate lines. Logging never throws. Pass the message and fields in
- * either order, or an error in place of the fields.
+ * either order, or an error in place of the fields. `logEvents` also writes each line to its logger.
  *
  * The message and the fields are each truncated to 4,000 characters. When the log reaches 1 MiB, a
  * final line notes that the rest was dropped.

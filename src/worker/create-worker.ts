@@ -1,7 +1,12 @@
 import { createHash, randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { captureContext } from "../base/async-context.js";
-import { createAroundHook, createEmitter, runTraced } from "../base/instrumentation.js";
+import {
+  createAroundHook,
+  createEmitter,
+  createLogEmitter,
+  runTraced,
+} from "../base/instrumentation.js";
 import { assertKnownOptions, invalidOption } from "../base/options.js";
 import { getClient } from "../db/destination.js";
 import { detectDriver } from "../db/drivers/detect-driver.js";
@@ -197,6 +202,7 @@ export function createInternalWorker<
       isSingleVersion: purpose === "test",
       drainEndsAtMs,
       emit,
+      emitLog: createLogEmitter(instrumentation),
       aroundHook,
       inContext: (call) => inContext(call),
       emitsPerJobEvents: customListeners !== undefined,

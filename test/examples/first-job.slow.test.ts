@@ -53,7 +53,7 @@ test("the tutorial in docs/getting-started.md works exactly as written", async (
   expect(await letters()).toEqual([{ body: "So good to have you!" }]);
   worker.kill("SIGTERM");
   const output = await ended;
-  for (const event of ["job.claimed", "job.started", "job.done", "worker.stopped"]) {
+  for (const event of ["worker.started", "job.done", "worker.stopped"]) {
     expect(output).toContain(event);
   }
 });

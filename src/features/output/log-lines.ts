@@ -1,4 +1,5 @@
 /** Buffers a handler's log lines. Omits lines that a resumed handler logs a second time. */
+import { formatError } from "../../base/log-format.js";
 import { isObject } from "../../base/options.js";
 import { withoutQueryParameters } from "../../base/query-parameters.js";
 import {
@@ -24,6 +25,13 @@ const LOG_FULL_MESSAGE = "The log has reached its limit of 1 MiB. Further lines 
  */
 const getDedupeKey = ({ level, message }: LogLine): string => `${level} ${message}`;
 
+/** Returns whether the line is an expected repeat, and if so decrements its count. */
+function consumeRepeat(repeats: Map<string, number>, line: LogLine): boolean {
+  const expected = line.step === undefined ? repeats.get(getDedupeKey(line)) : 0;
+  if (expected) repeats.set(getDedupeKey(line), expected - 1);
+  return Boolean(expected);
+}
+
 export class LogBuffer {
   #pendingLines: LogLine[] = [];
   #totalBytes = 0;
@@ -34,6 +42,13 @@ export class LogBuffer {
   readonly #repeatsToSkip = new Map<string, number>();
   /** Lines logged outside steps since a step last completed or the job was last suspended. */
   #linesSinceCheckpoint = 0;
+  readonly #emit: ((line: LogLine) => void) | undefined;
+  #pausedLines: LogLine[] | undefined;
+
+  /** @param emit Receives each line that is not a repeat, even if the stored log is full. */
+  constructor(emit: ((line: LogLine) => void) | undefined) {
+    this.#emit = emit;
+  }
 
   get hasUnsavedLines(): boolean {
     return this.#pendingLines.length > 0;
@@ -44,8 +59,25 @@ export class LogBuffer {
   }
 
   add(metadata: Pick<LogLine, "level" | "attempt" | "step">, args: readonly unknown[]): void {
-    if (!this.#isFull)
-      this.#append({ at: new Date().toISOString(), ...metadata, ...parseLogArguments(args) });
+    if (this.#isFull && !this.#emit) return;
+    const line = { at: new Date().toISOString(), ...metadata, ...parseLogArguments(args) };
+    if (consumeRepeat(this.#repeatsToSkip, line)) return;
+    this.#append(line);
+    if (this.#pausedLines) this.#pausedLines.push(line);
+    else this.#emit?.(line);
+  }
+
+  /** Delays emitting, because repeats cannot be recognized until the earlier runs are loaded. */
+  pauseEmitting(): void {
+    if (this.#emit) this.#pausedLines = [];
+  }
+
+  resumeEmitting(): void {
+    const lines = this.#pausedLines;
+    if (!lines) return;
+    this.#pausedLines = undefined;
+    const repeats = new Map(this.#repeatsToSkip);
+    for (const line of lines) if (!consumeRepeat(repeats, line)) this.#emit?.(line);
   }
 
   /**
@@ -76,7 +108,9 @@ export class LogBuffer {
       for (const key of passed ? linesOutsideSteps.splice(-passed).map(getDedupeKey) : [])
         this.#repeatsToSkip.set(key, (this.#repeatsToSkip.get(key) ?? 0) + 1);
     }
-    for (const line of bufferedLines) this.#append(line);
+    this.resumeEmitting();
+    for (const line of bufferedLines.filter((each) => !consumeRepeat(this.#repeatsToSkip, each)))
+      this.#append(line);
   }
 
   /** Empties the buffer and returns its lines as JSON, or null if there are none. */
@@ -85,8 +119,6 @@ export class LogBuffer {
   }
 
   #append(line: LogLine): void {
-    const expected = line.step === undefined ? this.#repeatsToSkip.get(getDedupeKey(line)) : 0;
-    if (expected) return void this.#repeatsToSkip.set(getDedupeKey(line), expected - 1);
     if (this.#isFull) return;
     this.#pendingLines.push(line);
     this.#totalBytes += lineBytes(line);
@@ -129,12 +161,6 @@ function extractError(input: unknown): { readonly error?: EventError; readonly f
   if (at === -1) return { fields: input };
   const error = eventErrorWithStack(entries.splice(at, 1)[0]?.[1]);
   return { error, ...(entries.length > 0 && { fields: Object.fromEntries(entries) }) };
-}
-
-function formatError({ name, message, stack, cause, errors = [] }: EventError): string {
-  const nested = cause ? [cause, ...errors] : errors;
-  const causes = nested.map((error) => `Caused by ${formatError(error)}`);
-  return [`${name}: ${message}`, ...(stack ? [stack] : []), ...causes].join("\n");
 }
 
 /**

@@ -4,12 +4,13 @@
  * Invariant: rows are stored in order, and no step result, commit or successful outcome is stored
  * without the chunks written before it.
  */
+import type { EmitLog } from "../../base/instrumentation.js";
 import { createMutex } from "../../base/mutex.js";
 import type { Executor } from "../../db/executor.js";
 import type { LogLevel } from "../../define/output.js";
 import { validateValue } from "../../define/schema.js";
 import { classifyError, type Outcome } from "../../engine/attempt/outcome.js";
-import { attemptError, type LeasedJob } from "../../engine/lease/leased-job.js";
+import { attemptError, attemptEventFields, type LeasedJob } from "../../engine/lease/leased-job.js";
 import type { RunOutput, StepExecution } from "../../engine/lease/run-output.js";
 import { QueueError, usageError } from "../../errors.js";
 import type { Attempt } from "../../row/fence.js";
@@ -27,6 +28,7 @@ export interface OutputWriterDeps {
    * queue has no tenants.
    */
   readonly getTenant?: (leased: LeasedJob) => string | null | undefined;
+  readonly emitLog?: EmitLog;
   load(attempt: Attempt): Promise<OutputHistory>;
   write(flush: OutputBatch): Promise<FlushResult>;
   writeInTransaction(executor: Executor, flush: OutputBatch): Promise<unknown>;
@@ -59,7 +61,7 @@ export class JobOutputWriter implements RunOutput {
    * called.
    */
   #chunks = new ChunkList(EMPTY_OUTPUT_HISTORY);
-  readonly #lines = new LogBuffer();
+  readonly #lines: LogBuffer;
   readonly #pipedStreams = new Set<PipedStream>();
   readonly #mutex = createMutex();
   /** Rows whose write has not been acknowledged yet. */
@@ -75,7 +77,16 @@ export class JobOutputWriter implements RunOutput {
   constructor(leased: LeasedJob, deps: OutputWriterDeps) {
     this.#leasedJob = leased;
     this.#deps = deps;
-    if (leased.job.leaseVersion > 1) void this.#runExclusive(() => this.#loadOutputHistory());
+    const { emitLog } = deps;
+    this.#lines = new LogBuffer(
+      emitLog && (({ at: _at, ...line }) => emitLog({ ...attemptEventFields(leased), ...line })),
+    );
+    if (leased.job.leaseVersion <= 1) return;
+    this.#lines.pauseEmitting();
+    // If loading fails, emit the lines anyway, although some may be repeats.
+    void this.#runExclusive(() => this.#loadOutputHistory()).then(() =>
+      this.#lines.resumeEmitting(),
+    );
   }
 
   write(chunk: unknown): void {
@@ -95,10 +106,9 @@ export class JobOutputWriter implements RunOutput {
    */
   log(level: LogLevel, args: readonly unknown[]): void {
     const { phase, hasLostLease, job } = this.#leasedJob;
-    if (phase === "finished" && hasLostLease) return;
     const step = currentStepTry(this.#leasedJob)?.name;
     this.#lines.add({ level, attempt: job.attempts, ...(step && { step }) }, args);
-    this.#flushSoon();
+    if (phase !== "finished" || !hasLostLease) this.#flushSoon();
   }
 
   async flush(): Promise<void> {

@@ -75,6 +75,7 @@ export function createOutputFeature(
     ({ rows }) => rows.reduce((sum, row) => sum + `${row.chunks}`.length + `${row.log}`.length, 0),
   );
   const writers = createOutputWriters({
+    emitLog: context.emitLog,
     getTenant({ job, definition }) {
       if (!jobContext?.tenant) return undefined;
       if (definition.sharedKeys) return null;
