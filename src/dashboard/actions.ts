@@ -72,6 +72,11 @@ const JOB_ACTIONS: ReadonlyMap<string, JobAction> = new Map<string, JobAction>([
   ["run-now", async (admin, db, ids) => toResultCodes(await admin.runNowMany(db, ids))],
 ]);
 
+export function notEnabledPage(action: string): Page {
+  const text = `To enable this action, add "${action}" to the allow option of createDashboard().`;
+  return messagePage(403, "Action not allowed", text);
+}
+
 /** Reschedules or deletes a single job, if the app has enabled that action. */
 async function performOptInAction(
   request: PageRequest,
@@ -79,10 +84,7 @@ async function performOptInAction(
   action: string,
 ): Promise<string | Page> {
   const { admin, db, allow } = request;
-  if (!allow.has(action)) {
-    const text = `To enable this action, add "${action}" to the allow option of createDashboard().`;
-    return messagePage(403, "Action not allowed", text);
-  }
+  if (!allow.has(action)) return notEnabledPage(action);
   const id = Number(form.get("job"));
   if (action === "delete") {
     if (form.has("confirmed")) return encodeResults([await admin.deleteJob(db, id)]);

@@ -16,7 +16,7 @@ import type { JobContext } from "../define/job-context.js";
 import { isQueueError, usageError } from "../errors.js";
 import { handleRequest, respond } from "./handle-request.js";
 import { layout } from "./layout.js";
-import { createPaths, OPT_IN_ACTIONS } from "./request.js";
+import { type AppQueue, createPaths, type DashboardDeps, OPT_IN_ACTIONS } from "./request.js";
 import { messagePage } from "./widgets.js";
 
 /**
@@ -61,8 +61,12 @@ export interface DashboardOptions {
    */
   readonly authorize: (request: Request) => DashboardAccess | Promise<DashboardAccess>;
   /**
-   * Additional actions to enable on a job's page: rescheduling a job that has not started, and
-   * permanently deleting a finished one. Read-only users can use neither.
+   * Additional actions to enable. Read-only users can use none of them.
+   *
+   * - `enqueue`: enqueue any defined job, with any valid payload and context.
+   * - `send`: send a message that a job waits for. `db` must support transactions.
+   * - `reschedule`: change the due time of a job that has not started.
+   * - `delete`: permanently delete a finished job.
    * @default []
    */
   readonly allow?: readonly ("enqueue" | "send" | "reschedule" | "delete")[] | undefined;
@@ -132,6 +136,7 @@ export function createDashboard(options: DashboardOptions): Dashboard {
   const loadTenants = (ids: readonly number[]) => getJobTenants(db, queue, ids);
   const { tables } = queue;
   const deps = { admin, db, tables, getPaths, showPayloads, allow, app, loadTenants, defined };
+  const formDeps = createFormDeps(options, allow);
   const emit = createEmitter(queue.instrumentation);
   const onError = (error: unknown): void => {
     // Invalid input is not a database error, so it is not reported.
@@ -146,8 +151,22 @@ export function createDashboard(options: DashboardOptions): Dashboard {
     if (access !== true && access !== "read-only") return respond(403, layout(ACCESS_DENIED_PAGE));
     if (!ALLOWED_METHODS.includes(request.method))
       return new Response(null, { status: 405, headers: { allow: ALLOWED_METHODS.join(", ") } });
-    return handleRequest(request, deps, access === true, onError);
+    return handleRequest(request, { ...deps, ...formDeps }, access === true, onError);
   };
+}
+
+/** The `queue` option also accepts a plain object, whose jobs may have no schemas. */
+function createFormDeps(
+  { queue, db }: DashboardOptions,
+  allow: ReadonlySet<string>,
+): Pick<DashboardDeps, "appQueue" | "definitions"> {
+  const appQueue = queue as unknown as AppQueue;
+  const jobs = Object.entries(appQueue.jobs).filter(([, job]) => job.payload !== undefined);
+  if (allow.has("enqueue") && jobs.length > 0)
+    checkFunction("createDashboard(): queue.enqueueNow", Reflect.get(queue, "enqueueNow"));
+  if (allow.has("send") && Object.keys(appQueue.messages ?? {}).length > 0)
+    checkFunction("createDashboard(): db.transaction", Reflect.get(db, "transaction"));
+  return { appQueue, definitions: new Map(jobs.sort(([a], [b]) => (a < b ? -1 : 1))) };
 }
 
 function parseAllow(allow: readonly string[] = []): ReadonlySet<string> {

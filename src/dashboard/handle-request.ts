@@ -2,8 +2,12 @@
 import { userFacingMessage } from "../admin-shared/format.js";
 import { eventError } from "../base/sanitize-error.js";
 import { isQueueError, usageError } from "../errors.js";
-import { performAction } from "./actions.js";
+import { notEnabledPage, performAction } from "./actions.js";
 import { activityPage } from "./activity-page.js";
+import { definitionsPage } from "./definitions-page.js";
+import { enqueueForm } from "./forms/enqueue-form.js";
+import { maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
+import { sendForm } from "./forms/send-form.js";
 import { type Markup, markupToString } from "./html.js";
 import { jobPage } from "./job-page.js";
 import { jobsPage } from "./jobs-page.js";
@@ -12,9 +16,11 @@ import { REFRESH_SCRIPT } from "./live-script.js";
 import { overviewPage } from "./overview-page.js";
 import {
   type DashboardDeps,
+  type FormName,
   type Page,
   type PageRequest,
   type Paths,
+  parseJobId,
   parseStatus,
   type Route,
 } from "./request.js";
@@ -40,7 +46,13 @@ export async function handleRequest(
   const paths = deps.getPaths(url);
   const { route } = paths;
   const currentLink = route && getActiveNavLink(paths, route, query);
-  const navigation = { paths, currentLink, mayAct, app: deps.app };
+  const navigation = {
+    paths,
+    currentLink,
+    mayAct,
+    app: deps.app,
+    hasDefinitions: deps.definitions.size > 0,
+  };
   const send = (page: Page): Promise<Response> =>
     respond(page.status, layout(page, { ...navigation, encodedResults: query.get("told") }));
   if (route === undefined) {
@@ -51,20 +63,49 @@ export async function handleRequest(
   const page = { ...deps, paths, query, mayAct, now: new Date() };
   let form = new URLSearchParams();
   try {
+    const denied = checkAccess(request, page, route);
+    if (denied !== undefined) return await send(denied);
     if (request.method !== "POST") return await send(await renderRoute(page, route));
-    if (!mayAct) return await send(READ_ONLY_ERROR_PAGE);
-    if (!isFromSameOrigin(request)) return await send(CSRF_ERROR_PAGE);
+    if (isFormName(route.page)) {
+      const jsonForm = FORMS[route.page](page);
+      const texts = await readForm(request, maxJsonFormBytes(deps.appQueue.maxPayloadBytes));
+      const outcome = await submitForm(jsonForm, texts, (error) => {
+        onError(error);
+        return describeError(
+          error,
+          "The database request, or a function in the job's definition, failed.",
+        );
+      });
+      return typeof outcome === "string" ? redirect(outcome) : await send(outcome);
+    }
     query.delete("told");
-    form = await readForm(request);
+    form = await readForm(request, MAX_FORM_BYTES);
     const result = await performAction(page, form, route);
     if (typeof result !== "string") return await send(result);
     query.set("told", result);
-    const headers = { location: `?${query.toString()}`, "cache-control": "no-store" };
-    return new Response(null, { status: 303, headers });
+    return redirect(`?${query.toString()}`);
   } catch (error) {
     onError(error);
     return send(withRescheduleForm(errorPage(error), page, form));
   }
+}
+
+const redirect = (location: string): Response =>
+  new Response(null, { status: 303, headers: { location, "cache-control": "no-store" } });
+
+const FORMS = { enqueue: enqueueForm, send: sendForm } as const;
+const isFormName = (page: string): page is FormName => Object.hasOwn(FORMS, page);
+
+/** Returns an error page if the user may not open this form, or submit this request. */
+function checkAccess(
+  request: Request,
+  { mayAct, allow }: PageRequest,
+  { page }: Route,
+): Page | undefined {
+  const isPost = request.method === "POST";
+  if (!mayAct && (isPost || isFormName(page))) return READ_ONLY_ERROR_PAGE;
+  if (isPost && !isFromSameOrigin(request)) return CSRF_ERROR_PAGE;
+  return isFormName(page) && !allow.has(page) ? notEnabledPage(page) : undefined;
 }
 
 const READ_ONLY_ERROR_PAGE = messagePage(403, "Action not allowed", "You have read-only access.");
@@ -75,14 +116,19 @@ const CSRF_ERROR_PAGE = messagePage(
   "Cross-site request rejected. If you sent it from this dashboard, check that no proxy strips the Sec-Fetch-Site and Origin headers.",
 );
 
-function renderRoute(request: PageRequest, route: Route): Promise<Page> {
+function renderRoute(request: PageRequest, route: Route): Page | Promise<Page> {
   switch (route.page) {
     case "overview":
       return overviewPage(request);
     case "jobs":
       return jobsPage(request);
     case "job":
-      return jobPage(request, route.id);
+      return jobPage(request, parseJobId(route.id));
+    case "definitions":
+      return definitionsPage(request);
+    case "enqueue":
+    case "send":
+      return showForm(FORMS[route.page](request));
     case "activity":
       return activityPage(request);
     case "schedules":
@@ -96,7 +142,7 @@ function getActiveNavLink(paths: Paths, route: Route, query: URLSearchParams): s
   return status === undefined ? paths.to(route) : paths.jobsUrl({ status });
 }
 
-/** Maximum size of a form body. The dashboard's own forms contain at most 1,000 job ids. */
+/** Maximum size of the body of an action's form, which contains at most 1,000 job ids. */
 const MAX_FORM_BYTES = 100_000;
 
 /**
@@ -104,7 +150,7 @@ const MAX_FORM_BYTES = 100_000;
  *
  * @throws {QueueError} `INVALID_OPTION` if the form is incomplete or too large.
  */
-async function readForm({ body, bodyUsed }: Request): Promise<URLSearchParams> {
+async function readForm({ body, bodyUsed }: Request, maxBytes: number): Promise<URLSearchParams> {
   if (body === null || bodyUsed) return new URLSearchParams();
   const reader = body.getReader();
   const decoder = new TextDecoder();
@@ -113,8 +159,8 @@ async function readForm({ body, bodyUsed }: Request): Promise<URLSearchParams> {
   for (let chunk = await readChunk(reader); chunk !== undefined; chunk = await readChunk(reader)) {
     bytes += chunk.length;
     // Do not cancel the stream: that would close the connection before the response is sent.
-    if (bytes > MAX_FORM_BYTES) {
-      const message = `The form exceeds the size limit of ${MAX_FORM_BYTES} bytes.`;
+    if (bytes > maxBytes) {
+      const message = `The form exceeds the size limit of ${maxBytes} bytes.`;
       throw usageError(message);
     }
     text += decoder.decode(chunk, { stream: true });
@@ -190,16 +236,20 @@ const ERROR_EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
   [/^(08\w{3}|57P\w{2}|E[A-Z]+|CONNECT\w+)$/, "The database could not be reached."],
 ];
 
-/**
- * Renders an error. Database errors show only their code, because their messages may reveal hosts,
- * roles and values. This library's own error messages are safe to show.
- */
 function errorPage(error: unknown): Page {
   if (isQueueError(error, "INVALID_OPTION"))
     return messagePage(400, "Invalid request", userFacingMessage(error));
-  if (isQueueError(error)) return messagePage(503, "Queue unavailable", error.message);
+  const title = isQueueError(error) ? "Queue unavailable" : "Database error";
+  return messagePage(503, title, describeError(error, "The database request failed."));
+}
+
+/**
+ * Database errors show only their code, because their messages may reveal hosts, roles and values.
+ * This library's own error messages are safe to show.
+ */
+function describeError(error: unknown, fallback: string): string {
+  if (isQueueError(error)) return error.message;
   const { code } = eventError(error);
   const meaning = ERROR_EXPLANATIONS.find(([codes]) => code !== undefined && codes.test(code))?.[1];
-  const text = `${meaning ?? "The database request failed."} No changes were confirmed. ${code === undefined ? "" : `Error code: ${code}.`}`;
-  return messagePage(503, "Database error", text);
+  return `${meaning ?? fallback} No changes were confirmed. ${code === undefined ? "" : `Error code: ${code}.`}`;
 }

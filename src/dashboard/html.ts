@@ -29,6 +29,9 @@ export const html = (strings: TemplateStringsArray, ...values: readonly HtmlValu
 /** Inserts a constant of this library without escaping, such as a style sheet. */
 export const rawHtml = (constant: string): Markup => ({ [TRUSTED_HTML_KEY]: constant });
 
+/** Escapes text without replacing any of it. Browsers drop the first line break in a textarea. */
+export const textareaContent = (text: string): Markup => rawHtml(`\n${escape(text)}`);
+
 export const markupToString = (markup: Markup): string => markup[TRUSTED_HTML_KEY];
 
 function renderValue(value: HtmlValue, isAttributeValue: boolean): string {

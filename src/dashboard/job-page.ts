@@ -11,6 +11,8 @@ import { formatJobOutput, formatUtc, toSanitizedJson } from "../admin-shared/for
 import { describeJournalEntry } from "../features/journal/admin.js";
 import { listStepsIfAny } from "../features/steps/admin.js";
 import type { JobState } from "../row/types.js";
+import { enqueueAgainLink } from "./forms/enqueue-form.js";
+import { sendLinks } from "./forms/send-form.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
 import { encodeResults } from "./layout.js";
 import type { Page, PageRequest } from "./request.js";
@@ -65,6 +67,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
     content: html`<div class="job-head" data-live="${refreshIntervalSeconds(job, now)}">
 <h1>${name} <small>#${id}</small> <span class="badge ${status}">${status}</span></h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${text}</p>`)}
+${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
 ${mayAct && actionButtons(job, steps, reasons)}${optInForm(request, job, steps)}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, entries, details, lines: output.log, renderAction })}

@@ -13,6 +13,7 @@ interface LayoutContext {
   readonly paths: Paths;
   readonly app: AppLabels;
   readonly mayAct: boolean;
+  readonly hasDefinitions: boolean;
   /** The navigation link to highlight as the current page. */
   readonly currentLink: string | undefined;
   /** What the last submitted form did, such as "requeued-3". Read from the redirect's URL. */
@@ -51,11 +52,17 @@ ${navigation && html`<script>${rawHtml(REFRESH_SCRIPT)}</script>`}
 `;
 }
 
-function header({ paths, currentLink, app: { name, environment } }: LayoutContext): Markup {
+function header({
+  paths,
+  currentLink,
+  hasDefinitions,
+  app: { name, environment },
+}: LayoutContext): Markup {
   const links: readonly (readonly [string, string])[] = [
     ["Overview", paths.to({ page: "overview" })],
     ...NAV_JOB_STATES.map((status) => [capitalize(status), paths.jobsUrl({ status })] as const),
     ["Schedules", paths.to({ page: "schedules" })],
+    ...(hasDefinitions ? [["Definitions", paths.to({ page: "definitions" })] as const] : []),
   ];
   return html`<a class="skip" href="#main">Skip to content</a>
 <header>
@@ -82,6 +89,9 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
     [code, summary] as const,
     ...(summaryIfForced === undefined ? [] : [[`despite_${code}`, summaryIfForced] as const]),
   ]),
+  ["enqueued", "enqueued"],
+  ["debounced", "debounced: this waiting job was updated"],
+  ["sent", "message sent"],
   ["child", "not cancelled (child jobs)"],
   ["paused", "paused"],
   ["paused_unknown", "paused, but no job or worker uses this queue"],

@@ -11,6 +11,10 @@ import { parseTagPairs } from "../admin-shared/format.js";
 import { checkString, invalidOption } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
+import type { JobContext } from "../define/job-context.js";
+import type { JobDefinition, JobMap } from "../define/job-definition.js";
+import type { Schemas } from "../define/messages.js";
+import type { Enqueued } from "../enqueue/types.js";
 import { type QueueError, usageError } from "../errors.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { Markup } from "./html.js";
@@ -24,6 +28,20 @@ export interface AppLabels {
 /** The form actions that are disabled unless the `allow` option lists them. */
 export const OPT_IN_ACTIONS: readonly string[] = ["enqueue", "send", "reschedule", "delete"];
 
+/** Whether the user may perform one of the {@link OPT_IN_ACTIONS}. */
+export const mayUse = ({ mayAct, allow }: PageRequest, action: string): boolean =>
+  mayAct && allow.has(action);
+
+/** What the forms use of the app's queue, which may come from another copy of this package. */
+export interface AppQueue {
+  readonly jobs: JobMap;
+  readonly messages?: Schemas;
+  readonly jobContext?: JobContext | undefined;
+  readonly maxPayloadBytes: number;
+  enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: object): Promise<Enqueued>;
+  send(tx: PgExecutor, name: string, key: string, ...rest: [unknown, unknown]): Promise<unknown>;
+}
+
 /** Dependencies and settings shared by all requests. */
 export interface DashboardDeps {
   readonly admin: Admin & DeleteAdmin & RescheduleAdmin;
@@ -34,6 +52,9 @@ export interface DashboardDeps {
   /** The enabled {@link OPT_IN_ACTIONS}. */
   readonly allow: ReadonlySet<string>;
   readonly app: AppLabels;
+  readonly appQueue: AppQueue;
+  /** The job definitions, sorted by name. */
+  readonly definitions: ReadonlyMap<string, JobDefinition>;
   /** Returns a map from job id to tenant. */
   readonly loadTenants: (ids: readonly number[]) => Promise<ReadonlyMap<number, string>>;
   /** The queues and job names of the app's own definitions. */
@@ -57,8 +78,11 @@ export interface Page {
   readonly content: Markup;
 }
 
+export type FormName = "enqueue" | "send";
+
 export type Route =
   | { readonly page: "overview" | "jobs" | "schedules" | "activity" }
+  | { readonly page: "definitions" | FormName }
   | { readonly page: "job"; readonly id: number };
 
 /** The query parameters of the job list. */
@@ -93,6 +117,7 @@ export interface Paths {
   readonly to: (route: Route) => string;
   readonly jobsUrl: (jobs: JobsQuery) => string;
   readonly activityUrl: (activity: ActivityQuery) => string;
+  readonly formUrl: (page: FormName, query: Readonly<Record<string, string>>) => string;
 }
 
 /** The longest `basePath`, in bytes. */
@@ -137,6 +162,7 @@ export function createPaths(basePath: string): (url: URL) => Paths {
       to,
       jobsUrl: (jobs) => withQuery("jobs", jobs),
       activityUrl: (activity) => withQuery("activity", activity),
+      formUrl: (page, query) => `${to({ page })}?${new URLSearchParams(query).toString()}`,
     };
   };
 }
@@ -154,20 +180,28 @@ function relativeRootUrl(subpath: string, base: string): string {
   return depth === 1 ? "./" : "../".repeat(depth - 1);
 }
 
+const NAMED_PAGES = ["schedules", "activity", "definitions", "enqueue", "send"] as const;
+
 function parseRoute(path: string, query: URLSearchParams): Route | undefined {
   const subpath = path.replace(/\/$/, "");
   if (subpath === "") return { page: "overview" };
-  if (subpath === "/schedules") return { page: "schedules" };
-  if (subpath === "/activity") return { page: "activity" };
-  if (subpath !== "/jobs") return jobRoute(/^\/jobs\/(.+)$/.exec(subpath)?.[1]);
+  const page = NAMED_PAGES.find((each) => subpath === `/${each}`);
+  if (page !== undefined) return { page };
+  if (subpath !== "/jobs") return jobRoute(/^\/jobs\/([^/]+)$/.exec(subpath)?.[1]);
   // The job list has a search field for ids. Accept "#7" too, since pages display ids that way.
   const searchedId = getQueryParam(query, "id");
   return searchedId === undefined ? { page: "jobs" } : jobRoute(searchedId.replace(/^#/, ""));
 }
 
-function jobRoute(id = ""): Route | undefined {
-  // An id that is too large is rejected later, with an explanation.
-  return /^[1-9]\d*$/.test(id) ? { page: "job", id: Number(id) } : undefined;
+/** An invalid id still has a route, so that {@link parseJobId} can explain the mistake. */
+const jobRoute = (id: string | undefined): Route | undefined =>
+  id === undefined ? undefined : { page: "job", id: /^\d+$/.test(id) ? Number(id) : Number.NaN };
+
+/** @throws {QueueError} `INVALID_OPTION` unless the input is a job id in decimal digits. */
+export function parseJobId(input: string | number | null): number {
+  const id = Number(input);
+  if (/^\d+$/.test(String(input)) && Number.isSafeInteger(id) && id > 0) return id;
+  throw usageError(`A job id must be a number from 1 to ${Number.MAX_SAFE_INTEGER}.`);
 }
 
 /**

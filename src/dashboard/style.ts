@@ -83,8 +83,8 @@ tbody th { font-weight: 600; }
 .choice { width: 34px; padding-right: 0; }
 .choice input { margin: 2px 0 0; width: 16px; height: 16px; }
 
-button { font: inherit; font-size: 13px; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 10px; cursor: pointer; }
-button:hover { background: var(--tint); }
+button, .button { font: inherit; font-size: 13px; color: var(--ink); background: var(--card); border: 1px solid var(--line); border-radius: 5px; padding: 4px 10px; cursor: pointer; }
+button:hover, .button:hover { background: var(--tint); text-decoration: none; }
 td button { margin: -3px 0; padding: 2px 8px; }
 .actions { display: flex; flex-wrap: wrap; gap: 8px; margin: 12px 0; }
 .actions span { margin-right: 16px; color: var(--soft); }
@@ -104,9 +104,9 @@ table + .actions { position: sticky; bottom: 0; margin: 0; padding: 10px 0; max-
 
 .fine::before { content: "\\2713"; color: var(--good); font-weight: 700; margin-right: 8px; }
 ul, ol { list-style: none; margin: 0; padding: 0; }
-.stuck, .activity { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.stuck, .activity, .definitions { background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .stuck li { display: flex; align-items: center; gap: 12px; padding: 9px 12px; }
-.stuck li + li, .activity li + li { border-top: 1px solid var(--line); }
+.stuck li + li, .activity li + li, .definitions li + li { border-top: 1px solid var(--line); }
 .stuck li::before { content: "\\2013"; flex: none; width: 20px; height: 20px; border: 1px solid var(--warn); border-radius: 50%; color: var(--warn); font-weight: 700; line-height: 18px; text-align: center; }
 .stuck .bad::before { content: "!"; border-color: var(--bad); background: var(--bad); color: var(--card); }
 .stuck .bad { color: inherit; }
@@ -143,12 +143,26 @@ figure .mark:is(.retried, .median)::before { width: 4px; }
 .large .chart { height: 132px; }
 .numbers :is(th, td):not(:first-child) { text-align: right; white-space: nowrap; }
 
+.button { overflow-wrap: anywhere; }
+.definitions li { display: flex; align-items: start; gap: 12px; padding: 12px; }
+.definitions div { display: grid; flex: 1; gap: 3px; overflow-wrap: anywhere; }
+.definitions h2 { margin: 0; }
+.json-form { max-width: 760px; overflow-wrap: anywhere; }
+.json-form label { display: block; margin: 18px 0 2px; font-weight: 600; }
+.json-form textarea { display: block; width: 100%; margin-top: 8px; padding: 10px 12px; font: 13px/1.5 ui-monospace, "SF Mono", Menlo, Consolas, monospace; color: var(--ink); background: var(--card); border: 1px solid var(--faint); border-radius: 6px; resize: vertical; }
+.json-form .rejected, .json-form [aria-invalid] { max-width: none; border-color: var(--bad); outline-color: var(--bad); }
+.json-form .rejected a { text-decoration: underline; }
+.json-form .actions { align-items: center; gap: 16px; margin-top: 18px; }
+.json-form button { padding: 7px 18px; font-weight: 600; color: var(--card); background: var(--link); border-color: var(--link); }
+
 .facts { display: grid; grid-template-columns: repeat(auto-fill, minmax(260px, 1fr)); gap: 10px 24px; margin: 16px 0 0; }
 summary { cursor: pointer; }
 pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8px 0 0; max-height: 480px; overflow: auto; white-space: pre-wrap; }
 
 @media (max-width: 640px) {
   .wide { display: none; }
+  .json-form textarea { font-size: 16px; }
+  .job-head:has(.button) h1 { flex-basis: 100%; }
   .narrow { display: block; }
   header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
   .app { flex: 1; }

@@ -69,7 +69,7 @@ interface WithJsonSchema {
   };
 }
 
-function toJsonSchema(node: WithJsonSchema): UnknownRecord | undefined {
+export function toJsonSchema(node: WithJsonSchema): UnknownRecord | undefined {
   try {
     return node["~standard"]?.jsonSchema?.input({ target: "draft-2020-12" });
   } catch {

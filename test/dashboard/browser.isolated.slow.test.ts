@@ -25,7 +25,13 @@ beforeAll(async () => {
     },
     selectDistinctOn: () => undefined,
   };
-  const dashboard = createDashboard({ queue, db, basePath: "/", authorize: () => true });
+  const dashboard = createDashboard({
+    queue,
+    db,
+    basePath: "/",
+    authorize: () => true,
+    allow: ["enqueue"],
+  });
   server = createServer(nodeListener(dashboard)).listen(0, "127.0.0.1");
   await once(server, "listening");
   origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
@@ -238,6 +244,29 @@ test.skipIf(chromiumPath === undefined)(
     };
     expect(await nextRefreshDelay(1_000)).toBeCloseTo(1_000, -2);
     expect(await nextRefreshDelay(1_000)).toBeCloseTo(3_000, -2);
+    await page.close();
+  },
+);
+
+test.skipIf(chromiumPath === undefined)(
+  "in Chromium, the enqueue form is never live, and keeps rejected text exactly",
+  async () => {
+    // Not `openPage`, because Chromium logs the 400 response to the console.
+    const page = await browser.newPage();
+    await page.goto(origin);
+    await page.getByLabel("Live").check();
+    await page.getByRole("link", { name: "Definitions" }).click();
+    await page.getByRole("link", { name: "Enqueue report" }).click();
+    const typed = '\n {"a": "</textarea>&amp;\u200Fé",\n';
+    await page.getByLabel("Payload").fill(typed);
+    await page.getByRole("button", { name: "Enqueue" }).click();
+    expect(await page.getByRole("alert").textContent()).toContain("Payload is not valid JSON");
+    await page.waitForLoadState();
+    expect(await page.getByLabel("Live").isChecked()).toBe(false);
+    expect(await page.getByLabel("Payload").inputValue()).toBe(typed);
+    await page.getByLabel("Payload").fill("{}");
+    await page.getByRole("button", { name: "Enqueue" }).click();
+    expect(await page.getByRole("status").textContent()).toBe("Enqueued.");
     await page.close();
   },
 );

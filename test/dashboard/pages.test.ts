@@ -210,25 +210,28 @@ test("the schedules page shows last and next occurrences, and flags overdue sche
   );
 });
 
-test.each(["/nothing", "/jobs/x", "/jobs/0", "/jobs/12/more", "/jobs?id=x", "x"])(
-  "responds with 404 to %s",
-  async (path) => {
-    const { status, text } = await browse(fixture).get(path);
-    expect(status).toBe(404);
-    expect(text).toContain(`The dashboard is mounted at ${BASE_PATH}`);
-  },
-);
+test.each(["/nothing", "/jobs/12/more", "x"])("responds with 404 to %s", async (path) => {
+  const { status, text } = await browse(fixture).get(path);
+  expect(status).toBe(404);
+  expect(text).toContain(`The dashboard is mounted at ${BASE_PATH}`);
+});
 
-test.each(["/jobs/9007199254740993", "/jobs?id=9007199254740993"])(
-  "rejects a job id that is not a safe integer at %j",
-  async (path) => {
-    const { status, text } = await browse(fixture).get(path);
-    expect({ status, text }).toEqual({
-      status: 400,
-      text: expect.stringContaining("id must be a number from 1 to 9007199254740991"),
-    });
-  },
-);
+test.each(
+  ["0", "abc", "-1", "1.5", "1e3", "0x1", "9007199254740993", "9".repeat(30)].flatMap((id) => [
+    `/jobs/${id}`,
+    `/jobs?id=${id}`,
+  ]),
+)("rejects a job id that is not a positive safe integer at %j", async (path) => {
+  const { status, text } = await browse(fixture).get(path);
+  expect({ status, text }).toEqual({
+    status: 400,
+    text: expect.stringContaining("id must be a number from 1 to 9007199254740991"),
+  });
+});
+
+test.each(["/jobs/04711", "/jobs?id=04711"])("ignores leading zeros at %s", async (path) => {
+  expect((await browse(fixture).get(path)).text).toContain("Job 4711 not found");
+});
 
 test("responds with 404 for a job that does not exist", async () => {
   expect(await browse(fixture).get("/jobs/4711")).toMatchObject({

@@ -1,0 +1,68 @@
+/** The form that enqueues a job: `/enqueue?name=report`, with `&job=7` to copy an earlier job. */
+import type { StoredJob } from "../../admin/index.js";
+import { currentJobName } from "../../define/earlier-names.js";
+import { isQueueError, usageError } from "../../errors.js";
+import { type HtmlValue, html } from "../html.js";
+import { mayUse, type PageRequest, parseJobId } from "../request.js";
+import { renderTextSegment } from "../widgets.js";
+import { type FormValues, type JsonForm, type Rejection, resultUrl } from "./json-form.js";
+
+export function enqueueForm(request: PageRequest): JsonForm {
+  const { appQueue, definitions, query, paths, showPayloads, admin, db } = request;
+  const name = query.get("name") ?? "";
+  const definition = definitions.get(name);
+  if (definition === undefined) throw usageError(`No job named "${name}" is defined.`);
+  const id = showPayloads && query.has("job") ? parseJobId(query.get("job")) : undefined;
+  const context = appQueue.jobContext?.schema;
+  return {
+    verb: "Enqueue",
+    name,
+    intro: html`<p class="none">Adds a job to the queue <b>${definition.queue}</b>. Prefilled ${id ? `from job ${id}` : "with sample values"}.</p>`,
+    backUrl: paths.to(id ? { page: "job", id } : { page: "definitions" }),
+    fields: [["payload", definition.payload], ...(context ? [["context", context] as const] : [])],
+    async prefill() {
+      const job = id === undefined ? {} : await admin.getJob(db, id);
+      if (job === undefined) throw usageError(`Job ${id} was not found. It may have been pruned.`);
+      return job;
+    },
+    submit: (values) => enqueue(request, name, values),
+  };
+}
+
+async function enqueue(
+  request: PageRequest,
+  name: string,
+  { payload, context = null }: FormValues,
+): Promise<string | Rejection> {
+  const { appQueue, definitions, db, paths } = request;
+  try {
+    // A blank context is passed as null, or the job would inherit that of the operator's request.
+    const options = appQueue.jobContext && { context };
+    const { id, created } = await appQueue.enqueueNow(db, name, payload, options);
+    if (created) return resultUrl(paths, id, "enqueued");
+    if (definitions.get(name)?.debounce) return resultUrl(paths, id, "debounced");
+    return await rejectDuplicate(request, id);
+  } catch (error) {
+    // The error has the id only in its message, whose wording differs between releases.
+    const match =
+      isQueueError(error, "IDEMPOTENCY_CONFLICT") && /job (\d+)\)?\. Use/.exec(error.message);
+    if (!match) throw error;
+    return rejectDuplicate(request, Number(match[1]));
+  }
+}
+
+async function rejectDuplicate(request: PageRequest, id: number): Promise<Rejection> {
+  const job = await request.admin.getJob(request.db, id);
+  const owner = job
+    ? renderTextSegment(request, { kind: "job", id, name: job.name, status: job.status })
+    : `job ${id}, which has finished and is no longer stored`;
+  const message = html`Not enqueued: the idempotency key belongs to ${owner}. For a new job, change the fields that the key is derived from.`;
+  return { status: 409, message };
+}
+
+/** The link from a job's page to the form. */
+export function enqueueAgainLink(request: PageRequest, job: StoredJob): HtmlValue {
+  const name = currentJobName(request.appQueue.jobs, job.name);
+  if (!mayUse(request, "enqueue") || !request.definitions.has(name)) return undefined;
+  return html`<p class="actions"><a class="button" href="${request.paths.formUrl("enqueue", { name, job: String(job.id) })}">Enqueue another</a></p>`;
+}

@@ -1,0 +1,125 @@
+/** Renders and submits forms whose fields contain JSON. */
+import { toSanitizedJson } from "../../admin-shared/format.js";
+import { parseStoredValue } from "../../define/parse-payload.js";
+import { type Schema, validateValue } from "../../define/schema.js";
+import { isQueueError, QueueError } from "../../errors.js";
+import { type HtmlValue, html, type Markup, textareaContent } from "../html.js";
+import { encodeResults } from "../layout.js";
+import type { Page, Paths } from "../request.js";
+import { capitalize } from "../widgets.js";
+import { sampleInput } from "./sample.js";
+import { formatShape } from "./shape.js";
+
+/** Values by field name. A blank field is undefined. */
+export type FormValues = Partial<Record<"payload" | "context" | "value", unknown>>;
+type Field = readonly [name: keyof FormValues, schema: Schema];
+
+/** Why a form was not accepted. */
+export interface Rejection {
+  readonly status: number;
+  readonly message: HtmlValue;
+  readonly field?: string | undefined;
+}
+
+/** Creating a form runs no query, so that it can be shown again after a database error. */
+export interface JsonForm {
+  readonly verb: string;
+  readonly name: string;
+  readonly intro: Markup;
+  readonly backUrl: string;
+  readonly fields: readonly Field[];
+  /** Loads the values to show instead of samples. */
+  readonly prefill?: () => Promise<FormValues>;
+  /** Returns the URL to redirect to on success. */
+  readonly submit: (values: FormValues) => Promise<string | Rejection>;
+}
+
+/** Larger values are not indented, since whitespace could exceed the size limit of the request. */
+const MAX_INDENTED_CHARS = 100_000;
+
+/** URL encoding can triple a value's size. The rest allows for indentation and the context. */
+export const maxJsonFormBytes = (maxPayloadBytes: number): number =>
+  6 * maxPayloadBytes + 1_000_000;
+
+export async function showForm(form: JsonForm): Promise<Page> {
+  const values = (await form.prefill?.()) ?? {};
+  const texts = new URLSearchParams();
+  for (const [name, schema] of form.fields) {
+    const value = name in values ? toCurrentInput(schema, values[name]) : sampleInput(schema);
+    const text = value === undefined ? "" : toSanitizedJson(value);
+    texts.set(name, text.length > MAX_INDENTED_CHARS ? JSON.stringify(value) : text);
+  }
+  return renderForm(form, texts);
+}
+
+/** Stored JSON is already an input, unless it predates `changedShape` or stands for undefined. */
+export function toCurrentInput(schema: Schema, stored: unknown): unknown {
+  const read = parseStoredValue(schema, stored);
+  if (read.ok && read.lifted) return read.lifted.input;
+  return stored === null && !validateValue(schema, null).success ? undefined : stored;
+}
+
+/**
+ * Returns the URL to redirect to, or the form with its error and the submitted text.
+ *
+ * @param report Reports and describes an error that the input did not cause.
+ */
+export async function submitForm(
+  form: JsonForm,
+  texts: URLSearchParams,
+  report: (error: unknown) => string,
+): Promise<string | Page> {
+  try {
+    const values = form.fields.map(([name]) => [name, parseField(name, texts.get(name))]);
+    const result = await form.submit(Object.fromEntries(values));
+    return typeof result === "string" ? result : renderForm(form, texts, result);
+  } catch (error) {
+    const status = isQueueError(error) ? STATUS_BY_CODE[error.code] : undefined;
+    if (status === undefined)
+      return renderForm(form, texts, { status: 503, message: report(error) });
+    // Validation errors start with their subject, as in `Context of job "report" is invalid`.
+    const { message } = error as QueueError;
+    const field = form.fields.find(([name]) => message.startsWith(capitalize(name)))?.[0];
+    return renderForm(form, texts, { status, message, field });
+  }
+}
+
+const STATUS_BY_CODE: Readonly<Record<string, number>> = {
+  INVALID_PAYLOAD: 400,
+  INVALID_OPTION: 400,
+  IDEMPOTENCY_CONFLICT: 409,
+  BACKLOG_FULL: 429,
+};
+
+function parseField(name: string, text: string | null): unknown {
+  const invalid = (reason: string): QueueError =>
+    new QueueError("INVALID_PAYLOAD", `${capitalize(name)} ${reason}.`);
+  if (text === null) throw invalid("was not received. Mount the dashboard before body parsers");
+  try {
+    return text.trim() === "" ? undefined : JSON.parse(text);
+  } catch (error) {
+    throw invalid(`is not valid JSON: ${(error as Error).message}`);
+  }
+}
+
+/** The URL of a job's page, with a notice of what the form did. */
+export const resultUrl = (paths: Paths, id: number, code: string): string =>
+  `${paths.to({ page: "job", id })}?told=${encodeResults([code])}`;
+
+/** `data-live="0"` turns off the refresh, which would replace what the user is typing. */
+const renderForm = (form: JsonForm, texts: URLSearchParams, rejection?: Rejection): Page => ({
+  status: rejection?.status ?? 200,
+  title: `${form.verb} ${form.name}`,
+  content: html`<h1 data-live="0">${form.verb} ${form.name}</h1>
+<form method="post" class="json-form">${form.intro}
+${rejection && html`<p class="notice rejected" id="rejection" role="alert">${rejection.message}</p>`}
+${form.fields.map((field) => renderField(field, texts.get(field[0]) ?? "", rejection?.field === field[0]))}
+<p class="actions"><button>${form.verb}</button> <a href="${form.backUrl}">Back</a></p></form>`,
+});
+
+function renderField([name, schema]: Field, text: string, isInvalid: boolean): Markup {
+  const rows = Math.max(4, text.split("\n", 24).length + 1);
+  return html`<label for="${name}">${capitalize(name)} <small>JSON</small></label>
+<code class="none" id="${name}-shape">${formatShape(schema)}</code>
+<textarea id="${name}" name="${name}" rows="${rows}" spellcheck="false" autocapitalize="off" aria-describedby="${isInvalid && "rejection "}${name}-shape"${isInvalid && html` aria-invalid="true" autofocus`}>${textareaContent(text)}</textarea>`;
+}
