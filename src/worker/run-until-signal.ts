@@ -3,8 +3,9 @@
  *
  * Invariant: a job is released while its handler runs only if the process is about to exit.
  */
+/* oxlint-disable no-console -- the person who pressed Ctrl-C may have no logger */
 import { invalidOption } from "../base/options.js";
-import { monotonicMs, unrefTimer } from "../base/time.js";
+import { awaitAtMost, monotonicMs, unrefTimer } from "../base/time.js";
 import { withResolvers } from "../base/with-resolvers.js";
 import type { Worker } from "./create-worker.js";
 import { parseGracePeriod, type StopOptions } from "./options.js";
@@ -13,11 +14,11 @@ import { RELEASE_RUNNING_JOBS } from "./stop.js";
 /** One Ctrl-C can arrive twice: from the terminal, and forwarded by npm or a file watcher. */
 const DUPLICATE_SIGNAL_MS = 250;
 const STATUS_POLL_MS = 250;
-/** How long the app's own cleanup may take if abandoned handlers keep the process alive. */
+/** How long the app's own cleanup may take if a handler or a connection attempt hangs. */
 const CLEANUP_MS = 1_000;
 
 const workers = new Set<Worker>();
-let hasAbandonedJobs = false;
+let mustExit = false;
 let exiting: Promise<never> | undefined;
 
 /**
@@ -27,8 +28,9 @@ let exiting: Promise<never> | undefined;
  * A second signal releases the running jobs without using an attempt, and exits the process with
  * code 130 or 143. With `DRIZZLE_QUEUE_DEV=1` in the environment, the first signal does that.
  *
- * If a handler outlasts the grace period and ignores its abort signal, its job is left to its lease.
- * The process then exits with code 1, unless it ends within a second after this resolves.
+ * If a handler outlasts the grace period and ignores its abort signal, its job waits for its lease
+ * to expire. In that case, or if the start hangs, the process has one second to end after this
+ * resolves, and otherwise exits with code 1.
  *
  * @throws {QueueError} `INVALID_OPTION`, or whatever `worker.start()` throws.
  * @example
@@ -54,15 +56,17 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
   workers.add(worker);
   let poll: NodeJS.Timeout | undefined;
   try {
-    await Promise.race([worker.start(), stopRequested.promise]);
+    const started = worker.start();
+    await Promise.race([started, stopRequested.promise]);
     poll = setInterval(() => {
       if (["stopping", "stopped"].includes(worker.health().status)) stopRequested.resolve();
     }, STATUS_POLL_MS);
     await stopRequested.promise;
     const { abandoned } = await worker.stop(options);
+    const isStartStuck = !(await awaitAtMost(CLEANUP_MS, Promise.allSettled([started])));
     await exiting;
     warnOfAbandoned(abandoned);
-    hasAbandonedJobs ||= signalledAtMs !== undefined && abandoned.length > 0;
+    mustExit ||= signalledAtMs !== undefined && (isStartStuck || abandoned.length > 0);
   } finally {
     clearInterval(poll);
     workers.delete(worker);
@@ -70,11 +74,13 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     if (signalledAtMs === undefined) removeListeners();
     else unrefTimer(setTimeout(removeListeners, DUPLICATE_SIGNAL_MS));
   }
-  if (hasAbandonedJobs && workers.size === 0)
-    unrefTimer(setTimeout(() => process.exit(1), CLEANUP_MS));
+  if (mustExit && workers.size === 0) unrefTimer(setTimeout(() => process.exit(1), CLEANUP_MS));
 }
 
 async function releaseAndExit(signal: NodeJS.Signals): Promise<never> {
+  // Under tsx, the stack of the abort reason loads source maps. That can outlast the 100 ms after
+  // which another save kills the process.
+  Error.stackTraceLimit = 0;
   await Promise.allSettled(
     [...workers].map(async (worker) => {
       if (worker.health().runningHandlers > 0) console.warn("Releasing running jobs.");

@@ -1,10 +1,10 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { appendFileSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
+import { appendFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
-import { fileURLToPath } from "node:url";
+import { fileURLToPath, pathToFileURL } from "node:url";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker, runUntilSignal, type Worker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
@@ -97,13 +97,16 @@ test("a signal stops a worker that is still connecting", async () => {
   const child = await runJobs([], ["600"], proxy.url);
   await waitUntil("the worker connects", () => proxy.connections.length > 0);
   child.kill("SIGINT");
-  expect(await child.exit).toEqual({ code: 0, signal: null });
+  await child.waitFor("resolved");
+  expect(await child.exit).toEqual({ code: 1, signal: null });
 });
 
 test("a forwarded copy of the first signal is ignored, and the listeners are removed", async () => {
   const before = listeners();
   const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
-  const running = runUntilSignal(idleWorker());
+  const worker = idleWorker();
+  const running = runUntilSignal(worker);
+  await waitUntil("the worker is ready", () => worker.health().isReady);
   const onSignal = process.listeners("SIGINT").at(-1);
   onSignal?.("SIGINT");
   onSignal?.("SIGINT");
@@ -138,7 +141,7 @@ test.each([
 ])("under %s, saves and Ctrl-C cost a running job no attempt", async (_, args) => {
   const cwd = mkdtempSync(join(tmpdir(), "watched-worker-"));
   const file = join(cwd, "worker.mjs");
-  copyFileSync(bundle(SCRIPT), file);
+  appendFileSync(file, `import "${pathToFileURL(bundle(SCRIPT)).href}";`);
   await enqueue("handler");
   const env = { ...process.env, DATABASE_URL: fixture.url, DRIZZLE_QUEUE_DEV: "1" };
   const watcher = spawn(process.execPath, [...args, file, "600"], { cwd, env, detached: true });
