@@ -11,12 +11,17 @@ export interface TimeSpan {
   readonly isBusy: boolean;
 }
 
+interface Tick {
+  readonly left: number;
+  readonly text: string;
+}
+
 /** The timeline's time axis. Positions and widths are percentages of its total width. */
 export interface Axis {
   readonly toPercent: (ms: number) => number;
-  readonly breaks: readonly Readonly<Record<"left" | "width" | "ms", number>>[];
-  /** The tick marks. After a compressed idle period, their labels count from that period's end. */
-  readonly ticks: readonly { readonly left: number; readonly text: string }[];
+  readonly breaks: readonly Readonly<Record<"left" | "width", number>>[];
+  /** The tick marks. Every label counts from the start of the axis. */
+  readonly ticks: readonly Tick[];
 }
 
 /**
@@ -49,20 +54,32 @@ export function createAxis(spans: readonly TimeSpan[]): Axis {
   const scale = 100 / (sum(segments.map(({ width }) => width)) || 1);
   const toPercent = (ms: number): number =>
     scale * sum(segments.map((segment) => offsetInSegment(segment, ms)));
-  const breaks = segments.flatMap(({ from, to, width, isCompressed }) =>
-    isCompressed ? { left: toPercent(from), width: width * scale, ms: to - from } : [],
+  const breaks = segments.flatMap(({ from, width, isCompressed }) =>
+    isCompressed ? { left: toPercent(from), width: width * scale } : [],
   );
-  const { everyMs, unit, unitMs } = chooseTickInterval(MIN_TICK_SPACING / scale);
-  const ticks = segments.flatMap(({ from, to, isCompressed }, index) => {
-    const count = isCompressed ? 0 : Math.floor((to - from - LAST_TICK_MARGIN / scale) / everyMs);
-    return Array.from({ length: count }, (_, tick) => {
-      const ms = (tick + 1) * everyMs;
-      const length = unit === "ms" && ms >= 1_000 ? `${ms / 1_000} s` : `${ms / unitMs} ${unit}`;
-      return { left: toPercent(from + ms), text: index === 0 ? length : `+${length}` };
-    });
-  });
+  const everyMs = chooseTickInterval(MIN_TICK_SPACING / scale);
+  const startMs = segments[0]?.from ?? 0;
+  const ticks: Tick[] = [];
+  for (const { from, to } of segments.filter(({ isCompressed }) => !isCompressed))
+    for (const ms of getTickTimes(from - startMs, to - startMs, everyMs)) {
+      const tick = { left: toPercent(startMs + ms), text: formatElapsed(ms) };
+      if (fitsAfter(ticks.at(-1), tick)) ticks.push(tick);
+    }
   return { toPercent, breaks, ticks };
 }
+
+/** Returns the multiples of `everyMs` in a range, or its start if there are none. */
+function getTickTimes(from: number, to: number, everyMs: number): readonly number[] {
+  const first = Math.ceil(from / everyMs);
+  const length = Math.floor(to / everyMs) - first + 1;
+  return length > 0 ? Array.from({ length }, (_, index) => (first + index) * everyMs) : [from];
+}
+
+/** Ticks can crowd around a narrow break, and have equal labels after a long one. */
+const fitsAfter = (previous: Tick | undefined, { left, text }: Tick): boolean =>
+  text !== previous?.text &&
+  Math.round(left - (previous?.left ?? 0)) >= MIN_TICK_SPACING &&
+  left <= 100 - LAST_TICK_MARGIN;
 
 function buildSegments(spans: readonly TimeSpan[]): readonly AxisSegment[] {
   const times = [...new Set(spans.flatMap(({ from, to }) => [from, to]))].toSorted((a, b) => a - b);
@@ -90,24 +107,29 @@ function buildSegments(spans: readonly TimeSpan[]): readonly AxisSegment[] {
   return segments;
 }
 
-/** Minimum distance between two ticks, and from a tick to the end of its segment, in percent. */
+/** Minimum distance between two ticks, and from a tick to the end of the axis, in percent. */
 const MIN_TICK_SPACING = 9;
 const LAST_TICK_MARGIN = 4;
 
 const DAY_MS = 86_400_000;
-const TICK_INTERVALS = (
-  [
-    ["ms", 1, [1, 2, 5, 10, 20, 50, 100, 200, 500]],
-    ["s", 1_000, [1, 2, 5, 10, 15, 30]],
-    ["min", 60_000, [1, 2, 5, 10, 15, 30]],
-    ["h", 3_600_000, [1, 2, 3, 6, 12]],
-  ] as const
-).flatMap(([unit, unitMs, counts]) => counts.map((n) => ({ unit, unitMs, everyMs: n * unitMs })));
+const TICK_UNITS = [
+  ["ms", 1, [1, 2, 5, 10, 20, 50, 100, 200, 500]],
+  ["s", 1_000, [1, 2, 5, 10, 15, 30]],
+  ["min", 60_000, [1, 2, 5, 10, 15, 30]],
+  ["h", 3_600_000, [1, 2, 3, 6, 12]],
+  ["d", DAY_MS, [1]],
+] as const;
+const TICK_INTERVALS = TICK_UNITS.flatMap(([, unitMs, counts]) => counts.map((n) => n * unitMs));
 
 /** Returns the smallest round tick interval of at least `minMs`. */
-const chooseTickInterval = (minMs: number): { unit: string; unitMs: number; everyMs: number } =>
-  TICK_INTERVALS.find(({ everyMs }) => everyMs >= minMs) ?? {
-    unit: "d",
-    unitMs: DAY_MS,
-    everyMs: Math.ceil(minMs / DAY_MS) * DAY_MS,
-  };
+const chooseTickInterval = (minMs: number): number =>
+  TICK_INTERVALS.find((everyMs) => everyMs >= minMs) ?? Math.ceil(minMs / DAY_MS) * DAY_MS;
+
+/** Formats a duration in its two largest units: "20 ms", "1.25 s", "2 h 30 min". */
+function formatElapsed(ms: number): string {
+  const [major, minor] = TICK_UNITS.filter(([, unitMs]) => unitMs <= ms).toReversed();
+  if (major === undefined || minor === undefined) return `${Math.floor(ms)} ms`;
+  if (major[0] === "s") return `${Math.floor(ms) / 1_000} s`;
+  const remainder = Math.floor((ms % major[1]) / minor[1]);
+  return `${Math.floor(ms / major[1])} ${major[0]}${remainder > 0 ? ` ${remainder} ${minor[0]}` : ""}`;
+}

@@ -33,7 +33,6 @@ export const JOB_PAGE_CSS = `
 .axis { border-bottom: 1px solid var(--line); }
 .axis h2 { margin: 0; font-size: 12px; font-weight: 500; color: var(--soft); }
 .axis text { fill: var(--soft); font-size: 11px; text-anchor: middle; }
-.axis .cut { fill: var(--ink); font-weight: 600; }
 .lines { position: relative; padding-top: 4px; }
 .lines > ol { position: relative; }
 .grid { position: absolute; inset: 0; grid-template-rows: 100%; }

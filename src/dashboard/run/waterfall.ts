@@ -5,7 +5,7 @@ import type {
   StoredJobDetails,
   StoredLogLine,
 } from "../../admin/index.js";
-import { formatDuration, formatPreciseDuration } from "../../admin-shared/format.js";
+import { formatPreciseDuration } from "../../admin-shared/format.js";
 import { type HtmlValue, html, type Markup } from "../html.js";
 import type { PageRequest } from "../request.js";
 import { formatCount } from "../widgets.js";
@@ -216,16 +216,8 @@ function renderLineCells({ toPercent }: Axis, label: Markup, bars: readonly Bar[
   return html`<span class="what">${label}</span> <span class="took">${hasLength && formatPreciseDuration(barsEndMs(bars) - barsStartMs(bars))}</span><svg class="track" aria-hidden="true">${link}${shapes}</svg>`;
 }
 
-/** An axis break narrower than this percentage has no space for its duration label. */
-const MIN_WIDTH_FOR_LABEL = 6;
-
-const renderAxisLabels = ({ ticks, breaks }: Axis): Markup =>
-  html`<svg class="track" aria-hidden="true">${ticks.map(({ left, text }) => html`<text class="tick" x="${formatPercent(left)}" y="20">${text}</text>`)}${breaks
-    .filter(({ width }) => width >= MIN_WIDTH_FOR_LABEL)
-    .map(
-      ({ left, width, ms }) =>
-        html`<text class="cut" x="${formatPercent(left + width / 2)}" y="20">${formatDuration(ms)}</text>`,
-    )}</svg>`;
+const renderAxisLabels = ({ ticks }: Axis): Markup =>
+  html`<svg class="track" aria-hidden="true">${ticks.map(({ left, text }) => html`<text class="tick" x="${formatPercent(left)}" y="20">${text}</text>`)}</svg>`;
 
 const renderGrid = ({ ticks, breaks }: Axis): Markup =>
   html`<div class="line grid" aria-hidden="true"><svg class="track">
