@@ -132,16 +132,3 @@ export const shellQuote = (name: string): string =>
  * must be …" becomes "limit must be …".
  */
 export const userFacingMessage = ({ message }: Error): string => message.replace(/^\w+\(\): /, "");
-
-/**
- * Formats the chunks that a job's handler streamed with `output.write`. Adjacent strings are
- * concatenated, and any other chunk is printed as JSON on its own line.
- */
-export const formatJobOutput = (chunks: readonly unknown[]): string =>
-  chunks
-    .map((chunk, index) => {
-      const isText = typeof chunk === "string";
-      const continuesLine = index === 0 || (isText && typeof chunks[index - 1] === "string");
-      return `${continuesLine ? "" : "\n"}${isText ? chunk : JSON.stringify(chunk)}`;
-    })
-    .join("");

@@ -7,7 +7,8 @@ import type {
   StoredStep,
 } from "../admin/index.js";
 import { getJobFields, type JobField } from "../admin/report/job-fields.js";
-import { formatJobOutput, formatUtc, toSanitizedJson } from "../admin-shared/format.js";
+import { formatJobOutput, parseModelToken } from "../admin/report/job-output.js";
+import { formatUtc, toSanitizedJson } from "../admin-shared/format.js";
 import { describeJournalEntry } from "../features/journal/admin.js";
 import { listStepsIfAny } from "../features/steps/admin.js";
 import type { JobState } from "../row/types.js";
@@ -142,7 +143,13 @@ async function loadStepDetails(
 async function loadOutput(request: PageRequest, job: StoredJobDetails): Promise<StoredOutput> {
   if (job.startedAt === null && job.errors.length === 0 && !job.hasSteps)
     return { chunks: [], moreChunks: 0, isCut: false, log: [], earlierLines: 0 };
-  return request.admin.readOutput(request.db, job.id, { maxBytes: 100_000 });
+  const { admin, db, showPayloads } = request;
+  const output = await admin.readOutput(db, job.id, { maxBytes: 100_000 });
+  if (!showPayloads || output.moreChunks === 0 || !output.chunks.some(parseModelToken))
+    return output;
+  // A token's JSON is many times longer than its text, so the limit would cut ordinary answers.
+  const { chunks, moreChunks } = await admin.readOutput(db, job.id, { maxBytes: 1_000_000 });
+  return { ...output, chunks, moreChunks };
 }
 
 /** Loads the explanations of a job's status, such as why it waits or why a requeue is risky. */

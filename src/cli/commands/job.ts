@@ -10,7 +10,8 @@ import type {
 } from "../../admin/index.js";
 import type { JobReason } from "../../admin/report/explain-job.js";
 import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
-import { formatJobOutput, formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
+import { formatJobOutput } from "../../admin/report/job-output.js";
+import { formatPreciseDuration, formatTime } from "../../admin-shared/format.js";
 import { flattenCauses } from "../../errors.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState, listStepsIfAny } from "../../features/steps/admin.js";
