@@ -109,7 +109,7 @@ export function createAdmin<const M extends AnyJobDefinitions, C = unknown>(opti
     async explainJob(db, job) {
       const id = await scopeIdToTenant("explainJob", db, queue, job);
       const executor = toExecutor("explainJob", db);
-      const found = await readJobDiagnostics(executor, tables, id);
+      const [found] = await readJobDiagnostics(executor, tables, [id], true);
       return found && explainJob(found, await getRequeueWarnings(executor, tables, found));
     },
     async listJobs(db, filter) {

@@ -1,11 +1,13 @@
 /** The activity page: throughput, wait time and run time per job name. */
 import type { ActivityPeriod, ActivitySlice, JobActivity } from "../admin/index.js";
+import { toExecutor } from "../admin-shared/arguments.js";
 import { formatPreciseDuration } from "../admin-shared/format.js";
 import {
   ACTIVITY_PERIODS,
   parseActivityPeriod,
   REPORT_DELAY_NOTICE,
 } from "../features/activity/admin.js";
+import { readLiveActivity } from "../features/activity/live.js";
 import { activityCharts, timeSliceLabel } from "./charts.js";
 import { html, type Markup } from "./html.js";
 import { getQueryParam, invalidParamError, type Page, type PageRequest } from "./request.js";
@@ -19,7 +21,7 @@ export async function activityPage(request: PageRequest): Promise<Page> {
   const period = parsePeriod(query);
   const queue = getQueryParam(query, "queue");
   const name = getQueryParam(query, "name");
-  const all = await request.admin.activity(request.db, { period });
+  const all = await loadActivity(request, period);
   const isSingleName = queue !== undefined && name !== undefined;
   const job = all.find((each) => each.queue === queue && each.name === name);
   const title = isSingleName ? `${name} in ${queue}` : "Activity";
@@ -32,6 +34,11 @@ ${periodLinks(period, (each) => paths.activityUrl({ period: each, queue, name })
 ${isSingleName ? statistics : activityList(request, all, period, MAX_JOB_NAMES_SHOWN)}`,
   };
 }
+
+export const loadActivity = (
+  { db, tables }: PageRequest,
+  period: ActivityPeriod,
+): Promise<readonly JobActivity[]> => readLiveActivity(toExecutor("activity", db), tables, period);
 
 function renderStatistics(job: JobActivity, period: ActivityPeriod): Markup {
   return html`<div class="large">${activityCharts(job, period)}</div>

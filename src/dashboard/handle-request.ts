@@ -10,7 +10,7 @@ import { maxJsonFormBytes, showForm, submitForm } from "./forms/json-form.js";
 import { sendForm } from "./forms/send-form.js";
 import { type Markup, markupToString } from "./html.js";
 import { jobPage } from "./job-page.js";
-import { jobsPage } from "./jobs-page.js";
+import { jobsPage, recentJobsPage } from "./jobs-page.js";
 import { layout } from "./layout.js";
 import { REFRESH_SCRIPT } from "./live-script.js";
 import { overviewPage } from "./overview-page.js";
@@ -120,6 +120,8 @@ function renderRoute(request: PageRequest, route: Route): Page | Promise<Page> {
   switch (route.page) {
     case "overview":
       return overviewPage(request);
+    case "recent":
+      return recentJobsPage(request);
     case "jobs":
       return jobsPage(request);
     case "job":

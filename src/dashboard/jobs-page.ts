@@ -1,7 +1,12 @@
-/** The page that lists jobs. */
+/** The pages that list jobs. */
 import type { TaggedJob } from "../admin/index.js";
+import { summarizeWait } from "../admin/report/explain-job.js";
 import { listFullJobPage } from "../admin/report/fill-page.js";
+import { readJobDiagnostics } from "../admin/sql/job-diagnostics.js";
+import { listRecentJobs } from "../admin/sql/list-jobs.js";
+import { toExecutor } from "../admin-shared/arguments.js";
 import { isNeverDue } from "../admin-shared/format.js";
+import { checkInteger } from "../base/options.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import { MAX_JOBS_PER_ACTION } from "./actions.js";
 import { failureTable } from "./failure-table.js";
@@ -51,6 +56,44 @@ const getSearchBudgetMs = ({ status, error }: JobsQuery, after: string | undefin
 
 interface ListedJob extends TaggedJob {
   readonly tenant: string | undefined;
+  readonly waitReason: string | undefined;
+}
+
+async function loadListDetails(
+  { db, tables, loadTenants }: PageRequest,
+  jobs: readonly TaggedJob[],
+): Promise<readonly ListedJob[]> {
+  const tenants = await loadTenants(jobs.map(({ id }) => id));
+  const queued = jobs.flatMap(({ id, status }) => (status === "queued" ? id : []));
+  const executor = toExecutor("dashboard", db);
+  const found =
+    queued.length === 0 ? [] : await readJobDiagnostics(executor, tables, queued, false);
+  const reasons = new Map(found.map((each) => [each.job.id, summarizeWait(each)]));
+  return jobs.map((job) => ({
+    ...job,
+    tenant: tenants.get(job.id),
+    waitReason: reasons.get(job.id),
+  }));
+}
+
+/** The jobs of all states and queues, most recently enqueued first. The first page is live. */
+export async function recentJobsPage(request: PageRequest): Promise<Page> {
+  const { db, tables, query, paths } = request;
+  const before = Number(query.get("before") ?? Number.MAX_SAFE_INTEGER);
+  checkInteger("before", before, 1, Number.MAX_SAFE_INTEGER);
+  const page = { before, limit: PAGE_SIZE + 1 };
+  const found = await listRecentJobs(toExecutor("dashboard", db), tables, page);
+  const jobs = await loadListDetails(request, found.slice(0, PAGE_SIZE));
+  return {
+    status: 200,
+    title: "Recent jobs",
+    content: html`<h1 id="title"${!query.has("before") && html` data-live="2"`}>Recent jobs</h1>
+${jobs.length === 0 ? html`<p class="none">No jobs found.</p>` : jobsTable(request, undefined, jobs, false)}
+<nav class="pager" aria-label="Pagination">
+${query.has("before") && html`<a href="${paths.to({ page: "recent" })}">First page</a>`}
+${found.length > PAGE_SIZE && html`<a rel="next" href="?before=${jobs.at(-1)?.id}">Next page</a>`}
+</nav>`,
+  };
 }
 
 /** A paginated list of jobs, filtered by state or tag. */
@@ -62,8 +105,7 @@ export async function jobsPage(request: PageRequest): Promise<Page> {
   const filter = { ...toJobSelection(selection), after, limit: PAGE_SIZE, fillMs };
   const { jobs, next, searched } = await listFullJobPage(admin, db, filter);
   const failures = after === undefined ? await errorGroupsSection(request, selection) : undefined;
-  const tenants = await request.loadTenants(jobs.map(({ id }) => id));
-  const listed = jobs.map((job) => ({ ...job, tenant: tenants.get(job.id) }));
+  const listed = await loadListDetails(request, jobs);
   const { status, tag, limitKey } = selection;
   const title = capitalize(describeFilter({ status, tag, limitKey }));
   return {
@@ -208,9 +250,10 @@ function renderJobTime({ waitsFor }: TaggedJob, at: Date, now: Date): Markup {
  */
 function jobCells(paths: Paths, job: ListedJob, hasTenants: boolean): Markup {
   const { tenant: tagged, ...tags } = job.tags;
+  const reason = job.waitReason && html`<small class="reason">${job.waitReason}</small>`;
   if (tagged === undefined || tagged !== job.tenant)
-    return html`<td>${jobSummary(paths, job)}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
-  return html`<td>${jobSummary(paths, { ...job, tags })}</td><td><a href="${paths.jobsUrl({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;
+    return html`<td>${jobSummary(paths, job)}${reason}</td>${hasTenants && html`<td>${job.tenant}</td>`}`;
+  return html`<td>${jobSummary(paths, { ...job, tags })}${reason}</td><td><a href="${paths.jobsUrl({ tag: `tenant=${tagged}` })}">${tagged}</a></td>`;
 }
 
 function jobsTable(
@@ -225,7 +268,7 @@ function jobsTable(
 <thead><tr>${isSelectable && html`<th scope="col" class="choice"><span class="unseen">Select</span></th>`}<th scope="col">Job</th>${hasTenants && html`<th scope="col" class="tenant">Tenant</th>`}${status === undefined && html`<th scope="col" class="end">State</th>`}<th scope="col" class="wide queue">Queue</th><th scope="col" class="wide end">Attempts</th><th scope="col" class="end">${heading}</th></tr></thead>
 <tbody>${jobs.map((job) => {
     const at = job[TIME_COLUMN_BY_STATUS[job.status][1]];
-    return html`<tr>
+    return html`<tr id="job-${job.id}">
 ${isSelectable && html`<td class="choice"><input type="checkbox" name="job" value="${job.id}" aria-label="Select job ${job.id}"></td>`}
 ${jobCells(paths, job, hasTenants)}${status === undefined && html`<td class="end"><span class="badge ${job.status}">${job.status}</span></td>`}
 <td class="wide">${job.queue}</td>

@@ -60,6 +60,7 @@ function header({
 }: LayoutContext): Markup {
   const links: readonly (readonly [string, string])[] = [
     ["Overview", paths.to({ page: "overview" })],
+    ["Recent", paths.to({ page: "recent" })],
     ...NAV_JOB_STATES.map((status) => [capitalize(status), paths.jobsUrl({ status })] as const),
     ["Schedules", paths.to({ page: "schedules" })],
     ...(hasDefinitions ? [["Definitions", paths.to({ page: "definitions" })] as const] : []),

@@ -2,11 +2,13 @@
  * The overview's table of limits. It lists limit keys (such as tenants) that are at their
  * concurrency limit, temporary throttles, and limits that an operator has overridden.
  */
-import type { FullKey, StoredHold, StoredOverride } from "../admin/index.js";
-import { formatLimit, formatLimitTarget, formatWaitingCount } from "../features/limits/admin.js";
+import type { FullKey, JobCounts, StoredHold, StoredOverride } from "../admin/index.js";
+import { toExecutor } from "../admin-shared/arguments.js";
+import { formatLimit, formatLimitTarget } from "../features/limits/admin.js";
+import { countWaitingJobs, MAX_COUNTED_JOBS } from "../features/limits/state-sql.js";
 import { type HtmlValue, html, type Markup } from "./html.js";
 import type { PageRequest } from "./request.js";
-import { button, relativeTime } from "./widgets.js";
+import { button, formatCount, relativeTime } from "./widgets.js";
 
 /**
  * Maximum rows shown for each kind of entry in the limits table: keys at their concurrency limit,
@@ -22,8 +24,12 @@ interface LimitRow extends Partial<Omit<StoredHold & StoredOverride, "queue" | "
 }
 
 /** Loads and renders the limits table. Returns false if it would be empty. */
-export async function limitTable(request: PageRequest, hasLimitKeys: boolean): Promise<HtmlValue> {
-  const { admin, db } = request;
+export async function limitTable(
+  request: PageRequest,
+  counts: readonly JobCounts[],
+): Promise<HtmlValue> {
+  const { admin, db, tables } = request;
+  const hasLimitKeys = counts.some(({ limited }) => limited > 0);
   const listOptions = { limit: MAX_ROWS_PER_QUERY + 1 };
   const fullKeys = hasLimitKeys ? await admin.listFullKeys(db, listOptions) : [];
   const lists: readonly (readonly LimitRow[])[] = [
@@ -37,15 +43,21 @@ export async function limitTable(request: PageRequest, hasLimitKeys: boolean): P
     rows.set(target, { ...rows.get(target), ...each });
   }
   if (rows.size === 0) return false;
+  const entries = [...rows.values()];
+  const dueByKey = await countWaitingJobs(toExecutor("dashboard", db), tables, entries);
+  const countDue = ({ queue, limitKey }: LimitRow, index: number): number =>
+    limitKey === null
+      ? counts.reduce((sum, each) => sum + (each.queue === queue ? each.due : 0), 0)
+      : (dueByKey[index] ?? 0);
   return html`<h2 id="limits">Limits</h2>
 <table class="limits" aria-labelledby="limits">
 <thead><tr><th scope="col">Limit key</th><th scope="col" class="wide">Queue</th><th scope="col">Limit</th><th scope="col" class="end">Running</th><th scope="col" class="end">Waiting</th></tr></thead>
-<tbody>${[...rows.values()].map((each) => renderLimitRow(request, each))}</tbody>
+<tbody>${entries.map((each, index) => renderLimitRow(request, each, countDue(each, index)))}</tbody>
 </table>
 ${lists.some((list) => list.length > MAX_ROWS_PER_QUERY) && html`<p class="none">More entries exist: <code>npx drizzle-queue limits</code> lists all throttles and overrides.</p>`}`;
 }
 
-function renderLimitRow(request: PageRequest, entry: LimitRow): Markup {
+function renderLimitRow(request: PageRequest, entry: LimitRow, waiting: number): Markup {
   const { queue, limitKey, full } = entry;
   const link = (status: "queued" | "running", text: string): Markup =>
     html`<a href="${request.paths.jobsUrl({ status, queue, limitKey: limitKey ?? undefined })}">${text}</a>`;
@@ -54,7 +66,7 @@ function renderLimitRow(request: PageRequest, entry: LimitRow): Markup {
 <td class="wide">${queue}</td>
 <td>${renderOverrideAndThrottle(request, entry)}</td>
 <td class="end">${full && link("running", `${full.running} of ${full.maxRunning}`)}</td>
-<td class="end">${full && link("queued", formatWaitingCount(full, "+"))}</td>
+<td class="end">${link("queued", formatCount(waiting, waiting >= MAX_COUNTED_JOBS))}</td>
 </tr>`;
 }
 

@@ -4,7 +4,7 @@
  * whose value changed is replaced, so focus or a selection never moves to another action or job. A
  * hidden tab sets no timer, so an idle database can sleep.
  *
- * A job page sets its own interval in `data-live` and is live by default. Other pages skip
+ * A page that sets its own interval in `data-live` is live by default. Other pages skip
  * refreshes while the user interacts with them. If two consecutive responses take longer than 0.2
  * s, the interval grows in proportion. Output or a log that is scrolled to the bottom follows new
  * content.

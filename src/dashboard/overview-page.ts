@@ -1,7 +1,7 @@
 import type { StoredWorker } from "../admin/index.js";
 import { findStuckWork, type StuckWorkIssue } from "../admin/report/stuck-work.js";
 import { formatDuration } from "../admin-shared/format.js";
-import { activityList, parsePeriod, periodLinks } from "./activity-page.js";
+import { activityList, loadActivity, parsePeriod, periodLinks } from "./activity-page.js";
 import { failureTable } from "./failure-table.js";
 import { html, type Markup } from "./html.js";
 import { limitTable } from "./limit-table.js";
@@ -28,8 +28,6 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
   // Run the queries sequentially, so that a page uses only one connection.
   const counts = await admin.countJobs(db, { limit: JOB_COUNT_CAP, failedLimit });
   const paused = await admin.listPausedQueues(db);
-  const hasLimitKeys = counts.some(({ limited }) => limited > 0);
-  const limits = await limitTable(request, hasLimitKeys);
   const workers = (await admin.listWorkers(db)).filter(({ isAlive }) => isAlive);
   const schedules = await admin.listSchedules(db);
   const mayHaveBlockedKeys = counts.some(({ blocked, failed }) => blocked + failed > 0);
@@ -38,10 +36,11 @@ export async function overviewPage(request: PageRequest): Promise<Page> {
     : [];
   const input = { counts, paused, workers, limit: JOB_COUNT_CAP, failedLimit };
   const { total, queues } = summarizeQueues(defined.queues, input);
+  const limits = await limitTable(request, counts);
   const failureLimits = { limit: MAX_ERROR_GROUPS, reach: MAX_FAILURES_TO_GROUP };
   const failures = await admin.listFailures(db, failureLimits);
   const period = parsePeriod(query);
-  const activity = await admin.activity(db, { period });
+  const activity = await loadActivity(request, period);
   const overview = request.paths.to({ page: "overview" });
   return {
     status: 200,

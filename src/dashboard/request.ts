@@ -81,7 +81,7 @@ export interface Page {
 export type FormName = "enqueue" | "send";
 
 export type Route =
-  | { readonly page: "overview" | "jobs" | "schedules" | "activity" }
+  | { readonly page: "overview" | "recent" | "jobs" | "schedules" | "activity" }
   | { readonly page: "definitions" | FormName }
   | { readonly page: "job"; readonly id: number };
 
@@ -180,7 +180,7 @@ function relativeRootUrl(subpath: string, base: string): string {
   return depth === 1 ? "./" : "../".repeat(depth - 1);
 }
 
-const NAMED_PAGES = ["schedules", "activity", "definitions", "enqueue", "send"] as const;
+const NAMED_PAGES = ["recent", "schedules", "activity", "definitions", "enqueue", "send"] as const;
 
 function parseRoute(path: string, query: URLSearchParams): Route | undefined {
   const subpath = path.replace(/\/$/, "");

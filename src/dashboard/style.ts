@@ -74,6 +74,7 @@ tbody th { font-weight: 600; }
 .part th { padding-left: 24px; }
 .zero { color: var(--faint); }
 .error { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; color: var(--soft); font-size: 12.5px; font-weight: 400; }
+.reason { display: block; }
 .queue { min-width: 120px; }
 .tenant { width: 22%; min-width: 6em; }
 .limits th:first-child { min-width: 6em; }

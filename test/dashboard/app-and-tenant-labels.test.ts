@@ -43,7 +43,8 @@ test("the job list shows each job's tenant, but no other context fields", async 
     `insert into queue_jobs (queue, name, payload, context) values ('default', 'unreadable', 'null', '{"org": 7}')`,
   );
   const { text, body } = await browse(fixture, { queue }).get("/jobs?status=queued");
-  const tenants = [...text.matchAll(/#\d+ (.*?) ?default/g)].map(([, tenant]) => tenant);
+  // The tenant follows the reason why the job is waiting.
+  const tenants = [...text.matchAll(/not visible\.\) (.*?) ?default/g)].map(([, tenant]) => tenant);
   expect(tenants).toEqual(["&lt;b&gt;ada", "ben", "", ""]);
   expect(body).toContain('?tag=tenant%3Dben">ben</a>');
   expect(body).not.toContain("secret");

@@ -30,6 +30,9 @@ test.each<[path: string, most: number]>([
   ["", 1_550],
   ["/jobs?status=failed", 1_000],
   ["/jobs?status=queued", 100],
+  ["/recent", 100],
+  ["/recent?before=150000", 100],
+  ["/activity", 200],
   ["/jobs?status=done&name=report&queue=default", 100],
   // Includes the first page of each empty index, which the planner reads for every statement.
   ["/jobs/1", 30],
@@ -51,7 +54,7 @@ test("no statement's estimated cost is high enough to trigger JIT compilation", 
   const sent = new Map<string, unknown[]>();
   const logQuery = (text: string, values: unknown[]): void => void sent.set(text, values);
   const browser = browse(fixture, { db: drizzle(fixture.pool, { logger: { logQuery } }) });
-  for (const path of ["", "/jobs?status=failed"])
+  for (const path of ["", "/jobs?status=failed", "/recent"])
     expect((await browser.get(path)).status).toBe(200);
   expect(sent.size).toBeGreaterThan(5);
   for (const [text, values] of sent) {

@@ -153,5 +153,5 @@ const SYNTHETIC_HISTORY_SQL = sql`
   select minutes, date_bin(minutes * interval '1 minute', now(), 'epoch') - ago * minutes * interval '1 minute', queue, name,
     ceil(done * minutes * load * (0.85 + noise * 0.3)), floor(failed * minutes * noise ^ 6 * 1.4), floor(retried * minutes * load * noise),
     array_fill(0, array[(load * 3 + noise)::int]) || waited, array_fill(0, array[(noise * 2)::int]) || took
-  from total, (values (1, 62), (60, 24)) as period(minutes, slices), generate_series(2 - minutes / 60, slices) as ago,
+  from total, (values (1, 62), (60, 24)) as period(minutes, slices), generate_series(1, slices) as ago,
     lateral (select 1 + 0.4 * sin(ago * 9.0 / slices + length(name)) as load, abs(hashtext(name || ago) % 100) / 100.0 as noise) as made_up`;

@@ -59,6 +59,8 @@ const pages = {
   "run-done": `jobs/${scene.reports.get("done")}`,
   overview: "",
   "activity-all": "activity?period=day",
+  recent: "recent",
+  queued: "jobs?status=queued",
   running: "jobs?status=running",
   failed: "jobs?status=failed",
   "limit-key": "jobs?status=queued&queue=sync&limitKey=initech",

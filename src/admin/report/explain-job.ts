@@ -86,6 +86,18 @@ export function explainJob(
   ];
 }
 
+/** Returns the main reason why a queued job is waiting. Needs no detailed diagnostics. */
+export function summarizeWait(diagnostics: JobDiagnostics): string | undefined {
+  const { status, waitsFor } = diagnostics.job;
+  if (status !== "queued") return undefined;
+  const main = explainNotRunning(diagnostics).find(({ reason }) => reason !== "suspect");
+  if (main?.reason === "due") return "Waiting for a free worker slot.";
+  // The due time of such a job is only its timeout.
+  if (main?.reason === "scheduled" && (waitsFor === "message" || waitsFor === "children"))
+    return `Waiting for ${WAIT_REASON_LABELS[waitsFor]}.`;
+  return main?.text;
+}
+
 function explainNotRunning(diagnostics: JobDiagnostics): readonly JobReason[] {
   const waits = getWaitingSteps(diagnostics).map(
     (step): JobReason => ({ reason: "waits", text: describeWait(step, diagnostics.now) }),

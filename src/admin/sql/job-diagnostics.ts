@@ -1,6 +1,6 @@
 /** Reads the data that `explainJob` needs to explain why a job is running or waiting. */
-import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statement.js";
+import type { Executor, Row } from "../../db/executor.js";
+import { pgIntArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { PAUSED_QUEUES_SQL, THROTTLED_QUEUES_SQL } from "../../engine/claim/request.js";
@@ -9,7 +9,7 @@ import {
   LIMIT_STATE_SQL,
   type LimitKeyState,
   type LimitState,
-  readLimitKeyState,
+  readLimitKeyStates,
 } from "../../features/limits/state-sql.js";
 import {
   type ListStepsOptions,
@@ -112,15 +112,16 @@ const JOB_DIAGNOSTICS_SQL = `
             and (available_at, id) < (bound.at, bound.id) and ${hasNoLease()} and fair_key is null
           order by available_at, id limit ${MAX_COUNTED_JOBS_AHEAD}
         ) as earlier limit ${MAX_COUNTED_JOBS_AHEAD}
-      ) as earlier) as ahead,
-      ${HAS_STEPS_SQL} as has_steps, fair_key is not null as has_fair_key
-    from {jobs} as job where id = $id::bigint
+      ) as earlier where $is_detailed::boolean) as ahead,
+      $is_detailed::boolean and ${HAS_STEPS_SQL} as has_steps, fair_key is not null as has_fair_key
+    from {jobs} as job where id = any($ids::text::bigint[])
   ) as found`;
 
 const READ_DIAGNOSTICS = statement("job_circumstances", withoutJit(JOB_DIAGNOSTICS_SQL, "job"));
 
 /** The fields that the diagnostics query returns in addition to the job's columns. */
 interface JobDiagnosticsRow extends Pick<JobDiagnostics, "head" | "ahead"> {
+  readonly id: number;
   readonly error_step: string | null;
   readonly start_by: number | string | null;
   readonly now: number;
@@ -138,15 +139,39 @@ interface JobDiagnosticsRow extends Pick<JobDiagnostics, "head" | "ahead"> {
 
 const ONLY_PENDING_STEPS: ListStepsOptions = { onlyOpen: true, maxValueBytes: 0 };
 
-/** Reads a job and everything that determines whether it can run. Takes no locks. */
+/**
+ * Reads jobs and everything that determines whether they can run. Takes no locks.
+ *
+ * @param isDetailed Whether to read `waits` and count the jobs `ahead`, which is too expensive for
+ * a list. Without it, any number of jobs takes at most two statements.
+ */
 export async function readJobDiagnostics(
   executor: Executor,
   tables: TableNames,
-  id: number,
-): Promise<JobDiagnostics | undefined> {
-  const [row] = await executor.run(READ_DIAGNOSTICS(tables, { id }));
-  if (row === undefined) return undefined;
-  const json: JobDiagnosticsRow = JSON.parse(String(row["job"]));
+  ids: readonly number[],
+  isDetailed: boolean,
+): Promise<readonly JobDiagnostics[]> {
+  const values = { ids: pgIntArray(ids), is_detailed: isDetailed };
+  const rows = await executor.run(READ_DIAGNOSTICS(tables, values));
+  const parsed = rows.map((row): [Row, JobDiagnosticsRow] => [row, JSON.parse(String(row["job"]))]);
+  const keyedIds = parsed.flatMap(([, json]) => (json.has_fair_key ? json.id : []));
+  const keys = await readLimitKeyStates(executor, tables, keyedIds, isDetailed);
+  const found: JobDiagnostics[] = [];
+  for (const [row, json] of parsed)
+    found.push({
+      ...parseDiagnostics(row, json),
+      key: keys.find(({ id }) => id === json.id) ?? null,
+      waits: json.has_steps
+        ? await listSteps(executor, tables, json.id, ONLY_PENDING_STEPS)
+        : NO_STEPS,
+    });
+  return found;
+}
+
+function parseDiagnostics(
+  row: Row,
+  json: JobDiagnosticsRow,
+): Omit<JobDiagnostics, "key" | "waits"> {
   const { queue_limit: limit, unreadable } = json;
   return {
     job: readStoredJob(row),
@@ -159,9 +184,7 @@ export async function readJobDiagnostics(
     head: json.head,
     blockingJobId: json.blocking_job_id,
     limit: limit && { ...limit, nextStartAt: epochMsToDateOrNull(limit.nextStartAt) },
-    key: json.has_fair_key ? await readLimitKeyState(executor, tables, id) : null,
     unreadable: unreadable && { ...unreadable, since: epochMsToDate(unreadable.since) },
     ahead: json.ahead,
-    waits: json.has_steps ? await listSteps(executor, tables, id, ONLY_PENDING_STEPS) : NO_STEPS,
   };
 }

@@ -1,6 +1,6 @@
-/** Lists the jobs in one state, either with keyset pagination or as a complete list of ids. */
+/** Lists jobs, either with keyset pagination or as a complete list of ids. */
 import type { Executor, Row } from "../../db/executor.js";
-import { readIntegers, statementByShape, type Values } from "../../db/statement.js";
+import { readIntegers, statement, statementByShape, type Values } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
@@ -291,6 +291,24 @@ const LIST_FAILED_JOBS = statementByShape<boolean>(
   (isFirst) => (isFirst ? "list_failed_jobs" : "list_further_failed_jobs"),
   (isFirst) => failedJobsPageSql(isFirst ? "" : `and ${FINISHED_JOBS_SCAN.afterCursorSql}`),
 );
+
+const LIST_RECENT_JOBS = statement(
+  "list_recent_jobs",
+  `
+  select to_json(page)::text as job from (
+    select ${STORED_JOB_COLUMNS} from {jobs} where id < $before::bigint order by id desc limit $limit::int
+  ) as page`,
+);
+
+/** Lists jobs in any state with an id below `before`, newest first. Takes no locks. */
+export async function listRecentJobs(
+  executor: Executor,
+  tables: TableNames,
+  page: Readonly<{ before: number; limit: number }>,
+): Promise<readonly StoredJob[]> {
+  const rows = await executor.run(LIST_RECENT_JOBS(tables, page));
+  return (await addChildProgress(executor, tables, rows)).map(readStoredJob);
+}
 
 /**
  * Lists the ids of matching jobs. The queue filter has its own variant of the statement, because an

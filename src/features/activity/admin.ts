@@ -17,8 +17,8 @@ export interface ReportPeriod {
 }
 
 /**
- * The reporting periods. The `hour` chart shows a minute only ten seconds after it ends, when all
- * workers have reported it. Otherwise the chart would always end with a drop to zero.
+ * The reporting periods. `admin.activity` includes a minute only ten seconds after it ends, when all
+ * workers have reported it. Otherwise a chart would always end with a drop to zero.
  */
 export const REPORT_PERIODS = {
   hour: { minutes: 1, slices: 60, delayMs: 70_000 },
@@ -128,7 +128,7 @@ export const activityAdmin = ({ tables }: AdminQueueConfig): ActivityAdmin => ({
 });
 
 /** Aggregates the stored rows of one queue and job name into totals and time slices. */
-function toJobActivity(period: ActivityPeriod, stored: StoredActivity): JobActivity {
+export function toJobActivity(period: ActivityPeriod, stored: StoredActivity): JobActivity {
   const { minutes, slices: sliceCount } = REPORT_PERIODS[period];
   const { queue, name, lastMinute, counts } = stored;
   const bySlice = new Map<number, ActivityRow[]>();

@@ -283,7 +283,7 @@ export const checkThrottles: DoctorCheck = async ({ executor, tables }) => {
 };
 
 /** Formats a key's number of waiting jobs, and appends `suffix` if the count was capped. */
-export const formatWaitingCount = ({ waiting }: FullKey, suffix: string): string =>
+const formatWaitingCount = ({ waiting }: FullKey, suffix: string): string =>
   `${waiting.toLocaleString("en")}${waiting >= MAX_COUNTED_JOBS ? suffix : ""}`;
 
 /** Formats a key's usage, as in `"acme" in queue sync: 3 of 3 running, 120 waiting`. */

@@ -1,10 +1,16 @@
 /** Reads limit usage for the admin API, based on the limits stored by workers and on overrides. */
 import type { Executor } from "../../db/executor.js";
-import { readJson, statement } from "../../db/statement.js";
+import { pgIntArray, pgTextArray, statement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transaction-settings.js";
 import { THROTTLED_QUEUES_SQL } from "../../engine/claim/request.js";
-import { displayDueAtSql, displayLimitKeySql, hasNoLease } from "../../row/states.js";
+import {
+  displayDueAtSql,
+  displayLimitKeySql,
+  hasNoLease,
+  isDue,
+  isParkedByLimit,
+} from "../../row/states.js";
 import {
   defaultKeyLimitSql,
   keyUsageSql,
@@ -12,7 +18,7 @@ import {
   NOW_US,
   queueLimitSql,
 } from "./effective-limit-sql.js";
-import { inKeyBacklog } from "./per-key/backlog-sql.js";
+import { inKeyBacklog, LIMIT_KEY_OR_EMPTY } from "./per-key/backlog-sql.js";
 import { fromRunningJobs, jobStartTimesSql } from "./queue-row-sql.js";
 
 export interface LimitState {
@@ -90,7 +96,7 @@ const RUNNING_JOBS_SQL = `select id, fair_key ${fromRunningJobs("queue_row")} an
 
 const KEY_STATE_SQL = `
   select to_json(found)::text as state from (
-    select job_key.key, case when queue_row.max_per_key is not null then key_usage.max_running end as "maxRunning",
+    select job.id, job_key.key, case when queue_row.max_per_key is not null then key_usage.max_running end as "maxRunning",
       key_usage.max_starts as "maxStarts", key_usage.per_ms as "perMs", key_usage.throttled_until_us / 1000 as "throttledUntilMs", key_usage.available_us / 1000 as "nextStartMs",
       (select coalesce(json_agg(id order by id), '[]') from (${RUNNING_JOBS_SQL}) as started where fair_key = job_key.key) as running,
       (select count(*) from (
@@ -100,23 +106,56 @@ const KEY_STATE_SQL = `
             and (level.priority < job.priority or (available_at, id) < (${displayDueAtSql("job.")}, job.id))
           order by name limit ${MAX_COUNTED_JOBS}
         ) as earlier limit ${MAX_COUNTED_JOBS}
-      ) as earlier) as ahead
+      ) as earlier where $is_detailed::boolean) as ahead
     from {jobs} as job cross join lateral (select ${displayLimitKeySql("job.")} as key) as job_key
     left join {limits} as queue_row on queue_row.queue = job.queue
     ${joinKeyUsage("job_key.key")}
-    where job.id = $id::bigint
+    where job.id = any($ids::text::bigint[])
   ) as found`;
 
 const READ_KEY_STATE = statement("key_state", withoutJit(KEY_STATE_SQL, "state"));
 
-/** Reads the state of a job's limit key, without taking locks. */
-export async function readLimitKeyState(
+/** Reads the state of each job's limit key, without locks. `ahead` is 0 unless `isDetailed`. */
+export async function readLimitKeyStates(
   executor: Executor,
   tables: TableNames,
-  id: number,
-): Promise<LimitKeyState | null> {
-  const [row] = await executor.run(READ_KEY_STATE(tables, { id }));
-  return readJson(row?.["state"]);
+  ids: readonly number[],
+  isDetailed: boolean,
+): Promise<readonly (LimitKeyState & { readonly id: number })[]> {
+  if (ids.length === 0) return [];
+  const values = { ids: pgIntArray(ids), is_detailed: isDetailed };
+  const rows = await executor.run(READ_KEY_STATE(tables, values));
+  return rows.map(({ state }) => JSON.parse(String(state)));
+}
+
+const WAITING_JOBS_SQL = `
+  select (select count(*) from (
+    select from generate_series(0, 9) as level(priority) cross join lateral (
+      (select from {jobs}
+        where ${inKeyBacklog("target.queue", "level.priority::smallint", "target.key")} and ${hasNoLease()}
+        order by name limit ${MAX_COUNTED_JOBS})
+      union all
+      (select from {jobs}
+        where ${isParkedByLimit()} and queue = target.queue and priority = level.priority::smallint
+          and ${LIMIT_KEY_OR_EMPTY} = target.key and ${isDue()} and ${hasNoLease()}
+        order by name limit ${MAX_COUNTED_JOBS})
+    ) as waiting limit ${MAX_COUNTED_JOBS}
+  ) as waiting)::text as waiting
+  from unnest($queues::text::text[], $keys::text::text[]) with ordinality as target(queue, key, nth)
+  order by nth`;
+
+const COUNT_WAITING_JOBS = statement("count_waiting_jobs", withoutJit(WAITING_JOBS_SQL, "waiting"));
+
+/** Counts each limit key's due jobs, including parked ones, up to {@link MAX_COUNTED_JOBS}. */
+export async function countWaitingJobs(
+  executor: Executor,
+  tables: TableNames,
+  targets: readonly { readonly queue: string; readonly limitKey: string | null }[],
+): Promise<readonly number[]> {
+  const queues = pgTextArray(targets.map(({ queue }) => queue));
+  const keys = pgTextArray(targets.map(({ limitKey }) => limitKey));
+  const rows = await executor.run(COUNT_WAITING_JOBS(tables, { queues, keys }));
+  return rows.map(({ waiting }) => Number(waiting));
 }
 
 /** A limit key that is at its concurrency limit and has due jobs waiting. */

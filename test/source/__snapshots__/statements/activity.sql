@@ -79,6 +79,66 @@ group by queue, name
 order by sum(done + failed + retried) desc, queue, name
 limit 1000
 
+-- recently_finished_jobs
+select json_agg(job order by "atMs")::text as jobs, date_part('epoch', statement_timestamp())::text as now
+from (values ('done'), ('failed')) as counted(outcome)
+cross join lateral (
+  select queue,
+  name,
+  outcome,
+  date_part('epoch', finished_at) * 1000 as "atMs",
+  date_part(
+    'epoch',
+    started_at - least(
+      started_at,
+      greatest(
+        created_at,
+        case
+        when not (
+          available_at >= '2110-01-01 00:00+00'
+          and available_at < '2640-01-01 00:00+00'
+          and available_at is distinct from unshifted_at
+        ) then available_at
+        when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+        when lease_version > 0
+        and available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+        else available_at - case
+        when available_at < '2310-01-01 00:00+00' then case
+        when lease_version > 0
+        or parent_id is not null
+        or unshifted_at is not null then interval '876576 hours'
+        else '0' end
+        when available_at < '2440-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+        when available_at >= '2510-01-01 00:00+00'
+        and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+        when parent_id is not null then interval '876576 hours'
+        else '0' end end
+      )
+    )
+  ) * 1000 as "waitedMs",
+  case
+  when lease_version = 1 then date_part('epoch', finished_at - started_at) * 1000 end as "tookMs"
+  from {jobs}
+  where finished_at is not null
+  and outcome = counted.outcome
+  and finished_at between statement_timestamp() - interval '58 minutes'
+  and statement_timestamp()
+  order by finished_at desc, id desc
+  limit 1000
+) as job
+
 -- sum_up_activity
 with created_watermark as (
   insert into {activity} (minutes, begins_at, queue, name, done, failed, retried, waited, took)

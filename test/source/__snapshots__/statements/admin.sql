@@ -2009,11 +2009,13 @@ from (
         ) as earlier
         limit 10000
       ) as earlier
+      where $is_detailed::boolean
     ) as ahead,
-    (parent_id is not null or (select id from … 248 characters as in get_job) as has_steps,
+    $is_detailed::boolean
+    and (parent_id is not null or (select id from … 248 characters as in get_job) as has_steps,
     fair_key is not null as has_fair_key
     from {jobs} as job
-    where id = $id::bigint
+    where id = any($ids::text::bigint[])
   ) as found
 ) as uncompiled
 limit 1000000
@@ -2743,6 +2745,73 @@ select queue, date_part('epoch', paused_at) * 1000 as at
 from {controls}
 where paused_at is not null
 order by queue
+
+-- list_recent_jobs
+select to_json(page)::text as job
+from (
+  select case
+  when started_at is not null
+  and (progress -> 'run' = to_jsonb(lease_versi … 165 characters as in find_jobs_by_idempotency_key) then progress end as progress,
+  case
+  when status = 'queued' then lease_version > 0
+  when status = 'running' then lease_version > 1
+  else false end as may_wait_for_children,
+  id,
+  name,
+  queue,
+  status,
+  priority,
+  attempts,
+  max_attempts,
+  expired_leases,
+  coalesce(idempotency_key, freed_key) as idempotency_key,
+  ordering_key,
+  tags,
+  finished_at is null
+  and blockers = 1 as is_blocked,
+  locked_by,
+  last_error,
+  date_part('epoch', case when not (available_at >=  … 1500 characters as in find_jobs_by_idempotency_key) * 1000 as available_at,
+  case
+  when status = 'queued'
+  and not case
+  when not (available_at >= '2110-01-01 00:00+00' an … 125 characters as in count_jobs) then available_at
+  when available_at - interval '1753152 hours' = unshifted_at then unshifted_at
+  when lease_version > 0
+  and available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end > statement_timestamp() + interval '50 years' then 'infinity'
+  else available_at - case
+  when available_at < '2310-01-01 00:00+00' then case
+  when lease_version > 0
+  or parent_id is not null
+  or unshifted_at is not null then interval '876576 hours'
+  else '0' end
+  when available_at < '2440-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '2629728 hours'
+  when available_at >= '2510-01-01 00:00+00'
+  and (limit_key is not null or line_checked_at is not null or unshifted_at is not null) then interval '4382880 hours'
+  when parent_id is not null then interval '876576 hours'
+  else '0' end end <= statement_timestamp() then waits_for end as waits_for,
+  date_part('epoch', created_at) * 1000 as created_at,
+  date_part('epoch', started_at) * 1000 as started_at,
+  date_part('epoch', finished_at) * 1000 as finished_at,
+  date_part('epoch', lease_until) * 1000 as lease_until,
+  date_part('epoch', cancel_requested_at) * 1000 as cancel_requested_at
+  from {jobs}
+  where id < $before::bigint
+  order by id desc
+  limit $limit::int
+) as page
 
 -- list_workers
 select to_json(worker)::text as worker

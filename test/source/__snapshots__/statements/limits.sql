@@ -91,6 +91,56 @@ pending_key_starts = (
 where ctid = (select row_version from queue_state)
 returning queue
 
+-- count_waiting_jobs
+select null::text as waiting
+from (select generate_series(1, 1000000000000000) where (select false)) as nothing
+union all
+select *
+from (
+  select (
+    select count(*)
+    from (
+      select
+      from generate_series(0, 9) as level(priority)
+      cross join lateral (
+        (
+          select
+          from {jobs}
+          where available_at <= line_checked_at
+          and isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = target.queue
+          and priority = level.priority::smallint
+          and coalesce(fair_key, '') = target.key
+          and lease_until is null
+          order by name
+          limit 10000
+        )
+        union all (
+          select
+          from {jobs}
+          where available_at <= line_checked_at
+          and not isfinite(line_checked_at)
+          and finished_at is null
+          and blockers < 1
+          and queue = target.queue
+          and priority = level.priority::smallint
+          and coalesce(fair_key, '') = target.key
+          and available_at <= statement_timestamp()
+          and lease_until is null
+          order by name
+          limit 10000
+        )
+      ) as waiting
+      limit 10000
+    ) as waiting
+  )::text as waiting
+  from unnest($queues::text::text[], $keys::text::text[]) with ordinality as target(queue, key, nth)
+  order by nth
+) as uncompiled
+limit 1000000
+
 -- end_hold
 delete from {limits}
 where limit_key = coalesce($limit_key::text, '')
@@ -233,7 +283,8 @@ select *
 from (
   select to_json(found)::text as state
   from (
-    select job_key.key,
+    select job.id,
+    job_key.key,
     case
     when queue_row.max_per_key is not null then key_usage.max_running end as "maxRunning",
     key_usage.max_starts as "maxStarts",
@@ -304,6 +355,7 @@ from (
         ) as earlier
         limit 10000
       ) as earlier
+      where $is_detailed::boolean
     ) as ahead
     from {jobs} as job
     cross join lateral (select coalesce(job.fair_key, job.limit_key) as key) as job_key
@@ -343,7 +395,7 @@ from (
         ) as key_state
       ) as key_state
     ) as key_usage
-    where job.id = $id::bigint
+    where job.id = any($ids::text::bigint[])
   ) as found
 ) as uncompiled
 limit 1000000
