@@ -17,11 +17,10 @@ const fixtures = join(projectFolder, "test/docs/fixtures");
 /** Files that a snippet may import although its page does not show them. */
 export const SHARED_FILES: Readonly<Record<string, string>> = {
   "db.ts": 'export { db } from "../app.js";',
-  "email.ts":
-    "export declare function sendEmail(to: string, text: string, options: { idempotencyKey: string }): Promise<void>;",
   "jobs.ts": 'export { jobs } from "../app.js";',
   "queue.ts": 'export { db, queue } from "../app.js";',
-  "schema.ts": 'export { accounts, embeddings, products, users } from "../app.js";',
+  "schema.ts":
+    'export { accounts, embeddings, products, reportFiles, reports, users } from "../app.js";',
 };
 
 /** Type-checks snippets in strict mode, and returns the errors with their locations. */

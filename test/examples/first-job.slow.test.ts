@@ -1,21 +1,24 @@
 import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
-import { afterAll, beforeAll, expect, test } from "vitest";
+import { afterAll, beforeAll, expect, onTestFinished, test } from "vitest";
 import { parseFileName } from "../docs/compile.js";
-import { codeBlocks, projectFolder, readPage } from "../docs/pages.js";
+import { codeBlocks, readPage } from "../docs/pages.js";
 import { allPackages, createAppFolder, installOwnPackage } from "../support/app-folder.js";
 import { createEmptyDatabase, type TestDatabase } from "../support/database.js";
 import { waitUntil } from "../support/wait-until.js";
 
 const page = readPage("docs/getting-started.md");
 const [, firstJob = ""] = page.text.split("\n## A first job\n");
-const blocks = codeBlocks({ path: page.path, text: firstJob.split("\n## ")[0] ?? "" });
+const blocks = codeBlocks({
+  path: page.path,
+  text: firstJob.split("\n## In an existing app")[0] ?? "",
+});
 
 let folder: string;
 let database: TestDatabase;
-let worker: ChildProcess | undefined;
 
 beforeAll(async () => {
   database = await createEmptyDatabase();
@@ -28,7 +31,6 @@ beforeAll(async () => {
 });
 
 afterAll(async () => {
-  if (worker?.exitCode === null) worker.kill("SIGKILL");
   rmSync(folder, { recursive: true, force: true });
   await database.drop();
 });
@@ -38,53 +40,73 @@ test("the tutorial in docs/getting-started.md works exactly as written", async (
     .filter(({ language }) => language === "sh")
     .flatMap(({ code }) => code.split("\n"))
     .flatMap((line) => line.replace(/\s+#.*/, "").split(" && "))
-    .filter((command) => /^(npx|node) /.test(command));
-  expect(commands).toHaveLength(4);
-  const last = commands.pop() ?? "";
-  for (const command of commands) await waitForSuccess(start(command));
+    .filter((command) => command.startsWith("npx "));
+  expect(commands).toHaveLength(6);
+  const [workerCommand = "", studioCommand = ""] = commands.splice(4);
+  writeFileSync(join(folder, ".env"), `DATABASE_URL=${database.url}\n`);
+  const outputs = [];
+  for (const command of commands) outputs.push(await waitForSuccess(start(command)));
+  expect(outputs.slice(2)).toEqual(["Enqueued job 1\n", "Duplicate of job 1\n"]);
 
-  worker = start(last);
-  const ended = waitForSuccess(worker);
-  const letters = () => database.pool.query("select body from letters").then(({ rows }) => rows);
-  const done = () => database.pool.query("select from queue_jobs where status = 'done'");
-  await waitUntil("the job is done", async () => (await done()).rowCount === 1, {
-    timeoutMs: 30_000,
-  });
-  expect(await letters()).toEqual([{ body: "So good to have you!" }]);
-  worker.kill("SIGTERM");
-  const output = await ended;
-  for (const event of ["worker.started", "job.done", "worker.stopped"]) {
-    expect(output).toContain(event);
-  }
+  const worker = start(workerCommand);
+  await waitForOutput(worker, /job\.done.*\n/);
+  expect(worker.output).toContain("Rendering 2026-11");
+  expect(worker.output.trimEnd().split("\n").length).toBeLessThanOrEqual(5);
+  const { rows } = await database.pool.query("select body from reports");
+  expect(rows).toEqual([{ body: "Sales in 2026-11" }]);
+
+  const studio = start(`${studioCommand} --port 0`);
+  const url = await waitForOutput(studio, /http:\S+(?=\s)/);
+  const jobPage = await fetch(`${url.replace(/\/$/, "")}/jobs/1`);
+  expect(await jobPage.text()).toContain("Rendering 2026-11");
+
+  // Ctrl-C signals the whole process group.
+  for (const { child } of [worker, studio]) process.kill(-Number(child.pid), "SIGINT");
+  expect(await waitForSuccess(worker)).toContain("worker.stopped");
+  await studio.closed;
 });
 
-/** Runs a `node` or `npx` command. Bypasses npx so that the exit code is the program's own. */
-function start(command: string): ChildProcess {
-  const [runner, program = "", ...args] = command.split(" ");
-  if (runner === "node") return run([program, ...args]);
-  const manifest = JSON.parse(
-    readFileSync(join(projectFolder, "node_modules", program, "package.json"), "utf8"),
-  ) as { bin: string | Record<string, string> };
-  const bin = typeof manifest.bin === "string" ? manifest.bin : (manifest.bin[program] ?? "");
-  return run([join(folder, "node_modules", program, bin), ...args]);
+interface Program {
+  readonly child: ChildProcess;
+  readonly closed: Promise<unknown>;
+  output: string;
 }
 
-const run = (args: readonly string[]): ChildProcess =>
-  spawn(process.execPath, args, {
-    cwd: folder,
-    env: { ...process.env, NO_COLOR: "1", DATABASE_URL: database.url },
-    stdio: ["ignore", "pipe", "pipe"],
-  });
+const isRunning = (child: ChildProcess) => child.exitCode === null && child.signalCode === null;
 
-/** Resolves to the process's output, or rejects if it exits with an error. */
-function waitForSuccess(child: ChildProcess): Promise<string> {
-  let output = "";
-  child.stdout?.on("data", (text) => (output += text));
-  child.stderr?.on("data", (text) => (output += text));
-  return new Promise((resolve, reject) => {
-    child.once("close", (code) => {
-      if (code === 0) resolve(output);
-      else reject(new Error(`It ended with ${code}:\n${output}`));
-    });
+/** Runs an `npx` command. Bypasses npx so that the exit code is the program's own. */
+function start(command: string): Program {
+  const [, program = "", ...args] = command.split(" ");
+  const manifest = JSON.parse(
+    readFileSync(join(folder, "node_modules", program, "package.json"), "utf8"),
+  ) as { bin: string | Record<string, string> };
+  const bin = typeof manifest.bin === "string" ? manifest.bin : (manifest.bin[program] ?? "");
+  const child = spawn(process.execPath, [join(folder, "node_modules", program, bin), ...args], {
+    cwd: folder,
+    env: { PATH: process.env["PATH"], NO_COLOR: "1", NODE_NO_WARNINGS: "1" },
+    stdio: ["ignore", "pipe", "pipe"],
+    detached: true,
   });
+  onTestFinished(() => {
+    if (isRunning(child)) process.kill(-Number(child.pid), "SIGKILL");
+  });
+  const started = { child, closed: once(child, "close"), output: "" };
+  child.stdout.on("data", (text) => (started.output += text));
+  child.stderr.on("data", (text) => (started.output += text));
+  return started;
+}
+
+async function waitForOutput(program: Program, pattern: RegExp): Promise<string> {
+  const isOver = () => pattern.test(program.output) || !isRunning(program.child);
+  await waitUntil(`the output matches ${pattern}`, isOver, { timeoutMs: 30_000 });
+  expect(program.output).toMatch(pattern);
+  return pattern.exec(program.output)?.[0] ?? "";
+}
+
+/** Resolves to the program's output, or rejects if it exits with an error. */
+async function waitForSuccess(program: Program): Promise<string> {
+  await program.closed;
+  const { exitCode } = program.child;
+  if (exitCode !== 0) throw new Error(`Exit code ${exitCode}:\n${program.output}`);
+  return program.output;
 }
