@@ -25,7 +25,7 @@ const guidePages = ["README.md", "llms.txt", GUIDE_PATH, ...listed.map(({ path }
   .map(readPage);
 const userPages = [...guidePages, ...readReference()];
 
-const describesCurrentVersion = ({ path }: Page): boolean => path !== "docs/upgrading.md";
+const describesCurrentVersion = ({ path }: Page): boolean => !path.startsWith("docs/upgrading");
 
 test("the manual, excluding the reference pages, has at most 24,000 words", () => {
   const manual = listed.filter(({ group }) => group !== "Reference");
@@ -61,8 +61,8 @@ test("only the upgrade guide mentions earlier versions", () => {
     .filter((released) => released !== version);
   const found = userPages
     .filter(describesCurrentVersion)
-    // llms.txt quotes the first sentence of the upgrade guide.
-    .map(({ path, text }) => ({ path, text: text.replace(/^- \[Upgrading\].*$/m, "") }))
+    // llms.txt quotes the first sentence of each upgrade page.
+    .map(({ path, text }) => ({ path, text: text.replaceAll(/^- .*\(docs\/upgrading.*$/gm, "") }))
     .flatMap(({ path, text }) =>
       (text.match(/\d+(\.\d+){2,}/g) ?? [])
         .filter((named) => earlier.includes(named))

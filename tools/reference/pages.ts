@@ -134,7 +134,8 @@ function footerBlocks(all: readonly DeclarationReflection[], site: LinkContext):
     const members = isOpaque(item) ? [] : (item.children ?? []).filter(isDeprecated);
     return members.map(({ name }) => `\`${name}\``);
   });
-  const advice = "These names still work. [Upgrading](../upgrading.md) lists their replacements.";
+  const advice =
+    "These names still work. [Upgrading](../upgrading-older.md#renamed-options) lists their replacements.";
   return [
     ...(shared.length === 0 ? [] : ["## Also exported here", links(shared.sort(), site)]),
     ...(deprecated.length === 0
