@@ -33,6 +33,11 @@ export function createObserver(ledger: Ledger) {
     highest.set(series, Math.max(before, number));
   };
 
+  /** A requeued job returns to its old position, which is behind earlier requeued jobs. */
+  const mayRunBefore = (job: Job, failedJobId: number): boolean =>
+    ledger.cancelledOrSkipped.has(failedJobId) ||
+    (ledger.restarting.has(failedJobId) && job.id < failedJobId);
+
   return {
     checkAscending,
 
@@ -56,7 +61,7 @@ export function createObserver(ledger: Ledger) {
       else
         ledger.check(
           "a failed job keeps blocking its ordering key",
-          blockingJobId === undefined || ledger.cancelledOrSkipped.has(blockingJobId),
+          blockingJobId === undefined || mayRunBefore(job, blockingJobId),
           `job ${job.id} started while job ${blockingJobId} held ${key}`,
         );
       // Exclude child jobs: a parent can requeue them without the ledger knowing.
