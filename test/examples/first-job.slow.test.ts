@@ -40,7 +40,7 @@ test("the tutorial in docs/getting-started.md works exactly as written", async (
     .filter(({ language }) => language === "sh")
     .flatMap(({ code }) => code.split("\n"))
     .flatMap((line) => line.replace(/\s+#.*/, "").split(" && "))
-    .filter((command) => command.startsWith("npx "));
+    .filter((command) => /^(npx|node) /.test(command));
   expect(commands).toHaveLength(6);
   const [workerCommand = "", studioCommand = ""] = commands.splice(4);
   writeFileSync(join(folder, ".env"), `DATABASE_URL=${database.url}\n`);
@@ -60,8 +60,7 @@ test("the tutorial in docs/getting-started.md works exactly as written", async (
   const jobPage = await fetch(`${url.replace(/\/$/, "")}/jobs/1`);
   expect(await jobPage.text()).toContain("Rendering 2026-11");
 
-  // Ctrl-C signals the whole process group.
-  for (const { child } of [worker, studio]) process.kill(-Number(child.pid), "SIGINT");
+  for (const { child } of [worker, studio]) child.kill("SIGINT");
   expect(await waitForSuccess(worker)).toContain("worker.stopped");
   await studio.closed;
 });
@@ -74,22 +73,24 @@ interface Program {
 
 const isRunning = (child: ChildProcess) => child.exitCode === null && child.signalCode === null;
 
-/** Runs an `npx` command. Bypasses npx so that the exit code is the program's own. */
+/** Runs a `node` or `npx` command. Bypasses npx so that the exit code is the program's own. */
 function start(command: string): Program {
-  const [, program = "", ...args] = command.split(" ");
+  const [runner, program = "", ...args] = command.split(" ");
+  if (runner === "node") return runNode([program, ...args]);
   const manifest = JSON.parse(
     readFileSync(join(folder, "node_modules", program, "package.json"), "utf8"),
   ) as { bin: string | Record<string, string> };
   const bin = typeof manifest.bin === "string" ? manifest.bin : (manifest.bin[program] ?? "");
-  const child = spawn(process.execPath, [join(folder, "node_modules", program, bin), ...args], {
+  return runNode([join(folder, "node_modules", program, bin), ...args]);
+}
+
+function runNode(args: readonly string[]): Program {
+  const child = spawn(process.execPath, args, {
     cwd: folder,
     env: { PATH: process.env["PATH"], NO_COLOR: "1", NODE_NO_WARNINGS: "1" },
     stdio: ["ignore", "pipe", "pipe"],
-    detached: true,
   });
-  onTestFinished(() => {
-    if (isRunning(child)) process.kill(-Number(child.pid), "SIGKILL");
-  });
+  onTestFinished(() => void child.kill("SIGKILL"));
   const started = { child, closed: once(child, "close"), output: "" };
   child.stdout.on("data", (text) => (started.output += text));
   child.stderr.on("data", (text) => (started.output += text));
