@@ -87,7 +87,8 @@ const IDLE_EVENTS = /\.pruned$|^worker\.(resting|awake)$/;
  *
  * The console prints one line for each, followed by any stack trace. It omits debug, pruning and
  * idle-mode events: pass `{ ...console, debug: console.log }` to see them. Other loggers receive
- * every event with its fields.
+ * every event with its fields. If a handler's field clashes with one of the job or the logger, it
+ * is renamed, as in `field_level`.
  *
  * @throws {QueueError} `INVALID_OPTION` when the logger lacks `debug`, `info`, `warn` or `error`.
  * @example
@@ -100,24 +101,46 @@ export function logEvents(logger: ConsoleLogger | PinoLogger): Instrumentation {
     checkFunction(`logEvents(): ${level} of the logger`, candidate?.[level]);
   const isConsole = Object.prototype.toString.call(logger) === "[object console]";
   // oxlint-disable-next-line no-console -- A copy of the console may replace some of its methods.
-  const textLevels = levels.filter((level) => isConsole || logger[level] === console[level]);
+  const consoleMethods: unknown[] = [...levels.map((level) => console[level]), console.log];
+  const textLevels = levels.filter((level) => isConsole || consoleMethods.includes(logger[level]));
+  // oxlint-disable-next-line no-console -- Only compared.
+  const showsDebug = !isConsole && logger.debug !== console.debug;
   return {
     event({ type, ...fields }) {
       const isHidden = textLevels.includes("info") && IDLE_EVENTS.test(type);
       const level = isHidden ? "debug" : LOG_LEVELS[type];
       if ("bindings" in logger) logger[level]({ event: type, ...fields }, type);
       else if (!textLevels.includes(level)) logger[level](type, fields);
-      else if (level !== "debug") logger[level](type, printAs(fields, formatEvent(fields)));
+      else if (level !== "debug" || showsDebug)
+        logger[level](type, printAs(fields, formatEvent(fields)));
     },
     handlerLog(line) {
       const { level, message, fields, ...source } = line;
-      // The handler's fields stay at the top level, where the logger's redaction rules apply.
-      const all = { ...fields, ...source };
+      const all = mergeFields(
+        fields ?? {},
+        source,
+        "bindings" in logger ? PINO_KEYS : WINSTON_KEYS,
+      );
       if ("bindings" in logger) logger[level]({ ...all, event: "job.log" }, message);
       else if (!textLevels.includes(level)) logger[level]("job.log", { ...all, message });
       else logger[level]("job.log", printAs({ ...all, message }, formatLogLine(line)));
     },
   };
+}
+
+const PINO_KEYS: readonly string[] = ["level", "time", "msg", "pid", "hostname", "event"];
+const WINSTON_KEYS: readonly string[] = ["level", "timestamp", "message"];
+
+/**
+ * Keeps a handler's fields at the top level, where the logger's redaction rules apply. A name that
+ * the job or the logger also uses gets a prefix, or one of the two values would be lost.
+ */
+function mergeFields(fields: object, source: object, reserved: readonly string[]): object {
+  const entries = Object.entries(fields).map(([key, value]): [string, unknown] => {
+    const isTaken = reserved.includes(key) || Object.hasOwn(source, key);
+    return [isTaken ? `field_${key}` : key, value];
+  });
+  return { ...Object.fromEntries(entries), ...source };
 }
 
 /** A recurring problem is logged once per window of this length. */

@@ -3,7 +3,7 @@ import { Writable } from "node:stream";
 import { format } from "node:util";
 import { sql } from "drizzle-orm";
 import { createQueue, defineJob, fixed, type Listeners } from "drizzle-queue";
-import { createWorker, type Handlers, logEvents } from "drizzle-queue/worker";
+import { createWorker, logEvents, type WorkerOptions } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../support/fixture.js";
@@ -26,7 +26,7 @@ afterAll(() => fixture.close());
 
 /** Runs one job until it ends, and returns the lines printed so far, with its id as `#ID`. */
 async function run(
-  report: Handlers<typeof jobs, Fixture["db"]>["report"],
+  report: WorkerOptions<typeof jobs, Fixture["db"]>["handlers"]["report"],
   end: "job.done" | "job.failed" = "job.done",
   others: Listeners = [],
 ): Promise<string[]> {
@@ -147,6 +147,44 @@ test("structured loggers receive a line synchronously, even if another logger th
   expect(calls).toEqual([
     ["job.log", { ...fields, message: "slow" }],
     [{ ...fields, event: "job.log" }, "slow"],
+  ]);
+});
+
+test("a handler's fields neither replace nor lose to those of the job and the logger", () => {
+  const [plain, pino] = [mockLogger(), mockLogger()];
+  const fields = { level: "gold", time: 12, msg: "a", message: "b", event: "signup", attempt: 9 };
+  for (const logger of [plain, { ...pino, bindings: () => ({}) }])
+    logEvents(logger).handlerLog?.({ ...attempt, level: "info", message: "hi", fields });
+  const both = { ...attempt, field_level: "gold", field_attempt: 9 };
+  const renamed = { field_time: 12, field_msg: "a", field_event: "signup" };
+  expect(pino.info.mock.calls).toEqual([
+    [{ ...both, ...renamed, message: "b", event: "job.log" }, "hi"],
+  ]);
+  expect(plain.info.mock.calls).toEqual([
+    [
+      "job.log",
+      { ...both, time: 12, msg: "a", event: "signup", field_message: "b", message: "hi" },
+    ],
+  ]);
+});
+
+test("debug events that are sent to console.log take one line too", () => {
+  const log = vi.spyOn(console, "log").mockReturnValue();
+  logEvents({ ...console, debug: log }).event({ type: "job.started", ...attempt });
+  expect(format(...log.mock.calls.flat())).toBe("job.started report #7 attempt=1");
+});
+
+test("a batch handler's lines name their own jobs", async () => {
+  const other = await queue.enqueueNow(fixture.db, "report", "other");
+  const lines = await run({
+    batch: { max: 2 },
+    run: ({ jobs: batch }) => {
+      for (const { log } of batch) log.info("read", { of: batch.length });
+    },
+  });
+  expect(handlerLines(lines)).toEqual([
+    `job.log report #${other.id} info: read of=2`,
+    "job.log report #ID info: read of=2",
   ]);
 });
 
