@@ -252,4 +252,6 @@ export const timing = {
    * that a slow query during a database outage does not trigger the report.
    */
   wedgedMs: 120_000,
+  /** How long a process that is about to exit waits for its running jobs to be released. */
+  releaseMs: 1_000,
 };

@@ -244,8 +244,15 @@ export function createInternalWorker<
       await stop();
     },
   });
+  jobCounters.set(worker, () => run?.countRunningJobs());
   return { worker, workload: () => run?.workload };
 }
+
+const jobCounters = new WeakMap<Worker, () => number | undefined>();
+
+/** Counts the jobs that `stop` would wait for, including those of batches and stuck handlers. */
+export const countRunningJobs = (worker: Worker): number =>
+  jobCounters.get(worker)?.() ?? worker.health().runningHandlers;
 
 const DUPLICATE_WORKER_HINT =
   "Two workers run the same jobs in this process. If a hot reload started this worker, stop the earlier one first: it still uses its old handlers. If you want both, one worker with a higher concurrency needs fewer connections.";

@@ -5,9 +5,9 @@
  */
 /* oxlint-disable no-console -- the person who pressed Ctrl-C may have no logger */
 import { invalidOption } from "../base/options.js";
-import { awaitAtMost, monotonicMs, unrefTimer } from "../base/time.js";
+import { awaitAtMost, unrefTimer } from "../base/time.js";
 import { withResolvers } from "../base/with-resolvers.js";
-import type { Worker } from "./create-worker.js";
+import { countRunningJobs, type Worker } from "./create-worker.js";
 import { parseGracePeriod, type StopOptions } from "./options.js";
 import { RELEASE_RUNNING_JOBS } from "./stop.js";
 
@@ -26,7 +26,9 @@ let exiting: Promise<never> | undefined;
  * if your code calls `worker.stop()`. For several workers, use `Promise.all`.
  *
  * A second signal releases the running jobs without using an attempt, and exits the process with
- * code 130 or 143. With `DRIZZLE_QUEUE_DEV=1` in the environment, the first signal does that.
+ * code 130 or 143. With `DRIZZLE_QUEUE_DEV=1` in the environment, the first signal does that. Jobs
+ * that cannot be released within a second, such as those that a batch's `commit` has locked, are
+ * listed on stderr and wait for their leases to expire.
  *
  * If a handler outlasts the grace period and ignores its abort signal, its job waits for its lease
  * to expire. In that case, or if the start hangs, the process has one second to end after this
@@ -42,13 +44,14 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     throw invalidOption("runUntilSignal(): worker", "created by createWorker()", worker);
   const gracePeriodMs = parseGracePeriod(options, "runUntilSignal()");
   const stopRequested = withResolvers<void>();
-  let signalledAtMs: number | undefined;
+  let isSignalled = false;
+  let isSecond = false;
   const onSignal = (signal: NodeJS.Signals): void => {
-    const isSecond = monotonicMs() - (signalledAtMs ?? Infinity) > DUPLICATE_SIGNAL_MS;
     // Even a short grace period is too long for `tsx watch`, which sends SIGKILL on the next save.
     if (isSecond || process.env["DRIZZLE_QUEUE_DEV"] === "1") exiting ??= releaseAndExit(signal);
-    else if (signalledAtMs === undefined) announceWait(worker, gracePeriodMs);
-    signalledAtMs ??= monotonicMs();
+    else if (!isSignalled) announceWait(worker, gracePeriodMs);
+    isSignalled = true;
+    afterDuplicateSignal(() => void (isSecond = true));
     stopRequested.resolve();
   };
   const removeListeners = (): unknown => process.off("SIGINT", onSignal).off("SIGTERM", onSignal);
@@ -66,15 +69,20 @@ export async function runUntilSignal(worker: Worker, options?: StopOptions): Pro
     const isStartStuck = !(await awaitAtMost(CLEANUP_MS, Promise.allSettled([started])));
     await exiting;
     warnOfAbandoned(abandoned);
-    mustExit ||= signalledAtMs !== undefined && (isStartStuck || abandoned.length > 0);
+    mustExit ||= isSignalled && (isStartStuck || abandoned.length > 0);
   } finally {
     clearInterval(poll);
     workers.delete(worker);
     // An idle worker can stop before the duplicate arrives, which would kill the app's cleanup.
-    if (signalledAtMs === undefined) removeListeners();
-    else unrefTimer(setTimeout(removeListeners, DUPLICATE_SIGNAL_MS));
+    if (isSignalled) afterDuplicateSignal(removeListeners);
+    else removeListeners();
   }
   if (mustExit && workers.size === 0) unrefTimer(setTimeout(() => process.exit(1), CLEANUP_MS));
+}
+
+/** Also lets pending I/O run, because a handler that blocks the event loop delays the duplicate. */
+function afterDuplicateSignal(action: () => void): void {
+  unrefTimer(setTimeout(() => setImmediate(action), DUPLICATE_SIGNAL_MS));
 }
 
 async function releaseAndExit(signal: NodeJS.Signals): Promise<never> {
@@ -83,7 +91,7 @@ async function releaseAndExit(signal: NodeJS.Signals): Promise<never> {
   Error.stackTraceLimit = 0;
   await Promise.allSettled(
     [...workers].map(async (worker) => {
-      if (worker.health().runningHandlers > 0) console.warn("Releasing running jobs.");
+      if (countRunningJobs(worker) > 0) console.warn("Releasing running jobs.");
       warnOfAbandoned((await worker.stop(RELEASE_RUNNING_JOBS)).abandoned);
     }),
   );
@@ -91,7 +99,7 @@ async function releaseAndExit(signal: NodeJS.Signals): Promise<never> {
 }
 
 function announceWait(worker: Worker, gracePeriodMs: number): void {
-  const count = worker.health().runningHandlers;
+  const count = countRunningJobs(worker);
   const [jobs, them] = count === 1 ? ["job", "it"] : ["jobs", "them"];
   const wait = `Waiting up to ${gracePeriodMs / 1_000} s for ${count} running ${jobs}. Press Ctrl-C again to release ${them} and exit.`;
   console.warn(`Stopping the worker. ${count === 0 ? "No jobs are running." : wait}`);

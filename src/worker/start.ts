@@ -61,6 +61,7 @@ export interface RunningWorker {
   stop(gracePeriodMs: number): Promise<StopReport>;
   /** Cuts short a `stop` that is in progress. The process must exit afterwards. */
   readonly releaseRunningJobs: () => void;
+  countRunningJobs(): number;
   healthSnapshot(): HealthSnapshot;
 }
 
@@ -152,6 +153,7 @@ export function assembleWorker(baseSetup: WorkerSetup): RunningWorker {
       lifecycle.releaseRunning();
       forced.resolve();
     },
+    countRunningJobs: () => lifecycle.running().length,
     healthSnapshot() {
       const { lastClaimMs, ...pending } = loops.progress();
       return {

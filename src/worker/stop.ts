@@ -1,4 +1,4 @@
-import { awaitAtMost, monotonicMs, sleep } from "../base/time.js";
+import { awaitAtMost, monotonicMs, sleep, timing } from "../base/time.js";
 import type { WorkerContext } from "../engine/context.js";
 import type { JobLoops } from "../engine/job-loops.js";
 import type { AttemptLifecycle } from "../engine/lease/lifecycle.js";
@@ -30,7 +30,6 @@ interface ShutdownDeps {
 
 /** Makes `worker.stop`, which compares it by identity, release jobs whose handlers still run. */
 export const RELEASE_RUNNING_JOBS: StopOptions = { gracePeriod: { seconds: 1 } };
-const RELEASE_TIMEOUT_MS = 1_000;
 
 /** How long to wait for handlers to return after aborting them. */
 export const WAIT_AFTER_ABORT_MS = 1_000;
@@ -56,7 +55,7 @@ export async function stopWorker(
   let isForced = false;
   const releaseTimeout = forced.then(() => {
     isForced = true;
-    return sleep(RELEASE_TIMEOUT_MS);
+    return sleep(timing.releaseMs);
   });
   connections.readOnlyMonitor.stop();
   tasks.stop();
@@ -72,7 +71,7 @@ export async function stopWorker(
   const remainingGraceMs = Math.max(0, graceEndsAtMs - monotonicMs());
   const settled = lifecycle.awaitOutputFlushes().then(loops.finish);
   await awaitAtMost(
-    remainingGraceMs + FINAL_WRITE_TIMEOUT_MS,
+    isForced ? timing.releaseMs : remainingGraceMs + FINAL_WRITE_TIMEOUT_MS,
     Promise.race([Promise.all([settled, ...cleanedUp]), releaseTimeout]),
   );
   loops.end();

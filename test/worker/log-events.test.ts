@@ -26,7 +26,7 @@ afterAll(() => fixture.close());
 
 /** Runs one job until it ends, and returns the lines printed so far, with its id as `#ID`. */
 async function run(
-  report: WorkerOptions<typeof jobs, Fixture["db"]>["handlers"]["report"],
+  report: WorkerOptions<typeof jobs, Fixture["db"], "report">["handlers"]["report"],
   end: "job.done" | "job.failed" = "job.done",
   others: Listeners = [],
 ): Promise<string[]> {

@@ -5,13 +5,18 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
 import { fileURLToPath, pathToFileURL } from "node:url";
+import { isDeepStrictEqual } from "node:util";
+import { sql } from "drizzle-orm";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker, runUntilSignal, type Worker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, expect, test, vi } from "vitest";
 import { z } from "zod";
+import { withResolvers } from "../../src/base/with-resolvers.js";
+import { RELEASE_RUNNING_JOBS } from "../../src/worker/stop.js";
 import { afterTest } from "../support/current-test.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
+import { NEVER_MS, setTiming } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { bundle, spawnWorkerProcess, type WorkerProcess } from "../support/worker-process.js";
 
@@ -36,20 +41,18 @@ const jobs = (): Promise<unknown[]> => fixture.rows("select status, attempts fro
 const idleWorker = (): Worker => createWorker({ queue, db: fixture.db, handlers: { slow() {} } });
 const listeners = (): unknown[] => [process.listeners("SIGINT"), process.listeners("SIGTERM")];
 
-async function runJobs(waits: string[], args = ["600"], url = fixture.url): Promise<WorkerProcess> {
+async function runJobs(waits: string[], args = ["600"], env = {}): Promise<WorkerProcess> {
   for (const waitsIn of waits) await enqueue(waitsIn);
-  const child = spawnWorkerProcess(SCRIPT, { args, env: { DATABASE_URL: url } });
+  const child = spawnWorkerProcess(SCRIPT, { args, env: { DATABASE_URL: fixture.url, ...env } });
   for (const _ of waits) await child.waitFor("running");
   return child;
 }
 
-/** Repeats the signal until it no longer counts as a duplicate of the first. */
-const signalAgain = (child: WorkerProcess, signal: NodeJS.Signals): Promise<unknown> =>
-  waitUntil("the jobs are being released", () => {
-    if (child.stderr().includes("Releasing")) return true;
-    child.kill(signal);
-    return false;
-  });
+async function signalTwice(child: WorkerProcess, signal: NodeJS.Signals): Promise<void> {
+  child.kill(signal);
+  await child.waitFor("accepts a second signal");
+  child.kill(signal);
+}
 
 test("the first signal says what the worker waits for, and lets its jobs finish", async () => {
   const child = await runJobs(["handler", "commit"]);
@@ -65,19 +68,20 @@ test("the first signal says what the worker waits for, and lets its jobs finish"
 
 test("a second signal releases the jobs of all workers, runs deferred functions and exits", async () => {
   const child = await runJobs(["handler", "commit", "step", "step.commit"], ["600", "600"]);
-  await signalAgain(child, "SIGINT");
+  await signalTwice(child, "SIGINT");
   expect(await child.exit).toEqual({ code: 130, signal: null });
   expect(await jobs()).toEqual(Array(4).fill(RELEASED));
-  expect(child.messages.slice(4)).toEqual(Array(4).fill({ type: "deferred" }));
+  expect(child.messages.slice(5)).toEqual(Array(4).fill({ type: "deferred" }));
   expect(child.stderr()).not.toContain("Abandoned");
 });
 
 test("a second signal exits if the database is unreachable, and names the jobs left", async () => {
   const proxy = await createTcpProxy(fixture.url);
   afterTest(() => proxy.close());
-  const child = await runJobs(["handler"], ["600"], proxy.url);
+  const env = { DATABASE_URL: proxy.url, RELEASE_MS: "50" };
+  const child = await runJobs(["handler"], ["600"], env);
   proxy.stall();
-  await signalAgain(child, "SIGTERM");
+  await signalTwice(child, "SIGTERM");
   expect(await child.exit).toEqual({ code: 143, signal: null });
   expect(child.stderr()).toMatch(/Abandoned until their leases expire: jobs \d+\./);
 });
@@ -94,7 +98,7 @@ test("a signal stops a worker that is still connecting", async () => {
   const proxy = await createTcpProxy(fixture.url);
   afterTest(() => proxy.close());
   proxy.stall();
-  const child = await runJobs([], ["600"], proxy.url);
+  const child = await runJobs([], ["600"], { DATABASE_URL: proxy.url });
   await waitUntil("the worker connects", () => proxy.connections.length > 0);
   child.kill("SIGINT");
   await child.waitFor("resolved");
@@ -112,7 +116,86 @@ test("a forwarded copy of the first signal is ignored, and the listeners are rem
   onSignal?.("SIGINT");
   await running;
   expect(warn.mock.calls).toEqual([["Stopping the worker. No jobs are running."]]);
-  await expect.poll(listeners).toEqual(before);
+  await waitUntil("the listeners are removed", () => isDeepStrictEqual(listeners(), before));
+});
+
+test("a copy of the first signal is ignored although a blocked event loop delays it", async () => {
+  const child = await runJobs(["handler"], ["600"], { DELAYS_DUPLICATE: "1" });
+  child.kill("SIGINT");
+  await child.waitFor("accepts a second signal");
+  child.kill("SIGUSR2");
+  expect(await child.exit).toEqual({ code: 0, signal: null });
+});
+
+test.each(["commit", "step.commit"])(
+  "a %s that outlasts the release writes nothing",
+  async (waitsIn) => {
+    setTiming({ releaseMs: NEVER_MS });
+    const [written, resumed] = [withResolvers<void>(), withResolvers<void>()];
+    afterTest(() => resumed.resolve());
+    const write = async (tx: Pick<Fixture["db"], "execute">): Promise<void> => {
+      await tx.execute(sql`insert into effects default values`);
+      written.resolve();
+      await resumed.promise;
+    };
+    await fixture.rows("create table if not exists effects ()");
+    await enqueue(waitsIn);
+    const worker = createWorker({
+      queue,
+      db: fixture.db,
+      instrumentation: [],
+      handlers: {
+        async slow({ commit, step, log }) {
+          log.info("writing");
+          await (waitsIn === "commit" ? commit(write) : step.commit("write", write));
+        },
+      },
+    });
+    await worker.start();
+    await written.promise;
+    expect(await worker.stop(RELEASE_RUNNING_JOBS)).toMatchObject({ abandoned: [] });
+    resumed.resolve();
+    // The lock waits for the handler's transaction to end.
+    await fixture.db.transaction((tx) => tx.execute(sql`lock table effects`));
+    expect(await fixture.rows("select from effects")).toEqual([]);
+    expect(await jobs()).toEqual([RELEASED]);
+  },
+);
+
+test.each([
+  ["before its commit is released", false, RELEASED],
+  ["in its commit may still finish", true, { status: "done", attempts: 1 }],
+])("each job of a batch is counted, and a batch %s", async (_, isInCommit, expected) => {
+  setTiming({ releaseMs: NEVER_MS });
+  const before = listeners();
+  const warn = vi.spyOn(console, "warn").mockReturnValue();
+  const [waiting, resumed] = [withResolvers<void>(), withResolvers<void>()];
+  const wait = (): Promise<void> => (waiting.resolve(), resumed.promise);
+  const batched = createQueue({ jobs: { slow: defineJob({ payload }) } });
+  for (const waitsIn of "abc") await batched.enqueueNow(fixture.db, "slow", { waitsIn });
+  const worker = createWorker({
+    queue: batched,
+    db: fixture.db,
+    instrumentation: [],
+    handlers: {
+      slow: {
+        batch: { max: 3 },
+        async run({ commit }) {
+          if (!isInCommit) await wait();
+          await commit(wait);
+        },
+      },
+    },
+  });
+  const running = runUntilSignal(worker);
+  await waiting.promise;
+  process.listeners("SIGINT").at(-1)?.("SIGINT");
+  const stopped = worker.stop(RELEASE_RUNNING_JOBS);
+  resumed.resolve();
+  await Promise.all([running, stopped]);
+  await waitUntil("the listeners are removed", () => isDeepStrictEqual(listeners(), before));
+  expect(warn.mock.calls).toEqual([[expect.stringContaining("for 3 running jobs")]]);
+  expect(await jobs()).toEqual(Array(3).fill(expected));
 });
 
 test("resolves if the app stops the worker", async () => {

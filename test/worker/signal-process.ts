@@ -6,7 +6,10 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker, defineHandlers, runUntilSignal } from "drizzle-queue/worker";
 import { z } from "zod";
+import { timing } from "../../src/base/time.js";
 import { report } from "../support/report.js";
+
+timing.releaseMs = Number(process.env["RELEASE_MS"] ?? 600_000);
 
 const db = drizzle(process.env["DATABASE_URL"] ?? "");
 const payload = z.object({ waitsIn: z.string() });
@@ -29,11 +32,25 @@ const handlers = defineHandlers(queue, db, {
   },
 });
 
-await Promise.all(
+const stopped = Promise.all(
   process.argv.slice(2).map((seconds) => {
     const worker = createWorker({ queue, db, handlers, concurrency: 2, instrumentation: [] });
     return runUntilSignal(worker, { gracePeriod: { seconds: Number(seconds) } });
   }),
 );
+// This timer starts after those of `runUntilSignal` and is no shorter, so it fires after them.
+for (const signal of ["SIGINT", "SIGTERM"])
+  process.once(signal, () => {
+    setTimeout(() => setImmediate(report, { type: "accepts a second signal" }), 250).unref();
+  });
+// Simulates a handler that blocks the event loop while a copy of the first signal arrives.
+if (process.env["DELAYS_DUPLICATE"])
+  process.once("SIGINT", () =>
+    setImmediate(() => {
+      process.kill(process.pid, "SIGINT");
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300);
+    }),
+  );
+await stopped;
 report({ type: "resolved" });
 await db.$client.end();
