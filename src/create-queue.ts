@@ -33,7 +33,7 @@ export interface QueueOptions<
   S extends MessageMap = NoMessages,
   C extends Schema = never,
 > {
-  /** Every job of the app, from `defineJobs`. */
+  /** Every job of the app, by name: `{ report: defineJob({ … }) }`. */
   readonly jobs: M;
   /**
    * The schema and name prefix of the tables. Pass the same values as to `createQueueTables`. The
@@ -144,7 +144,7 @@ export function createQueue<
   C extends Schema = never,
 >(
   options: Omit<QueueOptions<M, S, C>, "jobs"> & {
-    /** Every job of the app, from `defineJobs`. */
+    /** Every job of the app, by name: `{ report: defineJob({ … }) }`. */
     readonly jobs: WithSubscribers<M, S, WithFollowUps<M>>;
   },
 ): Queue<M, S, SchemaInput<C>, ParsedContext<C>> {

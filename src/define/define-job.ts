@@ -246,7 +246,7 @@ export interface JobSpec<
    * `queue.send` of such a message enqueues the job in the sender's transaction, with the message's
    * value as payload. The payload schema must accept that value, but may omit fields.
    *
-   * Subscribers that share a queue and an ordering key run in the order of `defineJobs`.
+   * Subscribers that share a queue and an ordering key run in the order of the queue's `jobs`.
    * @default none
    */
   readonly on?: string | readonly string[] | undefined;
@@ -308,11 +308,25 @@ const JOB_OPTION_NAMES = [
 /** Error hints for options that other queue libraries accept in a job definition. */
 const MISPLACED_OPTION_HINTS = new Map([
   ["handler", "Pass it to the worker: createWorker({ queue, db, handlers: { … } })."],
-  ["name", "A job's name is its key: defineJobs({ report: defineJob({ … }) })."],
+  ["name", "A job's name is its key: createQueue({ jobs: { report } })."],
 ]);
 
 /**
- * Defines a job. Its name is its key in {@link defineJobs}.
+ * The object form of `whenFailed`, or `never` if no job name `N` was inferred from it. Unlike a
+ * conditional type, the indexed access also resolves when `N` is a type parameter.
+ */
+type InferredFollowUp<F, N extends string> = { readonly job: F } & Record<N, FollowUpOptions<N>>[N];
+
+/**
+ * A rest parameter that limits an overload to calls with explicit type arguments, where `A` keeps
+ * its default of `unknown`. Other calls infer `A` as `[]`, and then lack an argument. The compiler
+ * omits overloads of the wrong arity from its errors, so it reports the wrong property instead of
+ * "No overload matches this call".
+ */
+type ExplicitOnly<A> = unknown extends A ? [] : A extends [never] ? A : [never];
+
+/**
+ * Defines a job. Its name is its key in `createQueue({ jobs })`.
  *
  * @throws {QueueError} `INVALID_OPTION` when an option is unknown or out of range.
  * @example
@@ -329,17 +343,21 @@ export function defineJob<
   const O extends string = string,
   T extends string = never,
   W extends Schema | undefined = undefined,
+  // These two are only inferred. In this order, they reject the other overloads' type arguments.
+  N extends string = never,
+  R extends Schema | undefined = undefined,
 >(
-  spec: JobSpec<S, undefined, T, string, KeyInput> & {
-    readonly result?: undefined;
+  spec: JobSpec<S, R, T, unknown, KeyInput> & {
+    readonly result?: CheckedSchema<R> | undefined;
     readonly output?: W & OutputMustBeJson<W>;
-    readonly whenFailed?: F;
+    readonly whenFailed?: F | InferredFollowUp<F, N>;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
-): JobDefinition<S, undefined, F, C, O, NoInfer<T>, NoInfer<W>>;
-// The object form of `whenFailed` has its own overload, so that `whenFailed` stays a string in
-// types derived from the other overloads.
+  // Without `NoInfer`, an omitted result would be inferred as `any` inside `createQueue`.
+): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
+// For `defineJob<S, F, R>(…)` with the object form of `whenFailed`.
+/** @hidden */
 export function defineJob<
   S extends Schema,
   const F extends string,
@@ -348,6 +366,7 @@ export function defineJob<
   const O extends string = string,
   T extends string = never,
   W extends Schema | undefined = undefined,
+  A = unknown,
 >(
   spec: JobSpec<S, R, T, unknown, KeyInput> & {
     readonly result?: CheckedSchema<R>;
@@ -356,9 +375,11 @@ export function defineJob<
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
+  ...none: ExplicitOnly<A>
 ): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
-// Jobs with a result, and wrappers that are generic over an optional one. Without `NoInfer`, an
-// omitted result would be inferred as `any` inside `defineJobs`.
+// For `defineJob<S, R, F>(…)`. It comes last because `Parameters<typeof defineJob>` reads the last
+// overload, and apps expect `whenFailed` to be a string there.
+/** @hidden */
 export function defineJob<
   S extends Schema,
   R extends Schema | undefined,
@@ -367,6 +388,7 @@ export function defineJob<
   const O extends string = string,
   T extends string = never,
   W extends Schema | undefined = undefined,
+  A = unknown,
 >(
   spec: JobSpec<S, R, T, string, KeyInput> & {
     readonly result?: CheckedSchema<R> | undefined;
@@ -375,6 +397,7 @@ export function defineJob<
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
+  ...none: ExplicitOnly<A>
 ): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
 export function defineJob(options: AnyJobSpec): JobDefinition {
   const spec = DEFINITION in Object(options) ? definitionToSpec(options) : options;

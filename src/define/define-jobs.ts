@@ -23,15 +23,13 @@ export function defineJobs<const M extends JobMap>(jobs: WithFollowUps<M>): M {
   const prototype: object | null = Object.getPrototypeOf(jobs);
   if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
     // `{ __proto__: definition }` sets the prototype, and the job would be lost without an error.
-    throw usageError(
-      'defineJobs() must be a plain object. Write the job __proto__ as ["__proto__"].',
-    );
+    throw usageError('jobs must be a plain object. Write the job __proto__ as ["__proto__"].');
   }
   const map: Record<string, JobDefinition> = Object.create(null);
   for (const [name, definition] of Object.entries(jobs)) {
-    checkString("defineJobs(): a job's name", name);
+    checkString("jobs: a job's name", name);
     if ((definition as JobDefinition | undefined)?.[DEFINITION] !== true) {
-      throw invalidOption(`defineJobs(): job "${name}"`, "created by defineJob()", definition);
+      throw invalidOption(`jobs: "${name}"`, "created by defineJob()", definition);
     }
     map[name] = definition;
   }
@@ -54,7 +52,7 @@ function checkFollowUps(jobs: JobMap, name: string, option: "whenFailed" | "when
     chain.push(next);
     if (isInvalid)
       throw usageError(
-        `defineJobs(): ${option} names an unknown job or forms a cycle: ${chain.join(", ")}.`,
+        `jobs: ${option} names an unknown job or forms a cycle: ${chain.join(", ")}.`,
       );
   }
 }
@@ -77,6 +75,6 @@ export function unknownJobError(label: string, jobs: JobMap, name: unknown): Que
   const ellipsis = names.length > MAX_NAMES_IN_ERROR ? ", …" : "";
   return new QueueError(
     "UNKNOWN_JOB",
-    `${label} ${JSON.stringify(requested)} is not defined. Add it to defineJobs(). Known jobs: ${names.slice(0, MAX_NAMES_IN_ERROR).join(", ")}${ellipsis}.`,
+    `${label} ${JSON.stringify(requested)} is not defined. Add it to createQueue({ jobs }). Known jobs: ${names.slice(0, MAX_NAMES_IN_ERROR).join(", ")}${ellipsis}.`,
   );
 }

@@ -31,9 +31,7 @@ export function assertUniqueJobNames(jobs: JobMap): void {
   const taken = new Set<string>();
   for (const name of Object.keys(jobs).flatMap((each) => allJobNames(jobs, each))) {
     if (taken.has(name))
-      throw usageError(
-        `defineJobs(): two jobs have the name "${name}". Remove it from earlierNames.`,
-      );
+      throw usageError(`jobs: two jobs have the name "${name}". Remove it from earlierNames.`);
     taken.add(name);
   }
 }

@@ -43,9 +43,11 @@ export type FailedJob<P = unknown> = {
  *
  * @example
  * const charge = z.object({ orderId: z.uuid() });
- * const jobs = defineJobs({
- *   charge: defineJob({ payload: charge, whenFailed: "chargeFailed" }),
- *   chargeFailed: defineJob({ payload: failedJob(charge) }),
+ * const queue = createQueue({
+ *   jobs: {
+ *     charge: defineJob({ payload: charge, whenFailed: "chargeFailed" }),
+ *     chargeFailed: defineJob({ payload: failedJob(charge) }),
+ *   },
  * });
  */
 export function failedJob<S extends Schema>(
@@ -115,9 +117,11 @@ export type DoneStep = {
  * import { cancelledJob } from "drizzle-queue";
  *
  * const trip = z.object({ tripId: z.uuid() });
- * const jobs = defineJobs({
- *   book: defineJob({ payload: trip, whenCancelled: "undoBooking" }),
- *   undoBooking: defineJob({ payload: cancelledJob(trip) }),
+ * const queue = createQueue({
+ *   jobs: {
+ *     book: defineJob({ payload: trip, whenCancelled: "undoBooking" }),
+ *     undoBooking: defineJob({ payload: cancelledJob(trip) }),
+ *   },
  * });
  */
 export function cancelledJob<S extends Schema>(

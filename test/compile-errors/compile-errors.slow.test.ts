@@ -8,7 +8,7 @@ import {
 
 const validFixtures = ["accepted.ts", "accepted-steps.ts", "accepted-helpers.ts"];
 const invalidFixturesByMajor = {
-  "0.45": ["refused.ts", "refused-steps.ts", "schema-0.45.ts"],
+  "0.45": ["refused.ts", "refused-steps.ts", "definition-mistakes.ts", "schema-0.45.ts"],
   "1.0": ["refused.ts", "refused-steps.ts", "relations-1.0.ts"],
 };
 
@@ -33,14 +33,14 @@ describe.each(DRIZZLE_MAJORS)("with drizzle-orm %s", (major) => {
 
   test.each(
     invalidFixturesByMajor[major].flatMap((fixture) =>
-      readExpectedErrors(fixture).map(
-        ({ annotationLine, code, message }) => [fixture, annotationLine, code, message] as const,
-      ),
+      readExpectedErrors(fixture).map((expected) => ({ fixture, ...expected })),
     ),
-  )("%s line %i fails to compile with %s: %s", (fixture, announcedAt, codes, message) => {
+  )("$fixture line $annotationLine fails to compile with $code: $message", (expected) => {
+    const { fixture, annotationLine, code, message, span } = expected;
     const found =
-      errors.get(fixture)?.filter((error) => error.annotationLine === announcedAt) ?? [];
+      errors.get(fixture)?.filter((error) => error.annotationLine === annotationLine) ?? [];
     expect(found).toEqual([expect.objectContaining({ message: expect.stringContaining(message) })]);
-    expect(codes.split("/")).toContain(found[0]?.code);
+    expect(code.split("/")).toContain(found[0]?.code);
+    expect(found[0]).toMatchObject(span === undefined ? {} : { span });
   });
 });

@@ -15,6 +15,8 @@ export interface CompileError {
   readonly code: string;
   /** The full diagnostic message, or for an expected error a substring of it. */
   readonly message: string;
+  /** The source text that the error underlines. Optional for an expected error. */
+  readonly span: string | undefined;
   /** The line of the nearest preceding expected-error comment, or 0 if there is none. */
   readonly annotationLine: number;
 }
@@ -76,23 +78,30 @@ function getCompileErrors(program: ts.Program, fixture: string): CompileError[] 
   const annotatedLines = readExpectedErrors(fixture).map(({ annotationLine }) => annotationLine);
   return [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)].map(
     (diagnostic) => {
-      const line = file.getLineAndCharacterOfPosition(diagnostic.start ?? 0).line + 1;
+      const { start = 0, length = 0 } = diagnostic;
+      const line = file.getLineAndCharacterOfPosition(start).line + 1;
       return {
         code: `TS${diagnostic.code}`,
         message: ts.flattenDiagnosticMessageText(diagnostic.messageText, "\n"),
+        span: file.text.slice(start, start + length),
         annotationLine: annotatedLines.findLast((at) => at < line) ?? 0,
       };
     },
   );
 }
 
-/** Parses a fixture's expected-error comments: `// TS2345: a part of the message`. */
+/**
+ * Parses a fixture's expected-error comments:
+ *
+ *     // TS2345: a part of the message
+ *     // TS2345 at `the underlined text`: a part of the message
+ */
 export function readExpectedErrors(fixture: string): CompileError[] {
   const lines = readFileSync(fixturePath(fixture), "utf8").split("\n");
   return lines.flatMap((line, index) => {
-    const [, code, message] = /^\/\/ (TS[\d/TS]+): (.+)$/.exec(line) ?? [];
+    const [, code, span, message] = /^\/\/ (TS[\d/TS]+)(?: at `(.+?)`)?: (.+)$/.exec(line) ?? [];
     return code === undefined || message === undefined
       ? []
-      : [{ code, message, annotationLine: index + 1 }];
+      : [{ code, message, span, annotationLine: index + 1 }];
   });
 }

@@ -73,7 +73,7 @@ describe("defineJob", () => {
 
   test.each([
     ["handler", () => undefined, "createWorker({ queue, db, handlers"],
-    ["name", "report", "defineJobs({ report: defineJob("],
+    ["name", "report", "createQueue({ jobs: { report } })"],
   ])("the error for a %s option explains where to pass it instead", (option, value, hint) => {
     const spec = { payload, [option]: value };
     for (const message of [`defineJob(): unknown option "${option}"`, hint])

@@ -299,7 +299,7 @@ export function checkHandlers(
   const unknown = [...byName.keys()].find((name) => !Object.hasOwn(jobs, name));
   if (unknown !== undefined)
     throw usageError(
-      `handlers: "${unknown}" is not a defined job. Remove it, or add the job to defineJobs().`,
+      `handlers: "${unknown}" is not a defined job. Remove it, or add the job to createQueue({ jobs }).`,
     );
   return Object.freeze(checked);
 }

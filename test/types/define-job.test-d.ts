@@ -1,0 +1,84 @@
+import {
+  createQueue,
+  defineJob,
+  type FollowUpOptions,
+  failedJob,
+  type JobDefinition,
+  type JobOptions,
+  type Schema,
+} from "drizzle-queue";
+import { expectTypeOf, test } from "vitest";
+import { z } from "zod";
+
+const payload = z.string();
+const result = z.number();
+const whenFailed = { job: "f" } as const;
+type Payload = typeof payload;
+type Result = typeof result;
+type Job<
+  R extends Schema | undefined,
+  F extends string | undefined = undefined,
+  C extends string | undefined = undefined,
+  O extends string = string,
+  T extends string = never,
+  W extends Schema | undefined = undefined,
+> = JobDefinition<Payload, R, F, C, O, T, W>;
+
+test("explicit type arguments select their overload", () => {
+  expectTypeOf(defineJob<Payload>({ payload })).toEqualTypeOf<Job<undefined>>();
+  expectTypeOf(defineJob<Payload, "f", "c">({ payload })).toEqualTypeOf<Job<undefined, "f", "c">>();
+  expectTypeOf(defineJob<Payload, "f", "c", "o", "t", Payload>({ payload })).toEqualTypeOf<
+    Job<undefined, "f", "c", "o", "t", Payload>
+  >();
+  expectTypeOf(defineJob<Payload, "f">({ payload, whenFailed })).toEqualTypeOf<
+    Job<undefined, "f">
+  >();
+  expectTypeOf(defineJob<Payload, "f", Result>({ payload, whenFailed })).toEqualTypeOf<
+    Job<Result, "f">
+  >();
+  expectTypeOf(
+    defineJob<Payload, "f", Result, "c", "o", "t", Payload>({ payload, whenFailed }),
+  ).toEqualTypeOf<Job<Result, "f", "c", "o", "t", Payload>>();
+  expectTypeOf(defineJob<Payload, Result>({ payload, result })).toEqualTypeOf<Job<Result>>();
+  expectTypeOf(defineJob<Payload, Result, "f">({ payload, result })).toEqualTypeOf<
+    Job<Result, "f">
+  >();
+  expectTypeOf(
+    defineJob<Payload, Result, "f", "c", "o", "t", Payload>({ payload, result }),
+  ).toEqualTypeOf<Job<Result, "f", "c", "o", "t", Payload>>();
+  expectTypeOf(
+    defineJob<Payload, undefined, undefined, string, string, never, undefined>({ payload }),
+  ).toEqualTypeOf<Job<undefined, undefined, string>>();
+});
+
+test("types can be derived from defineJob", () => {
+  expectTypeOf<Parameters<typeof defineJob>["length"]>().toEqualTypeOf<1>();
+  expectTypeOf<ReturnType<typeof defineJob<Payload>>>().toEqualTypeOf<Job<undefined>>();
+});
+
+declare const anyName: FollowUpOptions;
+declare const eitherName: { job: "f" } | { job: "g" };
+
+test("the name in the object form of whenFailed may be a string, a union or generic", () => {
+  const define = <S extends Schema, F extends string>(options: JobOptions<S>, job: F) =>
+    defineJob({ ...options, whenFailed: { job } });
+  const jobs = {
+    wide: defineJob({ payload, whenFailed: anyName }),
+    union: defineJob({ payload, whenFailed: eitherName }),
+    generic: define({ payload }, "f"),
+  };
+  expectTypeOf(jobs.wide.whenFailed).toEqualTypeOf<string>();
+  expectTypeOf(jobs.union.whenFailed).toEqualTypeOf<"f" | "g">();
+  expectTypeOf(jobs.generic.whenFailed).toEqualTypeOf<"f">();
+});
+
+test("a definition inside createQueue has a result only if it declares one", () => {
+  const { jobs } = createQueue({
+    jobs: {
+      report: defineJob({ payload, result, whenFailed }),
+      f: defineJob({ payload: failedJob(payload) }),
+    },
+  });
+  expectTypeOf(jobs.report.result).toEqualTypeOf<Result>();
+  expectTypeOf(jobs.f.result).toEqualTypeOf<undefined>();
+});
