@@ -4,7 +4,8 @@ import { randomBytes, timingSafeEqual } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
-import { createDashboard, type DashboardOptions, nodeListener } from "../dashboard/index.js";
+import { nodeListener } from "../base/node-listener.js";
+import { createDashboard, type DashboardOptions } from "../dashboard/create-dashboard.js";
 import { UsageError } from "./command.js";
 
 export const DEFAULT_PORT = 4984;
