@@ -53,31 +53,24 @@ export async function handleRequest(
     app: deps.app,
     hasDefinitions: deps.definitions.size > 0,
   };
-  const send = (page: Page): Promise<Response> =>
-    respond(page.status, layout(page, { ...navigation, encodedResults: query.get("told") }));
+  const send = async (page: Page | Response): Promise<Response> =>
+    page instanceof Response
+      ? page
+      : respond(page.status, layout(page, { ...navigation, encodedResults: query.get("told") }));
   if (route === undefined) {
     const text = `There is no page at ${url.pathname}. The dashboard is mounted at ${paths.basePath} (its basePath).`;
     return send(messagePage(404, "Page not found", text));
   }
 
+  if (route.page === "job" && route.id === 0) return send(INVALID_JOB_ID_PAGE);
   const page = { ...deps, paths, query, mayAct, now: new Date() };
   let form = new URLSearchParams();
   try {
     const denied = checkAccess(request, page, route);
     if (denied !== undefined) return await send(denied);
     if (request.method !== "POST") return await send(await renderRoute(page, route));
-    if (isFormName(route.page)) {
-      const jsonForm = FORMS[route.page](page);
-      const texts = await readForm(request, maxJsonFormBytes(deps.appQueue.maxPayloadBytes));
-      const outcome = await submitForm(jsonForm, texts, (error) => {
-        onError(error);
-        return describeError(
-          error,
-          "The database request, or a function in the job's definition, failed.",
-        );
-      });
-      return typeof outcome === "string" ? redirect(outcome) : await send(outcome);
-    }
+    if (isFormName(route.page))
+      return await send(await postJsonForm(request, page, route.page, onError));
     query.delete("told");
     form = await readForm(request, MAX_FORM_BYTES);
     const result = await performAction(page, form, route);
@@ -96,6 +89,24 @@ const redirect = (location: string): Response =>
 const FORMS = { enqueue: enqueueForm, send: sendForm } as const;
 const isFormName = (page: string): page is FormName => Object.hasOwn(FORMS, page);
 
+async function postJsonForm(
+  request: Request,
+  page: PageRequest,
+  name: FormName,
+  onError: (error: unknown) => void,
+): Promise<Page | Response> {
+  const form = FORMS[name](page);
+  const texts = await readForm(request, maxJsonFormBytes(page.appQueue.maxPayloadBytes));
+  const outcome = await submitForm(form, texts, (error) => {
+    onError(error);
+    return describeError(
+      error,
+      "The database request, or a function in the job's definition, failed.",
+    );
+  });
+  return typeof outcome === "string" ? redirect(outcome) : outcome;
+}
+
 /** Returns an error page if the user may not open this form, or submit this request. */
 function checkAccess(
   request: Request,
@@ -107,6 +118,8 @@ function checkAccess(
   if (isPost && !isFromSameOrigin(request)) return CSRF_ERROR_PAGE;
   return isFormName(page) && !allow.has(page) ? notEnabledPage(page) : undefined;
 }
+
+const INVALID_JOB_ID_PAGE = messagePage(404, "Job not found", "A job id is a positive integer.");
 
 const READ_ONLY_ERROR_PAGE = messagePage(403, "Action not allowed", "You have read-only access.");
 

@@ -193,9 +193,9 @@ function parseRoute(path: string, query: URLSearchParams): Route | undefined {
   return searchedId === undefined ? { page: "jobs" } : jobRoute(searchedId.replace(/^#/, ""));
 }
 
-/** An invalid id still has a route, so that {@link parseJobId} can explain the mistake. */
+/** An invalid id still has a route, with the id 0, so that it is not blamed on `basePath`. */
 const jobRoute = (id: string | undefined): Route | undefined =>
-  id === undefined ? undefined : { page: "job", id: /^\d+$/.test(id) ? Number(id) : Number.NaN };
+  id === undefined ? undefined : { page: "job", id: /^\d+$/.test(id) ? Number(id) : 0 };
 
 /** @throws {QueueError} `INVALID_OPTION` unless the input is a job id in decimal digits. */
 export function parseJobId(input: string | number | null): number {

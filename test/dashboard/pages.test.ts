@@ -216,18 +216,27 @@ test.each(["/nothing", "/jobs/12/more", "x"])("responds with 404 to %s", async (
   expect(text).toContain(`The dashboard is mounted at ${BASE_PATH}`);
 });
 
-test.each(
-  ["0", "abc", "-1", "1.5", "1e3", "0x1", "9007199254740993", "9".repeat(30)].flatMap((id) => [
-    `/jobs/${id}`,
-    `/jobs?id=${id}`,
-  ]),
-)("rejects a job id that is not a positive safe integer at %j", async (path) => {
-  const { status, text } = await browse(fixture).get(path);
-  expect({ status, text }).toEqual({
-    status: 400,
-    text: expect.stringContaining("id must be a number from 1 to 9007199254740991"),
-  });
-});
+const jobPaths = (...ids: string[]) => ids.flatMap((id) => [`/jobs/${id}`, `/jobs?id=${id}`]);
+
+test.each(jobPaths("0", "abc", "-1", "1.5", "1e3", "0x1"))(
+  "explains the invalid job id at %j",
+  async (path) => {
+    const { status, text } = await browse(fixture).get(path);
+    expect(status).toBe(404);
+    expect(text).toContain("A job id is a positive integer.");
+  },
+);
+
+test.each(jobPaths("9007199254740993", "9".repeat(30)))(
+  "rejects a job id that is not a safe integer at %j",
+  async (path) => {
+    const { status, text } = await browse(fixture).get(path);
+    expect({ status, text }).toEqual({
+      status: 400,
+      text: expect.stringContaining("id must be a number from 1 to 9007199254740991"),
+    });
+  },
+);
 
 test.each(["/jobs/04711", "/jobs?id=04711"])("ignores leading zeros at %s", async (path) => {
   expect((await browse(fixture).get(path)).text).toContain("Job 4711 not found");
