@@ -31,7 +31,7 @@ header { display: flex; align-items: center; gap: 8px; background: var(--card); 
 .app { display: flex; align-items: center; gap: 8px; min-width: 0; margin: 0 16px 0 0; overflow-wrap: anywhere; }
 .app img { flex: none; }
 .app .badge { color: var(--ink); background: var(--tint); border-color: var(--line); white-space: normal; }
-header nav { display: flex; flex: 1; flex-wrap: wrap; gap: 0 20px; }
+header nav { display: flex; flex: 1; flex-wrap: wrap; gap: 0 16px; }
 header a { padding: 12px 0 10px; border-bottom: 2px solid transparent; color: var(--soft); white-space: nowrap; }
 header a:hover { color: var(--ink); text-decoration: none; }
 header a[aria-current] { color: var(--ink); border-color: var(--link); font-weight: 600; }
