@@ -2,7 +2,6 @@ import { existsSync, readFileSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { extractLinks, readPage } from "../docs/pages.js";
-import { chromiumPath } from "../support/browser.js";
 import { createDatabase } from "../support/database.js";
 import {
   COMPILERS,
@@ -11,7 +10,7 @@ import {
   NODE_10,
   packTarball,
 } from "./consumer-project.js";
-import { expectStudioToWork } from "./studio-scenario.js";
+import { testStudioInBrowser } from "./studio-scenario.js";
 
 const clean = { code: 0, output: "" };
 const publicTypes = readFileSync(
@@ -117,11 +116,7 @@ describe.each(["drizzle-0.45", "drizzle-1.0"])(
       expect(files.filter((file) => !existsSync(join(packageFolder, file)))).toEqual([]);
     });
 
-    test.skipIf(chromiumPath === undefined)(
-      "in Chromium, the studio enqueues a job and sends it a message",
-      () => expectStudioToWork(consumer.folder),
-      180_000,
-    );
+    testStudioInBrowser(() => consumer.folder);
 
     test("installs a CLI that can run doctor against the database", async () => {
       const database = await createDatabase();
