@@ -2,6 +2,9 @@
 export const BRAND: unique symbol = Symbol.for("drizzle-queue.error");
 // The brand is assigned in the constructors, because a computed class field prevents tree shaking.
 
+/** A hidden property of an enqueue's `IDEMPOTENCY_CONFLICT`: the id of the job that has the key. */
+export const CONFLICTING_JOB_ID: unique symbol = Symbol.for("drizzle-queue.conflicting-job-id");
+
 /** The codes of a {@link QueueError}. See docs/errors.md for causes and remedies. */
 export type QueueErrorCode =
   | "INVALID_OPTION"

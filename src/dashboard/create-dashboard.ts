@@ -45,9 +45,9 @@ export interface DashboardOptions {
    * The app's database, or one with a small dedicated pool, such as
    * `{ max: 2, statement_timeout: 5_000 }`.
    *
-   * A page uses one connection and runs one to ten statements. Live pages refresh every ten
-   * seconds, or every second for a running job. If refreshes keep taking longer than 0.2 s, the
-   * interval grows in proportion. Hidden tabs do not refresh.
+   * A page uses one connection and runs up to about 15 queries. Live pages refresh every ten
+   * seconds, the recent jobs every two, and a running job every second. If refreshes keep taking
+   * longer than 0.2 s, the interval grows in proportion. Hidden tabs do not refresh.
    */
   readonly db: PgExecutor;
   /**
@@ -63,7 +63,7 @@ export interface DashboardOptions {
   /**
    * Additional actions to enable. Read-only users can use none of them.
    *
-   * - `enqueue`: enqueue any defined job, with any valid payload and context.
+   * - `enqueue`: list the job definitions, and enqueue any job with any valid payload and context.
    * - `send`: send a message that a job waits for. `db` must support transactions.
    * - `reschedule`: change the due time of a job that has not started.
    * - `delete`: permanently delete a finished job.
@@ -161,11 +161,16 @@ function createFormDeps(
   allow: ReadonlySet<string>,
 ): Pick<DashboardDeps, "appQueue" | "definitions"> {
   const appQueue = queue as unknown as AppQueue;
-  const jobs = Object.entries(appQueue.jobs).filter(([, job]) => job.payload !== undefined);
-  if (allow.has("enqueue") && jobs.length > 0)
+  // Schemas can contain private values, so they are shown only if the app opts in.
+  const jobs = Object.entries(appQueue.jobs).filter(
+    ([, job]) => allow.has("enqueue") && job.payload,
+  );
+  if (jobs.length > 0)
     checkFunction("createDashboard(): queue.enqueueNow", Reflect.get(queue, "enqueueNow"));
-  if (allow.has("send") && Object.keys(appQueue.messages ?? {}).length > 0)
+  if (allow.has("send") && Object.keys(appQueue.messages ?? {}).length > 0) {
+    checkFunction("createDashboard(): queue.send", Reflect.get(queue, "send"));
     checkFunction("createDashboard(): db.transaction", Reflect.get(db, "transaction"));
+  }
   return { appQueue, definitions: new Map(jobs.sort(([a], [b]) => (a < b ? -1 : 1))) };
 }
 

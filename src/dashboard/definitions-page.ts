@@ -13,7 +13,7 @@ export function definitionsPage(request: PageRequest): Page {
     return messagePage(
       200,
       title,
-      "No job definitions are loaded. In the studio, pass your queue module.",
+      'No job definitions are loaded. Pass your queue module to the studio, or allow "enqueue" in createDashboard().',
     );
   const items = [...definitions].map(
     ([name, definition]) =>

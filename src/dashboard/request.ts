@@ -37,7 +37,7 @@ export interface AppQueue {
   readonly jobs: JobMap;
   readonly messages?: Schemas;
   readonly jobContext?: JobContext | undefined;
-  readonly maxPayloadBytes: number;
+  readonly maxPayloadBytes?: number;
   enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: object): Promise<Enqueued>;
   send(tx: PgExecutor, name: string, key: string, ...rest: [unknown, unknown]): Promise<unknown>;
 }
@@ -53,7 +53,7 @@ export interface DashboardDeps {
   readonly allow: ReadonlySet<string>;
   readonly app: AppLabels;
   readonly appQueue: AppQueue;
-  /** The job definitions, sorted by name. */
+  /** The job definitions, sorted by name. Empty unless `allow` has `enqueue`. */
   readonly definitions: ReadonlyMap<string, JobDefinition>;
   /** Returns a map from job id to tenant. */
   readonly loadTenants: (ids: readonly number[]) => Promise<ReadonlyMap<number, string>>;

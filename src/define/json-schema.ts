@@ -30,7 +30,15 @@ export interface JsonSchema
 export function describeInput(schema: Schema): JsonSchema {
   try {
     const described = isZod(schema)
-      ? toJSONSchema(schema, { io: "input", unrepresentable: "any" })
+      ? toJSONSchema(schema, {
+          io: "input",
+          unrepresentable: "any",
+          // Otherwise the sample for `z.coerce.date()` is null, which it accepts as 1970.
+          override: ({ zodSchema, jsonSchema }) => {
+            if (zodSchema._zod.def.type === "date")
+              Object.assign(jsonSchema, { type: "string", format: "date-time" });
+          },
+        })
       : toJsonSchema(schema as object);
     if (described && Object.keys(described).length > 0) return described as JsonSchema;
   } catch {

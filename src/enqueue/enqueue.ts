@@ -19,7 +19,7 @@ import {
 import type { TableNames } from "../db/table-names.js";
 import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
-import { QueueError } from "../errors.js";
+import { CONFLICTING_JOB_ID, QueueError } from "../errors.js";
 import type { BacklogGuard } from "../features/backlog/enqueue.js";
 import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
@@ -86,14 +86,12 @@ async function insertOne(
   const createExecutor = deps.preparedStatements ? preparedExecutor : drizzleExecutor;
   const insert = () => insertOrFind(createExecutor(db), deps.tables, job, idleWorkers);
   const inserted = await (deps.backlogs?.insertOne(db, job, insert) ?? insert());
-  if (inserted.conflict)
-    throw new QueueError(
-      "IDEMPOTENCY_CONFLICT",
-      job.keepKeyMs !== null
-        ? `${conflictMessage(job)}.`
-        : `${inputConflictMessage(job.name)} (job ${inserted.id}). Use another key. For one job at a time, whatever its payload, define it with keepKey: "while open".`,
-    );
-  return reportEnqueued(deps, job, inserted, inserted.created);
+  if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);
+  if (job.keepKeyMs !== null)
+    throw new QueueError("IDEMPOTENCY_CONFLICT", `${conflictMessage(job)}.`);
+  const message = `${inputConflictMessage(job.name)} (job ${inserted.id}). Use another key. For one job at a time, whatever its payload, define it with keepKey: "while open".`;
+  const error = new QueueError("IDEMPOTENCY_CONFLICT", message);
+  throw Object.defineProperty(error, CONFLICTING_JOB_ID, { value: inserted.id });
 }
 
 export interface InsertDeps {

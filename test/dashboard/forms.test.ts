@@ -87,7 +87,7 @@ async function startReview(org?: string): Promise<{ id: number; path: string }> 
 }
 
 test("lists definitions for read-only users, and has no menu item without any", async () => {
-  const { text } = await browse(fixture, { queue, authorize: () => "read-only" }).get(
+  const { text } = await browse(fixture, { queue, allow, authorize: () => "read-only" }).get(
     "/definitions",
   );
   expect(text).toMatch(/mail queue default [^{]* idempotency key { to: email, copies\?: integer }/);
@@ -95,6 +95,28 @@ test("lists definitions for read-only users, and has no menu item without any", 
   const page = await browse(fixture, { queue: plain, allow }).get("/definitions");
   expect(page.text).toContain("No job definitions");
   expect(page.body).not.toContain(">Definitions<");
+});
+
+test("shows no definitions unless enqueue is allowed", async () => {
+  const { body } = await browse(fixture, { queue, showPayloads: true }).get("/definitions");
+  expect(body).not.toMatch(/>Definitions<|copies/);
+});
+
+test("needs a partial queue's methods only for its forms, and still limits their size", async () => {
+  const partial = { jobs: queue.jobs, tables: queue.tables, messages: queue.messages };
+  expect((await browse(fixture, { queue: partial }).get("/")).status).toBe(200);
+  for (const form of allow)
+    expect(() => browse(fixture, { queue: partial, allow: [form] })).toThrow(`queue.${form}`);
+  const withMethod = { ...partial, enqueueNow: queue.enqueueNow };
+  const client = browse(fixture, { queue: withMethod, allow: ["enqueue"] });
+  expect((await enqueue("review", " ".repeat(1_000_001), "", client)).text).toContain("size limit");
+});
+
+test.for(["a/b?c=d&e#f+%", "<é> 'x'", "constructor"])("enqueues a job named %s", async (name) => {
+  const odd = createQueue({ jobs: { [name]: defineJob({ payload: z.void() }) } });
+  const client = browse(fixture, { queue: odd, allow });
+  await client.post(link(await client.get("/definitions"), "enqueue"), { payload: "" });
+  expect(await fixture.rows("select name from queue_jobs")).toEqual([{ name }]);
 });
 
 test.for(Object.keys(queue.jobs))("enqueues the sample of %s, and shows the job", async (name) => {
@@ -213,9 +235,22 @@ test("sends a validated message to the waiting job's tenant only", async () => {
   expect([late.status, field(late, "value")]).toEqual([409, value]);
 });
 
-test("sends a message to a job without a tenant", async () => {
+test("does not send to all tenants because a job's context is invalid", async () => {
+  const { path } = await startReview();
+  await fixture.rows(`update queue_jobs set context = '{"org":1}'`);
+  const { text } = await browser.post(path, { value: '{"by":"ada"}' });
+  expect(text).toContain("its tenant is unknown");
+  expect(await fixture.rows("select id from queue_messages")).toEqual([]);
+});
+
+test("asks before it sends to all tenants, for a job without one", async () => {
   const { id, path } = await startReview();
-  await browser.post(path, { value: '{"by":"ada"}' });
+  const value = '{"by":"ada"}';
+  const page = await browser.post(path, { value });
+  expect([page.status, field(page, "value")]).toEqual([409, value]);
+  expect(page.body).toContain('name="allTenants"');
+  expect(await fixture.rows("select id from queue_messages")).toEqual([]);
+  await browser.post(path, { value, allTenants: "on" });
   await drain();
   expect(await admin.getJob(db, id)).toMatchObject({ result: "ada" });
 });
@@ -262,5 +297,9 @@ test("works with a queue from another copy of the package", async () => {
   const client = browse(fixture, { queue: copy.createQueue({ jobs: { keyed } }), allow });
   expect((await enqueue("keyed", "true", "", client)).status).toBe(400);
   expect((await enqueue("keyed", "1", "", client)).text).toMatch(/^Enqueued/);
-  expect((await enqueue("keyed", "2", "", client)).text).toContain("belongs to keyed #");
+  expect((await enqueue("keyed", "1", "", client)).text).toContain("belongs to keyed #");
+  expect(await enqueue("keyed", "2", "", client)).toMatchObject({
+    status: 409,
+    text: expect.stringMatching(/job \d+/),
+  });
 });

@@ -92,6 +92,12 @@ test("a sample is valid JSON input for its schema", () => {
   });
 });
 
+test("the sample for a coerced date is a timestamp", () => {
+  expect(sampleInput(z.object({ at: z.coerce.date() }))).toEqual({
+    at: expect.stringMatching(/^2.*Z$/),
+  });
+});
+
 test.for<[string, Schema, unknown, string]>([
   ["zod mini", mini.object({ id: mini.int() }), { id: 1 }, "{ id: integer }"],
   ["arktype", type({ id: "number > 4" }), { id: 5 }, "{ id: number }"],

@@ -1,7 +1,7 @@
 /** The form that enqueues a job: `/enqueue?name=report`, with `&job=7` to copy an earlier job. */
 import type { StoredJob } from "../../admin/index.js";
 import { currentJobName } from "../../define/earlier-names.js";
-import { isQueueError, usageError } from "../../errors.js";
+import { CONFLICTING_JOB_ID, usageError } from "../../errors.js";
 import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { renderTextSegment } from "../widgets.js";
@@ -43,11 +43,9 @@ async function enqueue(
     if (definitions.get(name)?.debounce) return resultUrl(paths, id, "debounced");
     return await rejectDuplicate(request, id);
   } catch (error) {
-    // The error has the id only in its message, whose wording differs between releases.
-    const match =
-      isQueueError(error, "IDEMPOTENCY_CONFLICT") && /job (\d+)\)?\. Use/.exec(error.message);
-    if (!match) throw error;
-    return rejectDuplicate(request, Number(match[1]));
+    const id: unknown = Object(error)[CONFLICTING_JOB_ID];
+    if (typeof id !== "number") throw error;
+    return rejectDuplicate(request, id);
   }
 }
 

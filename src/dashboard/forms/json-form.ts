@@ -31,15 +31,14 @@ export interface JsonForm {
   /** Loads the values to show instead of samples. */
   readonly prefill?: () => Promise<FormValues>;
   /** Returns the URL to redirect to on success. */
-  readonly submit: (values: FormValues) => Promise<string | Rejection>;
+  readonly submit: (values: FormValues, texts: URLSearchParams) => Promise<string | Rejection>;
 }
 
 /** Larger values are not indented, since whitespace could exceed the size limit of the request. */
 const MAX_INDENTED_CHARS = 100_000;
 
 /** URL encoding can triple a value's size. The rest allows for indentation and the context. */
-export const maxJsonFormBytes = (maxPayloadBytes: number): number =>
-  6 * maxPayloadBytes + 1_000_000;
+export const maxJsonFormBytes = (maxPayloadBytes = 0): number => 6 * maxPayloadBytes + 1_000_000;
 
 export async function showForm(form: JsonForm): Promise<Page> {
   const values = (await form.prefill?.()) ?? {};
@@ -71,7 +70,7 @@ export async function submitForm(
 ): Promise<string | Page> {
   try {
     const values = form.fields.map(([name]) => [name, parseField(name, texts.get(name))]);
-    const result = await form.submit(Object.fromEntries(values));
+    const result = await form.submit(Object.fromEntries(values), texts);
     return typeof result === "string" ? result : renderForm(form, texts, result);
   } catch (error) {
     const status = isQueueError(error) ? STATUS_BY_CODE[error.code] : undefined;

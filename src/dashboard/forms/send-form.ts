@@ -1,43 +1,49 @@
 /** The form that sends the message that a job waits for: `/send?job=7&message=approved&key=42`. */
 import type { StoredJob, StoredStep } from "../../admin/index.js";
 import type { PgDatabase } from "../../db/executor.js";
-import { tryGetTenant } from "../../define/job-context.js";
 import { messageSchema } from "../../define/messages.js";
+import { resolveTenant } from "../../define/tenant.js";
 import { type HtmlValue, html } from "../html.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
-import { type JsonForm, resultUrl, toCurrentInput } from "./json-form.js";
+import { type JsonForm, type Rejection, resultUrl, toCurrentInput } from "./json-form.js";
 
 export function sendForm({ appQueue, query, paths, admin, db }: PageRequest): JsonForm {
   const id = parseJobId(query.get("job"));
   const [name, key] = [query.get("message") ?? "", query.get("key") ?? ""];
   const { jobContext, messages = {} } = appQueue;
-  const tenantNote = "It is sent as this job's tenant, or to all tenants if the job has none.";
   return {
     verb: "Send",
     name,
     intro: html`<p>Message <b>${name}</b> with key <b>${key}</b>, for job ${id}.</p>
-<p class="none">Its subscribers and other jobs that wait for this key receive it too. ${jobContext?.tenant && tenantNote}</p>`,
+<p class="none">Its subscribers and other jobs that wait for this key receive it too. ${jobContext?.tenant && "It is sent as this job's tenant."}</p>`,
     backUrl: paths.to({ page: "job", id }),
     fields: [["value", messageSchema(messages, name)]],
-    async submit({ value }) {
+    async submit({ value }, texts) {
       const job = await admin.getJob(db, id);
       const { steps } = await admin.listSteps(db, id, { maxValueBytes: 0 });
-      const wait =
-        job && openWaits(job, steps).find((each) => each.message === name && each.key === key);
-      if (!job || !wait)
+      if (!job || !openWaits(job, steps).some((wait) => wait.message === name && wait.key === key))
         return {
           status: 409,
           message: `Not sent: job ${id} is no longer waiting for this message.`,
         };
+      const allTenants =
+        Boolean(jobContext?.tenant) && resolveTenant(jobContext, job.context).tenant === null;
+      if (allTenants && !texts.has("allTenants")) return CONFIRM_ALL_TENANTS;
       const options = jobContext && {
         context: toCurrentInput(jobContext.schema, job.context) ?? null,
-        allTenants: (wait.tenant ?? tryGetTenant(jobContext, () => job.context)) === null,
+        allTenants,
       };
       await (db as PgDatabase).transaction((tx) => appQueue.send(tx, name, key, value, options));
       return resultUrl(paths, id, "sent");
     },
   };
 }
+
+const CONFIRM_ALL_TENANTS: Rejection = {
+  status: 409,
+  message: html`Not sent: this job has no tenant, so the message would reach every tenant's jobs that wait for this key.
+<label><input type="checkbox" name="allTenants" required> Send to all tenants</label>`,
+};
 
 const openWaits = (
   { finishedAt }: StoredJob,
