@@ -29,7 +29,7 @@ export function resolveDatabaseUrl(url: string | undefined, env: string | undefi
   const reference = /\$\{(\w+)[^}]*\}|^\$(\w+)$/.exec(rawUrl);
   if (reference === null) return normalizeUrl(rawUrl, `DATABASE_URL in ${file}`);
   throw new UsageError(
-    `DATABASE_URL in ${file} refers to the variable ${reference[1] ?? reference[2]}, but --env does not expand variables. Write out the full URL, or set DATABASE_URL in your shell.`,
+    `DATABASE_URL in ${file} refers to the variable ${reference[1] ?? reference[2]}, but drizzle-queue does not expand variables. Write out the full URL, or set DATABASE_URL in your shell.`,
   );
 }
 
@@ -45,20 +45,30 @@ export const selectEnvFile = (url?: string, env?: string): string | undefined =>
   env ?? ((url ?? process.env["DATABASE_URL"]) === undefined ? findDefaultEnvFile() : undefined);
 
 /** Sets a file's variables. As with `node --env-file`, existing variables take precedence. */
-export function loadEnvFile(file: string | undefined, except?: RegExp): void {
+export function loadEnvFile(file: string | undefined): void {
   if (file === undefined) return;
-  for (const [name, value] of Object.entries(readEnvFile(file)))
-    if (except?.test(name) !== true) process.env[name] ??= value;
+  for (const [name, value] of Object.entries(readEnvFile(file))) process.env[name] ??= value;
 }
 
-/** Gives the app's modules their usual variables, with DATABASE_URL set to the CLI's database. */
-export function setAppEnvironment(url?: string, env?: string): void {
-  const file = selectEnvFile(url, env);
+/** Runs `load` with the app's usual variables, and DATABASE_URL set to the CLI's database. */
+export async function withAppEnvironment<T>(
+  url: string | undefined,
+  env: string | undefined,
+  load: () => Promise<T>,
+): Promise<T> {
   process.env["DATABASE_URL"] = resolveDatabaseUrl(url, env);
-  // If the URL is from elsewhere, a variable such as PGPORT could redirect the next connection.
-  if (file === undefined) loadEnvFile(findDefaultEnvFile(), /^PG[A-Z]/);
-  else loadEnvFile(file);
+  const original = getDriverVariables();
+  loadEnvFile(env ?? findDefaultEnvFile());
+  const loaded = await load();
+  // node-postgres rereads these for each connection, so a PGPORT from the file or from the app's
+  // own dotenv call could redirect the CLI to another server when it reconnects.
+  for (const [name] of getDriverVariables()) delete process.env[name];
+  Object.assign(process.env, Object.fromEntries(original));
+  return loaded;
 }
+
+const getDriverVariables = (): [string, string | undefined][] =>
+  Object.entries(process.env).filter(([name]) => /^PG[A-Z]/.test(name));
 
 /**
  * Trims, unquotes and validates a URL. `docker --env-file` and Windows `set` preserve quotes, and a

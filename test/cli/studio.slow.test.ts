@@ -5,15 +5,19 @@ import { join } from "node:path";
 import process from "node:process";
 import { afterAll, expect, onTestFinished, test } from "vitest";
 import { createAppFolder, installOwnPackage } from "../support/app-folder.js";
+import { createDatabase } from "../support/database.js";
 import { openFixture } from "../support/fixture.js";
 import { createTcpProxy } from "../support/tcp-proxy.js";
 import { startCli } from "./studio-process.js";
 
 const fixture = await openFixture();
+const custom = await createDatabase();
+await custom.pool.query("alter schema public rename to work");
 const folder = createAppFolder(["drizzle-orm", "zod", "croner", "pg", "postgres", "tsx"]);
 afterAll(async () => {
   rmSync(folder, { recursive: true });
   await fixture.close();
+  await custom.drop();
 });
 await installOwnPackage(folder);
 await fixture.rows(
@@ -21,8 +25,9 @@ await fixture.rows(
 );
 
 const FILES = {
-  ".env": `\uFEFFexport DATABASE_URL="${fixture.url}" # local\r\nGREETING=hello\r\n`,
-  "db.ts": `console.log(process.env.GREETING as string, process.env.DATABASE_URL);
+  ".env": `\uFEFFexport DATABASE_URL="${fixture.url}" # local\r\nPGAPPNAME=hello\r\n`,
+  "db.ts": `console.log(process.env.PGAPPNAME as string, process.env.DATABASE_URL);
+    process.env.PGOPTIONS = "-c default_transaction_read_only=on";
     setInterval(() => {}, 1000);
     process.on("SIGINT", () => {});`,
   "queue.ts": `import "./db.js";
@@ -90,9 +95,9 @@ test.skipIf(process.platform === "win32")(
 );
 
 test.each(["pg", "postgres"])(
-  "without %s, loads a TypeScript module with --url, survives an outage and exits on SIGINT",
+  "without %s, loads a TypeScript queue with its own schema, reconnects with the same settings and exits on SIGINT",
   async (missing) => {
-    const proxy = await createTcpProxy(fixture.url);
+    const proxy = await createTcpProxy(custom.url);
     onTestFinished(() => proxy.close());
     const { url, output, stop } = await startCli(
       folder,
@@ -100,11 +105,9 @@ test.each(["pg", "postgres"])(
       {
         NODE_OPTIONS: `--import ${new URL("without-packages.js", import.meta.url).href}`,
         WITHOUT_PACKAGES: missing,
+        SCHEMA: "work",
       },
     );
-    expect(output()).toContain(`hello ${proxy.url}`);
-    for (const path of ["", "jobs", "jobs/1", "activity", "schedules"])
-      expect(await getStatus(url + path)).toBe(200);
     proxy.intercept((_chunk, _direction, connection) => {
       proxy.intercept(undefined);
       connection.cut();
@@ -112,6 +115,18 @@ test.each(["pg", "postgres"])(
     });
     expect(await getStatus(url)).toBe(503);
     await expect.poll(() => getStatus(url), { timeout: 60_000 }).toBe(200);
+    // This fails if the new connection uses the PGOPTIONS that db.ts sets.
+    const enqueued = await fetch(`${url}enqueue?name=mail`, {
+      method: "POST",
+      headers: { origin: new URL(url).origin },
+      body: new URLSearchParams({ payload: JSON.stringify({ to: missing }) }),
+    });
+    expect(enqueued.url).toMatch(/jobs\/\d+/);
+    const { rows } = await custom.pool.query("select payload from work.queue_jobs");
+    expect(rows).toContainEqual({ payload: { to: missing } });
+    for (const path of ["jobs", "jobs/1", "recent", "definitions", "activity", "schedules"])
+      expect(await getStatus(url + path)).toBe(200);
+    expect(output()).toContain(`hello ${proxy.url}`);
     expect(await stop()).toBe(0);
   },
 );

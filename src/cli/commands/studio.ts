@@ -14,7 +14,7 @@ import {
   stringOption,
   UsageError,
 } from "../command.js";
-import { setAppEnvironment } from "../database-url.js";
+import { withAppEnvironment } from "../database-url.js";
 import { loadApp } from "../load-app.js";
 import { toPrintable } from "../output.js";
 import { DEFAULT_PORT, serveStudio } from "../studio-server.js";
@@ -76,8 +76,7 @@ async function loadQueue(files: readonly string[], options: AppOptions): Promise
     throw new UsageError(
       "Omit --schema and --prefix: studio reads them from your queue definition.",
     );
-  setAppEnvironment(options.url, options.env);
-  return (await loadApp(files)).queue;
+  return (await withAppEnvironment(options.url, options.env, () => loadApp(files))).queue;
 }
 
 /** Checks that the jobs can be read, and returns the name of the database. */
