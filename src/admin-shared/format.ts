@@ -66,6 +66,13 @@ export function formatPreciseDuration(ms: number): string {
   return ms < 10_000 ? `${(ms / 1_000).toFixed(1)} s` : formatDuration(ms);
 }
 
+/** Formats a configured duration without rounding it: "10 min", "90 s", "1500 ms". */
+export function formatExactDuration(ms: number): string {
+  const units = Object.entries({ h: 3_600_000, min: 60_000, s: 1_000 });
+  const [unit, unitMs] = units.find(([, eachMs]) => ms % eachMs === 0) ?? ["ms", 1];
+  return `${ms / unitMs} ${unit}`;
+}
+
 /** Formats a time relative to `now`: "in 5 min", "3 days ago". */
 export function formatRelativeTime(at: Date, now: Date): string {
   const ms = Number(at) - Number(now);

@@ -105,7 +105,7 @@ test.each<[Partial<StoredJob>, Partial<JobDiagnostics>, string[]]>([
   [
     {},
     { limit: { ...limit, nextStartAt: secondsFromNow(30) } },
-    ["limited: .* 100 starts per 60000 ms. The next job .* .in 30 s."],
+    ["limited: .* 100 starts per 1 min. The next job .* .in 30 s."],
   ],
   [{}, { limit: { ...limit, nextStartAt: secondsFromNow(-1) } }, ["due: "]],
   [

@@ -24,7 +24,7 @@ test("the CLI can set, list and reset limit overrides, and list and remove throt
   await run("set-limit", "llm", "--limit-key", "acme", "--running", "20", "--starts", "9/1000");
   await insertThrottle("");
   const { output } = await run("limits");
-  expect(output).toContain('"acme" in queue llm: 20 at once, 9 starts per 1000 ms');
+  expect(output).toContain('"acme" in queue llm: 20 at once, 9 starts per 1 s');
   expect(output).toContain("queue llm is throttled until");
   expect((await run("resume-queue", "llm")).output).toContain("drizzle-queue end-hold llm");
   expect((await run("doctor")).output).toContain("Throttled by snoozed jobs: queue llm");
@@ -43,7 +43,7 @@ test("set-limit and reset-limit print the previous override, so that it can be r
     "Previous override",
   );
   const { output } = await run("set-limit", ...acme, "--running", "1");
-  expect(output).toContain('Previous override: "acme" in queue llm: 9 starts per 1000 ms');
+  expect(output).toContain('Previous override: "acme" in queue llm: 9 starts per 1 s');
   expect((await run("reset-limit", ...acme)).output).toContain("llm: 1 at once");
   await fixture.rows("delete from queue_controls");
 });
@@ -62,14 +62,14 @@ test("the dashboard lets an operator remove a queue's limit override and a key's
 });
 
 test.each([
-  ["9/250ms", 250],
-  ["9/30s", 30_000],
-  ["9/5m", 300_000],
-  ["9/2h", 7_200_000],
-  ["9/1d", 86_400_000],
-])("the rate %s has a period of %i ms", async (rate, perMs) => {
+  ["9/250ms", "250 ms"],
+  ["9/30s", "30 s"],
+  ["9/5m", "5 min"],
+  ["9/2h", "2 h"],
+  ["9/1d", "24 h"],
+])("the rate %s has a period of %s", async (rate, period) => {
   await run("set-limit", "llm", "--starts", rate, "--per-key-starts", rate);
-  const text = `9 starts per ${perMs} ms`;
+  const text = `9 starts per ${period}`;
   expect((await run("reset-limit", "llm")).output).toContain(`${text}, per key: ${text}`);
 });
 

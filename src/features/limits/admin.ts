@@ -3,7 +3,7 @@
  */
 import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { type DoctorCheck, formatList } from "../../admin-shared/finding.js";
-import { formatTime, formatUtc } from "../../admin-shared/format.js";
+import { formatExactDuration, formatTime, formatUtc } from "../../admin-shared/format.js";
 import {
   assertKnownOptions,
   checkInteger,
@@ -261,7 +261,7 @@ export const formatThrottle = (throttle: StoredHold, now: Date): string =>
 /** Formats a limit, as in `20 at once`. */
 export const formatLimit = ({ running, starts, perKey }: StoredLimit): string => {
   const concurrency = running && `${running} at once`;
-  const rate = starts && `${starts.count} starts per ${starts.perMs} ms`;
+  const rate = starts && `${starts.count} starts per ${formatExactDuration(starts.perMs)}`;
   const keyLimit = perKey && `per key: ${formatLimit(perKey)}`;
   return [concurrency, rate, keyLimit].filter(Boolean).join(", ");
 };
@@ -308,7 +308,7 @@ function explainQueueLimit({ job, limit, now }: JobLimitState): DelayReason {
   if (maxRunning !== null && running >= maxRunning)
     return { reason: "limited", text: `${reached} ${running} of ${maxRunning} jobs running.` };
   if (nextStartAt === null || nextStartAt <= now) return undefined;
-  const text = `${reached} ${maxStarts} starts per ${perMs} ms. The next job can start at ${formatTime(nextStartAt, now)}.`;
+  const text = `${reached} ${maxStarts} starts per ${formatExactDuration(Number(perMs))}. The next job can start at ${formatTime(nextStartAt, now)}.`;
   return { reason: "limited", text };
 }
 
@@ -344,7 +344,7 @@ function explainKeyRateLimit({ job, key, now }: JobLimitState): DelayReason {
     const text = `Limit key "${key.key}" is throttled until ${at} by a snoozed job.`;
     return { reason: "held", text };
   }
-  const text = `Limit key "${key.key}" has reached its rate limit: ${key.maxStarts} starts per ${key.perMs} ms. The next job can start at ${at}.`;
+  const text = `Limit key "${key.key}" has reached its rate limit: ${key.maxStarts} starts per ${formatExactDuration(Number(key.perMs))}. The next job can start at ${at}.`;
   return { reason: "limited", text };
 }
 
