@@ -33,7 +33,6 @@ export async function runCommand(
   args: readonly string[],
   { databaseUrl, without = [], typed }: CommandOptions,
 ): Promise<CommandResult> {
-  const { DATABASE_URL: _, ...env } = process.env;
   const hidePackagesArgs =
     without.length === 0 ? [] : ["--import", "./test/cli/without-packages.js"];
   const ttyArgs = typed === undefined ? [] : ["--import", FAKE_TTY_MODULE];
@@ -43,8 +42,9 @@ export async function runCommand(
     {
       cwd: projectFolder,
       env: {
-        ...env,
-        ...(databaseUrl !== undefined && { DATABASE_URL: databaseUrl }),
+        ...process.env,
+        // An empty value keeps the CLI from using the database in a contributor's ./.env.
+        DATABASE_URL: databaseUrl ?? "",
         WITHOUT_PACKAGES: without.join(","),
       },
     },
