@@ -27,7 +27,7 @@ await runUntilSignal(createWorker({ queue, db, handlers: { invite } }));`;
 /** Adds a test that uses an app's installed studio through a browser, while a worker runs. */
 export function testStudioInBrowser(getFolder: () => string): void {
   test.skipIf(chromiumPath === undefined)(
-    "in Chromium, the studio enqueues a job, sends it a message and deletes it",
+    "in Chromium, the studio enqueues, resumes, deletes and cancels jobs",
     async () => {
       const folder = getFolder();
       const database = await createDatabase();
@@ -88,6 +88,11 @@ export function testStudioInBrowser(getFolder: () => string): void {
       await page.locator("button[name=confirmed]").click();
       await page.waitForURL(/told=/);
       expect((await database.pool.query("select from queue_jobs")).rowCount).toBe(0);
+
+      await page.goto(`${studio.url}enqueue?name=invite`);
+      await submit("Enqueue", "payload", '{ "to": "ben@example.org" }');
+      await page.getByRole("button", { name: "Cancel" }).click();
+      await page.locator(".badge.cancelled").first().waitFor();
       expect(await studio.stop()).toBe(0);
     },
     180_000,
