@@ -86,7 +86,7 @@ export function testStudioInBrowser(getFolder: () => string): void {
       await page.goto(`${studio.url}jobs/1`);
       await page.getByRole("button", { name: "Delete" }).click();
       await page.locator("button[name=confirmed]").click();
-      await page.waitForURL(/told=/);
+      await page.locator("button[name=confirmed]").waitFor({ state: "detached" });
       expect((await database.pool.query("select from queue_jobs")).rowCount).toBe(0);
 
       await page.goto(`${studio.url}enqueue?name=invite`);
