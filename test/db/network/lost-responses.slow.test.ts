@@ -6,6 +6,7 @@ import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 import { createTcpProxy, type TcpProxy } from "../../support/tcp-proxy.js";
+import { waitUntil } from "../../support/wait-until.js";
 
 const jobs = defineJobs({ work: defineJob({ payload: z.object({}) }) });
 const unlimitedQueue = createQueue({ jobs });
@@ -21,27 +22,32 @@ afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
 /**
- * Makes the worker's main connection silently drop all traffic from its first claim on. That claim
- * is a scan, and is recognized by its SQL text.
+ * Makes the connection that sends the first claim silently drop all traffic from then on.
+ *
+ * @returns That connection's role. A claim uses `listen` if `main` happens to be busy.
  */
-function hangFirstClaim(proxy: TcpProxy, reachesServer: boolean): void {
+function hangFirstClaim(proxy: TcpProxy, reachesServer: boolean): Promise<string> {
   const mainConnections = new Set<number>();
-  let hasHung = false;
-  proxy.intercept((chunk, direction, connection) => {
-    if (direction === "toClient") return "pass";
-    // Each connection sends its application_name at startup.
-    if (chunk.includes("drizzle-queue main")) mainConnections.add(connection.id);
-    else if (
-      !hasHung &&
-      mainConnections.has(connection.id) &&
-      chunk.includes("advisory_xact_lock")
-    ) {
-      hasHung = true;
+  return new Promise((resolve) => {
+    proxy.intercept((chunk, direction, connection) => {
+      if (direction === "toClient") return "pass";
+      // Each connection sends its application_name at startup.
+      if (chunk.includes("drizzle-queue main")) mainConnections.add(connection.id);
+      if (!chunk.includes("claim_summary")) return "pass";
+      proxy.intercept(undefined);
       connection.silence();
+      resolve(mainConnections.has(connection.id) ? "main" : "listen");
       return reachesServer ? "pass" : "drop";
-    }
-    return "pass";
+    });
   });
+}
+
+async function countSessions(role: string): Promise<number> {
+  const sessions = await fixture.rows(
+    "select from pg_stat_activity where datname = current_database() and application_name = $1",
+    [`drizzle-queue ${role}`],
+  );
+  return sessions.length;
 }
 
 /** Runs a worker whose first claim gets no response, and returns the finished job. */
@@ -56,24 +62,23 @@ async function loseClaim(queue: typeof unlimitedQueue, reachesServer: boolean, u
     instrumentation: fixture.spy.listener,
     handlers: { work: () => undefined },
   });
-  hangFirstClaim(proxy, reachesServer);
-  await worker.start();
+  const [role] = await Promise.all([hangFirstClaim(proxy, reachesServer), worker.start()]);
   const lost = await fixture.spy.next("connection.lost", undefined, 15_000);
   expect(lost).toMatchObject({
-    role: "main",
+    role,
     error: {
       message: expect.stringMatching(
         /^No response after \d+ ms, and the server is not running the statement/,
       ),
     },
   });
-  await fixture.spy.next("job.done", ({ jobId }) => jobId === id);
+  const done = await fixture.spy.next("job.done", ({ jobId }) => jobId === id);
+  // If the lost claim reached the server, it took the first lease.
+  expect(done.leaseVersion).toBe(reachesServer ? 2 : 1);
+  await fixture.spy.next("connection.restored");
   expect(fixture.spy.all("connection.lost")).toHaveLength(1);
-  const mainSessions = await fixture.rows(
-    "select from pg_stat_activity where datname = current_database() and application_name = 'drizzle-queue main'",
-  );
-  // The lost session was terminated, so a statement delayed in the network cannot run later.
-  expect(mainSessions).toHaveLength(1);
+  // Otherwise a statement that is delayed in the network could still run.
+  await waitUntil("the lost session is terminated", async () => (await countSessions(role)) === 1);
   proxy.cut();
   await worker.stop({ gracePeriodMs: 0 });
   await pool.end();
