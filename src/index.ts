@@ -44,12 +44,8 @@ export {
   type KeepLatestOptions,
   keepLatest,
 } from "./define/debounce.js";
-export {
-  defineJob,
-  type FollowUpOptions,
-  type JobOptions,
-  type JobSpec,
-} from "./define/define-job.js";
+export { defineJob } from "./define/define-job.js";
+export type { FollowUpOptions, JobOptions, JobSpec } from "./define/define-job-options.js";
 export { defineJobs } from "./define/define-jobs.js";
 export {
   type CancelledJob,

@@ -5,8 +5,8 @@
 import { createGlobalAsyncStore } from "../base/async-context.js";
 import { assertKnownOptions, checkFunction, invalidOption, optionError } from "../base/options.js";
 import { QueueError, usageError } from "../errors.js";
-import type { MustBeJson } from "./define-job.js";
 import type { JobOwner } from "./job-definition.js";
+import type { MustBeJson } from "./json-check.js";
 import { parseAnyVersion, parseValue } from "./parse-payload.js";
 import { checkSchema, type Schema, type SchemaInput, type SchemaOutput } from "./schema.js";
 import { NO_TENANT, resolveTenant, type Tenancy } from "./tenant.js";

@@ -5,7 +5,6 @@
 import { type Duration } from "../../base/duration.js";
 import { isObject } from "../../base/options.js";
 import { type BackoffOption } from "../../define/backoff.js";
-import type { JsonCheck, NotJson } from "../../define/define-job.js";
 import type {
   JobKey,
   JobMap,
@@ -13,6 +12,7 @@ import type {
   ResultOutput,
   RetryDecision,
 } from "../../define/job-definition.js";
+import type { JsonCheck, NotJson } from "../../define/json-check.js";
 import type { MessageMap, MessageOutput, TimedWaitValue } from "../../define/messages.js";
 import type { EnqueueOptions } from "../../enqueue/options.js";
 import type { PayloadOf } from "../../enqueue/types.js";
