@@ -98,7 +98,7 @@ function missingUrlMessage(file: string, variables: EnvVariables): string {
 type EnvVariables = Readonly<Record<string, string>>;
 
 /**
- * Parses the `--env` file as dotenv does. Node's built-in parser drops a variable that follows a
+ * Parses an env file as dotenv does. Node's built-in parser drops a variable that follows a
  * byte order mark, a whitespace-only line or an indented comment.
  *
  * @throws {UsageError} If the file cannot be read.
@@ -107,7 +107,7 @@ function readEnvFile(file: string): EnvVariables {
   try {
     return parseEnvFile(readFileSync(file));
   } catch (error) {
-    throw new UsageError(`--env: ${error instanceof Error ? error.message : String(error)}`);
+    throw new UsageError(`Cannot read the env file ${file}: ${(error as Error).message}`);
   }
 }
 

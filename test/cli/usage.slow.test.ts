@@ -63,7 +63,7 @@ describe("usage errors", () => {
     [["cancel", "1", "9007199254740992"], "The job id must be at most 9007199254740991"],
     [["status"], "No database specified. Set DATABASE_URL"],
     [["status", "--url", "mysql://u:geheim@host/app"], "Invalid connection URL"],
-    [["status", "--env", "nowhere"], "--env: ENOENT"],
+    [["status", "--env", "nowhere"], "Cannot read the env file nowhere: ENOENT"],
   ])("exits with 2 and explains how to fix the arguments %j", async (args, message) => {
     const { code, output, errors } = await runCommand(args, {});
     expect({ code, output, errors }).toEqual({
