@@ -105,7 +105,10 @@ export default defineConfig({
     pool: "forks",
     coverage: { provider: "v8", include: ["src/**"] },
     projects: [
-      project("unit", ["test/**/*.unit.test.ts"], QUICK),
+      project("unit", ["test/**/*.unit.test.ts"], {
+        ...QUICK,
+        setupFiles: ["test/support/seed.ts", "test/support/seed-jitter.ts"],
+      }),
       project("database", ["test/**/*.test.ts", "!test/**/*.{unit,slow,release}.test.ts"], QUICK),
       project(
         "slow/shared",

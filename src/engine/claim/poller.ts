@@ -184,10 +184,10 @@ export function createPoller(
       ? nextPollMs
       : Infinity;
 
-  const busyIntervalMs = (): number =>
+  const busyDelayMs = (): number =>
     strategies.some((polled) => polled instanceof PollDrivenStrategy)
       ? rapidPollDelayMs(Infinity, 0)
-      : BUSY_WORKER_POLL_MS;
+      : withJitter(BUSY_WORKER_POLL_MS);
 
   return {
     nextMs,
@@ -198,8 +198,8 @@ export function createPoller(
       // Suspend claims on these queues before checking them for due jobs. Doing so after an empty
       // result could cancel the effect of a notification that arrived during the check.
       for (const strategy of inFlight) strategy.skip();
-      const intervalMs = Math.min(pollIntervalMs, needsFastPolling() ? busyIntervalMs() : Infinity);
-      nextPollMs = nowMs + withJitter(intervalMs);
+      const maxDelayMs = needsFastPolling() ? busyDelayMs() : Infinity;
+      nextPollMs = nowMs + Math.min(withJitter(pollIntervalMs), maxDelayMs);
       const queues = [...new Set(inFlight.flatMap((strategy) => strategy.queues))];
       return { ...emptyClaimRequest(options), poll: { queues, lookaheadMs: 2 * pollIntervalMs } };
     },

@@ -1,5 +1,5 @@
 import fc from "fast-check";
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import {
   type CapacityOf,
   type ClaimRequest,
@@ -257,6 +257,15 @@ describe("27 queues with their own slots", () => {
       expect(run(60).filter((sent) => sent !== "poll")).toEqual([queue]);
       expect(job.claimedMs).toBeLessThanOrEqual(job.dueMs + 25);
     }
+  });
+
+  test("poll every 25 ms at the maximum jitter while notifications are off", () => {
+    using _ = vi.spyOn(Math, "random").mockReturnValue(0.999);
+    const { strategies, server, run } = simulate(all);
+    server.isBusy = true;
+    strategies.claimNow();
+    run(0);
+    expect(run(1_000)).toHaveLength(40);
   });
 
   test("keep claiming if notifications are off and the poll is slow", () => {
