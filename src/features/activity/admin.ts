@@ -40,8 +40,8 @@ export const parseActivityPeriod = (name = "hour"): ActivityPeriod | undefined =
 export const REPORT_DELAY_NOTICE = "Workers report activity once a minute and at shutdown.";
 
 /**
- * The median and 99th percentile of a duration, in milliseconds. Both are accurate to within 10% or
- * 1 ms.
+ * The median and 99th percentile of a duration. Both are estimated to within 10%, then rounded to
+ * whole milliseconds (at least 1).
  */
 export interface TypicalTimes {
   readonly median: number;

@@ -184,8 +184,8 @@ export function mergeHistograms(histograms: readonly (readonly number[])[]): rea
 }
 
 /**
- * Estimates a percentile from a histogram, in whole milliseconds, to within 10% or 1 ms. Returns
- * undefined if the histogram is empty.
+ * Estimates a percentile from a histogram to within 10%, and rounds it to whole milliseconds.
+ * Returns undefined if the histogram is empty.
  */
 export function percentileMs(counts: readonly number[], percent: number): number | undefined {
   let total = 0;

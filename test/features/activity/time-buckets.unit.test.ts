@@ -24,14 +24,15 @@ function toHistogram(durationsMs: readonly number[]): readonly number[] {
 const exactPercentileMs = (durationsMs: readonly number[], percent: number): number =>
   durationsMs.toSorted((a, b) => a - b)[Math.ceil((durationsMs.length * percent) / 100) - 1] ?? 0;
 
-test("a percentile estimated from the duration histogram is accurate to 10% or one millisecond", () => {
+test("a percentile estimated from the duration histogram is accurate to 10% before rounding", () => {
   fc.assert(
     fc.property(durations, fc.constantFrom(1, 50, 90, 99, 100), (durationsMs, percent) => {
-      const exact = exactPercentileMs(durationsMs, percent);
+      const exact = Math.max(1, exactPercentileMs(durationsMs, percent));
       const estimate = percentileMs(toHistogram(durationsMs), percent) ?? Number.NaN;
-      expect(Math.abs(estimate - exact)).toBeLessThanOrEqual(Math.max(1, exact / 10));
+      expect(estimate).toBeGreaterThanOrEqual(Math.round(exact * 0.9));
+      expect(estimate).toBeLessThanOrEqual(Math.round(exact * 1.1));
     }),
-    { numRuns: 2_000 },
+    { numRuns: 2_000, examples: [[[11.3], 50]] },
   );
 });
 
