@@ -62,11 +62,13 @@ type InferredFollowUp<F, N extends string> = { readonly job: F } & Record<N, Fol
 
 /**
  * A rest parameter that limits an overload to calls with explicit type arguments, where `A` keeps
- * its default of `unknown`. Other calls infer `A` as `[]`, and then lack an argument. The compiler
- * omits overloads of the wrong arity from its errors, so it reports the wrong property instead of
- * "No overload matches this call".
+ * its default of `unknown`. Other calls infer `A` from their extra arguments, and get a tuple of a
+ * different length. The compiler omits overloads of the wrong arity from its errors, so it reports
+ * the invalid property instead of "No overload matches this call".
+ *
+ * The branch that returns `A` exists only so that `A` is inferred.
  */
-type ExplicitOnly<A> = unknown extends A ? [] : A extends [never] ? A : [never];
+type ExplicitOnly<A> = unknown extends A ? [] : A extends [never] ? A : A extends [] ? [never] : [];
 
 /**
  * Defines a job. Its name is its key in `createQueue({ jobs })`.
@@ -86,7 +88,8 @@ export function defineJob<
   const O extends string = string,
   T extends string = never,
   W extends Schema | undefined = undefined,
-  // These two are only inferred. In this order, they reject the other overloads' type arguments.
+  // The rest are only inferred. `N` comes first so that a call with seven type arguments, whose
+  // last is an output schema, selects one of the other overloads.
   N extends string = never,
   R extends Schema | undefined = undefined,
 >(
@@ -121,11 +124,11 @@ export function defineJob<
   ...none: ExplicitOnly<A>
 ): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
 // For `defineJob<S, R, F>(…)`. It comes last because `Parameters<typeof defineJob>` reads the last
-// overload, and apps expect `whenFailed` to be a string there.
+// overload, and apps expect `result` to be required and `whenFailed` to be a string there.
 /** @hidden */
 export function defineJob<
   S extends Schema,
-  R extends Schema | undefined,
+  R extends Schema,
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
   const O extends string = string,
@@ -134,14 +137,14 @@ export function defineJob<
   A = unknown,
 >(
   spec: JobSpec<S, R, T, string, KeyInput> & {
-    readonly result?: CheckedSchema<R> | undefined;
+    readonly result: CheckedSchema<R>;
     readonly output?: W & OutputMustBeJson<W>;
     readonly whenFailed?: F;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
   ...none: ExplicitOnly<A>
-): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
+): JobDefinition<S, R, F, C, O, NoInfer<T>, NoInfer<W>>;
 export function defineJob(options: AnyJobSpec): JobDefinition {
   const spec = DEFINITION in Object(options) ? definitionToSpec(options) : options;
   assertKnownOptions("defineJob()", spec, JOB_OPTION_NAMES, MISPLACED_OPTION_HINTS);

@@ -1,3 +1,4 @@
+import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import {
   createQueue,
   defineJob,
@@ -5,8 +6,10 @@ import {
   failedJob,
   type JobDefinition,
   type JobOptions,
+  type ResultInput,
   type Schema,
 } from "drizzle-queue";
+import { defineHandlers } from "drizzle-queue/worker";
 import { expectTypeOf, test } from "vitest";
 import { z } from "zod";
 
@@ -46,14 +49,29 @@ test("explicit type arguments select their overload", () => {
   expectTypeOf(
     defineJob<Payload, Result, "f", "c", "o", "t", Payload>({ payload, result }),
   ).toEqualTypeOf<Job<Result, "f", "c", "o", "t", Payload>>();
-  expectTypeOf(
-    defineJob<Payload, undefined, undefined, string, string, never, undefined>({ payload }),
-  ).toEqualTypeOf<Job<undefined, undefined, string>>();
 });
 
 test("types can be derived from defineJob", () => {
   expectTypeOf<Parameters<typeof defineJob>["length"]>().toEqualTypeOf<1>();
   expectTypeOf<ReturnType<typeof defineJob<Payload>>>().toEqualTypeOf<Job<undefined>>();
+  expectTypeOf<ReturnType<typeof defineJob>["result"]>().toEqualTypeOf<Schema>();
+  expectTypeOf<Parameters<typeof defineJob>[0]["result"]>().toExtend<Schema>();
+});
+
+declare const db: NodePgDatabase;
+declare const withoutResult: { queue: string; result?: never };
+
+test("a handler may return nothing if the options rule out a result", () => {
+  const queue = createQueue({ jobs: { mail: defineJob({ ...withoutResult, payload }) } });
+  const handlers = defineHandlers(queue, db, { mail: async () => {} });
+  expectTypeOf(handlers).toHaveProperty("mail");
+});
+
+const upper = <R extends z.ZodType<string, string>>(value: ResultInput<Job<R>>) =>
+  value.toUpperCase();
+
+test("a generic result has the type of its constraint", () => {
+  expectTypeOf(upper).returns.toBeString();
 });
 
 declare const anyName: FollowUpOptions;
