@@ -70,7 +70,7 @@ export const HEADLINE_BENCHMARKS: readonly PlannedBenchmark[] = [
   // One round is enough, because round-trip counts do not vary.
   plan(commitRoundTrips, 0, 1, 0.5),
   plan(importTime, 0, 5, 0.4),
-  plan(overview, 100_000, 3, 7.5),
+  plan(overview, 100_000, 9, 20),
 ];
 
 /** All benchmarks, in report order. */
