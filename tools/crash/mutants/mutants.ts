@@ -154,7 +154,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "an idle worker polls as often as a busy one",
-    changes: [["nextPollMs = nowMs + «withJitter(intervalMs)»;", "withJitter(10)"]],
+    changes: [["Math.min(«withJitter(pollIntervalMs)», maxDelayMs);", "withJitter(10)"]],
     expects: ["I15"],
   },
   {
