@@ -146,6 +146,9 @@ test("a worker emits every event with its 0.1.0 fields", async () => {
   await spy.next("queue.paused");
   await admin.resumeQueue(db, "sums");
   await spy.next("queue.resumed");
+  // Maintenance starts after a random delay. Wait for it, or the faults below could interrupt it.
+  for (const type of ["storage.set", "jobs.pruned", "processed_keys.pruned"] as const)
+    await spy.next(type);
   await fixture.rows(
     "select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database() and application_name = 'drizzle-queue main'",
   );
