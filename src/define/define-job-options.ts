@@ -129,7 +129,8 @@ export interface JobSpec<
   /**
    * The schema of the handler's return value. Its JSON size is limited by the queue's
    * `maxPayloadBytes`. Before validation the value is coerced to JSON that PostgreSQL can store:
-   * for example, a NUL in a string becomes U+FFFD.
+   * for example, a NUL in a string becomes U+FFFD. A schema that may be `undefined` is typed as
+   * present.
    * @default the handler returns nothing
    */
   readonly result?: R | undefined;

@@ -61,6 +61,14 @@ type OutputMustBeJson<W> =
 type InferredFollowUp<F, N extends string> = { readonly job: F } & Record<N, FollowUpOptions<N>>[N];
 
 /**
+ * Always resolves to `never`. It exists to infer `V`: 1 from any schema, even a generic one, and
+ * nothing from `result?: never`. Testing the result's type for `never` instead would stay
+ * unresolved in a generic wrapper.
+ */
+type SchemaVersion<V> = V extends never ? { readonly "~standard": { readonly version: V } } : never;
+type UndefinedIfNoSchema<V> = 1 extends V ? never : undefined;
+
+/**
  * A rest parameter that limits an overload to calls with explicit type arguments, where `A` keeps
  * its default of `unknown`. Other calls infer `A` from their extra arguments, and get a tuple of a
  * different length. The compiler omits overloads of the wrong arity from its errors, so it reports
@@ -69,6 +77,9 @@ type InferredFollowUp<F, N extends string> = { readonly job: F } & Record<N, Fol
  * The branch that returns `A` exists only so that `A` is inferred.
  */
 type ExplicitOnly<A> = unknown extends A ? [] : A extends [never] ? A : A extends [] ? [never] : [];
+
+/** The opposite of `ExplicitOnly`: limits an overload to calls without type arguments. */
+type InferredOnly<A> = unknown extends A ? [never] : A extends [never] ? A : [];
 
 /**
  * Defines a job. Its name is its key in `createQueue({ jobs })`.
@@ -83,48 +94,69 @@ type ExplicitOnly<A> = unknown extends A ? [] : A extends [never] ? A : A extend
  */
 export function defineJob<
   S extends Schema,
+  R extends Schema | undefined = undefined,
   const F extends string | undefined = undefined,
   const C extends string | undefined = undefined,
   const O extends string = string,
   T extends string = never,
   W extends Schema | undefined = undefined,
-  // The rest are only inferred. `N` comes first so that a call with seven type arguments, whose
-  // last is an output schema, selects one of the other overloads.
   N extends string = never,
-  R extends Schema | undefined = undefined,
+  V = never,
+  A = unknown,
 >(
   spec: JobSpec<S, R, T, unknown, KeyInput> & {
-    readonly result?: CheckedSchema<R> | undefined;
+    readonly result?: CheckedSchema<R> | SchemaVersion<V> | undefined;
     readonly output?: W & OutputMustBeJson<W>;
     readonly whenFailed?: F | InferredFollowUp<F, N>;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
+  ...none: InferredOnly<A>
   // Without `NoInfer`, an omitted result would be inferred as `any` inside `createQueue`.
-): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
-// For `defineJob<S, F, R>(…)` with the object form of `whenFailed`.
+): JobDefinition<S, NoInfer<R | UndefinedIfNoSchema<V>>, F, C, O, NoInfer<T>, NoInfer<W>>;
+// For `defineJob<S, R, F>(…)`.
 /** @hidden */
 export function defineJob<
   S extends Schema,
-  const F extends string,
-  R extends Schema | undefined = undefined,
-  const C extends string | undefined = undefined,
-  const O extends string = string,
+  R extends Schema,
+  F extends string | undefined = undefined,
+  C extends string | undefined = undefined,
+  O extends string = string,
   T extends string = never,
   W extends Schema | undefined = undefined,
   A = unknown,
 >(
   spec: JobSpec<S, R, T, unknown, KeyInput> & {
-    readonly result?: CheckedSchema<R>;
+    readonly result: CheckedSchema<R>;
     readonly output?: W & OutputMustBeJson<W>;
-    readonly whenFailed: FollowUpOptions<F>;
+    readonly whenFailed?: F | InferredFollowUp<F, F & string>;
     readonly whenCancelled?: C;
     readonly on?: O | readonly O[] | undefined;
   },
   ...none: ExplicitOnly<A>
-): JobDefinition<S, NoInfer<R>, F, C, O, NoInfer<T>, NoInfer<W>>;
-// For `defineJob<S, R, F>(…)`. It comes last because `Parameters<typeof defineJob>` reads the last
-// overload, and apps expect `result` to be required and `whenFailed` to be a string there.
+): JobDefinition<S, R, F, C, O, T, W>;
+// For `defineJob<S, F>(…)`. `F` allows a schema only because `typeof defineJob<S, R>` must satisfy
+// the constraints of every overload.
+/** @hidden */
+export function defineJob<
+  S extends Schema,
+  F extends string | undefined | Schema = undefined,
+  C extends string | undefined = undefined,
+  O extends string = string,
+  T extends string = never,
+  W extends Schema | undefined = undefined,
+  A = unknown,
+>(
+  spec: JobSpec<S, undefined, T, unknown, KeyInput> & {
+    readonly output?: W & OutputMustBeJson<W>;
+    readonly whenFailed?: F | InferredFollowUp<F, F & string>;
+    readonly whenCancelled?: C;
+    readonly on?: O | readonly O[] | undefined;
+  },
+  ...none: ExplicitOnly<A>
+): JobDefinition<S, undefined, Extract<F, string | undefined>, C, O, T, W>;
+// For `Parameters<typeof defineJob>` and `ReturnType`, which read the last overload. Apps expect
+// `result` to be required and `whenFailed` to be a string there.
 /** @hidden */
 export function defineJob<
   S extends Schema,

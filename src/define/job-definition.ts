@@ -285,12 +285,9 @@ export type ResultSchema<D> = D extends { readonly result: infer R }
 
 /** The type that a handler returns: the result schema's input, or void if there is none. */
 export type ResultInput<D> = D extends { readonly result: infer R }
-  ? [R] extends [never]
-    ? // oxlint-disable-next-line typescript/no-explicit-any -- For `result?: never`. Unlike void, `any` is ignored while `R` is generic.
-      any
-    : R extends Schema
-      ? SchemaInput<R>
-      : void
+  ? R extends Schema
+    ? SchemaInput<R>
+    : void
   : never;
 
 /** The type of a stored result: the result schema's output, or null if there is none. */

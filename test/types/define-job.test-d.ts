@@ -36,11 +36,11 @@ test("explicit type arguments select their overload", () => {
   expectTypeOf(defineJob<Payload, "f">({ payload, whenFailed })).toEqualTypeOf<
     Job<undefined, "f">
   >();
-  expectTypeOf(defineJob<Payload, "f", Result>({ payload, whenFailed })).toEqualTypeOf<
+  expectTypeOf(defineJob<Payload, Result, "f">({ payload, result, whenFailed })).toEqualTypeOf<
     Job<Result, "f">
   >();
   expectTypeOf(
-    defineJob<Payload, "f", Result, "c", "o", "t", Payload>({ payload, whenFailed }),
+    defineJob<Payload, Result, "f", "c", "o", "t", Payload>({ payload, result, whenFailed }),
   ).toEqualTypeOf<Job<Result, "f", "c", "o", "t", Payload>>();
   expectTypeOf(defineJob<Payload, Result>({ payload, result })).toEqualTypeOf<Job<Result>>();
   expectTypeOf(defineJob<Payload, Result, "f">({ payload, result })).toEqualTypeOf<
@@ -54,17 +54,30 @@ test("explicit type arguments select their overload", () => {
 test("types can be derived from defineJob", () => {
   expectTypeOf<Parameters<typeof defineJob>["length"]>().toEqualTypeOf<1>();
   expectTypeOf<ReturnType<typeof defineJob<Payload>>>().toEqualTypeOf<Job<undefined>>();
+  expectTypeOf<ReturnType<typeof defineJob<Payload, Result>>>().toEqualTypeOf<Job<Result>>();
   expectTypeOf<ReturnType<typeof defineJob>["result"]>().toEqualTypeOf<Schema>();
   expectTypeOf<Parameters<typeof defineJob>[0]["result"]>().toExtend<Schema>();
+});
+
+test("a wrapper with explicit type arguments keeps its result, also if it casts the options", () => {
+  const define = <S extends Schema, R extends Schema>(
+    options: Parameters<typeof defineJob<S, R>>[0],
+  ): JobDefinition<S, R> => defineJob<S, R>(options);
+  expectTypeOf(define({ payload, result }).result).toEqualTypeOf<Result>();
+  expectTypeOf(defineJob<Payload, Result>({} as never)).toEqualTypeOf<Job<Result>>();
 });
 
 declare const db: NodePgDatabase;
 declare const withoutResult: { queue: string; result?: never };
 
-test("a handler may return nothing if the options rule out a result", () => {
+test("a job has no result if its options rule one out", () => {
+  const mail = defineJob({ ...withoutResult, payload });
+  expectTypeOf(mail).toEqualTypeOf<Job<undefined>>();
   const queue = createQueue({ jobs: { mail: defineJob({ ...withoutResult, payload }) } });
   const handlers = defineHandlers(queue, db, { mail: async () => {} });
   expectTypeOf(handlers).toHaveProperty("mail");
+  // @ts-expect-error The job has no result schema.
+  defineHandlers(queue, db, { mail: async () => 42 });
 });
 
 const upper = <R extends z.ZodType<string, string>>(value: ResultInput<Job<R>>) =>

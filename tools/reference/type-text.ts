@@ -191,8 +191,9 @@ export function nameText({ name, flags, defaultValue }: Field): string {
 
 const fieldText = (field: Field): string => `${nameText(field)}: ${valueText(field)}`;
 
+/** Omits `this` and `...none`, which exist only for the type checker. */
 const parametersText = ({ parameters = [] }: SignatureReflection): readonly string[] =>
-  parameters.filter(({ name }) => name !== "this").map(fieldText);
+  parameters.filter(({ name }) => name !== "this" && name !== "none").map(fieldText);
 
 /** Renders a function's overloads, with parameters and return types. */
 export function callsText(name: string, signatures: readonly SignatureReflection[]): string {
