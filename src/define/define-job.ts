@@ -60,13 +60,16 @@ type OutputMustBeJson<W> =
  */
 type InferredFollowUp<F, N extends string> = { readonly job: F } & Record<N, FollowUpOptions<N>>[N];
 
+/** Removes schemas from `F`. The intersection handles a generic `F`, `Extract` non-strict mode. */
+type FollowUpName<F> = (F & (string | undefined)) | Extract<F, undefined>;
+
 /**
- * Always resolves to `never`. It exists to infer `V`: 1 from any schema, even a generic one, and
- * nothing from `result?: never`. Testing the result's type for `never` instead would stay
- * unresolved in a generic wrapper.
+ * Exists only to infer `V`, which succeeds for any schema, even a generic one, but not for
+ * `result?: never`. Testing the result's own type for `never` would stay unresolved in a generic
+ * wrapper.
  */
-type SchemaVersion<V> = V extends never ? { readonly "~standard": { readonly version: V } } : never;
-type UndefinedIfNoSchema<V> = 1 extends V ? never : undefined;
+type SchemaProbe<V> = V extends never ? { readonly "~standard": V } : never;
+type UndefinedIfNoSchema<V> = [V] extends [never] ? undefined : never;
 
 /**
  * A rest parameter that limits an overload to calls with explicit type arguments, where `A` keeps
@@ -105,7 +108,7 @@ export function defineJob<
   A = unknown,
 >(
   spec: JobSpec<S, R, T, unknown, KeyInput> & {
-    readonly result?: CheckedSchema<R> | SchemaVersion<V> | undefined;
+    readonly result?: CheckedSchema<R> | SchemaProbe<V> | undefined;
     readonly output?: W & OutputMustBeJson<W>;
     readonly whenFailed?: F | InferredFollowUp<F, N>;
     readonly whenCancelled?: C;
@@ -115,7 +118,7 @@ export function defineJob<
   // Without `NoInfer`, an omitted result would be inferred as `any` inside `createQueue`.
 ): JobDefinition<S, NoInfer<R | UndefinedIfNoSchema<V>>, F, C, O, NoInfer<T>, NoInfer<W>>;
 // For `defineJob<S, R, F>(…)`.
-/** @hidden */
+/** Defines a job with a result. @hidden */
 export function defineJob<
   S extends Schema,
   R extends Schema,
@@ -137,7 +140,7 @@ export function defineJob<
 ): JobDefinition<S, R, F, C, O, T, W>;
 // For `defineJob<S, F>(…)`. `F` allows a schema only because `typeof defineJob<S, R>` must satisfy
 // the constraints of every overload.
-/** @hidden */
+/** Defines a job without a result. @hidden */
 export function defineJob<
   S extends Schema,
   F extends string | undefined | Schema = undefined,
@@ -154,7 +157,7 @@ export function defineJob<
     readonly on?: O | readonly O[] | undefined;
   },
   ...none: ExplicitOnly<A>
-): JobDefinition<S, undefined, Extract<F, string | undefined>, C, O, T, W>;
+): JobDefinition<S, undefined, FollowUpName<F>, C, O, T, W>;
 // For `Parameters<typeof defineJob>` and `ReturnType`, which read the last overload. Apps expect
 // `result` to be required and `whenFailed` to be a string there.
 /** @hidden */

@@ -67,6 +67,21 @@ test("a wrapper with explicit type arguments keeps its result, also if it casts 
   expectTypeOf(defineJob<Payload, Result>({} as never)).toEqualTypeOf<Job<Result>>();
 });
 
+test("a generic follow-up name has the same type whether explicit or inferred", () => {
+  const define = <F extends string>(name: F) => {
+    const jobs = [defineJob<Payload, F>({ payload, whenFailed: name })];
+    jobs.push(defineJob({ payload, whenFailed: name }));
+    return jobs;
+  };
+  expectTypeOf(define("f")).toEqualTypeOf<Job<undefined, "f">[]>();
+});
+
+declare const looseSchema: { "~standard": ReturnType<typeof JSON.parse> };
+
+test("a loosely typed result schema keeps its type", () => {
+  expectTypeOf(defineJob({ payload, result: looseSchema }).result).toEqualTypeOf(looseSchema);
+});
+
 declare const db: NodePgDatabase;
 declare const withoutResult: { queue: string; result?: never };
 
