@@ -4,6 +4,8 @@ import { QueueError } from "../../errors.js";
 import type { Row } from "../executor.js";
 import type { Driver } from "./driver.js";
 
+const CLOSED_MESSAGE = "The connection was closed.";
+
 /** The subset of a postgres.js instance that we use. */
 export interface PostgresJs {
   readonly options: object;
@@ -61,9 +63,17 @@ export function postgresJsDriver(app: PostgresJs): Driver {
       const postgres = await loadPostgresJs();
       let isClosed = false;
       let onNotification = (_payload: string): void => {};
-      const destroy = (): void => {
+      const end = (timeoutSeconds: number): Promise<void> => {
         isClosed = true;
-        sql.end({ timeout: 0 }).catch(() => undefined);
+        // Version 3.4 reconnects for a queued statement even after `end()`, and never closes that
+        // socket. A socket factory that throws prevents this.
+        Reflect.set(sql.options, "socket", () => {
+          throw new Error(CLOSED_MESSAGE);
+        });
+        return sql.end({ timeout: timeoutSeconds });
+      };
+      const destroy = (): void => {
+        end(0).catch(() => undefined);
       };
       const { connection, ...options } = app.options as { readonly connection?: object };
       const sql = postgres({
@@ -95,7 +105,7 @@ export function postgresJsDriver(app: PostgresJs): Driver {
           // sends a Terminate message; if the network drops it, the socket stays open until TCP
           // times out.
           destroy();
-          onLost(new Error("The connection was closed."));
+          onLost(new Error(CLOSED_MESSAGE));
         },
       });
       let handshakePid: number | undefined;
@@ -116,10 +126,7 @@ export function postgresJsDriver(app: PostgresJs): Driver {
           onNotification = listener;
           await sql.unsafe(`listen "${channel}"`);
         },
-        async end() {
-          isClosed = true;
-          await sql.end({ timeout: 1 });
-        },
+        end: () => end(1),
         destroy,
       };
     },

@@ -1,10 +1,12 @@
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import postgres from "postgres";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { isPostgresJs, postgresJsDriver } from "../../../src/db/drivers/postgres-js.js";
 import { createDatabase, type TestDatabase } from "../../support/database.js";
 import { installFixture } from "../../support/matrix/install-fixture.js";
+import { waitUntil } from "../../support/wait-until.js";
 
 let database: TestDatabase;
 beforeAll(async () => {
@@ -46,3 +48,36 @@ test("the app may use a different major version of postgres.js than the worker i
   const { default: other } = (await import(file)) as { default: typeof postgres };
   expect(await queryAsWorker(other(database.url), "select 1 as one")).toEqual([{ one: 1 }]);
 });
+
+// Version 3.4, which `.ci/release` tests, schedules a reconnect that `sql.end()` does not cancel.
+test.each(["open", "ending"])(
+  "postgres.js does not reconnect for a queued statement when an %s connection is lost",
+  async (state) => {
+    const app: unknown = postgres(database.url, { backoff: () => 0.05 });
+    if (!isPostgresJs(app)) throw new TypeError("not recognised");
+    const connection = await postgresJsDriver(app).connect({
+      applicationName: state,
+      timeoutMs: 5_000,
+      onLost: () => undefined,
+    });
+    const sessions = async (columns: string) => {
+      const text = `select ${columns} from pg_stat_activity where datname = current_database() and application_name = $1`;
+      return (await database.pool.query(text, [state])).rows;
+    };
+    const results = Promise.allSettled(
+      [30, 0].map((seconds) =>
+        connection.query({ name: "sleep", text: "select pg_sleep($1)", values: [seconds] }, false),
+      ),
+    );
+    await waitUntil("the first statement runs", async () =>
+      (await sessions("wait_event")).some((row) => row.wait_event === "PgSleep"),
+    );
+    const ended = state === "ending" ? connection.end() : undefined;
+    await sessions("pg_terminate_backend(pid, 5000)");
+    await ended;
+    expect(await results).toMatchObject([{ status: "rejected" }, { status: "rejected" }]);
+    // Ten times the reconnect delay.
+    await sleep(500);
+    expect(await sessions("pid")).toEqual([]);
+  },
+);
