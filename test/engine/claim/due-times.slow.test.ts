@@ -69,6 +69,8 @@ const DUE_TIMES: readonly Date[] = [
   ...[SHIFTED_FROM, SHIFTED_BEFORE].flatMap((at) => [at, new Date(Number(at) - 1)]),
   MIN_DATE,
   MAX_DATE,
+  // In floating point, this time's epoch seconds times 1,000 are just below a whole millisecond.
+  new Date("7731-11-30T05:36:59.082Z"),
   ...fc.sample(fc.date({ min: MIN_DATE, max: MAX_DATE, noInvalidDate: true }), 4),
   ...fc.sample(fc.date({ min: SHIFTED_FROM, max: SHIFTED_BEFORE, noInvalidDate: true }), 4),
 ];
