@@ -32,6 +32,8 @@ export interface CrashPoint {
   readonly isPrepared?: true;
   /** Which matching statement to target, counting from 1. */
   readonly nth?: number;
+  /** Ignores matching statements until the step with this name has started. */
+  readonly step?: string;
   /** Must match the previous statement on the same connection. */
   readonly follows?: RegExp;
   /** Matches only if the statement shares its round trip with BEGIN. */
@@ -71,7 +73,7 @@ export const FALLBACK_POINT: CrashPoint = {
   name: "steps: next record",
   by: "worker",
   statement: WRITE_STEPS_PATTERN,
-  nth: 2,
+  step: "invoice",
 };
 
 /** Crash points for durable steps and messages. */
@@ -80,7 +82,7 @@ const STEP_POINTS: readonly CrashPoint[] = [
   { name: "steps: load", by: "worker", statement: /^load_steps/ },
   { name: "steps: first record", by: "worker", statement: WRITE_STEPS_PATTERN },
   FALLBACK_POINT,
-  { name: "steps: retry backoff", by: "worker", statement: WRITE_STEPS_PATTERN, nth: 4 },
+  { name: "steps: retry backoff", by: "worker", statement: WRITE_STEPS_PATTERN, step: "fetch" },
   { name: "steps: record during a wait", by: "worker", statement: /^write_steps_beside_waits/ },
   { name: "steps: store a caught error", by: "worker", statement: /^change_steps/ },
   { name: "steps: store a final failure", by: "worker", statement: /^change_steps/, nth: 2 },

@@ -6,9 +6,9 @@ import { checkRun } from "../checker/check-run.js";
 import { createFleet, type Fleet } from "../fleet/fleet.js";
 import { connectDirectly } from "../fleet/server-faults.js";
 import { waitForWorkerPolls } from "../fleet/wait-for-polls.js";
-import type { FleetEntry } from "../ledger/entries.js";
+import type { AttemptEntry, FleetEntry } from "../ledger/entries.js";
 import { exportLedger } from "../ledger/export-ledger.js";
-import { openJsonLog } from "../ledger/json-log.js";
+import { openJsonLog, readJsonLog } from "../ledger/json-log.js";
 import { type RunMetadata, readLedger } from "../ledger/read-ledger.js";
 import { CRASH_POINT_LEVEL } from "../plan/level.js";
 import { monotonicMs, POSTGRES_JS_SLOT } from "../programs/process-setup.js";
@@ -49,7 +49,7 @@ export async function runCrashPoint(
   const folder = mkdtempSync(join(tmpdir(), "drizzle-queue-point-"));
   const url = await stage.createDatabase();
   const proxy = createProxy(url);
-  const trap = setTrap(proxy, point, deed);
+  const trap = setTrap(proxy, point, deed, folder);
   try {
     await runFleet({ stage, folder, url, proxy, trap, point });
   } finally {
@@ -85,7 +85,7 @@ interface PointTrap {
 }
 
 /** Makes the proxy inject the fault when it sees the crash point's statement. */
-function setTrap(proxy: Proxy, point: CrashPoint, deed: CrashAction): PointTrap {
+function setTrap(proxy: Proxy, point: CrashPoint, deed: CrashAction, folder: string): PointTrap {
   const slot = point.by === "worker" ? chooseWorkerSlot(point) : "p1";
   const sentLabels = new Set<string>();
   let fleet: Fleet | undefined;
@@ -94,6 +94,10 @@ function setTrap(proxy: Proxy, point: CrashPoint, deed: CrashAction): PointTrap 
   let count = 0;
   let wasInjected = false;
   const kill = (): void => void fleet?.signal(slot, "SIGKILL", 50);
+  const isTarget = (statement: string, last: string, link: ProxyConnection): boolean =>
+    matchesPoint(point, statement, last) &&
+    isSentAsRequired(point, link) &&
+    hasStepStarted(point, folder);
   proxy.intercept(slot, (statement, link) => {
     sentLabels.add(statement);
     const last = before.get(link) ?? "";
@@ -104,7 +108,7 @@ function setTrap(proxy: Proxy, point: CrashPoint, deed: CrashAction): PointTrap 
       isReady = true;
       return toProxyAction(point.after.deed, link, kill);
     }
-    if (!matchesPoint(point, statement, last) || !isSentAsRequired(point, link)) return undefined;
+    if (!isTarget(statement, last, link)) return undefined;
     count += 1;
     if (count < (point.nth ?? 1)) return undefined;
     wasInjected = true;
@@ -119,6 +123,12 @@ function setTrap(proxy: Proxy, point: CrashPoint, deed: CrashAction): PointTrap 
 
 const matchesPoint = ({ statement, follows }: CrashPoint, sent: string, before: string): boolean =>
   statement.test(sent) && follows?.test(before) !== false;
+
+const hasStepStarted = (point: CrashPoint, folder: string): boolean =>
+  point.step === undefined ||
+  readJsonLog<AttemptEntry>(join(folder, `attempts-${chooseWorkerSlot(point)}.jsonl`)).some(
+    (entry) => entry.what === "step" && entry.name === point.step,
+  );
 
 const isSentAsRequired = (point: CrashPoint, link: ProxyConnection): boolean =>
   (!point.isPrepared || link.isPrepared()) && (!point.isBehindBegin || link.isBehindBegin());
