@@ -1,5 +1,6 @@
 /** `createDrain`: its options, its wiring and its HTTP handler. */
 
+import { withWorkerOptions } from "../base/app-options.js";
 import { bindToContext, cancelsIoAfterRequest, captureContext } from "../base/async-context.js";
 import { type Duration, type DurationBounds, requireTimeOption } from "../base/duration.js";
 import { createAroundHook, createEmitter, runTracedInBackground } from "../base/instrumentation.js";
@@ -243,7 +244,9 @@ export function createDrain<
   const onError = (error: EventError): void =>
     emit?.({ type: "statement.errored", statement: "drain", error, retryInMs: 0 });
 
-  return Object.assign(createHttpHandler(options.authorize, now, onError), { now });
+  const { maxDuration: _, maxDurationMs: __, authorize, ...workerOptions } = options;
+  const handler = Object.assign(createHttpHandler(authorize, now, onError), { now });
+  return withWorkerOptions(handler, workerOptions);
 }
 
 /** Rewrites worker and scheduler validation errors so that they refer to `createDrain()`. */

@@ -1,5 +1,6 @@
 import { createHash, randomBytes } from "node:crypto";
 import { hostname } from "node:os";
+import { withWorkerOptions } from "../base/app-options.js";
 import { captureContext } from "../base/async-context.js";
 import {
   createAroundHook,
@@ -232,7 +233,7 @@ export function createInternalWorker<
       });
   };
 
-  const worker: Worker = Object.freeze({
+  const methods: Worker = {
     get id() {
       return id;
     },
@@ -243,7 +244,8 @@ export function createInternalWorker<
     async [Symbol.asyncDispose]() {
       await stop();
     },
-  });
+  };
+  const worker = Object.freeze(withWorkerOptions(methods, options));
   jobCounters.set(worker, () => run?.countRunningJobs());
   return { worker, workload: () => run?.workload };
 }
