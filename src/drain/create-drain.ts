@@ -19,7 +19,7 @@ import type { MessageMap, NoMessages } from "../define/messages.js";
 import { HOOK_OPTIONS, type Hooks } from "../engine/attempt/hooks.js";
 import { isQueueError, QueueError } from "../errors.js";
 import { requireInstalled } from "../row/installed.js";
-import { createScheduler, type SchedulerOptions, type Schedules } from "../scheduler/index.js";
+import type { SchedulerOptions } from "../scheduler/index.js";
 import { createInternalWorker } from "../worker/create-worker.js";
 import { createNextDueQuery, toNextDueOptions } from "../worker/find-next-due.js";
 import {
@@ -29,6 +29,7 @@ import {
   type WorkerOptions,
   type WorkerQueue,
 } from "../worker/options.js";
+import { prepareWorkerScheduler } from "../worker/schedules.js";
 import { createDrainLoop, type DrainLoop } from "./drain-run.js";
 import { createDrainStats, type DrainStats } from "./tally.js";
 
@@ -45,6 +46,8 @@ interface DrainParts<
       | "db"
       | "handlers"
       | "only"
+      | "schedules"
+      | "userSchedules"
       | "queues"
       | "concurrency"
       | "queueConcurrency"
@@ -55,10 +58,6 @@ interface DrainParts<
     Hooks<TxOf<DB>, C, D, N> {
   /** The queue object returned by `createQueue`. */
   readonly queue: WorkerQueue<M, S, C> & SchedulerOptions<M>["queue"];
-  /** The schedules to run, in the same format as for `createScheduler`. @default none */
-  readonly schedules?: Schedules<NoInfer<M>> | undefined;
-  /** Whether to run the schedules that `queue.schedule` has stored. @default false */
-  readonly userSchedules?: boolean | undefined;
   /**
    * Authorizes an HTTP request. The drain runs only if this returns `true`. Errors propagate to
    * your server.
@@ -249,13 +248,13 @@ export function createDrain<
   return withWorkerOptions(handler, workerOptions);
 }
 
-/** Rewrites worker and scheduler validation errors so that they refer to `createDrain()`. */
+/** Rewrites the worker's validation errors so that they refer to `createDrain()`. */
 function withDrainErrorPrefix<T>(action: () => T): T {
   try {
     return action();
   } catch (error) {
     if (!isQueueError(error)) throw error;
-    const message = error.message.replace(/^create(Worker|Scheduler)\(\)/, "createDrain()");
+    const message = error.message.replace(/^createWorker\(\)/, "createDrain()");
     throw new QueueError(error.code, message, { issues: error.issues, cause: error.cause });
   }
 }
@@ -325,10 +324,8 @@ function createDrainComponents<
         throw error;
       }),
     worker,
-    scheduler:
-      schedules || userSchedules
-        ? createScheduler({ queue, db, schedules: schedules ?? {}, userSchedules, instrumentation })
-        : undefined,
+    // Separate from the worker, because most rounds need no scheduler.
+    createScheduler: prepareWorkerScheduler(options, instrumentation),
     schedules: scheduleNames.length,
     tally,
     timer,

@@ -2,7 +2,7 @@
 import { monotonicMs, type WakeableTimer, withDeadline } from "../base/time.js";
 import type { NextDue } from "../engine/next-due.js";
 import type { WorkMonitor } from "../engine/workload.js";
-import type { Scheduler } from "../scheduler/index.js";
+import type { SchedulerRun } from "../features/schedules/create-scheduler.js";
 import type { DrainWorker } from "../worker/create-worker.js";
 import type { DueQueryDepth } from "../worker/find-next-due.js";
 import type { DrainStats, InterruptedWork } from "./tally.js";
@@ -11,7 +11,7 @@ export interface DrainDeps {
   readonly queryNextDue: (mode: DueQueryDepth) => Promise<NextDue>;
   readonly worker: DrainWorker;
   /** Undefined if the drain has no schedules. */
-  readonly scheduler: Scheduler | undefined;
+  readonly createScheduler: (() => SchedulerRun) | undefined;
   readonly tally: DrainStats;
   /** The drain sleeps on this timer, which is woken early when the last running handler ends. */
   readonly timer: WakeableTimer;
@@ -59,7 +59,7 @@ export async function runWorkerUntilIdle(
 ): Promise<WorkerRunResult> {
   const { shouldPrune, runsSchedules, remainingMs } = options;
   const { worker, tally, timer } = deps;
-  const scheduler = runsSchedules ? deps.scheduler : undefined;
+  const scheduler = runsSchedules ? deps.createScheduler?.() : undefined;
   const isOutOfTime = (): boolean => remainingMs() <= 0;
   const beganMs = monotonicMs();
   let startupMs = 0;

@@ -31,11 +31,12 @@ import {
   WORKER_OPTION_NAMES,
   type WorkerOptions,
 } from "./options.js";
+import { prepareWorkerScheduler, withScheduler } from "./schedules.js";
 import { assertBeforeCommitNotNeeded } from "./setup.js";
 import { assembleWorker, type RunningWorker } from "./start.js";
 import { RELEASE_RUNNING_JOBS, type StopReport } from "./stop.js";
 
-/** Claims and runs jobs between `start()` and `stop()`. */
+/** Claims and runs jobs, and enqueues those of its schedules, between `start()` and `stop()`. */
 export interface Worker {
   /**
    * Identifies the worker in `locked_by` and in events, as `host:pid:random`. Changes on every
@@ -43,7 +44,7 @@ export interface Worker {
    */
   readonly id: string;
   /**
-   * Starts the worker.
+   * Starts the worker. If it has schedules, it first enqueues the jobs that are due.
    *
    * If the database is unreachable, this resolves after the first try and the worker keeps retrying
    * in the background. If tables or grants then turn out to be missing, it emits
@@ -88,8 +89,9 @@ export interface Worker {
  * Handlers always start in the `AsyncLocalStorage` context of the `createWorker` call, not that of
  * the code that starts or wakes the worker. Values that a handler sets are local to its job.
  *
- * @throws {QueueError} `INVALID_OPTION`, `UNKNOWN_JOB` or `UNSUPPORTED_DRIVER`. The message names
- * the option.
+ * @throws {QueueError} `INVALID_OPTION`, `UNKNOWN_JOB`, `INVALID_PAYLOAD` or `UNSUPPORTED_DRIVER`.
+ * The message names the option.
+ * @throws any error that a schedule's payload function throws.
  * @example
  * const worker = createWorker({ queue, db, concurrency: 10, handlers });
  * await runUntilSignal(worker);
@@ -153,6 +155,7 @@ export function createInternalWorker<
   const customListeners =
     options.instrumentation ?? queue.instrumentation ?? options.addInstrumentation;
   const instrumentation = resolveListeners(options);
+  const createScheduler = prepareWorkerScheduler(options, instrumentation);
   const emit = createEmitter(instrumentation);
   const aroundHook = createAroundHook(instrumentation);
   const inCreatorsContext = captureContext();
@@ -183,7 +186,7 @@ export function createInternalWorker<
       throw new QueueError("WORKER_STATE", "This worker is already started. Stop it first.");
     if (hasRun) id = newWorkerId();
     hasRun = true;
-    const newRun = assembleWorker({
+    const assembled = assembleWorker({
       workerId: id,
       tables: queue.tables,
       jobs: jobsByAllNames(queue.jobs),
@@ -208,6 +211,7 @@ export function createInternalWorker<
       inContext: (call) => inContext(call),
       emitsPerJobEvents: customListeners !== undefined,
     });
+    const newRun = createScheduler ? withScheduler(assembled, createScheduler()) : assembled;
     run = newRun;
     checkHealth = createHealthCheck(totalSlots);
     const signature = { tables: queue.tables.jobs, queues: settings.queues, names, db };
@@ -221,7 +225,8 @@ export function createInternalWorker<
     try {
       await runTraced(aroundHook, begin, (work) => ({ type: "worker", run: work }));
     } catch (error) {
-      await stop({ gracePeriod: { seconds: 0 } });
+      // A start that outlasts its own stop must not stop a later one.
+      if (run === newRun) await stop({ gracePeriod: { seconds: 0 } });
       throw error;
     }
     if (earlierWorkerId !== undefined)

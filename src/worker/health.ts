@@ -21,6 +21,9 @@ export interface WorkerHealth {
    * It is false while the worker is retrying a failed claim or outcome write. If a trigger or
    * constraint rejects an outcome, it is false until another outcome is written, or until two
    * minutes after the last rejection.
+   *
+   * With `schedules` or `userSchedules`, it is also false while the worker cannot read or create
+   * its schedules. An error of one schedule does not count, and only emits `schedule.errored`.
    */
   readonly isReady: boolean;
   /**
@@ -62,6 +65,8 @@ export interface HealthSnapshot extends Omit<WorkerHealth, "isAlive" | "isReady"
   readonly failingStatements?: ReadonlySet<string>;
   /** Whether the database recently rejected a job's outcome and has accepted none since. */
   readonly areOutcomesRejected?: boolean;
+  /** Undefined if the worker runs no schedules. */
+  readonly scheduler?: "running" | "failing" | "stopped";
 }
 
 export const notRunningSnapshot = (status: "new" | "stopped"): HealthSnapshot => ({
@@ -81,7 +86,7 @@ export function createHealthCheck(concurrency: number): (snapshot: HealthSnapsho
   const isSettleStalled = createStallDetector();
   const areHandlersStalled = createStallDetector();
   return (fullSnapshot) => {
-    const { pendingClaim, pendingSettle, ...rest } = fullSnapshot;
+    const { pendingClaim, pendingSettle, scheduler: ___, ...rest } = fullSnapshot;
     const { failingStatements: _, areOutcomesRejected: __, ...snapshot } = rest;
     const { status } = snapshot;
     const isRunning = status === "running";
@@ -127,6 +132,10 @@ function describeStatementError(snapshot: HealthSnapshot): string | undefined {
     return "The worker could not write an outcome. See the statement.errored event.";
   if (pendingClaim !== undefined && failingStatements?.has("claim"))
     return "The worker's last claim failed. See the statement.errored event.";
+  if (snapshot.scheduler === "failing")
+    return "The worker could not run its schedules. See the statement.errored event.";
+  if (snapshot.scheduler === "stopped")
+    return "The worker no longer runs its schedules, because the app has ended its pool.";
   return undefined;
 }
 

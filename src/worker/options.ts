@@ -28,6 +28,7 @@ import { checkRetention, type Retention } from "../engine/prune/retention.js";
 import { PerPool } from "../engine/slot-pools.js";
 import { usageError } from "../errors.js";
 import { checkDatabaseSleep } from "../features/idle-mode/define.js";
+import type { Schedules } from "../features/schedules/define.js";
 
 /** The optional settings of a worker. */
 export interface WorkerSettings {
@@ -151,6 +152,15 @@ export interface WorkerOptions<
    */
   // Without `NoInfer`, TypeScript would infer `N` from the handlers and never report a missing one.
   readonly handlers: AnyHandlers<M, TxOf<DB>, NoInfer<N>, NoInfer<S>, NoInfer<Added<C, D>>>;
+  /**
+   * The schedules to run while the worker runs, by name. Each occurrence is enqueued once, however
+   * many workers have the schedule. `only` and `queues` do not restrict them.
+   *
+   * @default none
+   */
+  readonly schedules?: Schedules<NoInfer<M>> | undefined;
+  /** Whether to run the schedules that `queue.schedule` has stored. @default false */
+  readonly userSchedules?: boolean | undefined;
 }
 
 export const WORKER_OPTION_NAMES = [
@@ -158,6 +168,8 @@ export const WORKER_OPTION_NAMES = [
   "db",
   "handlers",
   "only",
+  "schedules",
+  "userSchedules",
   "concurrency",
   "queueConcurrency",
   "queues",

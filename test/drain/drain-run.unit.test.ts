@@ -39,7 +39,7 @@ function createIdleDeps() {
         claimed: () => ({ claims: 1, jobs: 0 }),
       }),
     },
-    scheduler: undefined,
+    createScheduler: undefined,
     tally: createDrainStats(timer.wake),
     timer,
     graceMs: 100,
@@ -127,9 +127,9 @@ test("a drain starts no worker if its deadline passed while the scheduler was st
   let isOver = false;
   const stop = async (): Promise<void> => undefined;
   const start = async (): Promise<void> => void (isOver = true);
-  const scheduler = { start, stop, [Symbol.asyncDispose]: stop };
+  const scheduler = { start, stop, status: () => "running" as const };
   await runWorkerUntilIdle(
-    { ...deps, scheduler, queryNextDue: async () => NOTHING_DUE },
+    { ...deps, createScheduler: () => scheduler, queryNextDue: async () => NOTHING_DUE },
     { shouldPrune: false, runsSchedules: true, remainingMs: () => (isOver ? 0 : 1_000) },
   );
   expect(starts()).toBe(0);

@@ -44,14 +44,13 @@ const CHUNKS: Readonly<Record<string, ChunkRule>> = {
   queue: (by) => by("create-queue"),
   // Lazily loaded modules must not pull in the tables, the engine or the admin API.
   "feature-sql": (by) =>
-    (by("worker/index") && LAZY_MODULES.some(by)) || by("features/results/output-pages"),
+    (by("worker/start") && LAZY_MODULES.some(by)) || by("features/results/output-pages"),
   schedules: (by) => by("admin/index") && by("features/schedules/change-schedule"),
   tables: (by) => by("schema/create-queue-tables"),
-  database: (by) => ["worker/index", "scheduler/index", "admin/index"].every(by),
-  drivers: (by) => by("worker/index") && by("scheduler/index"),
+  database: (by) => by("scheduler/index") && by("admin/index"),
+  scheduler: (by) => by("features/schedules/create-scheduler"),
   "engine-sql": (by) => by("worker/index") && by("admin/index"),
   engine: (by) => by("worker/create-worker"),
-  scheduler: (by) => by("scheduler/index"),
   texts: (by) => by("admin/index") && by("cli/main"),
   admin: (by) => by("admin/index"),
 };

@@ -28,8 +28,9 @@ import type { Enqueued } from "../../enqueue/types.js";
 import { QueueError } from "../../errors.js";
 import { checkDatabaseSleep } from "../idle-mode/define.js";
 import { checkSchedules, type OccurrenceOptions, type Schedules } from "./define.js";
-import { createScheduleLoop, type ScheduleLoop } from "./loop.js";
+import { createScheduleLoop } from "./loop.js";
 import { getRunAtOption } from "./occurrence-job.js";
+import { watchPoolEnd } from "./pool-end.js";
 import type { UserScheduleQueue } from "./run-user-schedules.js";
 
 /** What a scheduler needs from the queue that `createQueue` returns. */
@@ -104,7 +105,8 @@ export interface Scheduler {
    *
    * @throws {QueueError} `SCHEDULER_STATE` if already started, `TABLES_MISSING` if the queue's
    * tables do not exist.
-   * @throws the driver's error if authentication fails or the database does not exist.
+   * @throws the driver's error if authentication fails, the database does not exist or the pool
+   * has ended.
    */
   start(): Promise<void>;
   /**
@@ -127,8 +129,10 @@ const OPTION_NAMES = [
 ] as const;
 
 /**
- * Creates a scheduler. It does nothing until started, and then runs in the async context of this
- * call.
+ * Creates a scheduler, for a process without a worker. Otherwise pass `schedules` to `createWorker`.
+ *
+ * It does nothing until started, and then runs in the async context of this call. It keeps the
+ * process alive until you stop it or end its pool.
  *
  * You can run schedulers in any number of processes, with the same or different schedules. Each
  * occurrence is enqueued once.
@@ -157,42 +161,73 @@ export function createScheduler<const M extends JobMap>(
   options: SchedulerOptions<M> | UserSchedulerOptions<M>,
 ): Scheduler {
   assertKnownOptions("createScheduler()", options, OPTION_NAMES);
+  const createRun = prepareScheduler("createScheduler()", options);
+  let run: SchedulerRun | undefined;
+  const start = async (): Promise<void> => {
+    if (run !== undefined && run.status() !== "stopped")
+      throw new QueueError("SCHEDULER_STATE", "This scheduler is already started. Stop it first.");
+    run = createRun();
+    await run.start();
+  };
+  const stop = async (): Promise<void> => run?.stop();
+  return Object.freeze({ start, stop, [Symbol.asyncDispose]: stop });
+}
+
+/** A scheduler from one start to its stop. It cannot be started again. */
+export interface SchedulerRun {
+  /** If this rejects, the run has stopped. */
+  start(): Promise<void>;
+  /** @param maxWaitMs Shortens the wait for a transaction in flight. */
+  stop(maxWaitMs?: number): Promise<void>;
+  /** `failing` while it cannot read or create schedules. One schedule's error does not count. */
+  status(): "running" | "failing" | "stopped";
+}
+
+type UncheckedOptions = Omit<SchedulerOptions<JobMap>, "schedules"> & {
+  readonly schedules?: unknown;
+};
+
+/**
+ * Validates a scheduler's options, and captures the async context.
+ *
+ * @param caller The function that errors name.
+ * @returns A function that creates a run.
+ */
+export function prepareScheduler(caller: string, options: UncheckedOptions): () => SchedulerRun {
   const { queue, db } = options;
   if (!isObject(queue) || !isObject(queue.jobs) || typeof queue.enqueue !== "function")
-    throw invalidOption("createScheduler(): queue", "created by createQueue()", queue);
+    throw invalidOption(`${caller}: queue`, "created by createQueue()", queue);
   if (!isObject(db) || typeof (db as { transaction?: unknown }).transaction !== "function")
-    throw invalidOption("createScheduler(): db", "a Drizzle database, such as drizzle(pool)", db);
-  checkListeners("createScheduler()", options.instrumentation);
+    throw invalidOption(`${caller}: db`, "a Drizzle database, such as drizzle(pool)", db);
+  checkListeners(caller, options.instrumentation);
   const instrumentation = options.instrumentation ?? queue.instrumentation ?? consoleWarnings;
-  const userScheduleQueue = getUserScheduleQueue(options);
+  const userScheduleQueue = getUserScheduleQueue(caller, options);
   const inCreatorsContext = captureContext();
   const schedules = inCreatorsContext(() =>
-    checkSchedules(queue, options.schedules ?? {}, userScheduleQueue !== undefined),
+    checkSchedules(caller, queue, options.schedules ?? {}, userScheduleQueue !== undefined),
   );
-  const idleModePollMs = checkDatabaseSleep("createScheduler()", options.letDatabaseSleep);
-  const { tables } = queue;
-  /**
-   * Runs a callback in the async context of the `createScheduler` call. After `start`, that
-   * includes any context added by tracing hooks.
-   */
-  let inContext = inCreatorsContext;
-  const emit = bindToContext((call) => inContext(call), createEmitter(instrumentation));
+  const idleModePollMs = checkDatabaseSleep(caller, options.letDatabaseSleep);
+  const emitInAnyContext = createEmitter(instrumentation);
   const aroundHook = createAroundHook(instrumentation);
-  const driver = detectSchedulerDriver("createScheduler()", db);
-  let currentRun: SchedulerRun | undefined;
+  const driver = detectSchedulerDriver(caller, db);
 
-  const createRun = (): SchedulerRun => {
-    const stopWatchingPool = watchPoolDisconnects(getClient(db), (error) =>
-      emit?.({ type: "connection.lost", role: "app", error: eventError(error) }),
-    );
+  return () => {
+    /** The creator's async context. After `start`, it includes what tracing hooks have added. */
+    let inContext = inCreatorsContext;
+    const emit = bindToContext((call) => inContext(call), emitInAnyContext);
+    let hasStarted = false;
+    let hasStopped = false;
+    let stopping: Promise<void> | undefined;
+    const onPoolEnd = (): void => void stop();
     const loop = createScheduleLoop({
       db,
       driver: { ...driver, mayPrepareOnAppPool: queue.preparedStatements },
-      tables,
+      tables: queue.tables,
       schedules,
       userScheduleQueue,
       idleModePollMs,
       emit,
+      onPoolEnd,
       enqueue(tx, { job, payloadAt, options: enqueueOptions }, dueMs) {
         const runAt = getRunAtOption(getDefinition(queue.jobs, job), dueMs);
         const occurrenceOptions = { ...enqueueOptions, ...runAt };
@@ -201,61 +236,52 @@ export function createScheduler<const M extends JobMap>(
         );
       },
     });
-    return { loop, stopWatchingPool, hasStarted: false };
-  };
+    const unwatchEnd = watchPoolEnd(getClient(db) as object, driver, onPoolEnd);
+    const unwatchDisconnects = watchPoolDisconnects(getClient(db), (error) =>
+      emit?.({ type: "connection.lost", role: "app", error: eventError(error) }),
+    );
 
-  /** Stops the loop that one `start` call began. The loop of a later `start` is not affected. */
-  const stopRun = async (run: SchedulerRun): Promise<void> => {
-    await run.loop.stop();
-    if (currentRun !== run) return;
-    currentRun = undefined;
-    run.stopWatchingPool();
-    if (run.hasStarted) emit?.({ type: "scheduler.stopped" });
-  };
-  const stop = async (): Promise<void> => {
-    if (currentRun !== undefined) await stopRun(currentRun);
-  };
+    const stop: SchedulerRun["stop"] = (maxWaitMs) =>
+      (stopping ??= loop.stop(maxWaitMs).then(() => {
+        hasStopped = true;
+        unwatchEnd();
+        unwatchDisconnects();
+        if (hasStarted) emit?.({ type: "scheduler.stopped" });
+      }));
 
-  const startRun = async (): Promise<void> => {
-    if (currentRun !== undefined)
-      throw new QueueError("SCHEDULER_STATE", "This scheduler is already started. Stop it first.");
-    const run = createRun();
-    currentRun = run;
-    const startLoop = (): Promise<void> => {
-      inContext = captureContext();
-      return run.loop.start();
+    const start = async (): Promise<void> => {
+      const startLoop = (): Promise<void> => {
+        inContext = captureContext();
+        return loop.start();
+      };
+      try {
+        await runTraced(aroundHook, startLoop, (work) => ({ type: "scheduler", run: work }));
+      } catch (error) {
+        await stop();
+        throw error;
+      }
+      if (hasStopped) return;
+      hasStarted = true;
+      emit?.({ type: "scheduler.started", schedules: schedules.map(({ name }) => name) });
     };
-    try {
-      await runTraced(aroundHook, startLoop, (work) => ({ type: "scheduler", run: work }));
-    } catch (error) {
-      await stopRun(run);
-      throw error;
-    }
-    if (currentRun !== run) return;
-    run.hasStarted = true;
-    emit?.({ type: "scheduler.started", schedules: schedules.map(({ name }) => name) });
+
+    return {
+      start: () => inCreatorsContext(start),
+      stop,
+      status: () => (hasStopped ? "stopped" : loop.isFailing() ? "failing" : "running"),
+    };
   };
-
-  const start = (): Promise<void> => inCreatorsContext(startRun);
-  return Object.freeze({ start, stop, [Symbol.asyncDispose]: stop });
-}
-
-/** The scheduler's state between one `start` and its `stop`. */
-interface SchedulerRun {
-  readonly loop: ScheduleLoop;
-  readonly stopWatchingPool: () => void;
-  hasStarted: boolean;
 }
 
 /** @returns The queue if `userSchedules` is enabled, otherwise undefined. */
-function getUserScheduleQueue({
-  queue,
-  userSchedules = false,
-}: Pick<SchedulerOptions<JobMap>, "queue" | "userSchedules">): UserScheduleQueue | undefined {
-  checkBoolean("createScheduler(): userSchedules", userSchedules);
+function getUserScheduleQueue(
+  caller: string,
+  { queue, userSchedules = false }: UncheckedOptions,
+): UserScheduleQueue | undefined {
+  checkBoolean(`${caller}: userSchedules`, userSchedules);
   if (!userSchedules) return undefined;
   const { enqueueMany } = queue;
   if (enqueueMany === undefined)
-    throw invalidOption("createScheduler(): queue", "created by createQueue()", queue);
+    throw invalidOption(`${caller}: queue`, "created by createQueue()", queue);
   return { ...queue, enqueueMany };
 }

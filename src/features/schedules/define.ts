@@ -1,7 +1,7 @@
 /**
- * Schedule options and types. A *code-defined schedule* is passed to `createScheduler`; a *user
- * schedule* is stored at runtime by `queue.schedule`. An *occurrence* is one time at which a
- * schedule is due.
+ * Schedule options and types. A *code-defined schedule* is passed to a worker, a drain or a
+ * scheduler; a *user schedule* is stored at runtime by `queue.schedule`. An *occurrence* is one time
+ * at which a schedule is due.
  */
 import { type Duration, readTimeOption } from "../../base/duration.js";
 import {
@@ -139,7 +139,7 @@ type SchedulePayload<I> = undefined extends I
       /**
        * The payload, or a function that builds it for each occurrence.
        *
-       * The function must have no side effects, because `createScheduler` also calls it for
+       * The function must have no side effects, because it is also called at startup for
        * validation: for the next occurrence and, if the job has an idempotency key, for an
        * occurrence a year later, whose key must differ.
        *
@@ -236,16 +236,17 @@ const YEAR_MS = 364 * 86_400_000;
  * @throws any error that a payload function throws.
  */
 export function checkSchedules(
+  caller: string,
   config: PrepareJobConfig,
   schedules: unknown,
   mayBeEmpty: boolean,
 ): readonly ValidSchedule[] {
   if (!isPlainObject(schedules) || (Object.keys(schedules).length === 0 && !mayBeEmpty))
     throw usageError(
-      "createScheduler(): schedules must be an object with at least one schedule, keyed by name. To run only those from queue.schedule(), set userSchedules: true.",
+      `${caller}: schedules must be an object with at least one schedule, keyed by name. To run only those from queue.schedule(), set userSchedules: true.`,
     );
   return Object.entries(schedules).map(([name, input]) => {
-    checkString("createScheduler(): a schedule's name", name);
+    checkString(`${caller}: a schedule's name`, name);
     const schedule = checkSchedule(config, name, input as ScheduleInput);
     withScheduleNameInErrors(name, () => validateNextOccurrence(config, schedule));
     return schedule;
@@ -256,7 +257,7 @@ export function checkSchedules(
  * Rejects arrays, whose schedule names would be indexes. Also rejects `{ __proto__: … }`, which
  * sets the prototype instead of defining a schedule.
  */
-function isPlainObject(value: unknown): value is object {
+export function isPlainObject(value: unknown): value is object {
   if (!isObject(value)) return false;
   const prototype: unknown = Object.getPrototypeOf(value);
   return prototype === null || prototype === Object.prototype;

@@ -3,13 +3,14 @@
  * transaction that enqueues them.
  */
 import type { EventOccurrence, QueueEvent } from "../../base/events.js";
-import { DeadlineError, startTimer, timing } from "../../base/time.js";
+import { DeadlineError, startTimer, timing, withDeadline } from "../../base/time.js";
 import {
   drizzleExecutor,
   type Executor,
   type PgDatabase,
   type PgTransaction,
 } from "../../db/executor.js";
+import { serverStatement } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import type { WriteTransactionRunner } from "../../db/write-transaction.js";
 import { isQueueError } from "../../errors.js";
@@ -147,15 +148,31 @@ export interface SchedulerContext {
   readonly connectTimeoutMs?: number | undefined;
 }
 
+const FIND_ROLLBACK = serverStatement(
+  "find_rollback",
+  "select 1 where pg_catalog.pg_xact_status($id::text::xid8) = 'aborted'",
+);
+
+/** @throws If the transaction was rolled back, although a wrapper reported success. */
+async function assertNotRolledBack(db: PgDatabase, id: string | null): Promise<void> {
+  const query = drizzleExecutor(db, false).run(FIND_ROLLBACK({ id }));
+  const rows = await withDeadline(timing.responseTimeoutMs, "confirming a commit", query);
+  if (rows.length > 0) throw new Error("A wrapper of db.transaction hid a rollback.");
+}
+
 /**
  * Runs `work` in a transaction, with timeouts for acquiring the connection and for the transaction
  * itself. The latter is enforced by both client and server.
+ *
+ * @param needsConfirmation Whether the result is reported as committed. If so, a wrapper of
+ * `db.transaction` is not trusted.
  */
 export async function transactWithTimeout<T>(
   { db, transact, isStopped, connectTimeoutMs = timing.responseTimeoutMs }: SchedulerContext,
   work: (executor: Executor, tx: PgTransaction) => Promise<T>,
+  needsConfirmation: (value: T) => boolean = () => false,
 ): Promise<T> {
-  let result: { readonly value: T } | undefined;
+  let result: { readonly value: T; readonly transactionId: string | null } | undefined;
   let workError: Error | undefined;
   let hasTimedOut = false;
   let cancelTimer = (): void => {};
@@ -167,7 +184,7 @@ export async function transactWithTimeout<T>(
   });
   // Bounds how long a frozen process can keep a schedule's row locked.
   const limitMs = (): number => timing.responseTimeoutMs;
-  const run = transact(db, limitMs, async (tx, { isLost, abort }) => {
+  const run = transact(db, limitMs, async (tx, { isLost, abort, transactionId }) => {
     cancelTimer();
     // The pool may provide a connection long after the wait for it timed out.
     if (hasTimedOut || isStopped()) throw new Error("The scheduler timed out or was stopped.");
@@ -182,7 +199,7 @@ export async function transactWithTimeout<T>(
       throw error;
     });
     if (isLost()) throw new Error("The connection was lost before the transaction was complete.");
-    result = { value };
+    result = { value, transactionId };
   });
   try {
     await Promise.race([run, connectTimeout]);
@@ -193,5 +210,7 @@ export async function transactWithTimeout<T>(
   }
   if (result === undefined)
     throw workError ?? new Error("A wrapper of db.transaction hid an error.");
+  if (!(await run).isCommitCertain && needsConfirmation(result.value))
+    await assertNotRolledBack(db, result.transactionId);
   return result.value;
 }

@@ -22,6 +22,7 @@ import { createWriteTransactionRunner } from "../../db/write-transaction.js";
 import { requireInstalled } from "../../row/installed.js";
 import type { ValidSchedule } from "./define.js";
 import { type SchedulerContext, transactWithTimeout } from "./due.js";
+import { isPoolEndedError } from "./pool-end.js";
 import {
   createScheduleRows,
   createScheduleRunner,
@@ -30,9 +31,6 @@ import {
   readScheduleRows,
 } from "./run-code-schedules.js";
 import { createUserScheduleRunner, type UserScheduleQueue } from "./run-user-schedules.js";
-
-/** Runs all schedules sequentially, until stopped. */
-export type ScheduleLoop = ReturnType<typeof createScheduleLoop>;
 
 interface ScheduleLoopOptions extends Pick<SchedulerContext, "db" | "tables"> {
   readonly driver: Driver;
@@ -43,11 +41,14 @@ interface ScheduleLoopOptions extends Pick<SchedulerContext, "db" | "tables"> {
   /** The poll interval from `letDatabaseSleep`. Undefined if that option is not set. */
   readonly idleModePollMs: number | undefined;
   readonly emit: Emit;
+  /** Called if a transaction finds that the app has ended its pool. Must stop the loop. */
+  readonly onPoolEnd: () => void;
 }
 
 const ROWS_MISSING_MESSAGE =
   "Newly inserted schedule rows are missing. Check the triggers and policies on the schedules table.";
 
+/** Runs all schedules sequentially, until stopped. */
 export function createScheduleLoop(options: ScheduleLoopOptions) {
   const { db, tables, schedules, enqueue, userScheduleQueue, idleModePollMs: sleepMs } = options;
   let isStopped = false;
@@ -86,7 +87,12 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
   /** Schedules whose rows were inserted but not yet read back. */
   const created = new Set<string>();
 
+  /** The statements whose latest execution failed. */
+  const failing = new Set<string>();
+
   const reportStatementError = (statement: string, error: unknown, retryInMs: number): number => {
+    if (isPoolEndedError(error)) options.onPoolEnd();
+    failing.add(statement);
     emit({ type: "statement.errored", statement, error: eventError(error), retryInMs });
     return monotonicMs() + retryInMs;
   };
@@ -122,6 +128,7 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
     const missing = [...runners.keys()].filter((name) => !rows.has(name));
     // Create rows last, since the insert may wait for a lock.
     if (missing.length > 0) nextAtMs = Math.min(nextAtMs, await createMissing(missing));
+    else failing.delete("begin_schedules");
     return nextAtMs;
   };
 
@@ -135,6 +142,7 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
     try {
       const nextAtMs = await userRunner();
       userSchedulesBackoff.reset();
+      failing.delete("run_user_schedules");
       return nextAtMs;
     } catch (error) {
       if ((isFirstRun && isFatal(error)) || readOnlyMonitor.isReadOnly()) throw error;
@@ -144,6 +152,7 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
 
   const runOnce = async (): Promise<number> => {
     const nextDueAtMs = Math.min(await runCodeSchedules(), await runUserSchedules());
+    failing.delete("look_at_schedules");
     return Math.min(nextDueAtMs, monotonicMs() + pollTiming.nextInMs());
   };
 
@@ -184,7 +193,7 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
     async start(): Promise<void> {
       const first = runAtStartup()
         .catch((error: unknown) => {
-          if (isFatal(error)) throw error;
+          if (isFatal(error) || (isPoolEndedError(error) && !isStopped)) throw error;
           return handleRunError(error);
         })
         .finally(() => {
@@ -195,14 +204,16 @@ export function createScheduleLoop(options: ScheduleLoopOptions) {
       running.catch(() => undefined);
       await first;
     },
+    isFailing: (): boolean => failing.size > 0,
     /** Starts no more transactions, and waits for the one in flight. */
-    async stop(): Promise<void> {
+    async stop(maxWaitMs: number = Infinity): Promise<void> {
       isStopped = true;
       pollTiming.stop();
       readOnlyMonitor.stop();
       timer.wake();
       if (running === undefined) return;
-      await withDeadline(timing.responseTimeoutMs, "stop", running).catch(() => undefined);
+      const waitMs = Math.min(maxWaitMs, timing.responseTimeoutMs);
+      await withDeadline(waitMs, "stop", running).catch(() => undefined);
     },
   };
 }

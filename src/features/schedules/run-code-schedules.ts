@@ -4,7 +4,7 @@
  */
 import { eventError } from "../../base/sanitize-error.js";
 import { createRetryBackoff, monotonicMs, timing } from "../../base/time.js";
-import type { PgTransaction } from "../../db/executor.js";
+import type { Executor, PgTransaction } from "../../db/executor.js";
 import { isLockTimeout } from "../../db/sql-errors.js";
 import type { ValidSchedule } from "./define.js";
 import {
@@ -166,7 +166,10 @@ async function enqueueDueOccurrences(
   enqueue: EnqueueOccurrence,
 ): Promise<readonly OccurrenceResult[]> {
   const { name, occurrences, rules } = schedule;
-  return transactWithTimeout(context, async (executor, tx) => {
+  const work = async (
+    executor: Executor,
+    tx: PgTransaction,
+  ): Promise<readonly OccurrenceResult[]> => {
     const locked = await lockSchedule(executor, context.tables, name, lastDueMs);
     if (locked === undefined) return [];
     const found = findDueOccurrences(occurrences, rules, locked);
@@ -174,7 +177,8 @@ async function enqueueDueOccurrences(
     const update = await enqueueOccurrences(found, (dueMs) => enqueue(tx, schedule, dueMs));
     await advanceSchedule(executor, context.tables, name, update);
     return update.results;
-  });
+  };
+  return transactWithTimeout(context, work, (results) => results.length > 0);
 }
 
 /**

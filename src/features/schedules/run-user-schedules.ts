@@ -71,16 +71,20 @@ export function createUserScheduleRunner(
     if (monotonicMs() < (backlogFullUntilMs.get(name) ?? 0)) return [];
     const size = pageSizes.get(name) ?? MAX_SCHEDULES_PER_TX;
     let lockedRows: readonly DueUserSchedule[] = [];
+    const work = async (
+      executor: Executor,
+      tx: PgTransaction,
+    ): Promise<readonly ScheduleOutcome[]> => {
+      lockedRows = await lockDueUserSchedules(executor, tables, name, size);
+      const outcomes = await enqueueScheduledJobs(queue, tx, lockedRows);
+      // Errors after this point are not caused by a particular schedule.
+      lockedRows = [];
+      await advanceUserSchedules(executor, tables, outcomes);
+      pageSizes.set(name, Math.min(2 * size, MAX_SCHEDULES_PER_TX));
+      return outcomes;
+    };
     try {
-      return await transactWithTimeout(context, async (executor, tx) => {
-        lockedRows = await lockDueUserSchedules(executor, tables, name, size);
-        const outcomes = await enqueueScheduledJobs(queue, tx, lockedRows);
-        // Errors after this point are not caused by a particular schedule.
-        lockedRows = [];
-        await advanceUserSchedules(executor, tables, outcomes);
-        pageSizes.set(name, Math.min(2 * size, MAX_SCHEDULES_PER_TX));
-        return outcomes;
-      });
+      return await transactWithTimeout(context, work, (outcomes) => outcomes.length > 0);
     } catch (error) {
       const [row] = lockedRows;
       if (row === undefined) throw error;

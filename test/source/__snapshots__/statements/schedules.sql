@@ -14,6 +14,10 @@ from unnest($names::text::text[]) as item(name),
 order by name collate "C"
 on conflict do nothing
 
+-- find_rollback
+select 1
+where pg_catalog.pg_xact_status($id::text::xid8) = 'aborted'
+
 -- list_schedules
 select json_build_object(
   'name',
