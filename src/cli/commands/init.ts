@@ -1,0 +1,61 @@
+/** The `init` command, which adds a queue to a Drizzle app without connecting to its database. */
+import { existsSync, mkdirSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
+import type { TablePlace } from "../../db/table-names.js";
+import { type CommandResult, defineCommand, stringOption } from "../command.js";
+import { type InitPlan, planInit } from "../init/plan.js";
+import { joinParagraphs, wrapText } from "../output.js";
+import { readSettings } from "../settings.js";
+
+export const init = defineCommand({
+  usage: "",
+  about: `Add the queue's tables, an example job and a worker to a Drizzle app, and generate the migration.
+The command does not connect to a database, and overwrites nothing. A second run does nothing.`,
+  options: {
+    "dry-run": { type: "boolean", about: "Show what would change, and change nothing" },
+    config: stringOption("file", "The drizzle-kit config (default: drizzle.config.*)"),
+    db: stringOption("file", "The module that exports your Drizzle database"),
+    "schema-file": stringOption("file", "The schema file that gets the queue's tables"),
+    dir: stringOption(
+      "folder",
+      "Where to write the job and the worker (default: queue, beside db)",
+    ),
+    push: { type: "boolean", about: "Generate no migration, because the app uses push" },
+  },
+  examples: ["init", "init --dry-run", "init --db src/db/client.ts --schema jobs"],
+  async run(context) {
+    const settings = readSettings();
+    const isDryRun = context.options["dry-run"] === true;
+    if (settings.worker !== undefined && existsSync(settings.worker)) {
+      const notes = [`Nothing to do: package.json already names the worker ${settings.worker}.`];
+      return report({ changes: [], notes, next: [] }, isDryRun);
+    }
+    context.loadAppEnvironment();
+    // `context.tables` cannot tell a default from a choice.
+    const { schema = settings.schema, prefix = settings.prefix } = context.options as TablePlace;
+    const plan = await planInit(context.options, { schema, prefix });
+    for (const { path, text } of isDryRun ? [] : plan.changes) {
+      mkdirSync(dirname(path), { recursive: true });
+      writeFileSync(path, text);
+    }
+    return report(plan, isDryRun);
+  },
+});
+
+function report({ changes, notes, next }: InitPlan, isDryRun: boolean): CommandResult {
+  const files = changes.map(({ action, path }) => ({ action, path }));
+  const lines = files.map(
+    ({ action, path }) => `${isDryRun ? `Would ${action}` : PAST_TENSE[action]} ${path}`,
+  );
+  return {
+    data: { dryRun: isDryRun, files, notes, next },
+    text: (output) =>
+      joinParagraphs([
+        lines.length > 0 && lines.join("\n"),
+        notes.map((note) => wrapText(output, note)).join("\n"),
+        isDryRun ? "Nothing was changed." : next.length > 0 && `Next:\n  ${next.join("\n  ")}`,
+      ]),
+  };
+}
+
+const PAST_TENSE = { create: "Created", update: "Updated" } as const;

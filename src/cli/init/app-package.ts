@@ -1,0 +1,76 @@
+/** The app's package.json, installed packages and package manager. */
+import { existsSync, readFileSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
+import process from "node:process";
+import { UsageError } from "../command.js";
+import { type FileChange, findUpwards, lineEndingOf, readJson } from "./app-files.js";
+
+export interface AppPackage {
+  readonly manager: string;
+  /** The command that runs an installed executable, such as `npx`. */
+  readonly exec: string;
+  readonly scripts: Readonly<Record<string, string>>;
+  readonly kit: { readonly bin: string; readonly isV1: boolean };
+}
+
+interface Manifest {
+  readonly version: string;
+  readonly packageManager?: string;
+  readonly scripts?: Readonly<Record<string, string>>;
+  readonly bin?: Readonly<Record<string, string>>;
+  readonly "drizzle-queue"?: object;
+}
+
+const EXEC: Readonly<Record<string, string>> = { pnpm: "pnpm exec", yarn: "yarn", bun: "bunx" };
+const LOCK_FILES = ["pnpm-lock.yaml", "bun.lock", "bun.lockb", "yarn.lock", "package-lock.json"];
+
+/** @throws {UsageError} If a package that the generated code needs is missing or too old. */
+export function readAppPackage(): AppPackage {
+  if (!existsSync("package.json"))
+    throw new UsageError("There is no package.json here. Run init in your app's folder.");
+  const { packageManager, scripts = {} } = readJson<Manifest>("package.json");
+  const hint =
+    packageManager ??
+    basename(findUpwards(LOCK_FILES) ?? "").concat(process.env["npm_config_user_agent"] ?? "");
+  const manager = /^(pnpm|yarn|bun)/.exec(hint)?.[0] ?? "npm";
+  const installed = (name: string, oldest: string): Manifest & { readonly folder: string } => {
+    const path = findUpwards([`node_modules/${name}/package.json`]);
+    const found = path && { ...readJson<Manifest>(path), folder: dirname(path) };
+    if (found && found.version.localeCompare(oldest, "en", { numeric: true }) >= 0) return found;
+    const problem = found ? `${found.version} is older than ${oldest}` : "is not installed";
+    const install = `${manager} ${manager === "npm" ? "install" : "add"}`;
+    const flag = name === "drizzle-kit" ? " -D" : "";
+    throw new UsageError(`${name} ${problem}. Run: ${install}${flag} ${name}@latest`);
+  };
+  installed("drizzle-orm", "0.43.0");
+  installed("drizzle-queue", "0");
+  installed("zod", "3.25.44");
+  const { folder, bin, version } = installed("drizzle-kit", "0.30.0");
+  const kit = { bin: join(folder, bin?.["drizzle-kit"] ?? ""), isV1: !version.startsWith("0.") };
+  return { manager, exec: EXEC[manager] ?? "npx", scripts, kit };
+}
+
+/** Prefers the app's own script, which may load its environment. */
+export function formatKitCommand(app: AppPackage, command: string, configFile: string): string {
+  if (!/^drizzle\.config\.(ts|js|json)$/.test(configFile))
+    return `${app.exec} drizzle-kit ${command} --config ${configFile}`;
+  const script = [`db:${command}`, command].find((name) =>
+    app.scripts[name]?.endsWith(`drizzle-kit ${command}`),
+  );
+  return script ? `${app.manager} run ${script}` : `${app.exec} drizzle-kit ${command}`;
+}
+
+/** Adds the `drizzle-queue` key to package.json, keeping the file's formatting. */
+export function planSettings(settings: object): FileChange {
+  const before = readFileSync("package.json", "utf8");
+  const manifest = readJson<Manifest>("package.json");
+  const indent = /^[ \t]+(?=")/m.exec(before)?.[0] ?? "";
+  const format = (value: object): string =>
+    JSON.stringify(value, null, indent).replaceAll("\n", lineEndingOf(before));
+  const added = { "drizzle-queue": { ...manifest["drizzle-queue"], ...settings } };
+  const text =
+    "drizzle-queue" in manifest || Object.keys(manifest).length === 0
+      ? before.replace(/\{[^]*\}/, () => format({ ...manifest, ...added }))
+      : before.replace(/\s*\}(?=\s*$)/, () => `,${format(added).slice(1)}`);
+  return { path: "package.json", text, action: "update" };
+}

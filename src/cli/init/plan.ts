@@ -1,0 +1,94 @@
+/** Works out everything that `init` will change, so that any doubt stops it before it writes. */
+import { posix } from "node:path";
+import type { TablePlace } from "../../db/table-names.js";
+import { type FileChange, readSources } from "./app-files.js";
+import { formatKitCommand, planSettings, readAppPackage } from "./app-package.js";
+import { findDbModule } from "./db-module.js";
+import { findConfigFile, isSupabase, planFilters, readKitConfig } from "./kit-config.js";
+import { hasMigrations, planMigration } from "./migration.js";
+import { assertNamesAreFree, planSchemaFile } from "./schema-file.js";
+import {
+  choosePlace,
+  findExistingTables,
+  type Place,
+  widenFilters,
+  withoutDefaults,
+} from "./table-place.js";
+import { chooseQueueFolder, formatTables, planQueueFiles } from "./templates.js";
+
+export interface InitFlags {
+  readonly config?: string;
+  readonly db?: string;
+  readonly dir?: string;
+  readonly "schema-file"?: string;
+  readonly push?: boolean;
+}
+
+export interface InitPlan {
+  readonly changes: readonly FileChange[];
+  readonly notes: readonly string[];
+  /** The commands to run next. */
+  readonly next: readonly string[];
+}
+
+/** @throws {UsageError} If something is unclear, or would fail later. */
+export async function planInit(flags: InitFlags, chosen: TablePlace): Promise<InitPlan> {
+  const configFile = findConfigFile(flags.config);
+  const app = readAppPackage();
+  const config = await readKitConfig(configFile);
+  const sources = readSources();
+  const db = findDbModule(sources, flags.db);
+  const existing = findExistingTables(sources, config, chosen);
+  const place = existing ?? choosePlace(config, chosen);
+  if (existing === undefined) assertNamesAreFree(sources, place);
+  const filters = widenFilters(config, place, app.kit.isV1);
+  const definesSchema = (code: string): boolean =>
+    code.replaceAll("'", '"').includes(`pgSchema("${place.schema}")`);
+  const tables = formatTables(place, [...sources.values()].some(definesSchema));
+  const folder = chooseQueueFolder(db, flags.dir);
+  const code = [
+    ...(existing ? [] : [planSchemaFile(sources, config, tables, flags["schema-file"])]),
+    ...planFilters(configFile, config, filters),
+    ...planQueueFiles(folder, db, place),
+  ];
+  const generateCommand = formatKitCommand(app, "generate", configFile);
+  const migration = flags.push
+    ? []
+    : planMigration({
+        config: { ...config, ...filters },
+        kitBin: app.kit.bin,
+        place,
+        tables,
+        isInSchema: existing !== undefined,
+        generateCommand,
+      });
+  const worker = posix.join(folder, `worker${db.extension}`);
+  const isFirstMigration = !flags.push && !hasMigrations(config);
+  const scripts = JSON.stringify(app.scripts);
+  const onlyPushes = scripts.includes("drizzle-kit push") && !scripts.includes("migrat");
+  const apply = flags.push || isFirstMigration || onlyPushes ? "push" : "migrate";
+  return {
+    changes: [...code, ...migration, planSettings({ worker, ...withoutDefaults(place) })],
+    notes: [
+      ...describePlace(place, isSupabase(config), filters.schemaFilter !== undefined),
+      ...(isFirstMigration ? [FIRST_MIGRATION_NOTE] : []),
+    ],
+    next: [formatKitCommand(app, apply, configFile), `${app.exec} drizzle-queue dev`],
+  };
+}
+
+const FIRST_MIGRATION_NOTE =
+  "This app had no migrations, so the next step is push. If you prefer migrate, run that instead: the new migration creates only the queue's tables, and leaves yours alone.";
+
+function describePlace(place: Place, onSupabase: boolean, isNewInFilter: boolean): string[] {
+  const { schema, prefix } = place;
+  return [
+    `The queue's tables are named ${prefix}*, in the schema ${schema}.`,
+    onSupabase &&
+      (schema === "public"
+        ? "Warning: Supabase serves public over HTTP, so your jobs may be publicly accessible."
+        : "They are not in public, because Supabase serves that schema over HTTP."),
+    isNewInFilter &&
+      `schemaFilter now includes ${schema}, so push manages every table in that schema.`,
+  ].filter((note) => note !== false);
+}

@@ -1,0 +1,68 @@
+/** Adds the queue's tables to a file that drizzle-kit reads. */
+import { existsSync, readFileSync } from "node:fs";
+import { posix } from "node:path";
+import { UsageError } from "../command.js";
+import {
+  blankComments,
+  type FileChange,
+  matchesGlob,
+  type Sources,
+  toAppPath,
+} from "./app-files.js";
+import { restyleLike } from "./db-module.js";
+import { type KitConfig, toList } from "./kit-config.js";
+import { type Place, TABLES } from "./table-place.js";
+import { TABLE_EXPORTS, type TablesCode } from "./templates.js";
+
+/** The files in a folder count too, but not those in its subfolders. */
+const isSchemaFile = (config: KitConfig, path: string): boolean =>
+  toList(config.schema)
+    .map(toAppPath)
+    .some((glob) => matchesGlob(path, glob) || matchesGlob(posix.dirname(path), glob));
+
+/** @throws {UsageError} If one of the app's own tables has the name or export of a queue table. */
+export function assertNamesAreFree(sources: Sources, { schema, prefix }: Place): void {
+  const tables = TABLES.map((table) => prefix + table);
+  for (const [path, code] of sources) {
+    for (const [, name = "", table = ""] of code.matchAll(
+      /export const (\w+) = \w*Table\(\s*["']([^"']+)/g,
+    )) {
+      if (TABLE_EXPORTS.includes(name))
+        throw new UsageError(`${path} exports ${name}, as the queue does. Rename that export.`);
+      if (schema === "public" && tables.includes(table))
+        throw new UsageError(`${path} already defines "${table}". Pass another --prefix.`);
+    }
+  }
+}
+
+/**
+ * Creates a file if the config's folder or glob would match it, and otherwise extends one.
+ *
+ * @throws {UsageError} If it is unclear which file to extend.
+ */
+export function planSchemaFile(
+  sources: Sources,
+  config: KitConfig,
+  { imports, exports }: TablesCode,
+  option: string | undefined,
+): FileChange {
+  const files = [...sources.keys()].filter((path) => isSchemaFile(config, path));
+  const added = files
+    .map((path) => posix.join(path, "..", posix.basename(path).replace(/^[^.]*/, "queue")))
+    .find((path) => isSchemaFile(config, path) && !existsSync(path));
+  const main = files.filter((path) => files.length === 1 || /(^|\/)schema\.\w+$/.test(path));
+  const path = option ? toAppPath(option) : (added ?? (main.length === 1 ? main[0] : undefined));
+  if (path === undefined || files[0] === undefined || !isSchemaFile(config, path))
+    throw new UsageError(
+      `Pass --schema-file <file> to choose the file for the queue's tables. It must match the schema of your drizzle-kit config: ${toList(config.schema).join(", ")}`,
+    );
+  if (!existsSync(path)) {
+    const text = restyleLike(files[0], imports === "" ? exports : `${imports}\n${exports}`);
+    return { path, text, action: "create" };
+  }
+  const before = readFileSync(path, "utf8");
+  const at = /\bimport\s|\bexport\s|$/.exec(blankComments(before))?.index;
+  const end = restyleLike(path, `${before.endsWith("\n") ? "" : "\n"}\n${exports}`);
+  const text = before.slice(0, at) + restyleLike(path, imports) + before.slice(at) + end;
+  return { path, text, action: "update" };
+}

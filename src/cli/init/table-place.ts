@@ -1,0 +1,105 @@
+/** Chooses a schema and prefix for the queue's tables that `drizzle-kit push` can see. */
+import { type TablePlace, tableNames } from "../../db/table-names.js";
+import { UsageError } from "../command.js";
+import type { Sources } from "./app-files.js";
+import { type Filters, isSupabase, type KitConfig, passesFilter, toList } from "./kit-config.js";
+
+export interface Place {
+  readonly schema: string;
+  readonly prefix: string;
+}
+
+const DEFAULT_PLACE: Place = { schema: "public", prefix: "queue_" };
+/** `push` drops unknown tables in a schema that it manages, so the name must be ours alone. */
+const OWN_SCHEMA = "drizzle_queue";
+const MAX_PREFIX_BYTES = 33;
+
+/** The names of the tables, without their prefix. */
+export const TABLES: readonly string[] = Object.values(tableNames({ prefix: "" })).flatMap(
+  (name) => /^"public"\."(\w+)"$/.exec(name)?.[1] ?? [],
+);
+
+/** Omits the options that have their default value. */
+export const withoutDefaults = ({ schema, prefix }: Place): TablePlace => ({
+  ...(schema !== DEFAULT_PLACE.schema && { schema }),
+  ...(prefix !== DEFAULT_PLACE.prefix && { prefix }),
+});
+
+/**
+ * Returns the place of the queue tables that the app already defines, if any.
+ *
+ * @throws {UsageError} If the place is computed and no flag names it, or it contradicts a flag.
+ */
+export function findExistingTables(
+  sources: Sources,
+  config: KitConfig,
+  flags: TablePlace,
+): Place | undefined {
+  const code = [...sources.values()].filter((text) => text.includes("drizzle-queue/")).join("\n");
+  const call = /\bcreateQueueTables\(([^)]*)\)/.exec(code)?.[1];
+  const hasDefaults =
+    /export\s*(\*|\{[^}]*\bqueueJobs\b[^}]*\})\s*from\s*["']drizzle-queue\/schema/.test(code) ||
+    toList(config.schema).some((path) => path.includes("drizzle-queue/dist/"));
+  if (call === undefined && !hasDefaults) return undefined;
+  const literal = /(schema|prefix)\s*:\s*["']([^"']*)["']/g;
+  const isComputed = /\w/.test(call?.replaceAll(literal, "") ?? "");
+  if (isComputed && (flags.schema === undefined || flags.prefix === undefined))
+    throw new UsageError(
+      `Cannot read the options of createQueueTables(${call}). Pass them as --schema and --prefix.`,
+    );
+  const written = [...(call ?? "").matchAll(literal)].map(([, key, value]) => [key, value]);
+  const place: Place = { ...DEFAULT_PLACE, ...(isComputed ? flags : Object.fromEntries(written)) };
+  for (const key of ["schema", "prefix"] as const)
+    if ((flags[key] ?? place[key]) !== place[key])
+      throw new UsageError(
+        `Your schema already has the queue's tables with the ${key} "${place[key]}". Omit --${key}.`,
+      );
+  return place;
+}
+
+/** Prefers a prefix that `tablesFilter` already matches: such apps may share their database. */
+export function choosePlace(config: KitConfig, flags: TablePlace): Place {
+  const filter = toList(config.tablesFilter);
+  const prefixes = filter.flatMap(
+    (glob) => /^[\w-]+(?=\*$)/.exec(glob)?.[0].concat("queue_") ?? [],
+  );
+  const prefix = [DEFAULT_PLACE.prefix, ...prefixes].find(
+    (candidate) => candidate.length <= MAX_PREFIX_BYTES && passesAll(candidate, filter),
+  );
+  const canUsePublic = !isSupabase(config) && passesFilter("public", toList(config.schemaFilter));
+  return {
+    schema: flags.schema ?? (canUsePublic ? "public" : OWN_SCHEMA),
+    prefix: flags.prefix ?? prefix ?? DEFAULT_PLACE.prefix,
+  };
+}
+
+const passesAll = (prefix: string, filter: readonly string[]): boolean =>
+  TABLES.every((table) => passesFilter(prefix + table, filter));
+
+/**
+ * Widens the filters by the queue's tables and nothing else, since `push` drops every table that
+ * the filters match and the app does not define.
+ *
+ * @throws {UsageError} If that is not possible.
+ */
+export function widenFilters(config: KitConfig, place: Place, isKitV1: boolean): Filters {
+  const { schema, prefix } = place;
+  const tables = toList(config.tablesFilter);
+  // Without a filter, drizzle-kit 0.x manages `public`, and 1.0 manages every schema.
+  const schemas = toList(config.schemaFilter ?? (isKitV1 ? [] : "public"));
+  const tablesFilter = [...tables, `${prefix}{${TABLES.join(",")}}`];
+  const schemaFilter = [...schemas, schema];
+  if (!passesAll(prefix, tablesFilter))
+    throw new UsageError(
+      `tablesFilter excludes ${prefix}* tables. Remove that pattern, or pass another --prefix.`,
+    );
+  const isSchemaVisible = passesFilter(schema, schemas);
+  if (!isSchemaVisible && (schema === "public" || !passesFilter(schema, schemaFilter)))
+    throw new UsageError(
+      `schemaFilter excludes the schema "${schema}". Add it yourself if push may manage everything in it, or pass another --schema.`,
+    );
+  return {
+    ...(!passesAll(prefix, tables) && { tablesFilter }),
+    ...(!isSchemaVisible && { schemaFilter }),
+  };
+}

@@ -1,0 +1,100 @@
+/** The code that `init` writes. */
+import { existsSync } from "node:fs";
+import { posix } from "node:path";
+import { UsageError } from "../command.js";
+import { type FileChange, toAppPath } from "./app-files.js";
+import type { DbModule } from "./db-module.js";
+import { type Place, TABLES, withoutDefaults } from "./table-place.js";
+
+/** Returns `queue` beside the db module, or beside its folder if that has a name such as `db`. */
+export function chooseQueueFolder(db: DbModule, option: string | undefined): string {
+  const folder = posix.dirname(db.path);
+  const isDbFolder = /(^|\/)(db|database|drizzle)$/.test(folder);
+  return toAppPath(option ?? posix.join(folder, isDbFolder ? ".." : ".", "queue"));
+}
+
+function formatOptions(place: Place): string | undefined {
+  const options = Object.entries(withoutDefaults(place)).map(
+    ([key, value]) => `${key}: "${String(value).replaceAll("'", "\\'")}"`,
+  );
+  return options.length === 0 ? undefined : `{ ${options.join(", ")} }`;
+}
+
+/** The names under which `createQueueTables` returns the tables. */
+export const TABLE_EXPORTS: readonly string[] = TABLES.map((table) =>
+  `queue_${table}`.replaceAll(/_(\w)/g, (_, letter: string) => letter.toUpperCase()),
+);
+
+export interface TablesCode {
+  readonly imports: string;
+  readonly exports: string;
+}
+
+export function formatTables(place: Place, appDefinesSchema: boolean): TablesCode {
+  const options = formatOptions(place);
+  if (options === undefined)
+    return { imports: "", exports: 'export * from "drizzle-queue/schema";\n' };
+  const needsSchema = place.schema !== "public" && !appDefinesSchema;
+  const names = [...(needsSchema ? ["queueSchema"] : []), ...TABLE_EXPORTS];
+  return {
+    imports: 'import { createQueueTables } from "drizzle-queue/schema";\n',
+    exports: `export const {\n  ${names.join(",\n  ")},\n} = createQueueTables(${options});\n`,
+  };
+}
+
+/** @throws {UsageError} If a file would be overwritten or shadowed. */
+export function planQueueFiles(folder: string, db: DbModule, place: Place): FileChange[] {
+  const file = (name: string): string => posix.join(folder, name + db.extension);
+  const options = formatOptions(place);
+  const importDb = `import ${db.importClause} from "${db.specifier(folder, db.path)}";`;
+  const importQueue = `import { queue } from "${db.specifier(folder, file("index"))}";`;
+  const files = {
+    index: `import { createQueue, defineJob } from "drizzle-queue";
+import { z } from "zod";
+
+const jobs = {
+  greet: defineJob({
+    payload: z.object({ name: z.string().min(1) }),
+    // One job per name, even if it is enqueued twice.
+    idempotencyKey: (payload) => payload.name,
+  }),
+};
+
+// To enqueue: await queue.enqueue(tx, "greet", { name: "Ada" })
+export const queue = createQueue({ jobs${options ? `, tables: ${options}` : ""} });
+`,
+    handlers: `import { sql } from "drizzle-orm";
+import { defineHandlers } from "drizzle-queue/worker";
+${importDb}
+${importQueue}
+
+export const handlers = defineHandlers(queue, db, {
+  greet: async ({ payload, log, commit }) => {
+    log.info(\`Hello, \${payload.name}!\`);
+    // Writes in commit are saved together with the completion of the job, exactly once.
+    await commit(async (tx) => {
+      await tx.execute(sql\`select 1\`); // Replace this with your own writes.
+    });
+  },
+});
+`,
+    worker: `import { createWorker } from "drizzle-queue/worker";
+${importDb}
+import { handlers } from "${db.specifier(folder, file("handlers"))}";
+${importQueue}
+
+// Started by \`drizzle-queue dev\`, and in production by \`drizzle-queue worker\`.
+export const worker = createWorker({ queue, db, handlers });
+`,
+  };
+  const taken = [...Object.keys(files).map(file), folder + db.extension].filter(existsSync);
+  if (taken.length > 0)
+    throw new UsageError(
+      `Found ${taken.join(", ")}, and init overwrites nothing. Choose another folder with --dir <folder>. If you already have a worker, name its file in package.json: "drizzle-queue": { "worker": "${file("worker")}" }`,
+    );
+  return Object.entries(files).map(([name, code]) => ({
+    path: file(name),
+    text: db.restyle(code),
+    action: "create",
+  }));
+}
