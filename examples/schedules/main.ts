@@ -1,8 +1,7 @@
-/** Two schedulers share a schedule and one stops. Every second still gets exactly one job. */
+/** Two workers share a schedule and one stops. Every second still gets exactly one job. */
 
 import { asc } from "drizzle-orm";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import { createScheduler } from "drizzle-queue/scheduler";
 import * as queueSchema from "drizzle-queue/schema";
 import { createWorker } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -21,9 +20,10 @@ const { db } = example;
 
 const events = nextEvent();
 const copyOfTheApp = () =>
-  createScheduler({
+  createWorker({
     queue,
     db,
+    handlers: { measure: () => undefined },
     instrumentation: events.instrumentation,
     schedules: {
       everySecond: {
@@ -38,16 +38,9 @@ const [first, second] = [copyOfTheApp(), copyOfTheApp()];
 await first.start();
 await second.start();
 
-const worker = createWorker({
-  queue,
-  db,
-  handlers: { measure: () => undefined },
-  retention: { done: "keep" },
-});
-await worker.start();
 for (let count = 0; count < 2; count++) await events.next("schedule.enqueued");
 await first.stop();
-console.log("One scheduler has stopped.");
+console.log("One worker has stopped.");
 for (let count = 0; count < 2; count++) await events.next("schedule.enqueued");
 await second.stop();
 
@@ -62,4 +55,3 @@ console.log(`A job for each of ${seconds.length} seconds: ${String(seconds) === 
 
 const again = await db.transaction((tx) => queue.enqueue(tx, "measure", { second: from }));
 console.log(`First second enqueued again: ${again.created ? "a new job" : "duplicate"}`);
-await worker.stop();

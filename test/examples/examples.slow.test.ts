@@ -75,7 +75,7 @@ Translated: TEA, HONEY
 Texts in each call: 3, 1, 1, 1, 1
 `,
   schedules: `
-One scheduler has stopped.
+One worker has stopped.
 A job for each of 4 seconds: true
 First second enqueued again: duplicate
 `,
