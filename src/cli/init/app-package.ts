@@ -18,6 +18,7 @@ interface Manifest {
   readonly packageManager?: string;
   readonly scripts?: Readonly<Record<string, string>>;
   readonly bin?: Readonly<Record<string, string>>;
+  readonly peerDependencies?: Readonly<Record<string, string>>;
   readonly "drizzle-queue"?: object;
 }
 
@@ -40,11 +41,12 @@ export function readAppPackage(): AppPackage {
     const problem = found ? `${found.version} is older than ${oldest}` : "is not installed";
     const install = `${manager} ${manager === "npm" ? "install" : "add"}`;
     const flag = name === "drizzle-kit" ? " -D" : "";
-    throw new UsageError(`${name} ${problem}. Run: ${install}${flag} ${name}@latest`);
+    const sameMajor = found ? `@${oldest.split(".")[0]}` : "";
+    throw new UsageError(`${name} ${problem}. Run: ${install}${flag} ${name}${sameMajor}`);
   };
-  installed("drizzle-orm", "0.43.0");
-  installed("drizzle-queue", "0");
-  installed("zod", "3.25.44");
+  const { peerDependencies: peers = {} } = installed("drizzle-queue", "0");
+  for (const name of ["drizzle-orm", "zod"])
+    installed(name, /[\d.]+/.exec(peers[name] ?? "")?.[0] ?? "0");
   const { folder, bin, version } = installed("drizzle-kit", "0.30.0");
   const kit = { bin: join(folder, bin?.["drizzle-kit"] ?? ""), isV1: !version.startsWith("0.") };
   return { manager, exec: EXEC[manager] ?? "npx", scripts, kit };

@@ -72,7 +72,7 @@ export function planFilters(file: string, config: KitConfig, filters: Filters): 
   for (const [key, patterns] of Object.entries(filters)) {
     const isSet = config[key as keyof Filters] !== undefined;
     const property = isSet
-      ? new RegExp(String.raw`(["']?)\b${key}\1\s*:\s*(\[[^\].]*\]|"[^"]*"|'[^']*')`, "g")
+      ? new RegExp(String.raw`(["']?)\b${key}\1\s*:\s*(\[[^\]]*\]|"[^"]*"|'[^']*')(?=\s*[,}])`, "g")
       : /(["']?)\bdialect\1\s*:\s*("\w+"|'\w+')/g;
     const [match, another] = blankComments(text).matchAll(property);
     const [whole = "", keyQuote = "", value = ""] = match ?? [];

@@ -93,8 +93,8 @@ function generateInCopy({ config, kitBin, tables, isInSchema }: MigrationRequest
       cpSync(outFolder(config), out, { recursive: true, dereference: true });
     writeFileSync(tablesFile, tables.imports + tables.exports);
     const staged = { ...config, schema, out, dbCredentials: undefined };
-    writeFileSync(`${folder}/config.json`, JSON.stringify(staged));
-    const args = [kitBin, "generate", "--config", `${folder}/config.json`, "--name", "queue"];
+    writeFileSync(`${folder}/config.ts`, `export default ${JSON.stringify(staged)};`);
+    const args = [kitBin, "generate", "--config", `${folder}/config.ts`, "--name", "queue"];
     const { stdout, stderr, error } = spawnSync(process.execPath, args, {
       encoding: "utf8",
       stdio: ["ignore", "pipe", "pipe"],
