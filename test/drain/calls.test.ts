@@ -158,7 +158,7 @@ describe("drain errors", () => {
       [{ concurrency: 0 }, "createDrain(): concurrency must be"],
       [{ only: ["nope"] }, "createDrain(): only: job"],
       [{ retention: { done: 1 } }, "createDrain(): retention.done must be"],
-      [{ schedules: {} }, "createDrain(): schedules must be"],
+      [{ schedules: [] }, "createDrain(): schedules must be"],
       [{ handlers: {} }, 'job "note" needs a function'],
     ];
     for (const [overrides, message] of invalidCases)
