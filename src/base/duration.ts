@@ -1,10 +1,20 @@
 /** The `Duration` type, and the parsing of options that take a duration. */
 import { MAX_DELAY_MS, type QueueError, usageError } from "../errors.js";
-import { checkInteger, checkNumber, invalidOption, isObject, MAX_NAME_BYTES } from "./options.js";
+import {
+  checkInteger,
+  checkNumber,
+  invalidOption,
+  isObject,
+  MAX_NAME_BYTES,
+  optionError,
+} from "./options.js";
 
 /**
  * A length of time, given as the sum of its fields. Fields may be fractional. Each option documents
  * its allowed range.
+ *
+ * A `Temporal.Duration` is accepted too, unless it has years, months or weeks. Pass it as it is:
+ * spreading it copies no fields.
  *
  * @example
  * defineJob({ payload: z.object({}), timeout: { minutes: 1, seconds: 30 } });
@@ -31,6 +41,23 @@ const MS_PER_UNIT = {
 } as const;
 
 const isUnit = (name: string): name is keyof typeof MS_PER_UNIT => Object.hasOwn(MS_PER_UNIT, name);
+
+interface TemporalDuration extends Duration {
+  readonly years: number;
+  readonly months: number;
+  readonly weeks: number;
+  total(unit: "milliseconds"): number;
+}
+
+/** Checks the tag, because not every runtime has `Temporal`, and polyfills have their own class. */
+export const isTemporalDuration = (value: unknown): value is TemporalDuration =>
+  Object(value)[Symbol.toStringTag] === "Temporal.Duration";
+
+function fromTemporal(option: string, duration: TemporalDuration): Duration {
+  if (duration.years || duration.months || duration.weeks)
+    throw optionError(option, "a duration without years, months or weeks. Use days");
+  return { milliseconds: duration.total("milliseconds") };
+}
 
 /**
  * Converts a duration option to whole milliseconds.
@@ -153,7 +180,8 @@ function sumUnitsMs(
   checkAmount: (name: string, amount: unknown, max: number) => void,
 ): number | undefined {
   if (!isObject(duration)) throw invalidOption(option, "an object such as { days: 14 }", duration);
-  const units = Object.entries(duration).filter(
+  const fields = isTemporalDuration(duration) ? fromTemporal(option, duration) : duration;
+  const units = Object.entries(fields).filter(
     ([name, amount]) => amount !== undefined && !otherKeys.includes(name),
   );
   if (units.length === 0) return undefined;

@@ -1,4 +1,4 @@
-import { type Duration, readDuration } from "../base/duration.js";
+import { type Duration, isTemporalDuration, readDuration } from "../base/duration.js";
 import {
   assertKnownOptions,
   assertNotPromise,
@@ -169,7 +169,9 @@ export function callBackoff(backoff: Backoff, attempt: number): number {
   const result: unknown = backoff(attempt);
   assertNotPromise("backoff", result);
   // A `Date` would convert to milliseconds since 1970 and postpone the retry by ten years.
-  const delayMs = result instanceof Date ? Number.NaN : Number(result);
+  // Converting a `Temporal.Duration` throws.
+  const delayMs =
+    result instanceof Date || isTemporalDuration(result) ? Number.NaN : Number(result);
   if (!Number.isNaN(delayMs)) return Math.min(MAX_DELAY_MS, Math.max(0, delayMs));
   if (!isObject(result))
     throw invalidOption("backoff", "a function that returns a duration or a number", result);

@@ -5,7 +5,7 @@ import { callBackoff } from "../../src/define/backoff.js";
 import { checkRetention } from "../../src/engine/prune/retention.js";
 import { resolveEnqueueOptions } from "../../src/enqueue/options.js";
 import { checkRules } from "../../src/features/schedules/define.js";
-import { parseWaitTimeout } from "../../src/features/steps/create-steps.js";
+import { parseSleepTime, parseWaitTimeout } from "../../src/features/steps/create-steps.js";
 import {
   type BackoffOption,
   createQueue,
@@ -20,6 +20,23 @@ const job = defineJob({ payload });
 const jobs = defineJobs({ job: defineJob({ payload, limitKey: () => "key" }) });
 const invalidOptionError = (message: string) =>
   expect.objectContaining({ code: "INVALID_OPTION", message: expect.stringContaining(message) });
+
+/** Like `Temporal.Duration`, it has no own fields and cannot be converted to a number. */
+function temporalStandIn(fields: Readonly<Record<string, number>>): Duration {
+  const { days = 0, hours = 0, seconds = 0, microseconds = 0 } = fields;
+  return Object.create({
+    ...{ years: 0, months: 0, weeks: 0, days, hours, seconds, ...fields },
+    [Symbol.toStringTag]: "Temporal.Duration",
+    total: () => ((days * 24 + hours) * 3_600 + seconds) * 1_000 + microseconds / 1_000,
+    valueOf() {
+      throw new TypeError("A Temporal.Duration cannot be converted to a number.");
+    },
+  });
+}
+
+/** Uses the runtime's `Temporal` if it has one, as Node 26 does. */
+const temporal: typeof temporalStandIn =
+  Reflect.get(globalThis, "Temporal")?.Duration.from ?? temporalStandIn;
 
 const defineWith = (options: object) => defineJob({ payload, ...options });
 const parseLimits = (limit: object) =>
@@ -112,6 +129,16 @@ describe.each([...OPTIONS_WITH_MS_ALIAS, ...OPTIONS_WITHOUT_ALIAS])(
       expect(read({ [name]: { minutes: 1, seconds: 2, milliseconds: 3 } })).toBe(62_003);
     });
 
+    test("accepts a Temporal.Duration", () => {
+      expect(read({ [name]: temporal({ seconds: 62, microseconds: 3_000 }) })).toBe(62_003);
+    });
+
+    test.each(["years", "months", "weeks"])("rejects a Temporal.Duration with %s", (unit) => {
+      expect(() => read({ [name]: temporal({ [unit]: 1, days: 1 }) })).toThrow(
+        invalidOptionError(`${name} must be a duration without years, months or weeks`),
+      );
+    });
+
     test("accepts the minimum duration and rejects a shorter one", () => {
       expect(read({ [name]: { milliseconds: minMs } })).toBe(minMs);
       expect(() => read({ [name]: { milliseconds: minMs - 1 } })).toThrow(invalidOptionError(name));
@@ -194,7 +221,13 @@ test("the error for an unknown option lists no deprecated name", () => {
   );
 });
 
-test("rejects a timeout that is not a plain object, such as a Temporal.Duration", () => {
+test("a sleep and a wait take a Temporal.Duration, and end at once if it is negative", () => {
+  expect(parseSleepTime(temporal({ days: 1, hours: 1 }))).toEqual({ dueInMs: 90_000_000 });
+  expect(parseWaitTimeout("approved", temporal({ seconds: 5 }))).toEqual({ dueInMs: 5_000 });
+  expect(parseWaitTimeout("approved", temporal({ seconds: -5 }))).toEqual({ dueInMs: 0 });
+});
+
+test("rejects a timeout whose fields are inherited", () => {
   const inherited: Duration = Object.create({ days: 7, seconds: 0 });
   expect(() => parseWaitTimeout("approved", inherited)).toThrow(
     invalidOptionError("must be a plain object"),
@@ -219,6 +252,10 @@ describe("the backoff option", () => {
   test("accepts a backoff function, and caps the duration it returns at ten years", () => {
     expect(delays((attempt) => ({ seconds: attempt }))).toEqual([1_000, 2_000, 3_000]);
     expect(delays(() => ({ days: Infinity }))[0]).toBe(315_576_000_000);
+  });
+
+  test("a backoff function may return a Temporal.Duration", () => {
+    expect(delays((seconds) => temporal({ seconds }))).toEqual([1_000, 2_000, 3_000]);
   });
 
   test("throws if a custom backoff function returns a Date rather than a duration", () => {

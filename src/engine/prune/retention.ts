@@ -1,4 +1,4 @@
-import { type Duration, readDuration } from "../../base/duration.js";
+import { type Duration, isTemporalDuration, readDuration } from "../../base/duration.js";
 import { assertKnownOptions, invalidOption } from "../../base/options.js";
 import { usageError } from "../../errors.js";
 import type { FailureMetadata } from "../../row/failure-metadata.js";
@@ -130,7 +130,7 @@ function parseRetentionMs(
   const option = `createWorker(): retention.${name}`;
   if (value === "keep") return null;
   if (typeof value !== "object" || value === null) throw invalidOption(option, expected, value);
-  if (Object.keys(value).some((unit) => unit !== "days"))
+  if (isTemporalDuration(value) || Object.keys(value).some((unit) => unit !== "days"))
     return readDuration(option, value, 1, MAX_RETENTION_DAYS * DAY_MS);
   const { days } = value;
   if (typeof days === "number" && days > 0 && days <= MAX_RETENTION_DAYS) return days * DAY_MS;
