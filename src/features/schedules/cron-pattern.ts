@@ -5,6 +5,8 @@ import { type QueueError, usageError } from "../../errors.js";
 
 const MAX_CRON_BYTES = 512;
 const CRON_FIELD_NAMES = ["second", "minute", "hour", "day", "month", "weekday", "year"] as const;
+/** Accepts a step without a range, such as `5/15` for `5-59/15`, as pg-boss and Quartz do. */
+const CRON_SYNTAX = { sloppyRanges: true } as const;
 
 /**
  * A cron pattern without a time zone. It works on wall times: local clock times encoded as if they
@@ -33,8 +35,11 @@ export function parseCron(option: string, cron: unknown): ParsedCron {
   // croner would interpret a string with a colon as a date.
   if (text.includes(":")) throw invalidCronError(option, text);
   try {
-    const times = new Cron(text, { utcOffset: 0, paused: true });
-    const hours = new CronPattern(text).hour.filter(Boolean).length;
+    // croner does not check where a step starts. It reads `60/5` as no minute at all, and then
+    // searches for an occurrence for many seconds. So parse the pattern without such steps first.
+    void new CronPattern(text.replace(/(?<=(?:^|[\s,])\d+)\/\d+/g, ""), undefined, CRON_SYNTAX);
+    const times = new Cron(text, { utcOffset: 0, paused: true, ...CRON_SYNTAX });
+    const hours = new CronPattern(text, undefined, CRON_SYNTAX).hour.filter(Boolean).length;
     const fields = text.split(/\s+/);
     const repeatsWithinHour = /[*?/]/.test(fields.slice(0, fields.length === 5 ? 1 : 2).join(""));
     return {
@@ -66,10 +71,6 @@ const COMMON_CRON_MISTAKES: readonly (readonly [RegExp, string])[] = [
   [
     /[,/-]\s|\s[,-]/,
     'has a space inside a field, but spaces separate fields. Write "1,3", "1-5" or "*/5".',
-  ],
-  [
-    /(^|\s)\d+\/\d/,
-    'has a step without a range. Write "*/15" for "0/15", or "5-59/15" for "5/15".',
   ],
   [
     /\b(mon|tue|wed|thu|fri|sat|sun|jan|feb|mar|apr|jun|jul|aug|sep|oct|nov|dec)[a-z]{2}/i,

@@ -276,6 +276,17 @@ const invalidOption = (text: string) =>
 
 describe("cron and time zone validation", () => {
   test.each([
+    ["0/2 * * * *", "*/2 * * * *"],
+    ["5/15 * * * *", "5-59/15 * * * *"],
+    ["0 0/5 1/6 * * ?", "*/5 1-23/6 * * *"],
+    ["0 0 1/10 2/3 *", "0 0 1-31/10 2-12/3 *"],
+  ])("reads the step without a range in %j as %j", (cron, withRange) => {
+    const latest = (pattern: string) => parsePattern(pattern).latestBetween(0, 400 * DAY_MS, 9);
+    expect(latest(cron)).toHaveLength(9);
+    expect(latest(cron)).toEqual(latest(withRange));
+  });
+
+  test.each([
     [5, "schedules.nightly.cron must be a string, got 5."],
     [undefined, "schedules.nightly.cron must be a string, got undefined."],
     [new Date(), "schedules.nightly.cron must be a string, got object."],
@@ -300,7 +311,8 @@ describe("cron and time zone validation", () => {
     ["CRON_TZ=Europe/Berlin 0 8 * * *", "Pass that as timeZone"],
     ["@every 5m", "is an interval"],
     ["rate(5 minutes)", "is an interval"],
-    ["0/15 * * * *", "has a step without a range"],
+    ["60/15 * * * *", "Invalid value for minute: 60"],
+    ["0 5,24/2 * * *", "Invalid value for hour: 24"],
     ["0 8 * * Monday", "with three letters"],
     ["0 8 1 1 * 2030", "put the seconds first"],
     ["H 8 * * *", "the minute (H) contains illegal characters"],
