@@ -177,10 +177,16 @@ export interface Refused<Reason extends string> {
   readonly [REFUSED]: Reason;
 }
 
-/** Makes the compiler reject a database where a transaction is required. */
-export type RequireTx<T> = [T] extends [{ rollback(): never }]
+/**
+ * Makes the compiler reject a database where a transaction is required. `Hint` is added to the
+ * error message.
+ */
+export type RequireTx<T, Hint extends string = never> = [T] extends [{ rollback(): never }]
   ? unknown
-  : Refused<"drizzle-queue: pass a transaction. For a Database or a Database | Transaction, use enqueueNow(dbOrTx, …) or dbOrTx.transaction((tx) => …)">;
+  : Refused<
+      | "drizzle-queue: pass a transaction. For a Database or a Database | Transaction, use dbOrTx.transaction((tx) => …)"
+      | Hint
+    >;
 
 /** Only Drizzle transactions have `rollback`; databases do not. */
 export const isTransaction = (target: unknown): boolean =>

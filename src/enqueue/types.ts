@@ -27,13 +27,21 @@ type IsUnion<T, U = T> = [T] extends [never]
     : never;
 
 /**
- * The payload type of job `N`. A union of job names is a compile error, since it would accept the
- * payload of any of them. If the name is `any`, the payload is only checked at runtime.
+ * The payload type of job `N`. For a union of names, the payload must fit every one of these jobs.
+ * If the name is `any`, the payload is only checked at runtime.
  */
 export type PayloadOf<M extends JobMap, N extends keyof M> =
-  IsUnion<N> extends true
-    ? { readonly __error: "drizzle-queue: narrow the job name to one job first" }
-    : PayloadInput<M[N]>;
+  IsUnion<N> extends true ? CommonPayload<M[N]> : PayloadInput<M[N]>;
+
+/** The intersection of the payloads of the definitions `D`. A payload that is a union stays one. */
+type CommonPayload<D> = (D extends unknown ? Accepts<PayloadInput<D>> : never) extends (
+  payload: infer P,
+) => void
+  ? P
+  : never;
+
+/** Replaces `any`, which would absorb the other members of an intersection. */
+type Accepts<P> = (payload: unknown extends P ? unknown : P) => void;
 
 /**
  * One job for {@link Enqueue.enqueueMany}. The type ties each name to its payload, so it is also
@@ -69,6 +77,16 @@ type GenericItem<M extends JobMap, Name extends keyof M, C> = {
   >;
 }[Name];
 
+/**
+ * An item whose name is a union. The compiler matches such an item to {@link EnqueueItem} only for
+ * up to 25 names.
+ */
+type UnionItem<M extends JobMap, N extends keyof M, C> = NamedPayload<
+  N,
+  NoInfer<PayloadOf<M, N>>,
+  EnqueueOptions<C, KeyInput>
+>;
+
 /** A Drizzle database that sends several queries as one transaction. */
 export interface BatchDatabase extends PgExecutor {
   batch(queries: never): unknown;
@@ -101,7 +119,7 @@ export interface Enqueue<M extends JobMap, C = never> {
    */
   enqueue<T extends PgExecutor, N extends keyof M & string>(
     this: void,
-    tx: T & RequireTx<T>,
+    tx: T & RequireTx<T, "enqueueNow(dbOrTx, …) takes either">,
     name: N,
     payload: PayloadOf<M, N>,
     options?: EnqueueOptions<C, KeyInput>,
@@ -120,7 +138,9 @@ export interface Enqueue<M extends JobMap, C = never> {
   enqueueMany<T extends PgExecutor, N extends keyof M & string = never>(
     this: void,
     tx: T & RequireTx<T>,
-    items: readonly (EnqueueItem<M, C, KeyInput> | GenericItem<M, N, C>)[],
+    items:
+      | readonly (EnqueueItem<M, C, KeyInput> | GenericItem<M, N, C>)[]
+      | readonly UnionItem<M, N, C>[],
   ): Promise<readonly Enqueued<keyof M & string>[]>;
 
   /**

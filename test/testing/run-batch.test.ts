@@ -96,3 +96,16 @@ test("drainJobs runs batches as a worker does", async () => {
     await fixture.rows("select count(distinct xmin::text)::int as transactions from texts"),
   ).toEqual([{ transactions: 1 }]);
 });
+
+test("a value returned without a result schema is dropped, even if it is not JSON", async () => {
+  const circular: unknown[] = [1n];
+  circular.push(circular);
+  const run = async () => circular;
+  for (const other of [run, { batch: { max: 2 }, run }]) {
+    const { id } = await queue.enqueueNow(fixture.db, "other", undefined);
+    await drainJobs({ queue, db: fixture.db, only: ["other"], handlers: { other } });
+    expect(await fixture.rows(`select status, result from queue_jobs where id = ${id}`)).toEqual([
+      { status: "done", result: null },
+    ]);
+  }
+});

@@ -91,8 +91,7 @@ test("a job has no result if its options rule one out", () => {
   const queue = createQueue({ jobs: { mail: defineJob({ ...withoutResult, payload }) } });
   const handlers = defineHandlers(queue, db, { mail: async () => {} });
   expectTypeOf(handlers).toHaveProperty("mail");
-  // @ts-expect-error The job has no result schema.
-  defineHandlers(queue, db, { mail: async () => 42 });
+  expectTypeOf<ResultInput<typeof queue.jobs.mail>>().toBeVoid();
 });
 
 const upper = <R extends z.ZodType<string, string>>(value: ResultInput<Job<R>>) =>

@@ -133,6 +133,9 @@ export interface HandlerContext<
 /**
  * The function that runs a job. `X` adds properties to its {@link HandlerContext}; see
  * {@link Added}.
+ *
+ * If the job has no `result` schema, the function may return anything. A promise is awaited, and
+ * the value is dropped.
  */
 export type Handler<
   D,
@@ -143,7 +146,15 @@ export type Handler<
   X = unknown,
 > = (
   context: WithDependencies<HandlerContext<D, N, Tx, M, S>, X>,
-) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D>;
+) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D> | DroppedValue<D>;
+
+/**
+ * `any` for a job without a `result` schema. Unlike `unknown`, it lets an app return one handler's
+ * value from a function that is declared to return `Promise<void>`.
+ */
+type DroppedValue<D> = [ResultSchema<D>] extends [undefined]
+  ? ReturnType<typeof JSON.parse>
+  : never;
 
 /**
  * Merges dependencies into the context. One named `log` or `output` overrides the built-in
@@ -175,7 +186,7 @@ export type DefinedHandlers<
 > = {
   readonly [K in keyof M & string]: (
     context: DirectCallContext<HandlerContext<M[K], K, Tx, M, S>> & X,
-  ) => ReturnType<Handler<M[K], K, Tx, M, S>>;
+  ) => Promise<ResultInput<M[K]>> | ResultInput<M[K]> | KeepLiterals<M[K]>;
 };
 
 type DirectCallContext<Context extends { readonly defer: unknown }> = Omit<
