@@ -35,6 +35,7 @@ const PACKAGES = {
   croner: "features/schedules/",
   "@opentelemetry/api": "otel/",
   pg: "cli/",
+  esbuild: "cli/loader",
   // The driver adapter loads postgres.js only if the app already uses it.
   postgres: "cli/|db/drivers/postgres-js",
 };

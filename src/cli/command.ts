@@ -38,6 +38,12 @@ export interface CommandContext<O extends CommandOptions = CommandOptions> {
   readonly args: readonly string[];
   readonly options: OptionValues<O>;
   readonly tables: TableNames;
+  /** The `--env` files. */
+  readonly envFiles: readonly string[] | undefined;
+  /** @throws {UsageError} If no database is specified, or env files disagree about it. */
+  readonly databaseUrl: () => string;
+  /** Sets the variables of the env files, for the app's modules. Needs no DATABASE_URL. */
+  readonly loadAppEnvironment: () => void;
   /**
    * Connects to the database. The connection is closed when the command finishes.
    *

@@ -1,20 +1,20 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
 import { createAdmin } from "../admin/index.js";
-import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
+import { drizzleExecutor, type PgDatabase, type PgExecutor } from "../db/executor.js";
 import { DEFAULT_MAX_PIPELINE, isPostgresJs3, warnOfLowMaxPipeline } from "../db/max-pipeline.js";
 import { assertRowsVisible } from "../db/row-security.js";
 import { statement } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { setTransactionTimeouts } from "../db/transaction-settings.js";
 import { epochMsToDate } from "../row/read.js";
-import { type QueueConnection, type TransactionRunner, UsageError } from "./command.js";
 import {
-  isTlsRejection,
-  resolveTlsMode,
-  type TlsMode,
-  withStandardTlsMode,
-} from "./database-url.js";
+  type QueueConnection,
+  type SessionInfo,
+  type TransactionRunner,
+  UsageError,
+} from "./command.js";
+import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } from "./tls-mode.js";
 
 /** A scheduler may keep a row locked for ten seconds, so the CLI must be able to wait longer. */
 const STATEMENT_TIMEOUT_MS = 15_000;
@@ -26,13 +26,8 @@ export async function connectToQueue(url: string, tables: TableNames): Promise<Q
     async (callback) => {
       let result: Awaited<ReturnType<typeof callback>> | undefined;
       await db.transaction(async (tx) => {
-        const executor = drizzleExecutor(tx);
-        await setTransactionTimeouts(executor, STATEMENT_TIMEOUT_MS);
-        const [row] = await executor.run(READ_SESSION(tables));
-        result = await callback(tx, {
-          database: String(row?.["database"]),
-          now: epochMsToDate(Number(row?.["now"])),
-        });
+        await setTransactionTimeouts(drizzleExecutor(tx), STATEMENT_TIMEOUT_MS);
+        result = await callback(tx, await readSession(tx, tables));
       }, config);
       return result as Awaited<ReturnType<typeof callback>>;
     };
@@ -45,6 +40,11 @@ export async function connectToQueue(url: string, tables: TableNames): Promise<Q
     assertJobsVisible: () => assertRowsVisible(drizzleExecutor(db), tables, "jobs", "unreadable"),
     close,
   };
+}
+
+export async function readSession(db: PgExecutor, tables: TableNames): Promise<SessionInfo> {
+  const [row] = await drizzleExecutor(db).run(READ_SESSION(tables));
+  return { database: String(row?.["database"]), now: epochMsToDate(Number(row?.["now"])) };
 }
 
 const READ_SESSION = statement(

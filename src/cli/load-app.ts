@@ -1,69 +1,121 @@
-/** Imports the app's modules, for the commands that need its job definitions. */
-import { existsSync } from "node:fs";
+/** Finds the queue, the handlers and the worker among the exports of the app's modules. */
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import process from "node:process";
 import { pathToFileURL } from "node:url";
 import { isQueue } from "../admin/check-jobs.js";
 import type { CheckJobsOptions } from "../admin/index.js";
-import { UsageError } from "./command.js";
+import { WORKER_OPTIONS } from "../base/app-options.js";
+import { unrefTimer } from "../base/time.js";
+import type { PgDatabase } from "../db/executor.js";
+import type { JobMap } from "../define/job-definition.js";
+import type * as WorkerApi from "../worker/index.js";
+import { type CommandContext, UsageError } from "./command.js";
+import { withAppEnvironment } from "./environment.js";
+import { importModules, type ModuleExports } from "./loader.js";
 
-type ModuleExports = Readonly<Record<string, unknown>>;
+type AppWorkerOptions = WorkerApi.WorkerOptions<JobMap, PgDatabase, string>;
 
 /**
- * Imports files of the app, and finds its queue and its `handlers` among their exports.
+ * Imports files of the app for a command that has its own connection, and finds the app's queue
+ * and handlers.
  *
  * @throws {UsageError} When a file cannot be imported, or there is not exactly one queue.
  */
 export async function loadApp(
+  command: string,
   files: readonly string[],
+  context: CommandContext,
 ): Promise<Pick<CheckJobsOptions, "queue" | "handlers">> {
-  const modules: ModuleExports[] = [];
-  for (const file of files) modules.push(await importModule(file));
-  const queues = new Set(modules.flatMap((exports) => Object.values(exports).filter(isQueue)));
+  assertNoTableFlags(command, context);
+  const imported = await withAppEnvironment(context.databaseUrl(), context.envFiles, () =>
+    importExports(files),
+  );
+  // A worker stands for the queue and the handlers that it was created with.
+  const modules = imported.map((exports) => {
+    const workers = findWorkers(exports).map(getWorkerOptions);
+    const all = [exports, ...workers];
+    return {
+      queues: [...Object.values(exports), ...workers.map(({ queue }) => queue)].filter(isQueue),
+      handlers: all.map(({ handlers }) => handlers).filter((each) => typeof each === "object"),
+    };
+  });
+  const queues = new Set(modules.flatMap((module) => module.queues));
   const [queue] = queues;
   if (queue === undefined || queues.size > 1)
     throw new UsageError(
       `Found ${queues.size} queues in ${files.join(", ")}. Specify a file that exports exactly one: export const queue = createQueue({ jobs })`,
     );
   const unusedAt = modules.findIndex(
-    (exports) => !hasHandlers(exports) && !Object.values(exports).includes(queue),
+    (module) => module.queues.length + module.handlers.length === 0,
   );
   if (unusedAt !== -1)
     throw new UsageError(`${files[unusedAt]} exports neither the queue nor a "handlers" object.`);
-  const handlers = modules.filter(hasHandlers).map((exports) => exports["handlers"]);
+  const handlers = modules.flatMap((module) => module.handlers);
   if (handlers.length === 0) return { queue };
   return { queue, handlers: Object.assign(Object.create(null), ...handlers) };
 }
 
-const hasHandlers = ({ handlers }: ModuleExports): boolean => typeof handlers === "object";
-
-async function importModule(file: string): Promise<ModuleExports> {
-  const path = resolve(file);
-  if (!existsSync(path)) throw new UsageError(`File not found: ${path}.`);
-  try {
-    if (/\.[cm]?tsx?$/.test(path)) await loadTsx(path);
-    const exports: ModuleExports = await import(pathToFileURL(path).href);
-    // A CommonJS module's exports appear under `default`.
-    return { ...Object(exports["default"]), ...exports };
-  } catch (error) {
-    throw new UsageError(
-      `${file} could not be imported: ${String(error)}\nSpecify a file that Node can run, such as your build output. For TypeScript: npm install --save-dev tsx. To load environment variables: --env .env`,
-    );
-  }
+/** The worker or drain that a module of the app exports. */
+export interface AppWorker {
+  /** Undefined if the module exports a drain. */
+  readonly worker: WorkerApi.Worker | undefined;
+  readonly options: AppWorkerOptions;
+  /** The app's own copy of "drizzle-queue/worker". In a monorepo, the CLI may belong to another. */
+  readonly api: typeof WorkerApi;
 }
 
-/** Registers tsx, if the app has it, so that `import` supports TypeScript and path aliases. */
-async function loadTsx(resolveFrom: string): Promise<void> {
-  // Bun and Deno support TypeScript natively.
-  if ("bun" in process.versions || "deno" in process.versions) return;
-  let loader: string;
+/** @throws {UsageError} Unless the file exports one worker that is not started, or one drain. */
+export async function loadWorker(file: string, context: CommandContext): Promise<AppWorker> {
+  context.loadAppEnvironment();
+  const [exports = {}] = await importExports([file]);
+  const all = findWorkers(exports);
+  const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
+  const [found, ...others] = workers.length > 0 ? workers : all;
+  if (found === undefined || others.length > 0)
+    throw new UsageError(
+      `${file} must export exactly one worker or drain: export const worker = createWorker({ queue, db, handlers })`,
+    );
+  const [worker] = workers;
+  if (worker !== undefined && worker.health().status !== "new")
+    throw new UsageError(`${file} starts its worker. ${DO_NOT_START}`);
+  return { worker, options: getWorkerOptions(found), api: await importWorkerApi(file) };
+}
+
+/** @throws {UsageError} If `--schema` or `--prefix` is given. */
+export function assertNoTableFlags(command: string, { options }: CommandContext): void {
+  if ((options["schema"] ?? options["prefix"]) !== undefined)
+    throw new UsageError(
+      `Omit --schema and --prefix: ${command} reads them from your queue definition.`,
+    );
+}
+
+const DO_NOT_START = "Export the worker without calling start() or runUntilSignal().";
+const SLOW_IMPORT_MS = 10_000;
+
+async function importExports(files: readonly string[]): Promise<readonly ModuleExports[]> {
+  const warning = `Still importing ${files.join(", ")}. Does it run a worker? ${DO_NOT_START}\n`;
+  const timer = setTimeout(() => process.stderr.write(warning), SLOW_IMPORT_MS);
+  unrefTimer(timer);
+  const modules = await importModules(files).finally(() => clearTimeout(timer));
+  // A CommonJS module's exports appear under `default`.
+  return modules.map((exports) => ({ ...Object(exports["default"]), ...exports }));
+}
+
+/** Returns the exported workers and drains. */
+const findWorkers = (exports: ModuleExports): readonly object[] =>
+  [...new Set(Object.values(exports))].filter((value): value is object =>
+    Object.hasOwn(Object(value), WORKER_OPTIONS),
+  );
+
+const getWorkerOptions = (worker: object): AppWorkerOptions => Reflect.get(worker, WORKER_OPTIONS);
+
+async function importWorkerApi(file: string): Promise<typeof WorkerApi> {
+  let path: string;
   try {
-    loader = createRequire(resolveFrom).resolve("tsx");
+    path = createRequire(resolve(file)).resolve("drizzle-queue/worker");
   } catch {
-    // tsx is not installed, which is fine on Node versions that run TypeScript natively. On older
-    // versions, importing the app's module fails later with its own error.
-    return;
+    return import("../worker/index.js");
   }
-  await import(pathToFileURL(loader).href);
+  return import(pathToFileURL(path).href);
 }

@@ -18,9 +18,13 @@ try {
   process.exitCode = 2;
 }
 
-// The app modules that a command imports may leave timers or connections open, so exit explicitly
-// once the output is flushed.
-if (process.argv[2] === "check" || (process.argv[2] === "studio" && process.exitCode !== 0))
+// The app's modules may leave timers or connections open, so exit explicitly once the output is
+// flushed. After a worker has stopped, the app gets a moment for its own cleanup.
+const [, , command = ""] = process.argv;
+const isServing = ["studio", "dev"].includes(command) && process.exitCode === 0;
+if (["init", "check", "studio", "dev", "worker"].includes(command) && !isServing)
   process.stdout.write("", () =>
-    process.stderr.write("", () => setImmediate(() => process.exit())),
+    process.stderr.write("", () =>
+      setTimeout(() => process.exit(), command === "worker" ? 1_000 : 0).unref(),
+    ),
   );

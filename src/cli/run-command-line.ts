@@ -16,8 +16,10 @@ import {
   stringOption,
   UsageError,
 } from "./command.js";
-import { resolveDatabaseUrl } from "./database-url.js";
+import { unloadBunEnvFiles } from "./env-files.js";
+import { type EnvironmentOptions, loadAppEnvironment, resolveDatabaseUrl } from "./environment.js";
 import { detectTerminal, isolateRtlText } from "./output.js";
+import { readSettings } from "./settings.js";
 
 /** 0: success. 1: the command found a problem. 2: the command did not run. */
 type ExitCode = 0 | 1 | 2;
@@ -32,14 +34,23 @@ export async function runCommandLine(argv: readonly string[]): Promise<ExitCode>
   if (name === undefined) return print(formatMainHelp(), 2);
   if (["help", "--help", "-h"].includes(name)) return print(await formatHelp(rest[0]), 0);
   if (name === "--version") return print(version(), 0);
-  const command = await findCommand(name).load();
+  const entry = findCommand(name);
+  const command = await entry.load();
   const { values, positionals } = parseCommandArgs(name, command, rest);
   if (values["help"] === true) return print(formatCommandHelp(name, command), 0);
   if (command.usage === "" && positionals.length > 0)
     throw new UsageError(
       `${name} takes no arguments, got "${positionals[0]}". See drizzle-queue ${name} --help`,
     );
-  const { isFailure = false, data, text } = await executeCommand(command, values, positionals);
+  unloadBunEnvFiles();
+  const environment = {
+    url: values["url"] as string | undefined,
+    env: values["env"] as string[] | undefined,
+    isReadOnly: entry.isReadOnly === true || values["read-only"] === true,
+    importsApp: name === "check" || (name === "studio" && positionals.length > 0),
+  };
+  const result = await executeCommand(command, values, positionals, environment);
+  const { isFailure = false, data, text } = result;
   const rendered =
     values["json"] === true
       ? toSanitizedJson(data)
@@ -57,7 +68,7 @@ function version(): string {
   return (JSON.parse(packageJson) as { readonly version: string }).version;
 }
 
-type ParsedOptions = Readonly<Record<string, string | boolean | undefined>>;
+type ParsedOptions = Readonly<Record<string, string | string[] | boolean | undefined>>;
 
 function parseCommandArgs(name: string, command: Command, args: string[]) {
   const options = { ...command.options, ...COMMON_OPTIONS, help: { type: "boolean", short: "h" } };
@@ -79,13 +90,16 @@ async function executeCommand(
   command: Command,
   values: ParsedOptions,
   args: string[],
+  environment: EnvironmentOptions,
 ): Promise<CommandResult> {
-  const { schema, prefix, url, env } = values as Readonly<Record<string, string | undefined>>;
+  const { schema, prefix } = { ...readSettings(), ...values } as Record<string, string | undefined>;
   const tables = tableNames({ schema, prefix });
+  let url: string | undefined;
+  const databaseUrl = (): string => (url ??= resolveDatabaseUrl(environment));
   const opened: QueueConnection[] = [];
   const open = async ({ allowHiddenRows = false } = {}): Promise<QueueConnection> => {
     const { connectToQueue } = await import("./connect.js");
-    const queue = await connectToQueue(resolveDatabaseUrl(url, env), tables);
+    const queue = await connectToQueue(databaseUrl(), tables);
     opened.push(queue);
     if (!allowHiddenRows) await queue.assertJobsVisible();
     return queue;
@@ -96,6 +110,9 @@ async function executeCommand(
       args,
       options: values as CommandContext["options"],
       tables,
+      envFiles: environment.env,
+      databaseUrl,
+      loadAppEnvironment: () => loadAppEnvironment(environment),
       open,
     });
     return result;
@@ -111,9 +128,12 @@ function print(text: string, exitCode: ExitCode): ExitCode {
 
 /** Options that every command takes. */
 export const COMMON_OPTIONS = {
-  url: stringOption("url", "Connection URL, postgres://… (default: DATABASE_URL, then ./.env)"),
+  url: stringOption("url", "Connection URL, postgres://… (default: DATABASE_URL, then env files)"),
   // Not named --env-file, because Node 20 intercepts that option anywhere on the command line.
-  env: stringOption("file", "Read DATABASE_URL from this file, such as .env"),
+  env: {
+    ...stringOption("file", "Read variables from this file. If repeated, later files win"),
+    multiple: true,
+  },
   schema: stringOption("name", "PostgreSQL schema of the queue tables (default: public)"),
   prefix: stringOption("text", "Table name prefix (default: queue_)"),
   json: { type: "boolean", about: "Print the output as JSON" },
@@ -128,7 +148,7 @@ const EXIT_CODES_HELP = `Exit codes:
 /** The top-level help, which lists all commands. */
 export const formatMainHelp = (): string => `drizzle-queue <command> [options]
 
-Inspect and manage a job queue by connecting directly to its database.
+Set up, run, inspect and manage a job queue.
 
 ${formatTwoColumns(COMMANDS.map(({ name, summary }) => [name, summary]))}
 
@@ -171,14 +191,33 @@ function formatTwoColumns(pairs: readonly (readonly [string, string])[]): string
 interface CommandEntry {
   readonly name: string;
   readonly summary: string;
+  /** True if the command changes nothing in the database. */
+  readonly isReadOnly?: true;
   readonly load: () => Promise<Command>;
 }
 
 /** All CLI commands. Their names follow the methods of `Admin`. */
 export const COMMANDS: readonly CommandEntry[] = [
   {
+    name: "init",
+    summary: "Add the queue to a Drizzle app",
+    isReadOnly: true,
+    load: async () => (await import("./commands/init.js")).init,
+  },
+  {
+    name: "dev",
+    summary: "Run the worker and the studio, and reload them on save",
+    load: async () => (await import("./commands/dev.js")).dev,
+  },
+  {
+    name: "worker",
+    summary: "Run the worker in production",
+    load: async () => (await import("./commands/worker.js")).worker,
+  },
+  {
     name: "status",
     summary: "Show job counts, recent activity and workers",
+    isReadOnly: true,
     load: async () => (await import("./commands/status.js")).status,
   },
   {
@@ -189,31 +228,37 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "doctor",
     summary: "Diagnose common problems and suggest fixes",
+    isReadOnly: true,
     load: async () => (await import("./commands/doctor.js")).doctor,
   },
   {
     name: "check",
     summary: "Check before a deploy that new code can run the existing jobs",
+    isReadOnly: true,
     load: async () => (await import("./commands/check.js")).check,
   },
   {
     name: "jobs",
     summary: "List jobs by state, name, queue or tag",
+    isReadOnly: true,
     load: async () => (await import("./commands/jobs.js")).jobs,
   },
   {
     name: "failures",
     summary: "Group failed jobs by error",
+    isReadOnly: true,
     load: async () => (await import("./commands/jobs.js")).failures,
   },
   {
     name: "job",
     summary: "Show a job and explain its current state",
+    isReadOnly: true,
     load: async () => (await import("./commands/job.js")).job,
   },
   {
     name: "journal",
     summary: "List finished jobs, including those moved to the journal",
+    isReadOnly: true,
     load: async () => (await import("./commands/jobs.js")).journal,
   },
   {
@@ -254,6 +299,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "limits",
     summary: "List limit overrides and active throttles",
+    isReadOnly: true,
     load: async () => (await import("./commands/limits.js")).limits,
   },
   {
@@ -274,11 +320,13 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "schedules",
     summary: "List schedules with their last and next due times",
+    isReadOnly: true,
     load: async () => (await import("./commands/schedules.js")).schedules,
   },
   {
     name: "user-schedules",
     summary: "List user schedules",
+    isReadOnly: true,
     load: async () => (await import("./commands/schedules.js")).userSchedules,
   },
   {
@@ -304,6 +352,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "sql",
     summary: "Print SQL for the storage settings or the enqueue functions",
+    isReadOnly: true,
     load: async () => (await import("./commands/sql.js")).sql,
   },
 ];

@@ -1,33 +1,66 @@
 /** The studio's HTTP server and its access checks. */
 import { Buffer } from "node:buffer";
+import { spawn } from "node:child_process";
 import { randomBytes, timingSafeEqual } from "node:crypto";
 import { once } from "node:events";
-import { createServer, type Server } from "node:http";
+import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
+import process from "node:process";
 import { nodeListener } from "../base/node-listener.js";
 import { createDashboard, type DashboardOptions } from "../dashboard/create-dashboard.js";
-import { UsageError } from "./command.js";
+import { type CommandOptions, parseIntegerOption, stringOption, UsageError } from "./command.js";
 
-export const DEFAULT_PORT = 4984;
+const DEFAULT_PORT = 4984;
 
-/** Serves the dashboard on the loopback interface, and returns its secret URL. */
-export async function serveStudio(
-  options: Omit<DashboardOptions, "basePath" | "authorize">,
-  access: true | "read-only",
+/** The options of the commands that serve the studio. */
+export const STUDIO_OPTIONS = {
+  port: stringOption("number", `Port to listen on (default: ${DEFAULT_PORT}, or any free port)`),
+  open: { type: "boolean", about: "Open the URL in your browser" },
+} as const satisfies CommandOptions;
+
+export function parsePort(text: string | undefined): number | undefined {
+  const port = parseIntegerOption("--port", text);
+  if (port === undefined || port <= 65_535) return port;
+  throw new UsageError(`--port must be at most 65535, got "${text}".`);
+}
+
+/**
+ * Creates the secret part of the studio's URL. It is in the path, because a cookie would be sent to
+ * every port of this host. The dashboard's referrer policy keeps the path from other origins.
+ */
+export const createToken = (): string => randomBytes(16).toString("hex");
+
+interface StudioSettings {
+  readonly token: string;
+  readonly access: true | "read-only";
+  /** Whether the queue has the app's definitions, which the forms need. */
+  readonly hasApp: boolean;
+}
+
+/** Creates the studio's request listener. */
+export const createStudio = (
+  app: Pick<DashboardOptions, "queue" | "db" | "name" | "environment">,
+  { token, access, hasApp }: StudioSettings,
+): RequestListener =>
+  nodeListener(
+    createDashboard({
+      ...app,
+      showPayloads: true,
+      allow: hasApp ? ["enqueue", "send", "reschedule", "delete"] : ["reschedule", "delete"],
+      basePath: `/${token}`,
+      authorize: (request) => findRejection(request, token) ?? access,
+    }),
+  );
+
+/** Serves requests on the loopback interface, and returns the server's origin. */
+export async function listenLocally(
+  listener: RequestListener,
   port: number | undefined,
 ): Promise<string> {
-  // The token is in the path, because a cookie would be sent to every port of this host. The
-  // dashboard's referrer policy keeps the path from other origins.
-  const token = randomBytes(16).toString("hex");
-  const dashboard = createDashboard({
-    ...options,
-    basePath: `/${token}`,
-    authorize: (request) => findRejection(request, token) ?? access,
-  });
-  const server = createServer(nodeListener(dashboard));
+  const server = createServer(listener);
   if (port === undefined) await listen(server, DEFAULT_PORT).catch(() => listen(server, 0));
   else await listen(server, port);
-  return `http://127.0.0.1:${(server.address() as AddressInfo).port}/${token}/`;
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
 async function listen(server: Server, port: number): Promise<void> {
@@ -50,8 +83,22 @@ function findRejection({ headers, url }: Request, token: string): Response | und
   const given = Buffer.from(new URL(url).pathname.split("/")[1] ?? "");
   if (given.length === token.length && timingSafeEqual(given, Buffer.from(token))) return undefined;
   return forbidden(
-    "Open the full URL that drizzle-queue studio printed in your terminal. It changes each time the studio starts.",
+    "Open the full URL that drizzle-queue printed in your terminal. It changes each time the studio starts.",
   );
 }
 
 const forbidden = (text: string): Response => new Response(text, { status: 403 });
+
+export function openBrowser(url: string): void {
+  const openers: Readonly<Record<string, readonly string[]>> = {
+    darwin: ["open"],
+    win32: ["cmd", "/c", "start"],
+  };
+  const [program = "xdg-open", ...args] = openers[process.platform] ?? [];
+  const warn = (): boolean =>
+    process.stderr.write("Could not start a browser. Open the URL yourself.\n");
+  // Detached, so that Ctrl-C does not also close the browser.
+  spawn(program, [...args, url], { stdio: "ignore", detached: true })
+    .on("error", warn)
+    .on("exit", (code) => code === 0 || warn());
+}

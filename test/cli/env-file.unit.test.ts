@@ -3,7 +3,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
 import { afterAll, describe, expect, test } from "vitest";
-import { parseEnvFile, resolveDatabaseUrl } from "../../src/cli/database-url.js";
+import { layerVariables, parseEnvFile } from "../../src/cli/env-files.js";
+import { resolveDatabaseUrl } from "../../src/cli/environment.js";
 
 const URL = "postgres://app:secret@db.example/app?application_name=a";
 
@@ -57,6 +58,22 @@ test.each([
   expect(parseEnvFile(Buffer.from(text))).toEqual(expected);
 });
 
+test.each([
+  ["$B-${B}", "b-b"],
+  ["$SHELL_WINS", "shell"],
+  ["$CHAIN", "b!"],
+  ["${UNSET:-c} ${B:-c}", "c b"],
+  ["pa$sword ${UNSET} $constructor", "pa$sword ${UNSET} $constructor"],
+  [String.raw`\$B`, "$B"],
+  ["${A:-itself}", "itself"],
+])("expands %j to %j", (value, expected) => {
+  const files = [
+    { A: "old", B: "b", SHELL_WINS: "file" },
+    { A: value, CHAIN: "$B!" },
+  ];
+  expect(layerVariables(files, { SHELL_WINS: "shell" })["A"]).toBe(expected);
+});
+
 describe("database URL", () => {
   const folder = mkdtempSync(join(tmpdir(), "env-file-"));
   const file = join(folder, ".env");
@@ -65,7 +82,7 @@ describe("database URL", () => {
   test.each([`${URL}\r`, ` ${URL} `, `"${URL}"`, `'${URL}'`])(
     "strips whitespace and quotes from %j",
     (input) => {
-      expect(resolveDatabaseUrl(input, undefined)).toBe(URL);
+      expect(resolveDatabaseUrl({ url: input })).toBe(URL);
     },
   );
 
@@ -82,7 +99,7 @@ describe("database URL", () => {
     "rejects an env file containing %j, naming the file and the reason but not the password",
     (text, reason) => {
       writeFileSync(file, text);
-      const read = () => resolveDatabaseUrl(undefined, file);
+      const read = () => resolveDatabaseUrl({ env: [file] });
       expect(read).toThrow(reason);
       expect(read).toThrow(file);
       expect(read).toThrow(

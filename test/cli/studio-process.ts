@@ -8,11 +8,13 @@ export interface CliProcess {
   readonly url: string;
   /** Stdout and stderr so far. */
   readonly output: () => string;
-  /** Sends SIGINT if the process is running, and returns its exit code. */
-  readonly stop: () => Promise<unknown>;
+  /** Sends a signal, SIGINT by default, if the process is running. Returns its exit code. */
+  readonly stop: (signal?: NodeJS.Signals) => Promise<unknown>;
+  /** Resolves to the exit code once the process and its children have closed their output. */
+  readonly exited: Promise<unknown>;
 }
 
-/** Runs the CLI that is installed in `folder`, until it prints a URL or exits. */
+/** Runs the CLI that is installed in `folder`, until it prints a URL, starts a worker or exits. */
 export async function startCli(
   folder: string,
   args: readonly string[],
@@ -20,7 +22,7 @@ export async function startCli(
 ): Promise<CliProcess> {
   const child = spawn(process.execPath, ["node_modules/drizzle-queue/dist/cli/main.js", ...args], {
     cwd: folder,
-    env: { ...process.env, DATABASE_URL: undefined, ...env },
+    env: { ...process.env, DATABASE_URL: undefined, NODE_ENV: undefined, ...env },
   });
   const closed = once(child, "close");
   const stop = async (signal: NodeJS.Signals = "SIGINT"): Promise<unknown> => {
@@ -35,7 +37,9 @@ export async function startCli(
         output += String(chunk);
         const match = /http:\/\/127\.0\.0\.1:\d+\/\w+\//.exec(output);
         if (match !== null) resolve(match[0]);
+        else if (output.includes("Worker started:")) resolve("");
       });
   });
-  return { url: await Promise.race([printed, closed.then(() => "")]), output: () => output, stop };
+  const url = await Promise.race([printed, closed.then(() => "")]);
+  return { url, output: () => output, stop, exited: closed.then(([code]) => code) };
 }

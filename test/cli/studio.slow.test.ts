@@ -13,7 +13,7 @@ import { startCli } from "./studio-process.js";
 const fixture = await openFixture();
 const custom = await createDatabase();
 await custom.pool.query("alter schema public rename to work");
-const folder = createAppFolder(["drizzle-orm", "zod", "croner", "pg", "postgres", "tsx"]);
+const folder = createAppFolder(["drizzle-orm", "zod", "croner", "pg", "postgres", "esbuild"]);
 afterAll(async () => {
   rmSync(folder, { recursive: true });
   await fixture.close();

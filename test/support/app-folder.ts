@@ -38,3 +38,11 @@ export function createAppFolder(packages: readonly string[]): string {
 export async function installOwnPackage(folder: string): Promise<void> {
   await buildPackage(join(folder, "node_modules/drizzle-queue"));
 }
+
+/** Writes files into an app, creating their folders. */
+export function writeAppFiles(folder: string, files: Readonly<Record<string, string>>): void {
+  for (const [name, text] of Object.entries(files)) {
+    mkdirSync(dirname(join(folder, name)), { recursive: true });
+    writeFileSync(join(folder, name), text);
+  }
+}

@@ -6,40 +6,37 @@ import {
   checkJobs,
   type JobsCheck,
 } from "../../admin/index.js";
-import { defineCommand, stringOption, UsageError } from "../command.js";
-import { loadEnvFile, selectEnvFile } from "../database-url.js";
+import { defineCommand, stringOption } from "../command.js";
 import { loadApp } from "../load-app.js";
 import { formatTable, joinParagraphs, type Terminal, toPrintable, wrapText } from "../output.js";
+import { findWorkerModule } from "../settings.js";
 
 export const check = defineCommand({
-  usage: "<file> …",
+  usage: "[<file> …]",
   about: `Check all queued and running jobs against your new code before you deploy it. Reports invalid
 payloads, missing handlers, waits for undeclared messages, and queues that no worker would serve,
 and exits with code 1 if it finds any. User schedules are checked too.
 
-The files are imported with the variables from --env. One of them must export your queue. If none
-exports "handlers", every defined job is assumed to have a handler. The command is read-only and
-never prints payload values.`,
+One of the files must export your queue or your worker. The default is the file that init wrote.
+If none exports a worker or "handlers", every defined job is assumed to have a handler. The
+command is read-only and never prints payload values.`,
   options: {
     queue: stringOption("queue", "Check only the jobs in this queue"),
     served: stringOption("a,b", "Additional queues that workers serve but no job definition uses"),
   },
-  examples: ["check src/queue.ts", "check dist/queue.js dist/handlers.js --json"],
-  async run({ args, options, open }) {
-    const { schema, prefix, url, env } = options as Readonly<Record<string, string | undefined>>;
-    if (args.length === 0)
-      throw new UsageError(
-        "check requires the file that exports your queue. Example: drizzle-queue check src/queue.ts",
-      );
-    if ((schema ?? prefix) !== undefined)
-      throw new UsageError(
-        "Omit --schema and --prefix: check reads them from your queue definition.",
-      );
+  examples: ["check", "check src/queue.ts", "check dist/queue.js dist/handlers.js --json"],
+  async run(context) {
+    const { args, options, open } = context;
+    const files = args.length > 0 ? args : [findWorkerModule("check", args)];
     const { db } = await open();
-    loadEnvFile(selectEnvFile(url, env));
     const queues = options.queue === undefined ? undefined : [options.queue];
     const served = options.served?.split(",").map((queue) => queue.trim());
-    const result = await checkJobs({ ...(await loadApp(args)), db, queues, served });
+    const result = await checkJobs({
+      ...(await loadApp("check", files, context)),
+      db,
+      queues,
+      served,
+    });
     const unserved = findUnservedQueues(result.otherQueues, { queues, served });
     const text = (output: Terminal): string => formatReport(output, result, unserved);
     return { data: result, isFailure: !result.ok, text };

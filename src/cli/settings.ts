@@ -1,0 +1,44 @@
+/** Reads the "drizzle-queue" section of the app's package.json, which `init` writes. */
+import { existsSync, readFileSync } from "node:fs";
+import { isObject } from "../base/options.js";
+import { UsageError } from "./command.js";
+
+export interface Settings {
+  /** The file that exports the worker or the drain. */
+  readonly worker?: string;
+  /** The default of `--schema`. */
+  readonly schema?: string;
+  /** The default of `--prefix`. */
+  readonly prefix?: string;
+}
+
+const SETTING_NAMES = ["worker", "schema", "prefix"];
+
+/** @throws {UsageError} If the section is invalid. */
+export function readSettings(): Settings {
+  const text = existsSync("package.json") ? readFileSync("package.json", "utf8") : "";
+  if (!/"drizzle-queue"\s*:\s*\{/.test(text)) return {};
+  let section: unknown;
+  try {
+    section = JSON.parse(text.replace(/^\uFEFF/, ""))["drizzle-queue"];
+  } catch (error) {
+    throw new UsageError(`package.json is not valid JSON: ${(error as Error).message}`);
+  }
+  if (!isObject(section)) return {};
+  for (const [name, value] of Object.entries(section))
+    if (!SETTING_NAMES.includes(name) || typeof value !== "string")
+      throw new UsageError(
+        `package.json has an invalid setting "${name}" under "drizzle-queue". The settings are "worker", "schema" and "prefix", and each is a string.`,
+      );
+  return section;
+}
+
+/** @throws {UsageError} Unless the arguments or the settings name exactly one file. */
+export function findWorkerModule(command: string, args: readonly string[]): string {
+  if (args.length > 1) throw new UsageError(`${command} takes one file, got ${args.length}.`);
+  const file = args[0] ?? readSettings().worker;
+  if (file !== undefined) return file;
+  throw new UsageError(
+    `${command} requires the file that exports your worker. Run drizzle-queue init in this folder, or name the file: drizzle-queue ${command} src/worker.ts`,
+  );
+}

@@ -1,0 +1,185 @@
+import { rmSync } from "node:fs";
+import { afterAll, beforeEach, describe, expect, test } from "vitest";
+import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
+import { openFixture } from "../support/fixture.js";
+import { type CliProcess, startCli } from "./studio-process.js";
+
+const fixture = await openFixture();
+const folder = createAppFolder(["drizzle-orm", "zod", "croner", "pg", "postgres", "esbuild"]);
+afterAll(async () => {
+  rmSync(folder, { recursive: true });
+  await fixture.close();
+});
+await installOwnPackage(folder);
+
+const queueFile = (
+  field: string,
+): string => `import { createQueue, defineJob } from "drizzle-queue";
+  import { z } from "zod";
+  const greet = defineJob({ payload: z.object({ ${field}: z.string().optional() }), maxAttempts: 1 });
+  export const queue = createQueue({ jobs: { greet } });`;
+const handlersFile = (body: string): string =>
+  `export const handlers = { greet: async ({ signal }) => { ${body} } };`;
+const workerFile = (call: string): string => `import { createDrain } from "drizzle-queue/drain";
+  import { createWorker } from "drizzle-queue/worker";
+  import { db } from "./db"; import { handlers } from "./handlers"; import { queue } from "./queue";
+  const options = { queue, db, handlers };
+  const schedules = { often: { job: "greet", cron: "* * * * * *", payload: {} } };
+  export const worker = ${call};`;
+const dbFile = (driver: string): string => `import { drizzle } from "drizzle-orm/${driver}";
+  export const db = drizzle(process.env.APP_URL!);
+  setInterval(() => {}, 1000);`;
+const HANGS = `console.log("hanging"); await new Promise(() => {});`;
+
+beforeEach(async () => {
+  await fixture.rows("truncate queue_jobs, queue_schedules restart identity cascade");
+  writeAppFiles(folder, {
+    "package.json": JSON.stringify({ type: "module", "drizzle-queue": { worker: "worker.ts" } }),
+    ".env": `APP_URL=${fixture.url}\nWORD=hello`,
+    "db.ts": dbFile("node-postgres"),
+    "queue.ts": queueFile("name"),
+    "handlers.ts": handlersFile(`console.log(process.env.WORD, process.env.NODE_ENV);`),
+    "worker.ts": workerFile("createWorker(options)"),
+  });
+});
+
+const SLOW = { timeout: 50_000 };
+const sees = (cli: CliProcess, text: string) => expect.poll(cli.output, SLOW).toContain(text);
+const jobs = () => fixture.rows("select status, attempts from queue_jobs order by id");
+const insertJob = () =>
+  fixture.rows(`insert into queue_jobs (queue, name, payload, max_attempts)
+    values ('default', 'greet', '{}', 1)`);
+const read = async (url: string): Promise<string> => (await fetch(url)).text();
+
+describe("dev", () => {
+  test("a save restarts a running job without using an attempt, and the studio keeps its URL", async () => {
+    writeAppFiles(folder, { "handlers.ts": handlersFile(HANGS) });
+    const cli = await startCli(folder, ["dev", "--port", "0"]);
+    const enqueued = await fetch(`${cli.url}enqueue?name=greet`, {
+      method: "POST",
+      headers: { origin: new URL(cli.url).origin },
+      body: new URLSearchParams({ payload: "{}" }),
+    });
+    expect(enqueued.url).toContain(`${cli.url}jobs/1`);
+    await sees(cli, "hanging");
+    expect(cli.output()).toContain(`Worker started on the database ${fixture.name}.`);
+
+    writeAppFiles(folder, { "queue.ts": queueFile("nickname"), "handlers.ts": handlersFile("") });
+    await expect.poll(jobs, SLOW).toEqual([{ status: "done", attempts: 1 }]);
+    await sees(cli, "job.done");
+    await expect.poll(() => read(`${cli.url}enqueue?name=greet`), SLOW).toContain("nickname");
+    expect((await fetch(new URL("/other/", cli.url))).status).toBe(403);
+    expect(await cli.stop()).toBe(0);
+  });
+
+  test("waits for the next save after a syntax error or a missing file, and rereads env files", async () => {
+    writeAppFiles(folder, { "handlers.ts": "export const handlers = {" });
+    const cli = await startCli(folder, ["dev", "--port", "0"]);
+    await sees(cli, "Save a file to try again.");
+    expect(cli.output()).toContain("handlers.ts:1:25");
+    expect((await fetch(cli.url)).status).toBe(503);
+    await insertJob();
+
+    writeAppFiles(folder, { "handlers.ts": `export * from "./moved";` });
+    await sees(cli, 'Could not resolve "./moved"');
+    writeAppFiles(folder, {
+      "moved.ts": `${handlersFile("")} console.log(process.env.WORD, process.env.NODE_ENV);`,
+    });
+    await expect.poll(jobs, SLOW).toEqual([{ status: "done", attempts: 1 }]);
+    await sees(cli, "hello development");
+    expect((await fetch(cli.url)).status).toBe(200);
+
+    writeAppFiles(folder, { ".env": `APP_URL=${fixture.url}\nWORD=goodbye` });
+    await sees(cli, "goodbye development");
+    writeAppFiles(folder, { ".env.development": "WORD=welcome" });
+    await sees(cli, "welcome development");
+  });
+
+  test.each(["SIGINT", "SIGKILL"] as const)("releases running jobs after %s", async (signal) => {
+    writeAppFiles(folder, { "handlers.ts": handlersFile(HANGS) });
+    await insertJob();
+    const cli = await startCli(folder, ["dev", "--port", "0"]);
+    await sees(cli, "hanging");
+    await cli.stop(signal);
+    expect(await jobs()).toEqual([{ status: "queued", attempts: 0 }]);
+  });
+});
+
+test.each([
+  ["dev", "createWorker({ ...options, schedules })"],
+  ["dev", "createDrain({ ...options, schedules, maxDuration: { seconds: 10 } })"],
+  ["worker", "createWorker({ ...options, schedules })"],
+  ["worker", "createDrain({ ...options, schedules, maxDuration: { seconds: 10 } })"],
+])("%s runs the schedules of %s", async (command, call) => {
+  writeAppFiles(folder, { "worker.ts": workerFile(call) });
+  const cli = await startCli(folder, command === "dev" ? ["dev", "--port", "0"] : ["worker"]);
+  await expect.poll(jobs, SLOW).toContainEqual({ status: "done", attempts: 1 });
+  expect(await cli.stop("SIGTERM")).toBe(0);
+});
+
+describe("worker", () => {
+  test.each(["node-postgres", "postgres-js"])(
+    "on %s, finishes a running job after SIGTERM, and exits with 0 despite the app's timer",
+    async (driver) => {
+      const body = `console.log("running in", process.env.NODE_ENV);
+        await new Promise((resolve) => process.once("SIGTERM", () => setTimeout(resolve, 300)));`;
+      writeAppFiles(folder, { "db.ts": dbFile(driver), "handlers.ts": handlersFile(body) });
+      await insertJob();
+      const cli = await startCli(folder, ["worker"]);
+      await sees(cli, "running in production");
+      expect(await cli.stop("SIGTERM")).toBe(0);
+      expect(await jobs()).toEqual([{ status: "done", attempts: 1 }]);
+    },
+  );
+
+  test("exits with 1 if a handler outlasts the grace period and ignores its signal", async () => {
+    writeAppFiles(folder, { "handlers.ts": handlersFile(HANGS) });
+    await insertJob();
+    const cli = await startCli(folder, ["worker", "--grace-period", "10ms"]);
+    await sees(cli, "hanging");
+    expect(await cli.stop("SIGTERM")).toBe(1);
+    expect(cli.output()).toContain("Some jobs were abandoned.");
+  });
+
+  test("exits with 1 once the worker is no longer alive", async () => {
+    const call = `{ ...real, [key]: real[key], health: () => {
+      const health = real.health();
+      return health.isReady ? { ...health, isAlive: false, problem: "Wedged." } : health } }`;
+    const real = `const real = createWorker({ queue, db, handlers }), key = Symbol.for("drizzle-queue.worker-options");`;
+    writeAppFiles(folder, { "worker.ts": real + workerFile(call) });
+    const cli = await startCli(folder, ["worker"]);
+    expect(await cli.exited).toBe(1);
+    expect(cli.output()).toContain("Worker stopped. Wedged.");
+  });
+
+  test.each([
+    ["queue.ts", {}, "must export exactly one worker or drain"],
+    [
+      "worker.ts",
+      { "worker.ts": `${workerFile("createWorker(options)")} await worker.start();` },
+      "starts its worker",
+    ],
+    [
+      "worker.ts",
+      { "queue.ts": queueFile("name").replace("jobs:", `tables: { schema: "x" }, jobs:`) },
+      "queue_jobs",
+    ],
+    ["worker.ts", { ".env": `APP_URL=${fixture.url}_gone` }, "does not exist"],
+  ])("exits with 2 if %s with %j cannot start", async (file, files, message) => {
+    writeAppFiles(folder, files);
+    const cli = await startCli(folder, ["worker", file]);
+    expect({ code: await cli.exited, output: cli.output() }).toEqual({
+      code: 2,
+      output: expect.stringContaining(message),
+    });
+  });
+});
+
+test("check defaults to the worker's file, and uses its handlers", async () => {
+  await fixture.rows(
+    `insert into queue_jobs (queue, name, payload) values ('default', 'greet', '{"name": 1}')`,
+  );
+  const cli = await startCli(folder, ["check", "--url", fixture.url]);
+  expect(await cli.exited).toBe(1);
+  expect(cli.output()).toContain("invalid_type");
+});

@@ -1,0 +1,115 @@
+import { rmSync, symlinkSync } from "node:fs";
+import { join } from "node:path";
+import { afterAll, expect, test } from "vitest";
+import { createAppFolder, installOwnPackage, writeAppFiles } from "../support/app-folder.js";
+import { openFixture } from "../support/fixture.js";
+import { startCli } from "./studio-process.js";
+
+const fixture = await openFixture();
+const packages = ["drizzle-orm", "zod", "croner", "pg", "esbuild", "react", "react-dom", "hono"];
+const folder = createAppFolder([...packages, "tsx"]);
+afterAll(async () => {
+  rmSync(folder, { recursive: true });
+  await fixture.close();
+});
+await installOwnPackage(folder);
+
+const tsconfig = (compilerOptions: object): string => JSON.stringify({ compilerOptions });
+writeAppFiles(folder, {
+  "package.json": "{}",
+  "queue.ts": `import { createQueue, defineJob } from "drizzle-queue";
+    import { z } from "zod";
+    export const queue = createQueue({ jobs: { mail: defineJob({ payload: z.object({}) }) } });`,
+  "apps/web/tsconfig.json": tsconfig({ jsx: "preserve", paths: { "~/*": ["./src/*"] } }),
+  "apps/web/src/name.ts": `export const name: string = "web";`,
+  "apps/web/src/email.tsx": `import "./email.css"; export const Email = () => <p>Hello</p>;`,
+  "apps/web/src/email.css": `@import "tailwindcss";`,
+  "apps/web/src/where.ts": "export const where = [import.meta.url, __dirname];",
+  "apps/web/src/counter.ts": "export let count = 0; export const add = () => count++;",
+  "apps/web/src/broken.ts": "const a = 1;\nconst b = ;",
+  "apps/web/src/throws.ts": `type A = 1;\n\nthrow new Error("No key", { cause: new Error("Vault is down") });`,
+  "packages/db/package.json": JSON.stringify({ name: "@acme/db", exports: "./lib/index.tsx" }),
+  "packages/db/tsconfig.json": tsconfig({
+    jsxImportSource: "hono/jsx",
+    paths: { "~/*": ["./lib/*"] },
+  }),
+  "packages/db/lib/index.tsx": `export { name } from "~/name.js"; export { only } from "isolated";
+    export const html = String(<b>hono</b>);`,
+  "packages/db/lib/name.ts": `export const name = "db";`,
+  "packages/db/node_modules/isolated/package.json": `{ "type": "module", "main": "index.js" }`,
+  "packages/db/node_modules/isolated/index.js": `export const only = "isolated";`,
+  "node_modules/computed/index.js": `for (const name of ["sign"]) exports[name] = () => "signed";`,
+  "node_modules/compiled/index.js": `exports.__esModule = true; exports.default = () => "compiled";`,
+  "node_modules/guarded/package.json": `{ "dependencies": { "server-only": "*" } }`,
+  "node_modules/guarded/index.js": `require("server-only"); exports.secret = "guarded";`,
+  "node_modules/@acme/.keep": "",
+});
+symlinkSync(join(folder, "packages/db"), join(folder, "node_modules/@acme/db"), "junction");
+
+/** Runs `check` from the monorepo's root, on a module of the web app with this source. */
+async function load(source: string): Promise<{ code: unknown; output: string }> {
+  writeAppFiles(folder, { "apps/web/src/main.ts": `export * from "../../../queue";\n${source}` });
+  const cli = await startCli(folder, ["check", "apps/web/src/main.ts", "--url", fixture.url]);
+  return { code: await cli.exited, output: cli.output() };
+}
+
+test.each([
+  [
+    "each package's own path aliases and dependencies",
+    `import { name } from "~/name"; import * as db from "@acme/db"; console.log(name, db.name, db.only);`,
+    "web db isolated",
+  ],
+  [
+    "server-only beside a React email template, and another JSX library",
+    `import "server-only"; import { renderToString } from "react-dom/server";
+     import { Email } from "~/email"; import { html } from "@acme/db"; import { secret } from "guarded";
+     console.log(renderToString(Email()), html, secret);`,
+    "<p>Hello</p> <b>hono</b> guarded",
+  ],
+  [
+    "top-level await and require in a CommonJS app",
+    `console.log(await Promise.resolve(require("node:path").posix.join("a", "b")));`,
+    "a/b",
+  ],
+  [
+    "named and default imports of CommonJS packages",
+    `import { sign } from "computed"; import run from "compiled"; console.log(sign(), run());`,
+    "signed compiled",
+  ],
+  [
+    "each file's own location",
+    `import { where } from "~/where"; console.log(where[0].split("/").at(-1), where[1]);`,
+    `where.ts ${join(folder, "apps/web/src")}`,
+  ],
+  [
+    "live bindings and concurrent dynamic imports",
+    `const [a, b] = await Promise.all([import("~/counter"), import("~/counter")]);
+     console.log(b.count, a.add(), b.count);`,
+    "0 0 1",
+  ],
+  [
+    "an optional package that is not installed",
+    `console.log(await import("absent").catch(() => "optional"));`,
+    "optional",
+  ],
+  [
+    "a computed import of TypeScript, through the app's tsx",
+    `const url = new URL("name.ts", import.meta.url).href; const loaded = await import(url);
+     console.log((loaded.default ?? loaded).name);`,
+    "web",
+  ],
+])("loads %s", async (_, source, printed) => {
+  const { code, output } = await load(source);
+  expect({ code, line: output.split("\n")[0], output }).toMatchObject({ code: 0, line: printed });
+});
+
+test.each([
+  ["a syntax error", `import "~/broken";`, /Unexpected ";"[^]*broken\.ts:2:10/],
+  ["a missing package", `import "absent";`, /Could not resolve "absent"[^]*main\.ts:2/],
+  ["an exception", `import "~/throws";`, /No key[^]*throws\.ts:3[^]*Vault is down/],
+  ["Bun's globals", "Bun.env.HOME;", /Bun is not defined[^]*bunx --bun/],
+])("shows the cause and location of %s", async (_, source, pattern) => {
+  const { code, output } = await load(source);
+  expect({ code, output }).toEqual({ code: 2, output: expect.stringMatching(pattern) });
+  expect(output).not.toMatch(/tsx|external/);
+});
