@@ -41,13 +41,14 @@ export function readAppPackage(): AppPackage {
     const problem = found ? `${found.version} is older than ${oldest}` : "is not installed";
     const install = `${manager} ${manager === "npm" ? "install" : "add"}`;
     const flag = name === "drizzle-kit" ? " -D" : "";
-    const sameMajor = found ? `@${oldest.split(".")[0]}` : "";
-    throw new UsageError(`${name} ${problem}. Run: ${install}${flag} ${name}${sameMajor}`);
+    const range = found ? `@${oldest.split(".", 2).join(".")}` : "";
+    throw new UsageError(`${name} ${problem}. Run: ${install}${flag} ${name}${range}`);
   };
   const { peerDependencies: peers = {} } = installed("drizzle-queue", "0");
   for (const name of ["drizzle-orm", "zod"])
     installed(name, /[\d.]+/.exec(peers[name] ?? "")?.[0] ?? "0");
-  const { folder, bin, version } = installed("drizzle-kit", "0.30.0");
+  // With 0.30, every push after the first fails, because it cannot read our expression indexes.
+  const { folder, bin, version } = installed("drizzle-kit", "0.31.0");
   const kit = { bin: join(folder, bin?.["drizzle-kit"] ?? ""), isV1: !version.startsWith("0.") };
   return { manager, exec: EXEC[manager] ?? "npx", scripts, kit };
 }

@@ -19,7 +19,11 @@ export interface KitConfig {
   readonly out?: string;
   readonly tablesFilter?: Patterns;
   readonly schemaFilter?: Patterns;
-  readonly dbCredentials?: Readonly<Record<string, unknown>> | undefined;
+  readonly dbCredentials?: {
+    readonly url?: string;
+    readonly host?: string;
+    readonly port?: number;
+  };
   readonly entities?: { readonly roles?: { readonly provider?: string } };
 }
 
@@ -51,7 +55,7 @@ export async function readKitConfig(file: string): Promise<KitConfig> {
 
 export function isSupabase({ dbCredentials, entities }: KitConfig): boolean {
   const { url, host, port } = dbCredentials ?? {};
-  const address = String(url ?? `${String(host)}:${String(port)}`).replace(/^.*@/, "");
+  const address = (url ?? `${host}:${port}`).replace(/^.*@/, "");
   return (
     entities?.roles?.provider === "supabase" ||
     /^(\w+:\/\/)?[^/]*(\.supabase\.(co|com)|:54322)([:/?]|$)/.test(address)

@@ -1,10 +1,17 @@
 /** Works out everything that `init` will change, so that any doubt stops it before it writes. */
 import { posix } from "node:path";
 import type { TablePlace } from "../../db/table-names.js";
-import { type FileChange, readSources } from "./app-files.js";
-import { formatKitCommand, planSettings, readAppPackage } from "./app-package.js";
+import { type FileChange, readSources, type Sources } from "./app-files.js";
+import { type AppPackage, formatKitCommand, planSettings, readAppPackage } from "./app-package.js";
 import { findDbModule } from "./db-module.js";
-import { findConfigFile, isSupabase, planFilters, readKitConfig } from "./kit-config.js";
+import {
+  type Filters,
+  findConfigFile,
+  isSupabase,
+  type KitConfig,
+  planFilters,
+  readKitConfig,
+} from "./kit-config.js";
 import { hasMigrations, planMigration } from "./migration.js";
 import { assertNamesAreFree, planSchemaFile } from "./schema-file.js";
 import {
@@ -42,53 +49,52 @@ export async function planInit(flags: InitFlags, chosen: TablePlace): Promise<In
   const place = existing ?? choosePlace(config, chosen);
   if (existing === undefined) assertNamesAreFree(sources, place);
   const filters = widenFilters(config, place, app.kit.isV1);
-  const definesSchema = (code: string): boolean =>
-    code.replaceAll("'", '"').includes(`pgSchema("${place.schema}")`);
-  const tables = formatTables(place, [...sources.values()].some(definesSchema));
+  const tables = formatTables(place, definesSchema(sources, place));
   const folder = chooseQueueFolder(db, flags.dir);
   const code = [
     ...(existing ? [] : [planSchemaFile(sources, config, tables, flags["schema-file"])]),
     ...planFilters(configFile, config, filters),
     ...planQueueFiles(folder, db, place),
   ];
-  const generateCommand = formatKitCommand(app, "generate", configFile);
-  const migration = flags.push
-    ? []
-    : planMigration({
-        config: { ...config, ...filters },
-        kitBin: app.kit.bin,
-        place,
-        tables,
-        isInSchema: existing !== undefined,
-        generateCommand,
-      });
+  const request = {
+    config: { ...config, ...filters },
+    kitBin: app.kit.bin,
+    place,
+    tables,
+    isInSchema: existing !== undefined,
+    generateCommand: formatKitCommand(app, "generate", configFile),
+  };
+  const migration = flags.push ? [] : planMigration(request);
   const worker = posix.join(folder, `worker${db.extension}`);
   const isFirstMigration = !flags.push && !hasMigrations(config);
-  const scripts = JSON.stringify(app.scripts);
-  const onlyPushes = scripts.includes("drizzle-kit push") && !scripts.includes("migrat");
-  const apply = flags.push || isFirstMigration || onlyPushes ? "push" : "migrate";
+  const apply = flags.push || isFirstMigration || onlyPushes(app) ? "push" : "migrate";
   return {
     changes: [...code, ...migration, planSettings({ worker, ...withoutDefaults(place) })],
-    notes: [
-      ...describePlace(place, isSupabase(config), filters.schemaFilter !== undefined),
-      ...(isFirstMigration ? [FIRST_MIGRATION_NOTE] : []),
-    ],
+    notes: [...describePlace(place, config, filters), ...(isFirstMigration ? [PUSH_NOTE] : [])],
     next: [formatKitCommand(app, apply, configFile), `${app.exec} drizzle-queue dev`],
   };
 }
 
-const FIRST_MIGRATION_NOTE =
+function onlyPushes({ scripts }: AppPackage): boolean {
+  const text = JSON.stringify(scripts);
+  return text.includes("drizzle-kit push") && !text.includes("migrat");
+}
+
+const definesSchema = (sources: Sources, { schema }: Place): boolean =>
+  [...sources.values()].some((code) => code.replaceAll("'", '"').includes(`pgSchema("${schema}")`));
+
+const PUSH_NOTE =
   "This app had no migrations, so the next step is push. If you prefer migrate, run that instead: the new migration creates only the queue's tables, and leaves yours alone.";
 
-function describePlace(place: Place, onSupabase: boolean, isNewInFilter: boolean): string[] {
+function describePlace(place: Place, config: KitConfig, filters: Filters): string[] {
   const { schema, prefix } = place;
   return [
     `The queue's tables are named ${prefix}*, in the schema ${schema}.`,
-    onSupabase &&
+    isSupabase(config) &&
       (schema === "public"
         ? "Warning: Supabase serves public over HTTP, so your jobs may be publicly accessible."
         : "They are not in public, because Supabase serves that schema over HTTP."),
-    isNewInFilter &&
+    filters.schemaFilter !== undefined &&
       `schemaFilter now includes ${schema}, so push manages every table in that schema.`,
   ].filter((note) => note !== false);
 }
