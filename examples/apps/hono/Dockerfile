@@ -1,4 +1,5 @@
-# One image for both: the web server by default, the worker with the command `node dist/worker.js`.
+# One image for both: the web server by default, and the worker with the command
+# `node_modules/.bin/drizzle-queue worker dist/queue/worker.js`.
 FROM node:24-slim AS build
 WORKDIR /app
 COPY package.json package-lock.json drizzle-queue.tgz ./

@@ -2,6 +2,6 @@ import { defineConfig } from "drizzle-kit";
 
 export default defineConfig({
   dialect: "postgresql",
-  schema: "./lib/schema.ts",
+  schema: "./src/server/db/schema.ts",
   dbCredentials: { url: process.env.DATABASE_URL ?? "" },
 });

@@ -1,7 +1,7 @@
 import { Hono } from "hono";
 import { z } from "zod";
 import { db } from "./db.js";
-import { queue } from "./queue.js";
+import { queue } from "./queue/index.js";
 import { letters, users } from "./schema.js";
 
 const signUp = z.object({ name: z.string().trim().min(1).max(100) });

@@ -1,4 +1,6 @@
-import { signUp, signUpForm } from "@/lib/sign-up";
+import { signUp, signUpForm } from "@/server/sign-up";
+
+export const maxDuration = 60; // on Vercel, the drain runs after the response
 
 export async function POST(request: Request) {
   const form = signUpForm.safeParse(await request.json().catch(() => undefined));

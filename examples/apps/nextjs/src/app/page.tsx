@@ -1,8 +1,10 @@
 import { asc, eq } from "drizzle-orm";
 import { connection } from "next/server";
-import { db } from "@/lib/db";
-import { letters, users } from "@/lib/schema";
+import { db } from "@/server/db";
+import { letters, users } from "@/server/db/schema";
 import { signUpAction } from "./actions";
+
+export const maxDuration = 60; // on Vercel, the drain runs after the server action
 
 export default async function Page() {
   await connection(); // reads the rows at each request, not at build time

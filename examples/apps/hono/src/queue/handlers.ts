@@ -1,7 +1,7 @@
 import { defineHandlers } from "drizzle-queue/worker";
-import { db } from "./db.js";
-import { queue } from "./queue.js";
-import { letters } from "./schema.js";
+import { db } from "../db.js";
+import { letters } from "../schema.js";
+import { queue } from "./index.js";
 
 export const handlers = defineHandlers(queue, db, {
   welcome: async ({ payload, commit }) => {

@@ -1,9 +1,9 @@
 import { eq } from "drizzle-orm";
 import { FailJob } from "drizzle-queue";
 import { defineHandlers } from "drizzle-queue/worker";
-import { db } from "./db";
-import { queue } from "./queue";
-import { letters, users } from "./schema";
+import { db } from "@/server/db";
+import { letters, users } from "@/server/db/schema";
+import { queue } from "@/server/queue";
 
 export const handlers = defineHandlers(queue, db, {
   welcome: async ({ payload, commit }) => {
@@ -12,4 +12,5 @@ export const handlers = defineHandlers(queue, db, {
     const body = `So good to have you, ${user.name}!`; // slow work belongs here, where no transaction is open
     await commit((tx) => tx.insert(letters).values({ userId: user.id, body }));
   },
+  countUsers: async () => console.log(`${await db.$count(users)} users have signed up.`),
 });

@@ -1,9 +1,9 @@
 import { after } from "next/server";
 import { z } from "zod";
-import { db } from "./db";
-import { drain } from "./drain";
-import { queue } from "./queue";
-import { users } from "./schema";
+import { db } from "@/server/db";
+import { users } from "@/server/db/schema";
+import { queue } from "@/server/queue";
+import { drain } from "@/server/queue/drain";
 
 export const signUpForm = z.object({ name: z.string().trim().min(1).max(100) });
 
@@ -14,6 +14,6 @@ export async function signUp({ name }: z.infer<typeof signUpForm>) {
     await tx.insert(users).values({ id, name });
     await queue.enqueue(tx, "welcome", { userId: id });
   });
-  after(() => drain.now()); // the job starts as soon as the response is sent
+  if (process.env.VERCEL) after(() => drain.now()); // elsewhere, a worker picks the job up
   return { id, name };
 }

@@ -1,6 +1,6 @@
 import { createDashboard } from "drizzle-queue/dashboard";
-import { db } from "@/lib/db";
-import { queue } from "@/lib/queue";
+import { db } from "@/server/db";
+import { queue } from "@/server/queue";
 
 const dashboard = createDashboard({
   queue,

@@ -1,6 +1,0 @@
-import { createQueue, defineJob, defineJobs } from "drizzle-queue";
-import { z } from "zod";
-
-const welcome = defineJob({ payload: z.object({ userId: z.uuid() }) });
-
-export const queue = createQueue({ jobs: defineJobs({ welcome }) });
