@@ -1,6 +1,6 @@
 import { execFileSync } from "node:child_process";
 import { cpSync, mkdirSync, readFileSync } from "node:fs";
-import { basename, join } from "node:path";
+import { basename, join, relative } from "node:path";
 import process from "node:process";
 
 /** The files and command of a simulated Docker image. */
@@ -14,10 +14,11 @@ export interface Image {
  * Interprets a Dockerfile in local folders, to check without Docker that it copies every file it
  * needs.
  *
- * @param context The build context.
+ * @param context The build context. Its `.dockerignore` may list names, with a trailing `*`.
  * @param target An empty folder that receives one subfolder per build stage.
  */
 export function runDockerfile(context: string, target: string): Image {
+  const isIgnored = readDockerignore(context);
   const stages = new Map<string, string>();
   let folder = "";
   let command: readonly string[] = [];
@@ -31,11 +32,14 @@ export function runDockerfile(context: string, target: string): Image {
         stage === undefined ? join(context, path) : join(stage, path.slice("/app".length));
       cpSync(source, join(folder, to.endsWith("/") ? join(to, basename(path)) : to), {
         recursive: true,
+        verbatimSymlinks: true,
+        filter: (file) => stage !== undefined || !isIgnored(relative(context, file)),
       });
     }
   };
 
-  for (const line of readFileSync(join(context, "Dockerfile"), "utf8").split("\n")) {
+  const dockerfile = readFileSync(join(context, "Dockerfile"), "utf8");
+  for (const line of dockerfile.replaceAll("\\\n", "").split("\n")) {
     const [instruction, ...args] = line.split(" ");
     const rest = args.join(" ");
     if (instruction === "FROM") {
@@ -50,6 +54,14 @@ export function runDockerfile(context: string, target: string): Image {
       throw new Error(`Dockerfile: this is not known here: ${line}`);
   }
   return { folder, command };
+}
+
+function readDockerignore(context: string): (path: string) => boolean {
+  const patterns = readFileSync(join(context, ".dockerignore"), "utf8").match(/\S+/g) ?? [];
+  return (path) =>
+    patterns.some((pattern) =>
+      pattern.endsWith("*") ? path.startsWith(pattern.slice(0, -1)) : path === pattern,
+    );
 }
 
 /** An environment in which npm prefers its cache and runs no install scripts. */

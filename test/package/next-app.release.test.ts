@@ -5,14 +5,12 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import process from "node:process";
 import { afterAll, beforeAll, expect, test } from "vitest";
-import { parseFileName } from "../docs/compile.js";
-import { codeBlocks, readPage } from "../docs/pages.js";
 import { installOwnPackage } from "../support/app-folder.js";
 import { createDatabase, type TestDatabase } from "../support/database.js";
 import { installFixture } from "../support/matrix/install-fixture.js";
 import { waitUntil } from "../support/wait-until.js";
 
-/** Files that the documented recipe imports, and a dashboard route to request. */
+/** A drain and a dashboard. test/examples/apps.release.test.ts tests the documented deployments. */
 const FILES: Readonly<Record<string, string>> = {
   "queue.ts": `import { drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
@@ -20,6 +18,10 @@ import { z } from "zod";
 export const db = drizzle(process.env.DATABASE_URL!);
 const report = defineJob({ payload: z.object({ reportId: z.string() }) });
 export const queue = createQueue({ jobs: defineJobs({ report }) });`,
+  "app/api/drain/route.ts": `import { createDrain } from "drizzle-queue/drain";
+import { db, queue } from "../../../queue";
+const handlers = { report: async () => {} };
+export const GET = createDrain({ queue, db, handlers, maxDuration: { seconds: 50 }, authorize: () => true });`,
   "app/admin/queue/[[...page]]/route.ts": `import { createDashboard } from "drizzle-queue/dashboard";
 import { db, queue } from "../../../../queue";
 const dashboard = createDashboard({ queue, db, basePath: "/admin/queue", authorize: () => true });
@@ -28,9 +30,6 @@ export const POST = dashboard;`,
   // This test installs the package without type declarations.
   "next.config.js": `export default { basePath: "/tools", typescript: { ignoreBuildErrors: true } };`,
 };
-
-const { path, text: page } = readPage("docs/frameworks.md");
-const [, section = ""] = page.split("\n## Next.js\n");
 
 let folder: string;
 let database: TestDatabase;
@@ -41,10 +40,7 @@ beforeAll(async () => {
   folder = mkdtempSync(join(realpathSync(tmpdir()), "drizzle-queue-next-"));
   cpSync(installFixture("test/package/next"), folder, { recursive: true });
   await installOwnPackage(folder);
-  const recipe = codeBlocks({ path, text: section.split("\n## ")[0] ?? "" }).map(
-    ({ code }) => [parseFileName(code) ?? "", code] as const,
-  );
-  for (const [name, text] of [...Object.entries(FILES), ...recipe]) {
+  for (const [name, text] of Object.entries(FILES)) {
     mkdirSync(dirname(join(folder, name)), { recursive: true });
     writeFileSync(join(folder, name), text);
   }
@@ -58,7 +54,7 @@ afterAll(async () => {
 
 function spawnNext(...args: readonly string[]) {
   const program = join(folder, "node_modules/next/dist/bin/next");
-  const env = { DATABASE_URL: database.url, NEXT_MANUAL_SIG_HANDLE: "1" };
+  const env = { DATABASE_URL: database.url };
   const child = spawn(process.execPath, [program, ...args], {
     cwd: folder,
     env: { ...process.env, ...env, NODE_ENV: "production", NEXT_TELEMETRY_DISABLED: "1" },
@@ -76,7 +72,7 @@ test("a Next.js app builds with webpack, without an import error", async () => {
   expect(build.output()).not.toContain("Attempted import error");
 });
 
-test("a Next.js app without postgres.js builds, runs its worker and shuts down cleanly", async () => {
+test("a Next.js app without postgres.js builds, and serves a drain and the dashboard under its base path", async () => {
   const build = spawnNext("build");
   expect((await build.ended)[0], build.output()).toBe(0);
 
@@ -85,13 +81,15 @@ test("a Next.js app without postgres.js builds, runs its worker and shuts down c
   await database.pool.query(
     `insert into queue_jobs (queue, name, payload) values ('default', 'report', '{"reportId":"7"}')`,
   );
-  await waitUntil("the job is done", () => output().includes("report 7"), { timeoutMs: 60_000 });
-  const origin = /http:\/\/127\.0\.0\.1:\d+/.exec(output())?.[0];
+  const address = () => /http:\/\/127\.0\.0\.1:\d+/.exec(output())?.[0];
+  const origin = await waitUntil("the server is listening", address);
+  const drained = await fetch(`${origin}/tools/api/drain`);
+  expect(await drained.json()).toMatchObject({ done: 1, failed: 0 });
   const overview = await fetch(`${origin}/tools/admin/queue`);
   expect(await overview.text()).toContain('href="./queue/jobs?status=failed"');
 
   child.kill("SIGTERM");
-  expect(await ended, output()).toEqual([0, null]);
+  expect(await ended, output()).toEqual([143, null]);
   const { rows } = await database.pool.query("select status from queue_jobs");
   expect(rows).toEqual([{ status: "done" }]);
 });
