@@ -175,7 +175,7 @@ test("letDatabaseSleep sets how often the worker's scheduler polls", async () =>
   const worker = create({ letDatabaseSleep: { seconds: 1 } });
   await worker.start();
   await makeScheduleDue();
-  await fixture.spy.next("schedule.enqueued");
+  expect(await fixture.spy.next("schedule.enqueued")).toMatchObject({ schedule: "yearly" });
   await worker.stop();
 });
 

@@ -11,12 +11,16 @@ beforeAll(async () => {
 afterEach(() => fixture.clear());
 afterAll(() => fixture.close());
 
-async function expectCleanExit(child: WorkerProcess, signal: NodeJS.Signals): Promise<void> {
+const CLEAN_EXIT = { code: 0, signal: null, events: ["scheduler.stopped"] };
+
+async function exitAfter(child: WorkerProcess, signal: NodeJS.Signals): Promise<object> {
   child.kill(signal);
-  expect(await child.exit, child.stderr()).toEqual({ code: 0, signal: null });
+  const exit = await child.exit;
   const types = child.messages.map(({ type }) => type);
-  expect(types).toContain("scheduler.stopped");
-  expect(types).not.toContain("statement.errored");
+  return {
+    ...exit,
+    events: types.filter((type) => /scheduler.stopped|statement.errored/.test(type)),
+  };
 }
 
 describe.each([
@@ -36,7 +40,7 @@ describe.each([
   ] as const)("a process with schedules %s ends after %s", async (layout, signal) => {
     const child = spawn(layout);
     await child.waitFor("worker.started");
-    await expectCleanExit(child, signal);
+    expect(await exitAfter(child, signal), child.stderr()).toEqual(CLEAN_EXIT);
   });
 
   test.each(["alone", "saved end"])(
@@ -46,7 +50,7 @@ describe.each([
       await child.waitFor("scheduler.started");
       await child.waitFor("schedule.enqueued");
       await child.waitFor("schedule.enqueued");
-      await expectCleanExit(child, "SIGTERM");
+      expect(await exitAfter(child, "SIGTERM"), child.stderr()).toEqual(CLEAN_EXIT);
     },
   );
 });
