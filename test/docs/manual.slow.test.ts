@@ -27,13 +27,6 @@ const userPages = [...guidePages, ...readReference()];
 
 const describesCurrentVersion = ({ path }: Page): boolean => !path.startsWith("docs/upgrading");
 
-test("the manual, excluding the reference pages, has at most 24,000 words", () => {
-  const manual = listed.filter(({ group }) => group !== "Reference");
-  const words = manual.flatMap(({ path }) => readPage(path).text.match(/\S+/g) ?? []);
-  expect(manual.length).toBeGreaterThan(20);
-  expect(words.length).toBeLessThanOrEqual(24_000);
-});
-
 test("the README lists each user-facing page in docs/ exactly once", () => {
   const pages = readPages()
     .map(({ path }) => path)

@@ -14,7 +14,7 @@ const page = readPage("docs/getting-started.md");
 const [, firstJob = ""] = page.text.split("\n## A first job\n");
 const blocks = codeBlocks({
   path: page.path,
-  text: firstJob.split("\n## In an existing app")[0] ?? "",
+  text: firstJob.split("\n## Common mistakes")[0] ?? "",
 });
 
 let folder: string;
@@ -41,28 +41,26 @@ test("the tutorial in docs/getting-started.md works exactly as written", async (
     .flatMap(({ code }) => code.split("\n"))
     .flatMap((line) => line.replace(/\s+#.*/, "").split(" && "))
     .filter((command) => /^(npx|node) /.test(command));
-  expect(commands).toHaveLength(6);
-  const [workerCommand = "", studioCommand = ""] = commands.splice(4);
+  expect(commands).toHaveLength(5);
+  const [devCommand = ""] = commands.splice(4);
   writeFileSync(join(folder, ".env"), `DATABASE_URL=${database.url}\n`);
   const outputs = [];
   for (const command of commands) outputs.push(await waitForSuccess(start(command)));
   expect(outputs.slice(2)).toEqual(["Enqueued job 1\n", "Duplicate of job 1\n"]);
 
-  const worker = start(workerCommand);
+  const worker = start(`${devCommand} --port 0`);
   await waitForOutput(worker, /job\.done.*\n/);
   expect(worker.output).toContain("Rendering 2026-11");
-  expect(worker.output.trimEnd().split("\n").length).toBeLessThanOrEqual(5);
+  expect(worker.output.trimEnd().split("\n").length).toBeLessThanOrEqual(8);
   const { rows } = await database.pool.query("select body from reports");
   expect(rows).toEqual([{ body: "Sales in 2026-11" }]);
 
-  const studio = start(`${studioCommand} --port 0`);
-  const url = await waitForOutput(studio, /http:\S+(?=\s)/);
+  const url = await waitForOutput(worker, /http:\S+(?=\s)/);
   const jobPage = await fetch(`${url.replace(/\/$/, "")}/jobs/1`);
   expect(await jobPage.text()).toContain("Rendering 2026-11");
 
-  for (const { child } of [worker, studio]) child.kill("SIGINT");
+  worker.child.kill("SIGINT");
   expect(await waitForSuccess(worker)).toContain("worker.stopped");
-  await studio.closed;
 });
 
 interface Program {
