@@ -25,7 +25,10 @@ const invalidOptionError = (message: string) =>
 function temporalStandIn(fields: Readonly<Record<string, number>>): Duration {
   const { days = 0, hours = 0, seconds = 0, microseconds = 0 } = fields;
   return Object.create({
-    ...{ years: 0, months: 0, weeks: 0, days, hours, seconds, ...fields },
+    days,
+    hours,
+    seconds,
+    ...fields,
     [Symbol.toStringTag]: "Temporal.Duration",
     total: () => ((days * 24 + hours) * 3_600 + seconds) * 1_000 + microseconds / 1_000,
     valueOf() {
@@ -34,7 +37,7 @@ function temporalStandIn(fields: Readonly<Record<string, number>>): Duration {
   });
 }
 
-/** Uses the runtime's `Temporal` if it has one, as Node 26 does. */
+/** Uses the runtime's `Temporal` if it has one. */
 const temporal: typeof temporalStandIn =
   Reflect.get(globalThis, "Temporal")?.Duration.from ?? temporalStandIn;
 
