@@ -30,27 +30,35 @@ export function readAppPackage(): AppPackage {
   if (!existsSync("package.json"))
     throw new UsageError("There is no package.json here. Run init in your app's folder.");
   const { packageManager, scripts = {} } = readJson<Manifest>("package.json");
-  const hint =
-    packageManager ??
-    basename(findUpwards(LOCK_FILES) ?? "").concat(process.env["npm_config_user_agent"] ?? "");
-  const manager = /^(pnpm|yarn|bun)/.exec(hint)?.[0] ?? "npm";
-  const installed = (name: string, oldest: string): Manifest & { readonly folder: string } => {
-    const path = findUpwards([`node_modules/${name}/package.json`]);
-    const found = path && { ...readJson<Manifest>(path), folder: dirname(path) };
-    if (found && found.version.localeCompare(oldest, "en", { numeric: true }) >= 0) return found;
-    const problem = found ? `${found.version} is older than ${oldest}` : "is not installed";
-    const install = `${manager} ${manager === "npm" ? "install" : "add"}`;
-    const flag = name === "drizzle-kit" ? " -D" : "";
-    const range = found ? `@${oldest.split(".", 2).join(".")}` : "";
-    throw new UsageError(`${name} ${problem}. Run: ${install}${flag} ${name}${range}`);
-  };
-  const { peerDependencies: peers = {} } = installed("drizzle-queue", "0");
+  const manager = detectManager(packageManager);
+  const { peerDependencies: peers = {} } = findInstalled("drizzle-queue", "0", manager);
   for (const name of ["drizzle-orm", "zod"])
-    installed(name, /[\d.]+/.exec(peers[name] ?? "")?.[0] ?? "0");
+    findInstalled(name, String(peers[name]).replace(/^\D*([\d.]+).*/, "$1"), manager);
   // With 0.30, every push after the first fails, because it cannot read our expression indexes.
-  const { folder, bin, version } = installed("drizzle-kit", "0.31.0");
+  const { folder, bin, version } = findInstalled("drizzle-kit", "0.31.0", manager);
   const kit = { bin: join(folder, bin?.["drizzle-kit"] ?? ""), isV1: !version.startsWith("0.") };
   return { manager, exec: EXEC[manager] ?? "npx", scripts, kit };
+}
+
+function detectManager(declared: string | undefined): string {
+  const lockFile = basename(findUpwards(LOCK_FILES) ?? "");
+  const hint = declared || lockFile || process.env["npm_config_user_agent"] || "";
+  return /^(pnpm|yarn|bun)/.exec(hint)?.[0] ?? "npm";
+}
+
+function findInstalled(
+  name: string,
+  oldest: string,
+  manager: string,
+): Manifest & { readonly folder: string } {
+  const install = `${manager} ${manager === "npm" ? "install" : "add"}${name === "drizzle-kit" ? " -D" : ""} ${name}`;
+  const path = findUpwards([`node_modules/${name}/package.json`]);
+  if (path === undefined) throw new UsageError(`${name} is not installed. Run: ${install}`);
+  const found = { ...readJson<Manifest>(path), folder: dirname(path) };
+  if (found.version.localeCompare(oldest, "en", { numeric: true }) >= 0) return found;
+  throw new UsageError(
+    `${name} ${found.version} is too old. Run: ${install}@${oldest.split(".", 2).join(".")}`,
+  );
 }
 
 /** Prefers the app's own script, which may load its environment. */

@@ -2,14 +2,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import { UsageError } from "../command.js";
 import { importModule } from "../loader.js";
-import {
-  blankComments,
-  type FileChange,
-  lineEndingOf,
-  matchesGlob,
-  readJson,
-  toAppPath,
-} from "./app-files.js";
+import { blankComments, type FileChange, matchesGlob, readJson, toAppPath } from "./app-files.js";
 
 type Patterns = string | readonly string[] | undefined;
 
@@ -74,21 +67,41 @@ export function planFilters(file: string, config: KitConfig, filters: Filters): 
   const before = readFileSync(file, "utf8");
   let text = before;
   for (const [key, patterns] of Object.entries(filters)) {
-    const isSet = config[key as keyof Filters] !== undefined;
-    const property = isSet
-      ? new RegExp(String.raw`(["']?)\b${key}\1\s*:\s*(\[[^\]]*\]|"[^"]*"|'[^']*')(?=\s*[,}])`, "g")
-      : /(["']?)\bdialect\1\s*:\s*("\w+"|'\w+')/g;
-    const [match, another] = blankComments(text).matchAll(property);
-    const [whole = "", keyQuote = "", value = ""] = match ?? [];
     const list = `[${patterns.map((glob) => JSON.stringify(glob)).join(", ")}]`;
-    if (!match || another || /[^\s[\],]/.test(value.replaceAll(/"[^"]*"|'[^']*'/g, "")))
+    const edit = config[key as keyof Filters] === undefined ? addProperty : replaceProperty;
+    const edited = edit(text, key, list);
+    if (edited === undefined)
       throw new UsageError(`Set ${key}: ${list} in ${file}, and run init again.`);
-    const entry = `${keyQuote}${key}${keyQuote}: ${value.includes("'") ? list.replaceAll('"', "'") : list}`;
-    const start = text.slice(0, match.index);
-    const indent = /\n([ \t]*)$/.exec(start)?.[1];
-    const gap = indent === undefined ? " " : lineEndingOf(text) + indent;
-    const kept = isSet ? "" : `${whole},${gap}`;
-    text = start + kept + entry + text.slice(match.index + whole.length);
+    text = edited;
   }
   return text === before ? [] : [{ path: file, text, action: "update" }];
+}
+
+const STRING_PATTERN = `(?:"[^"]*"|'[^']*')`;
+const LITERAL_PATTERN = String.raw`${STRING_PATTERN}|\[(?:${STRING_PATTERN}|[\s,])*\]`;
+
+/** Finds a property that occurs once, and whose value is a string or a list of strings. */
+function findProperty(text: string, key: string): RegExpExecArray | undefined {
+  const pattern = String.raw`(["']?)\b${key}\1\s*:\s*(${LITERAL_PATTERN})(?=\s*[,}])`;
+  const matches = [...blankComments(text).matchAll(new RegExp(pattern, "g"))];
+  return matches.length === 1 ? matches[0] : undefined;
+}
+
+const formatProperty = ([model, quote]: RegExpExecArray, key: string, list: string): string =>
+  `${quote}${key}${quote}: ${model.includes("'") ? list.replaceAll('"', "'") : list}`;
+
+function replaceProperty(text: string, key: string, list: string): string | undefined {
+  const old = findProperty(text, key);
+  if (old === undefined) return undefined;
+  const end = old.index + old[0].length;
+  return text.slice(0, old.index) + formatProperty(old, key, list) + text.slice(end);
+}
+
+/** Adds the property after `dialect`, which every config has. */
+function addProperty(text: string, key: string, list: string): string | undefined {
+  const dialect = findProperty(text, "dialect");
+  if (dialect === undefined) return undefined;
+  const gap = /\r?\n[ \t]*$/.exec(text.slice(0, dialect.index))?.[0] ?? " ";
+  const end = dialect.index + dialect[0].length;
+  return `${text.slice(0, end)},${gap}${formatProperty(dialect, key, list)}${text.slice(end)}`;
 }

@@ -47,11 +47,7 @@ export function planSchemaFile(
   option: string | undefined,
 ): FileChange {
   const files = [...sources.keys()].filter((path) => isSchemaFile(config, path));
-  const added = files
-    .map((path) => posix.join(path, "..", posix.basename(path).replace(/^[^.]*/, "queue")))
-    .find((path) => isSchemaFile(config, path) && !existsSync(path));
-  const main = files.filter((path) => files.length === 1 || /(^|\/)schema\.\w+$/.test(path));
-  const path = option ? toAppPath(option) : (added ?? (main.length === 1 ? main[0] : undefined));
+  const path = option ? toAppPath(option) : chooseFile(config, files);
   if (path === undefined || files[0] === undefined || !isSchemaFile(config, path))
     throw new UsageError(
       `Pass --schema-file <file> to choose the file for the queue's tables. It must match the schema of your drizzle-kit config: ${toList(config.schema).join(", ")}`,
@@ -65,4 +61,12 @@ export function planSchemaFile(
   const end = restyleLike(path, `${before.endsWith("\n") ? "" : "\n"}\n${exports}`);
   const text = before.slice(0, at) + restyleLike(path, imports) + before.slice(at) + end;
   return { path, text, action: "update" };
+}
+
+function chooseFile(config: KitConfig, files: readonly string[]): string | undefined {
+  const added = files
+    .map((path) => posix.join(path, "..", posix.basename(path).replace(/^[^.]*/, "queue")))
+    .find((path) => isSchemaFile(config, path) && !existsSync(path));
+  const main = files.filter((path) => files.length === 1 || /(^|\/)schema\.\w+$/.test(path));
+  return added ?? (main.length === 1 ? main[0] : undefined);
 }

@@ -41,20 +41,24 @@ export function findExistingTables(
     /export\s*(\*|\{[^}]*\bqueueJobs\b[^}]*\})\s*from\s*["']drizzle-queue\/schema/.test(code) ||
     toList(config.schema).some((path) => path.includes("drizzle-queue/dist/"));
   if (call === undefined && !hasDefaults) return undefined;
-  const literal = /(schema|prefix)\s*:\s*["']([^"']*)["']/g;
-  const isComputed = /\w/.test(call?.replaceAll(literal, "") ?? "");
-  if (isComputed && (flags.schema === undefined || flags.prefix === undefined))
-    throw new UsageError(
-      `Cannot read the options of createQueueTables(${call}). Pass them as --schema and --prefix.`,
-    );
-  const written = [...(call ?? "").matchAll(literal)].map(([, key, value]) => [key, value]);
-  const place: Place = { ...DEFAULT_PLACE, ...(isComputed ? flags : Object.fromEntries(written)) };
+  const place = readPlace(call ?? "", flags);
   for (const key of ["schema", "prefix"] as const)
     if ((flags[key] ?? place[key]) !== place[key])
       throw new UsageError(
         `Your schema already has the queue's tables with the ${key} "${place[key]}". Omit --${key}.`,
       );
   return place;
+}
+
+function readPlace(options: string, { schema, prefix }: TablePlace): Place {
+  const literal = /(schema|prefix)\s*:\s*["']([^"']*)["']/g;
+  const written = [...options.matchAll(literal)].map(([, key, value]) => [key, value]);
+  const isComputed = /\w/.test(options.replaceAll(literal, ""));
+  if (!isComputed) return { ...DEFAULT_PLACE, ...Object.fromEntries(written) };
+  if (schema !== undefined && prefix !== undefined) return { schema, prefix };
+  throw new UsageError(
+    `Cannot read the options of createQueueTables(${options}). Pass them as --schema and --prefix.`,
+  );
 }
 
 /** Prefers a prefix that `tablesFilter` already matches: such apps may share their database. */
