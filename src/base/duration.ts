@@ -55,7 +55,7 @@ export const isTemporalDuration = (value: unknown): value is TemporalDuration =>
 
 function fromTemporal(option: string, duration: TemporalDuration): Duration {
   if (duration.years || duration.months || duration.weeks)
-    throw optionError(option, "a duration without years, months or weeks. Use days");
+    throw optionError(option, "a duration without years, months or weeks");
   return { milliseconds: duration.total("milliseconds") };
 }
 

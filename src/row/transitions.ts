@@ -79,7 +79,7 @@ export const setAttemptEnded = (status: string, keepsWorker = false): string => 
   locked_by = ${keepsWorker ? `case when ${statusOrCancelled(status)} <> 'queued' then locked_by end` : "null"}`;
 
 /** Returns a running job to the queue, or cancels it if cancellation was requested. */
-export const SET_QUEUED = setAttemptEnded("'queued'");
+export const SET_QUEUED = /* @__PURE__ */ setAttemptEnded("'queued'");
 
 // Changes by an operator
 
@@ -164,7 +164,7 @@ export function setRescheduled(at: string): string {
  * Makes a job due because an event that it waits for has occurred. If the job is still running, its
  * due time is now after `started_at`, which {@link setWaiting} detects to avoid a lost wake-up.
  */
-export const SET_WOKEN = setDueAt(
+export const SET_WOKEN = /* @__PURE__ */ setDueAt(
   "greatest(clock_timestamp(), started_at + interval '1 microsecond')",
 );
 
