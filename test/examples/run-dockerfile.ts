@@ -24,7 +24,7 @@ export function runDockerfile(context: string, target: string): Image {
   let command: readonly string[] = [];
   const copy = (args: readonly string[]): void => {
     const [from] = args[0]?.startsWith("--from=") ? args : [];
-    const stage = stages.get(from?.slice("--from=".length) ?? "");
+    const stage = from === undefined ? undefined : stages.get(from.slice("--from=".length));
     const paths = args.slice(from === undefined ? 0 : 1);
     const to = paths.at(-1) ?? "";
     for (const path of paths.slice(0, -1)) {
