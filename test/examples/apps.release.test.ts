@@ -55,7 +55,7 @@ afterAll(async () => {
   rmSync(folder, { recursive: true, force: true });
   rmSync(dirname(tarball), { recursive: true, force: true });
   await database.drop();
-});
+}, 300_000);
 
 /** Copies and installs an example app, following its README. */
 function install(name: string): string {
