@@ -2,7 +2,6 @@ import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import {
   cpSync,
-  mkdirSync,
   mkdtempSync,
   readdirSync,
   readFileSync,
@@ -45,7 +44,7 @@ beforeAll(async () => {
 }, 300_000);
 
 afterEach(async () => {
-  await Promise.all([...running].map((child) => child.kill("SIGKILL") && once(child, "close")));
+  for (const child of running) child.kill("SIGKILL");
   await database.pool.query(
     "drop schema public cascade; create schema public; drop schema if exists drizzle cascade",
   );
