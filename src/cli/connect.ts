@@ -14,6 +14,7 @@ import {
   type TransactionRunner,
   UsageError,
 } from "./command.js";
+import { toPrintable } from "./output.js";
 import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } from "./tls-mode.js";
 
 /** A scheduler may keep a row locked for ten seconds, so the CLI must be able to wait longer. */
@@ -42,7 +43,22 @@ export async function connectToQueue(url: string, tables: TableNames): Promise<Q
   };
 }
 
-export async function readSession(db: PgExecutor, tables: TableNames): Promise<SessionInfo> {
+/** Returns undefined if the database is down, which the app's worker reports. */
+export const readDatabaseName = (app: {
+  readonly db: PgExecutor;
+  readonly queue: { readonly tables: TableNames };
+}): Promise<string | undefined> =>
+  readSession(app.db, app.queue.tables).then(
+    ({ database }) => database,
+    () => undefined,
+  );
+
+export const announceStart = (database: string | undefined): boolean =>
+  process.stderr.write(
+    `Worker started${database === undefined ? "" : ` on the database ${toPrintable(database)}`}.\n`,
+  );
+
+async function readSession(db: PgExecutor, tables: TableNames): Promise<SessionInfo> {
   const [row] = await drizzleExecutor(db).run(READ_SESSION(tables));
   return { database: String(row?.["database"]), now: epochMsToDate(Number(row?.["now"])) };
 }

@@ -45,15 +45,20 @@ export function resolveDatabaseUrl(options: EnvironmentOptions): string {
   applyTlsVariables(variables);
   const rawUrl = variables["DATABASE_URL"] ?? "";
   const reference = /\$\{(\w+)[^}]*\}|^\$(\w+)$/.exec(rawUrl);
-  if (reference === null) return normalizeUrl(rawUrl, `DATABASE_URL in ${file}`);
-  throw new UsageError(
-    `DATABASE_URL in ${file} refers to the variable ${reference[1] ?? reference[2]}, which is not set. Set it, or write out the full URL.`,
-  );
+  if (reference !== null)
+    throw new UsageError(
+      `DATABASE_URL in ${file} refers to the variable ${reference[1] ?? reference[2]}, which is not set. Set it, or write out the full URL.`,
+    );
+  const address = normalizeUrl(rawUrl, `DATABASE_URL in ${file}`);
+  if (env === undefined && options.isReadOnly !== true)
+    process.stderr.write(`Using ${describeDatabase(address)}, from ${file}.\n`);
+  return address;
 }
 
 /**
  * Sets the variables that the app's modules expect. Those of the shell take precedence over the
- * files, except that flags choose DATABASE_URL. The app may name its database in another variable.
+ * files, except that flags choose the database. The app may name it in another variable than
+ * DATABASE_URL.
  *
  * @throws {UsageError} If a file cannot be read, or the files disagree about the database.
  */
@@ -61,10 +66,12 @@ export function loadAppEnvironment(options: EnvironmentOptions): void {
   const files = selectEnvFiles(options.env);
   const layers = files.map(readEnvFile);
   const variables = layerVariables(layers);
-  if (options.url !== undefined || (options.env !== undefined && "DATABASE_URL" in variables))
-    process.env["DATABASE_URL"] = resolveDatabaseUrl(options);
-  else checkFilesAgree(options, files, layers);
-  for (const [name, value] of Object.entries(variables)) process.env[name] ??= value;
+  checkFilesAgree(options, files, layers);
+  for (const [name, value] of Object.entries(variables)) {
+    const namesDatabase = name === "DATABASE_URL" || POSTGRES_URL_PATTERN.test(value);
+    if (namesDatabase && options.env !== undefined) process.env[name] = value;
+    else process.env[name] ??= value;
+  }
 }
 
 /** Runs `load` with the app's variables, and DATABASE_URL set to the CLI's own database. */
@@ -74,7 +81,10 @@ export async function withAppEnvironment<T>(
   load: () => Promise<T>,
 ): Promise<T> {
   const original = getDriverVariables();
-  loadAppEnvironment({ url, env });
+  process.env["DATABASE_URL"] = url;
+  loadAppEnvironment({ env });
+  // `--url` overrides the `--env` files.
+  process.env["DATABASE_URL"] = url;
   const loaded = await load();
   // node-postgres rereads these for each connection, so a PGPORT from a file or from the app's
   // own dotenv call could redirect the CLI to another server when it reconnects.
@@ -95,11 +105,9 @@ function checkFilesAgree(
   files: readonly string[],
   layers: readonly EnvVariables[],
 ): void {
-  if (env !== undefined) return;
+  if (env !== undefined || "DATABASE_URL" in process.env) return;
   const steps = layers.map((_, index) => layerVariables(layers.slice(0, index + 1)));
-  const names = Object.keys(steps.at(-1) ?? {});
-  const usesDefaultName = names.includes("DATABASE_URL") || "DATABASE_URL" in process.env;
-  for (const name of usesDefaultName ? ["DATABASE_URL"] : names) {
+  for (const name of Object.keys(steps.at(-1) ?? {})) {
     if (name in process.env) continue;
     const databases = steps.map((variables) => describeDatabase(variables[name]));
     const chosen = databases.at(-1);
@@ -117,10 +125,11 @@ function checkFilesAgree(
 
 /** Returns a URL's user, host, port and database. Some poolers route by the user's name. */
 function describeDatabase(url = ""): string | undefined {
-  const address = /^postgres(?:ql)?:\/\/(?:([^:@]*)(?::.*)?@)?([^/?]*)([^?]*)/.exec(url.trim());
-  if (address === null) return undefined;
-  const [, user, host = "", path] = address;
-  return `${user ? `${user}@` : ""}${host.replace(/:5432$/, "")}${path}`;
+  if (!POSTGRES_URL_PATTERN.test(url)) return undefined;
+  // `URL` rejects a list of hosts.
+  if (!URL.canParse(url)) return /(?:.*@|\/\/)([^?]*)/.exec(url)?.[1];
+  const { username, host, pathname } = new URL(url);
+  return `${username && `${username}@`}${host.replace(/:5432$/, "")}${pathname}`;
 }
 
 /**

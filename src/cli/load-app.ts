@@ -63,12 +63,29 @@ export interface AppWorker {
   readonly options: AppWorkerOptions;
   /** The app's own copy of "drizzle-queue/worker". In a monorepo, the CLI may belong to another. */
   readonly api: typeof WorkerApi;
+  /**
+   * The app's signal listeners, which have been detached. They typically close the pool or exit,
+   * which must wait until the worker has stopped.
+   */
+  readonly signalListeners: readonly {
+    readonly signal: NodeJS.Signals;
+    readonly listener: (signal: NodeJS.Signals) => unknown;
+  }[];
 }
+
+const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
 /** @throws {UsageError} Unless the file exports one worker that is not started, or one drain. */
 export async function loadWorker(file: string, context: CommandContext): Promise<AppWorker> {
   context.loadAppEnvironment();
+  const own = new Set(SIGNALS.flatMap((signal) => process.listeners(signal)));
   const [exports = {}] = await importExports([file]);
+  const signalListeners = SIGNALS.flatMap((signal) =>
+    process
+      .listeners(signal)
+      .flatMap((listener) => (own.has(listener) ? [] : { signal, listener })),
+  );
+  for (const { signal, listener } of signalListeners) process.off(signal, listener);
   const all = findWorkers(exports);
   const workers = all.filter((each): each is WorkerApi.Worker => typeof each !== "function");
   const [found, ...others] = workers.length > 0 ? workers : all;
@@ -79,11 +96,21 @@ export async function loadWorker(file: string, context: CommandContext): Promise
   const [worker] = workers;
   if (worker !== undefined && worker.health().status !== "new")
     throw new UsageError(`${file} starts its worker. ${DO_NOT_START}`);
-  return { worker, options: getWorkerOptions(found), api: await importWorkerApi(file) };
+  const api = await importWorkerApi(file);
+  return { worker, options: getWorkerOptions(found), api, signalListeners };
+}
+
+/** @throws {UsageError} If a flag names a database or tables, which the app's module decides. */
+export function assertNoDatabaseFlags(command: string, context: CommandContext): void {
+  assertNoTableFlags(command, context);
+  if (context.options["url"] !== undefined)
+    throw new UsageError(
+      `Omit --url: ${command} uses your app's db. Set the variable that it reads, or pass --env.`,
+    );
 }
 
 /** @throws {UsageError} If `--schema` or `--prefix` is given. */
-export function assertNoTableFlags(command: string, { options }: CommandContext): void {
+function assertNoTableFlags(command: string, { options }: CommandContext): void {
   if ((options["schema"] ?? options["prefix"]) !== undefined)
     throw new UsageError(
       `Omit --schema and --prefix: ${command} reads them from your queue definition.`,

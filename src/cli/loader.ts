@@ -2,7 +2,7 @@
  * Imports the app's modules (ADR 0066). esbuild bundles the app's own files, each with its own
  * tsconfig.json. Installed packages stay outside the bundle, and the runtime loads them.
  */
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createRequire, isBuiltin } from "node:module";
 import { tmpdir } from "node:os";
 import { dirname, extname, join, resolve } from "node:path";
@@ -27,23 +27,54 @@ export const importModule = async (file: string): Promise<ModuleExports> =>
  */
 export async function importModules(files: readonly string[]): Promise<readonly ModuleExports[]> {
   for (const file of files) assertExists(file);
-  let folder: string | undefined;
   try {
-    folder = mkdtempSync(join(tmpdir(), "drizzle-queue-"));
-    const outfile = join(folder, "app.mjs");
-    const { outputFiles = [] } = await esbuild.build({ ...buildOptions(files), outfile });
-    await esbuild.stop();
-    const code = outputFiles[0]?.text ?? "";
-    writeFileSync(outfile, code);
-    if (/\bimport\((?!")/.test(code)) await registerTsx(resolve(files[0] ?? ""));
-    process.setSourceMapsEnabled?.(true);
-    const bundle = (await import(pathToFileURL(outfile).href)) as { default: ModuleExports[] };
-    return bundle.default;
+    return await importBundle(files).catch((error: unknown) => {
+      if (!isBeyondEsbuild(error)) throw error;
+      return importUnbundled(files).catch(() => Promise.reject(error));
+    });
   } catch (error) {
     throw new UsageError(`${files.join(", ")} could not be imported:\n${await describe(error)}`);
-  } finally {
-    if (folder !== undefined) rmSync(folder, { recursive: true, force: true });
   }
+}
+
+async function importBundle(files: readonly string[]): Promise<readonly ModuleExports[]> {
+  const folder = createBundleFolder(resolve(files[0] ?? ""));
+  try {
+    const outfile = join(folder, "app.mjs");
+    await esbuild.build({ ...buildOptions(files), outfile, write: true }).finally(esbuild.stop);
+    process.setSourceMapsEnabled?.(true);
+    return ((await import(pathToFileURL(outfile).href)) as { default: ModuleExports[] }).default;
+  } finally {
+    rmSync(folder, { recursive: true, force: true });
+  }
+}
+
+/**
+ * Prefers the app's node_modules, because some libraries, such as pino, resolve package names from
+ * the file that calls them.
+ */
+function createBundleFolder(file: string): string {
+  const packages = createRequire(file).resolve.paths("drizzle-queue")?.find(existsSync);
+  try {
+    if (packages !== undefined) return mkdtempSync(join(packages, ".drizzle-queue-"));
+  } catch {
+    // A container's files may be read-only.
+  }
+  return mkdtempSync(join(tmpdir(), "drizzle-queue-"));
+}
+
+/** esbuild cannot follow every computed import, such as of each file in a folder. */
+const isBeyondEsbuild = (error: unknown): boolean =>
+  /MODULE_NOT_FOUND|ERR_UNKNOWN_FILE_EXTENSION|not found in bundle|No loader is configured/.test(
+    inspect(error),
+  );
+
+/** Lets the runtime load the files, with the app's tsx if it has that. */
+async function importUnbundled(files: readonly string[]): Promise<readonly ModuleExports[]> {
+  await registerTsx(resolve(files[0] ?? ""));
+  const modules: ModuleExports[] = [];
+  for (const file of files) modules.push(await import(pathToFileURL(file).href));
+  return modules;
 }
 
 /**
@@ -185,7 +216,6 @@ const isEsModule = (path: string, { type }: Manifest): boolean =>
     ? type === "module" || /^(import|export)\s*[\s{*]/m.test(readFileSync(path, "utf8"))
     : extname(path) === ".mjs";
 
-/** esbuild cannot follow an import of a computed path. The app's tsx, if any, can compile it. */
 async function registerTsx(resolveFrom: string): Promise<void> {
   if (IS_BUN || "deno" in process.versions) return;
   let loader: string;

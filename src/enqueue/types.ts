@@ -77,16 +77,6 @@ type GenericItem<M extends JobMap, Name extends keyof M, C> = {
   >;
 }[Name];
 
-/**
- * An item whose name is a union. The compiler matches such an item to {@link EnqueueItem} only for
- * up to 25 names.
- */
-type UnionItem<M extends JobMap, N extends keyof M, C> = NamedPayload<
-  N,
-  NoInfer<PayloadOf<M, N>>,
-  EnqueueOptions<C, KeyInput>
->;
-
 /** A Drizzle database that sends several queries as one transaction. */
 export interface BatchDatabase extends PgExecutor {
   batch(queries: never): unknown;
@@ -138,9 +128,7 @@ export interface Enqueue<M extends JobMap, C = never> {
   enqueueMany<T extends PgExecutor, N extends keyof M & string = never>(
     this: void,
     tx: T & RequireTx<T>,
-    items:
-      | readonly (EnqueueItem<M, C, KeyInput> | GenericItem<M, N, C>)[]
-      | readonly UnionItem<M, N, C>[],
+    items: readonly (EnqueueItem<M, C, KeyInput> | GenericItem<M, N, C>)[],
   ): Promise<readonly Enqueued<keyof M & string>[]>;
 
   /**

@@ -28,7 +28,8 @@ const workerFile = (call: string): string => `import { createDrain } from "drizz
   export const worker = ${call};`;
 const dbFile = (driver: string): string => `import { drizzle } from "drizzle-orm/${driver}";
   export const db = drizzle(process.env.APP_URL!);
-  setInterval(() => {}, 1000);`;
+  setInterval(() => {}, 1000);
+  process.on("SIGTERM", () => { console.log("cleaning up"); process.exit(0); });`;
 const HANGS = `console.log("hanging"); await new Promise(() => {});`;
 
 beforeEach(async () => {
@@ -95,6 +96,19 @@ describe("dev", () => {
     await sees(cli, "welcome development");
   });
 
+  test("waits for the migration, and releases running jobs after an uncaught exception", async () => {
+    const crash = `setTimeout(() => { throw new Error("oops"); }); ${HANGS}`;
+    writeAppFiles(folder, { "handlers.ts": handlersFile(crash) });
+    await insertJob();
+    await fixture.rows("alter table queue_steps rename to absent");
+    const cli = await startCli(folder, ["dev", "--port", "0"]);
+    await sees(cli, "Waiting for you to run drizzle-kit migrate");
+    await fixture.rows("alter table absent rename to queue_steps");
+    await sees(cli, "Save a file to try again.");
+    expect(cli.output()).toMatch(/oops\n.*handlers\.ts:1/);
+    expect(await jobs()).toEqual([{ status: "queued", attempts: 0 }]);
+  });
+
   test.each(["SIGINT", "SIGKILL"] as const)("releases running jobs after %s", async (signal) => {
     writeAppFiles(folder, { "handlers.ts": handlersFile(HANGS) });
     await insertJob();
@@ -119,7 +133,7 @@ test.each([
 
 describe("worker", () => {
   test.each(["node-postgres", "postgres-js"])(
-    "on %s, finishes a running job after SIGTERM, and exits with 0 despite the app's timer",
+    "on %s, finishes a running job after SIGTERM, and exits with 0 and only then calls the app's listener",
     async (driver) => {
       const body = `console.log("running in", process.env.NODE_ENV);
         await new Promise((resolve) => process.once("SIGTERM", () => setTimeout(resolve, 300)));`;
@@ -129,8 +143,18 @@ describe("worker", () => {
       await sees(cli, "running in production");
       expect(await cli.stop("SIGTERM")).toBe(0);
       expect(await jobs()).toEqual([{ status: "done", attempts: 1 }]);
+      expect(cli.output()).toContain("cleaning up");
     },
   );
+
+  test("--env overrides the shell's database under any name, and --url is rejected", async () => {
+    const shell = { APP_URL: `${fixture.url}_gone` };
+    const cli = await startCli(folder, ["worker", "--env", ".env"], shell);
+    expect(cli.output()).toContain(`Worker started on the database ${fixture.name}.`);
+    expect(await cli.stop()).toBe(0);
+    const rejected = await startCli(folder, ["worker", "--url", fixture.url]);
+    expect(rejected.output()).toContain("Omit --url");
+  });
 
   test("exits with 1 if a handler outlasts the grace period and ignores its signal", async () => {
     writeAppFiles(folder, { "handlers.ts": handlersFile(HANGS) });
@@ -138,7 +162,7 @@ describe("worker", () => {
     const cli = await startCli(folder, ["worker", "--grace-period", "10ms"]);
     await sees(cli, "hanging");
     expect(await cli.stop("SIGTERM")).toBe(1);
-    expect(cli.output()).toContain("Some jobs were abandoned.");
+    expect(cli.output()).toContain("Abandoned until their leases expire");
   });
 
   test("exits with 1 once the worker is no longer alive", async () => {
@@ -149,7 +173,7 @@ describe("worker", () => {
     writeAppFiles(folder, { "worker.ts": real + workerFile(call) });
     const cli = await startCli(folder, ["worker"]);
     expect(await cli.exited).toBe(1);
-    expect(cli.output()).toContain("Worker stopped. Wedged.");
+    expect(cli.output()).toContain("Wedged.");
   });
 
   test.each([

@@ -97,6 +97,21 @@ test("files disagree if one overrides a part of the URL, or a variable with anot
   expect((await run(["dev", "queue.ts"])).output).toContain(".env and .env.development set PG");
 });
 
+test("a change names the database and the file that it found", async () => {
+  writeAppFiles(folder, { ".env": `DATABASE_URL=${local.url}` });
+  expect((await run(CANCEL)).output).toContain(`/${local.name}, from .env.`);
+});
+
+test.each(["postgres://h/a?password=sec@ret", "postgres://u:sec@ret@h1:1,h2:2/a"])(
+  "the message about %s omits the password",
+  async (url) => {
+    writeAppFiles(folder, { ...DISAGREEING, ".env": `DATABASE_URL=${url}` });
+    const { output } = await run(CANCEL);
+    expect(output).toContain("different databases");
+    expect(output).not.toMatch(/sec\b|ret\b/);
+  },
+);
+
 test("files that differ only in the URL's options agree", async () => {
   writeAppFiles(folder, { ...DISAGREEING, ".env": `DATABASE_URL=${local.url}?application_name=a` });
   expect(await run(CANCEL)).toMatchObject({ code: 0 });

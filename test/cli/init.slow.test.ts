@@ -308,3 +308,16 @@ export const orm = drizzle('', { schema })`,
     .map(({ messageText }) => ts.flattenDiagnosticMessageText(messageText, "\n"));
   expect(errors).toEqual([]);
 });
+
+it("finds the schema and the db in a .server folder", async () => {
+  const app = createApp({
+    "drizzle.config.ts": config("", '"./app/.server/db/schema.ts"'),
+    "src/db/schema.ts": "",
+    "src/db/index.ts": "",
+    "app/.server/db/schema.ts": table("shop_posts"),
+    "app/.server/db/index.ts": DB,
+  });
+  await app.init("--push");
+  expect(app.read("app/.server/db/schema.ts")).toContain('export * from "drizzle-queue/schema"');
+  expect(app.read("app/.server/queue/worker.ts")).toContain("createWorker");
+});

@@ -22,6 +22,7 @@ writeAppFiles(folder, {
     export const queue = createQueue({ jobs: { mail: defineJob({ payload: z.object({}) }) } });`,
   "apps/web/tsconfig.json": tsconfig({ jsx: "preserve", paths: { "~/*": ["./src/*"] } }),
   "apps/web/src/name.ts": `export const name: string = "web";`,
+  "apps/web/src/jobs/mail.ts": `export const name: string = "mail";`,
   "apps/web/src/email.tsx": `import "./email.css"; export const Email = () => <p>Hello</p>;`,
   "apps/web/src/email.css": `@import "tailwindcss";`,
   "apps/web/src/where.ts": "export const where = [import.meta.url, __dirname];",
@@ -93,10 +94,14 @@ test.each([
     "optional",
   ],
   [
+    "a package that is resolved from the calling file, as pino does",
+    `const name = "zod"; console.log(typeof (await import(name)).z, import.meta.resolve(name).includes(name));`,
+    "object true",
+  ],
+  [
     "a computed import of TypeScript, through the app's tsx",
-    `const url = new URL("name.ts", import.meta.url).href; const loaded = await import(url);
-     console.log((loaded.default ?? loaded).name);`,
-    "web",
+    `const name = "mail"; console.log(require(\`./jobs/\${name}\`).name);`,
+    "mail",
   ],
 ])("loads %s", async (_, source, printed) => {
   const { code, output } = await load(source);

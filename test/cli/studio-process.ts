@@ -37,7 +37,7 @@ export async function startCli(
         output += String(chunk);
         const match = /http:\/\/127\.0\.0\.1:\d+\/\w+\//.exec(output);
         if (match !== null) resolve(match[0]);
-        else if (output.includes("Worker started:")) resolve("");
+        else if (args[0] === "worker" && output.includes("Worker started")) resolve("");
       });
   });
   const url = await Promise.race([printed, closed.then(() => "")]);

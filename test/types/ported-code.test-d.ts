@@ -2,7 +2,6 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import {
   createQueue,
   defineJob,
-  type JobMap,
   type PayloadOf,
   type PgExecutor,
   type RequireTx,
@@ -50,6 +49,10 @@ describe("a handler of a job without a result schema", () => {
   test("may return a value for a batch", () => {
     const mail: BatchHandlerFor<typeof queue, "mail", Db> = { batch: { max: 2 }, run: sendMail };
     void runBatch({ queue, name: "mail", payloads: [payload], handlers: { mail } });
+  });
+
+  test("can still return a promise that it resolves without a value", () => {
+    defineHandlers(queue, { mail: () => new Promise((resolve) => resolve()) });
   });
 
   test("can be called where nothing may be returned", () => {
@@ -120,17 +123,6 @@ describe("a union of job names", () => {
     expectTypeOf<PayloadOf<Jobs, "users" | "anything">>().toEqualTypeOf<typeof payload>();
     expectTypeOf(payload).not.toExtend<PayloadOf<Jobs, "users" | "tick">>();
     expectTypeOf(undefined).not.toExtend<PayloadOf<Jobs, "users" | "tick">>();
-  });
-
-  test("may have more than 25 members in enqueueMany", () => {
-    type Digit = 0 | 1 | 2 | 3 | 4 | 5;
-    type Many = Record<`sync${Digit}${Digit}`, Jobs["users"]>;
-    expectTypeOf<Many>().toExtend<JobMap>();
-    void ((many: ReturnType<typeof createQueue<Many>>, names: (keyof Many)[]) =>
-      many.enqueueMany(
-        tx,
-        names.map((name) => ({ name, payload })),
-      ));
   });
 
   test("a transaction that has passed RequireTx is accepted by every method", () =>

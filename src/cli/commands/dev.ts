@@ -2,7 +2,7 @@
 import process from "node:process";
 import { type Command, defineCommand } from "../command.js";
 import { superviseApp, TOKEN_VARIABLE } from "../dev/supervisor.js";
-import { assertNoTableFlags } from "../load-app.js";
+import { assertNoDatabaseFlags } from "../load-app.js";
 import { findWorkerModule } from "../settings.js";
 import { openBrowser, parsePort, STUDIO_OPTIONS } from "../studio-server.js";
 
@@ -16,7 +16,7 @@ attempt, and start again with the new code. After an error, dev waits for the ne
   options: STUDIO_OPTIONS,
   examples: ["dev", "dev src/queue/worker.ts --open", "dev --env .env --env .env.local"],
   async run(context) {
-    assertNoTableFlags("dev", context);
+    assertNoDatabaseFlags("dev", context);
     const file = findWorkerModule("dev", context.args);
     const port = parsePort(context.options.port);
     process.env["NODE_ENV"] ||= "development";

@@ -1,13 +1,16 @@
 /** The `worker` command, which runs the app's worker under a process supervisor. */
 import process from "node:process";
+import { inspect } from "node:util";
 import { awaitAtMost } from "../../base/time.js";
 import { getClient } from "../../db/destination.js";
-import type { StopOptions, StopReport, Worker } from "../../worker/index.js";
+import type { StopOptions, StopReport } from "../../worker/index.js";
 import { type Command, defineCommand, parseDuration, stringOption } from "../command.js";
-import { type AppWorker, assertNoTableFlags, loadWorker } from "../load-app.js";
+import { announceStart, readDatabaseName } from "../connect.js";
+import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../load-app.js";
 import { findWorkerModule } from "../settings.js";
 
 const HEALTH_POLL_MS = 250;
+const APP_CLEANUP_MS = 5_000;
 const CLOSE_POOL_MS = 1_000;
 
 export const worker: Command = defineCommand({
@@ -27,47 +30,65 @@ Exit codes:
   async run(context) {
     const { "grace-period": grace = "30s" } = context.options;
     const stopOptions = { gracePeriod: parseDuration("--grace-period", grace) };
-    assertNoTableFlags("worker", context);
+    assertNoDatabaseFlags("worker", context);
     const file = findWorkerModule("worker", context.args);
     process.env["NODE_ENV"] ||= "production";
     // As a container's first process, Node would ignore a signal that has no listener.
     const exit = (): never => process.exit(0);
     process.on("SIGINT", exit).on("SIGTERM", exit);
-    const { api, options, worker = api.createWorker(options) } = await loadWorker(file, context);
+    const app = await loadWorker(file, context);
+    const { options } = app;
     process.off("SIGINT", exit).off("SIGTERM", exit);
 
-    const problem = await supervise(api, worker, stopOptions);
+    // The app may call process.exit(0) although jobs are unfinished.
+    let isClean = false;
+    process.on("exit", (code) => {
+      if (code === 0 && !isClean) process.exitCode = 1;
+    });
+    const { problem, signal } = await supervise(app, stopOptions);
+    isClean = problem === null;
+    if (problem !== null) process.stderr.write(`${problem}\n`);
+    const cleanups = app.signalListeners
+      .filter((each) => each.signal === signal)
+      .map(async ({ listener }) => listener(signal));
+    await awaitAtMost(APP_CLEANUP_MS, Promise.all(cleanups).catch(reportCleanupError));
     const pool = getClient(options.db) as { end?: () => Promise<void> } | undefined;
     await awaitAtMost(CLOSE_POOL_MS, Promise.allSettled([pool?.end?.()]));
     return {
       data: { problem },
-      text: () => (problem === null ? "Worker stopped." : `Worker stopped. ${problem}`),
+      text: () => "Worker stopped.",
       isFailure: problem !== null,
     };
   },
 });
 
-/** Runs the worker until a signal arrives or it needs a restart. Returns what went wrong. */
+const reportCleanupError = (error: unknown): boolean =>
+  process.stderr.write(`A signal listener of the app failed: ${inspect(error)}\n`);
+
+/** Runs the worker until a signal arrives or it needs a restart. `problem` says what went wrong. */
 async function supervise(
-  api: AppWorker["api"],
-  worker: Worker,
+  { api, options, worker = api.createWorker(options) }: AppWorker,
   stopOptions: StopOptions,
-): Promise<string | null> {
+): Promise<{ readonly problem: string | null; readonly signal: NodeJS.Signals }> {
   let problem: string | null = null;
   let report: Promise<StopReport> | undefined;
-  let isAnnounced = false;
-  const stop = (): void => void (report ??= worker.stop(stopOptions));
+  let signal: NodeJS.Signals = "SIGTERM";
+  let announced: Promise<unknown> | undefined;
+  const stop = (received: NodeJS.Signals): void => {
+    signal = received;
+    report ??= worker.stop(stopOptions);
+  };
   const poll = setInterval(() => {
     const { status, isAlive, isReady, problem: reason } = worker.health();
-    if (isReady && !isAnnounced) process.stderr.write(`Worker started: ${worker.id}\n`);
-    isAnnounced ||= isReady;
+    if (isReady) announced ??= readDatabaseName(options).then(announceStart);
     if (isAlive || status === "stopped") return;
     problem ??= reason;
-    stop();
+    stop(signal);
   }, HEALTH_POLL_MS);
   const stopped = api.runUntilSignal(worker, stopOptions);
   // Joins the shutdown of runUntilSignal, to get its report.
   process.once("SIGINT", stop).once("SIGTERM", stop);
   await stopped.finally(() => clearInterval(poll));
-  return problem ?? ((await report)?.abandoned.length ? "Some jobs were abandoned." : null);
+  if ((await report)?.abandoned.length) problem ??= "Some jobs were abandoned.";
+  return { problem, signal };
 }

@@ -1,10 +1,14 @@
 /** The child process of `dev`, which runs one version of the app's code. */
 import process from "node:process";
+import { setTimeout } from "node:timers/promises";
+import { inspect } from "node:util";
 import type { Instrumentation } from "../../base/instrumentation.js";
+import { drizzleExecutor } from "../../db/executor.js";
+import { isQueueError } from "../../errors.js";
+import { requireInstalled } from "../../row/installed.js";
 import type { CommandContext } from "../command.js";
-import { readSession } from "../connect.js";
-import { loadWorker } from "../load-app.js";
-import { toPrintable } from "../output.js";
+import { announceStart, readDatabaseName } from "../connect.js";
+import { type AppWorker, loadWorker } from "../load-app.js";
 import { createStudio, listenLocally } from "../studio-server.js";
 import { TOKEN_VARIABLE } from "./supervisor.js";
 
@@ -17,21 +21,18 @@ export async function runApp(file: string, token: string, context: CommandContex
 
   const { api, options } = await loadWorker(file, context);
   const { queue, db } = options;
-  // Only for display. If the database is down, the worker reports that and keeps trying.
-  const session = await readSession(db, queue.tables).catch(() => undefined);
-  const studio = createStudio(
-    { queue, db, name: session?.database },
-    { token, access: true, hasApp: true },
-  );
-  process.send?.({ studioOrigin: await listenLocally(studio, 0) });
+  const database = await readDatabaseName(options);
+  const studio = createStudio({ queue, db, name: database }, { token, access: true, hasApp: true });
+  // With a callback, a closed channel is not an uncaught error. "disconnect" handles that case.
+  process.send?.({ studioOrigin: await listenLocally(studio, 0) }, undefined, {}, () => undefined);
+  await waitForTables(options);
 
-  const where = session === undefined ? "" : ` on the database ${toPrintable(session.database)}`;
   const log = api.logEvents(console);
   // An app that has its own listeners probably logs already.
   const hasListeners = (options.instrumentation ?? queue.instrumentation) !== undefined;
   const announce: Instrumentation = {
     event({ type }) {
-      if (type === "worker.started") process.stderr.write(`Worker started${where}.\n`);
+      if (type === "worker.started") announceStart(database);
     },
   };
   const worker = api.createWorker({
@@ -41,6 +42,26 @@ export async function runApp(file: string, token: string, context: CommandContex
   });
   // With DRIZZLE_QUEUE_DEV set, the first signal releases the running jobs and exits.
   stop = () => process.emit("SIGTERM", "SIGTERM");
+  if (process.listenerCount("uncaughtException") === 0)
+    process.on("uncaughtException", (error) => {
+      process.stderr.write(`${inspect(error)}\n`);
+      stop();
+    });
   await api.runUntilSignal(worker);
   process.exit(0);
+}
+
+const TABLES_POLL_MS = 1_000;
+
+/** A migration changes no file that `dev` watches. The worker reports any other error. */
+async function waitForTables({ db, queue }: AppWorker["options"]): Promise<void> {
+  const findProblem = (): Promise<string | undefined> =>
+    requireInstalled(drizzleExecutor(db), queue.tables, []).then(
+      () => undefined,
+      (error: unknown) => (isQueueError(error, "TABLES_MISSING") ? error.message : undefined),
+    );
+  const problem = await findProblem();
+  if (problem === undefined) return;
+  process.stderr.write(`${problem}\nWaiting for you to run drizzle-kit migrate or push.\n`);
+  while ((await findProblem()) !== undefined) await setTimeout(TABLES_POLL_MS);
 }

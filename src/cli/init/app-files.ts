@@ -14,7 +14,7 @@ export interface FileChange {
 
 export const SOURCE_EXTENSION: RegExp = /\.[cm]?[jt]sx?$/;
 const NOT_APP_CODE =
-  /^(\.|(node_modules|dist|build|out|coverage|tests?|__\w+__|e2e)$)|\.(d|test|spec)\.\w+$/;
+  /^(\.(?!server$)|(node_modules|dist|build|out|coverage|tests?|__\w+__|e2e)$)|\.(d|test|spec)\.\w+$/;
 
 export const toAppPath = (path: string): string => relative(".", path).replaceAll(sep, "/") || ".";
 
@@ -29,9 +29,17 @@ export const blankComments = (text: string): string =>
 
 export const readCode = (path: string): string => blankComments(readFileSync(path, "utf8"));
 
-/** Reads the package in the current folder, without its tests, build output and nested packages. */
-export const readSources = (): Sources =>
-  new Map(listSources(".").map((path) => [path, readCode(path)]));
+/**
+ * Reads the package in the current folder, without its tests, build output and nested packages.
+ * Adds those of `namedFiles` that exist, wherever they are.
+ */
+export function readSources(namedFiles: readonly (string | undefined)[]): Sources {
+  const named = namedFiles.filter(
+    (path): path is string => path !== undefined && SOURCE_EXTENSION.test(path) && existsSync(path),
+  );
+  const paths = [...listSources("."), ...named.map(toAppPath)];
+  return new Map(paths.map((path) => [path, readCode(path)]));
+}
 
 function listSources(folder: string): string[] {
   return readdirSync(folder, { withFileTypes: true })

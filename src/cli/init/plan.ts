@@ -11,6 +11,7 @@ import {
   type KitConfig,
   planFilters,
   readKitConfig,
+  toList,
 } from "./kit-config.js";
 import { hasMigrations, planMigration } from "./migration.js";
 import { assertNamesAreFree, planSchemaFile } from "./schema-file.js";
@@ -43,7 +44,7 @@ export async function planInit(flags: InitFlags, chosen: TablePlace): Promise<In
   const configFile = findConfigFile(flags.config);
   const app = readAppPackage();
   const config = await readKitConfig(configFile);
-  const sources = readSources();
+  const sources = readSources([...toList(config.schema), flags["schema-file"], flags.db]);
   const db = findDbModule(sources, flags.db);
   const existing = findExistingTables(sources, config, chosen);
   const place = existing ?? choosePlace(config, chosen);

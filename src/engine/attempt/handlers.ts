@@ -144,17 +144,13 @@ export type Handler<
   M extends JobMap = JobMap,
   S extends MessageMap = NoMessages,
   X = unknown,
-> = (
-  context: WithDependencies<HandlerContext<D, N, Tx, M, S>, X>,
-) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D> | DroppedValue<D>;
-
-/**
- * `any` for a job without a `result` schema. Unlike `unknown`, it lets an app return one handler's
- * value from a function that is declared to return `Promise<void>`.
- */
-type DroppedValue<D> = [ResultSchema<D>] extends [undefined]
-  ? ReturnType<typeof JSON.parse>
-  : never;
+> =
+  | ((
+      context: WithDependencies<HandlerContext<D, N, Tx, M, S>, X>,
+    ) => Promise<ResultInput<D>> | ResultInput<D> | KeepLiterals<D>)
+  // Without a schema this returns exactly `void`, and such a type accepts any function. `unknown`
+  // would too, but then a call could not be returned as a `Promise<void>`.
+  | ((context: WithDependencies<HandlerContext<D, N, Tx, M, S>, X>) => ResultInput<D>);
 
 /**
  * Merges dependencies into the context. One named `log` or `output` overrides the built-in
