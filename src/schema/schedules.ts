@@ -21,6 +21,8 @@ export type QueueSchedulesColumns = {
   nextDueAt: Instant;
   lastJobId: BigInt53;
   pausedAt: Instant;
+  cron: Text;
+  timeZone: Text;
 };
 
 /** The schedules table. */
@@ -47,6 +49,9 @@ export function defineSchedulesTable<Name extends string>(
     lastJobId: bigint("last_job_id", { mode: "number" }),
     // When the schedule was paused. Null if it is not paused.
     pausedAt: timestamptz("paused_at"),
+    // The pattern and its time zone as last seen by a scheduler, for display.
+    cron: text("cron"),
+    timeZone: text("time_zone"),
   };
   return table(tableName, columns) as unknown as QueueSchedulesTable<Name>;
 }
