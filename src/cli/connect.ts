@@ -1,20 +1,13 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
 import { createAdmin } from "../admin/index.js";
-import { drizzleExecutor, type PgDatabase, type PgExecutor } from "../db/executor.js";
+import { drizzleExecutor, type PgDatabase } from "../db/executor.js";
 import { DEFAULT_MAX_PIPELINE, isPostgresJs3, warnOfLowMaxPipeline } from "../db/max-pipeline.js";
 import { assertRowsVisible } from "../db/row-security.js";
-import { statement } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { setTransactionTimeouts } from "../db/transaction-settings.js";
-import { epochMsToDate } from "../row/read.js";
-import {
-  type QueueConnection,
-  type SessionInfo,
-  type TransactionRunner,
-  UsageError,
-} from "./command.js";
-import { toPrintable } from "./output.js";
+import { type QueueConnection, type TransactionRunner, UsageError } from "./command.js";
+import { readSession } from "./session.js";
 import { isTlsRejection, resolveTlsMode, type TlsMode, withStandardTlsMode } from "./tls-mode.js";
 
 /** A scheduler may keep a row locked for ten seconds, so the CLI must be able to wait longer. */
@@ -42,31 +35,6 @@ export async function connectToQueue(url: string, tables: TableNames): Promise<Q
     close,
   };
 }
-
-/** Returns undefined if the database is down, which the app's worker reports. */
-export const readDatabaseName = (app: {
-  readonly db: PgExecutor;
-  readonly queue: { readonly tables: TableNames };
-}): Promise<string | undefined> =>
-  readSession(app.db, app.queue.tables).then(
-    ({ database }) => database,
-    () => undefined,
-  );
-
-export const announceStart = (database: string | undefined): boolean =>
-  process.stderr.write(
-    `Worker started${database === undefined ? "" : ` on the database ${toPrintable(database)}`}.\n`,
-  );
-
-async function readSession(db: PgExecutor, tables: TableNames): Promise<SessionInfo> {
-  const [row] = await drizzleExecutor(db).run(READ_SESSION(tables));
-  return { database: String(row?.["database"]), now: epochMsToDate(Number(row?.["now"])) };
-}
-
-const READ_SESSION = statement(
-  "read_session",
-  "select current_database()::text as database, date_part('epoch', statement_timestamp()) * 1000 as now",
-);
 
 /** A Drizzle database backed by a single connection. */
 interface Connection {

@@ -5,8 +5,8 @@ import { awaitAtMost } from "../../base/time.js";
 import { getClient } from "../../db/destination.js";
 import type { StopOptions, StopReport } from "../../worker/index.js";
 import { type Command, defineCommand, parseDuration, stringOption } from "../command.js";
-import { announceStart, readDatabaseName } from "../connect.js";
 import { type AppWorker, assertNoDatabaseFlags, loadWorker } from "../load-app.js";
+import { announceStart, readDatabaseName } from "../session.js";
 import { findWorkerModule } from "../settings.js";
 
 const HEALTH_POLL_MS = 250;

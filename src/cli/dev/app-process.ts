@@ -7,8 +7,8 @@ import { drizzleExecutor } from "../../db/executor.js";
 import { isQueueError } from "../../errors.js";
 import { requireInstalled } from "../../row/installed.js";
 import type { CommandContext } from "../command.js";
-import { announceStart, readDatabaseName } from "../connect.js";
 import { type AppWorker, loadWorker } from "../load-app.js";
+import { announceStart, readDatabaseName } from "../session.js";
 import { createStudio, listenLocally } from "../studio-server.js";
 import { TOKEN_VARIABLE } from "./supervisor.js";
 
