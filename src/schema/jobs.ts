@@ -84,6 +84,8 @@ export type QueueJobsColumns = {
   progress: Json<StoredProgress>;
   tags: Json<Record<string, string>>;
   tagHashes: IntList;
+  payloadEditedAt: Instant;
+  supersededAt: Instant;
 };
 
 /** The jobs table. */
@@ -241,7 +243,8 @@ function jobsColumns() {
     payload: json("payload").notNull(),
     idempotencyKey: text("idempotency_key"),
     // The SHA-256 of the input as canonical JSON, to detect an idempotency key reused with
-    // different input. Empty for a debounced job without an idempotency key.
+    // different input. Empty for a debounced job without an idempotency key. Null once the payload
+    // has been corrected, so that neither version of it conflicts.
     inputHash: bytes("input_hash"),
     orderingKey: text("ordering_key"),
     // The id of the step that waits for this job. No foreign key, because the step may be deleted
@@ -295,6 +298,11 @@ function jobsColumns() {
     freedKey: text("freed_key"),
     // Data that the app passes from the enqueue to the handler, such as a tenant.
     context: json("context"),
+    // When a requeue last replaced the payload with a corrected one.
+    payloadEditedAt: timestamptz("payload_edited_at"),
+    // When a later job with the same ordering key was deleted. A debounced job must not be requeued
+    // after such a job, and this is the only trace of it.
+    supersededAt: timestamptz("superseded_at"),
   };
 }
 
