@@ -5,6 +5,7 @@ import type { Executor, PgExecutor, Row, Statement } from "../db/executor.js";
 import { statement, statementByShape, type Values } from "../db/statement.js";
 import type { TableNames } from "../db/table-names.js";
 import { hasClaimLimit, type QueueLimits } from "../define/queue-limits.js";
+import { GRANTED_DELETED_OUTCOME_SQL } from "../row/deleted-key.js";
 import { initialBlockedFlagSql, USES_TRANSACTION_SNAPSHOT } from "../row/heads.js";
 import {
   fieldParameterSql,
@@ -143,7 +144,7 @@ export const idempotentInsertCtes = (shape: UsedOptions, wakeMode: WakeMode): st
 known as (
   select ${sha256Sql("coalesce($input::text, $payload::text)::jsonb")} as hash, coalesce(
     (select concat_ws(',', id, status, input_hash) from ${idempotencyLookups.jobs}),
-    (select concat_ws(',', job_id, 'done', input_hash) from ${idempotencyLookups.processedKeys})
+    (select concat_ws(',', job_id, coalesce(${GRANTED_DELETED_OUTCOME_SQL}, 'done'), input_hash) from ${idempotencyLookups.processedKeys})
   ) as first
 ), inserted as (${insertSql(shape, { ...valuesFromParams(wakeMode), from: "known where first is null" }, RETURNING_BY_WAKE_MODE[wakeMode])}
 )`;

@@ -96,7 +96,8 @@ export const BEING_CANCELLED_MESSAGE =
  * Looks up each idempotency key in a lateral subquery. A plain join would be planned for 100 rows,
  * PostgreSQL's estimate for any JSON array.
  *
- * The jobs table is checked before the processed keys, since it has the job's actual status.
+ * The jobs table is checked before the processed keys, since it has the job's actual status. For a
+ * processed key, `known_status` is `processed`.
  */
 const joinExistingJobsSql = (rowsSql: string, idColumn: string, hasKeepKey: boolean): string => `
   select given.*, case when idempotency_key is not null then ${sha256Sql("coalesce(input, payload)")} end as hash,
@@ -105,7 +106,7 @@ const joinExistingJobsSql = (rowsSql: string, idColumn: string, hasKeepKey: bool
   from (${hasKeepKey ? markExpiredKeysSql(rowsSql) : rowsSql}) given
   left join lateral (
     select id, status, input_hash from ${idempotencyLookups.jobs}
-    union all select job_id, 'done', input_hash from ${idempotencyLookups.processedKeys}
+    union all select job_id, 'processed', input_hash from ${idempotencyLookups.processedKeys}
     limit 1
   ) known on ${hasKeepKey ? "not frees_key" : "true"}`;
 

@@ -2,6 +2,7 @@
  * SQL for reading the error of a finished job, and the outcome of a job whose row has been deleted.
  */
 import { firstErrorCode, type JobError, markAsFromOtherJob } from "../errors.js";
+import { GRANTED_DELETED_OUTCOME_SQL, tombstoneOutcomeSql } from "./deleted-key.js";
 import { hasStatus } from "./states.js";
 
 /** A failed job's error followed by its causes, as a flat array without `cause` links. */
@@ -45,7 +46,7 @@ export function toJobFailure(chain: ErrorChain | null | undefined): JobFailure {
   return { ...(code !== undefined && { code }), ...(cause && { cause }) };
 }
 
-const RELEASED_KEY_MARKER = "' freed '";
+export const RELEASED_KEY_MARKER = "' freed '";
 
 /**
  * SQL that appends a random suffix to a done job's idempotency key, once its `keepKey` period is
@@ -63,15 +64,6 @@ export const RELEASED_KEY_RETENTION = "interval '24 hours'";
 export const processedKeyMatchesSql = (key: string): string =>
   `(idempotency_key = ${key} or pg_catalog.starts_with(idempotency_key, (${key}) || ${RELEASED_KEY_MARKER}))`;
 
-/** 2^53 + 1. JavaScript cannot represent it, so no handler's result can pass for a tombstone. */
-const TOMBSTONE_MARKER = "9007199254740993";
-
-/** SQL for the value that `deleteJob` stores in place of a processed key's result. */
-export const tombstoneSql = (outcome: string): string =>
-  `jsonb_build_object('tombstone', ${TOMBSTONE_MARKER}, 'outcome', ${outcome})`;
-
-export const IS_TOMBSTONE_SQL = `((result -> 'tombstone' = '${TOMBSTONE_MARKER}') is true)`;
-
 /** SQL fragments that identify a deleted job. */
 export interface DeletedJobLookup {
   readonly id: string;
@@ -82,7 +74,11 @@ export interface DeletedJobLookup {
   readonly processedKeyCondition: string;
   /** SQL condition that identifies the job's journal entry, which may have no idempotency key. */
   readonly journalCondition: string;
+  /** SQL for a processed key's deleted outcome. The default works with the column grants of apps. */
+  readonly deletedOutcome?: string;
 }
+
+const APP_DELETED_OUTCOME_SQL = `case when result is null then ${GRANTED_DELETED_OUTCOME_SQL} else ${tombstoneOutcomeSql()} end`;
 
 /**
  * SQL for the outcome of a job that was deleted from the jobs table. Returns `name`, `status`,
@@ -99,17 +95,22 @@ export interface DeletedJobLookup {
  * @param extra SQL for an additional `extra` column from each source.
  */
 export function deletedJobOutcomeSql(
-  { id, processedKeyCondition, journalCondition }: DeletedJobLookup,
+  {
+    id,
+    processedKeyCondition,
+    journalCondition,
+    deletedOutcome = APP_DELETED_OUTCOME_SQL,
+  }: DeletedJobLookup,
   readsJournal: boolean,
   extra?: { readonly fromProcessedKey: string; readonly fromJournal: string },
 ): string {
   const processed = `
-    select name, case when has_result then 'done' else result ->> 'outcome' end as status,
-      case when has_result then result end as result, has_result, null::timestamptz as created_at${extra ? ", extra" : ""}
+    select name, coalesce(deleted_as, 'done') as status,
+      case when deleted_as is null then result end as result, deleted_as is null as has_result, null::timestamptz as created_at${extra ? ", extra" : ""}
     from (
-      select name, result, not ${IS_TOMBSTONE_SQL} as has_result, count(*) over () as match_count${extra ? `, ${extra.fromProcessedKey} as extra` : ""}
+      select name, result, deleted_as, count(*) over () as match_count${extra ? `, ${extra.fromProcessedKey} as extra` : ""}
       -- "offset 0" keeps the planner off the name index, which would read every key of the job name.
-      from (select name, idempotency_key, result from {processedKeys} where job_id = ${id} offset 0) as by_id
+      from (select name, idempotency_key, result, ${deletedOutcome} as deleted_as from {processedKeys} where job_id = ${id} offset 0) as by_id
       where ${processedKeyCondition}
     ) as processed
     where match_count = 1`;

@@ -1,5 +1,6 @@
 import { sql } from "drizzle-orm";
 import { bigint, index, type pgTable, text, uniqueIndex } from "drizzle-orm/pg-core";
+import type { JobOutcome } from "../row/types.js";
 import {
   type BigInt53,
   type Bytes,
@@ -25,6 +26,8 @@ export type QueueProcessedKeysColumns = {
   inputHash: Bytes;
   result: Json;
   expiresAt: Instant;
+  deletedOutcome: Text<JobOutcome>;
+  deletedJobId: BigInt53;
 };
 
 /** The table of idempotency keys whose work has been committed. */
@@ -34,7 +37,7 @@ export type QueueProcessedKeysTable<Name extends string = string> = ReturnType<
 
 /**
  * Defines the processed keys table. A row records that the work for an idempotency key was
- * committed. The row outlives the pruned job, so the key still deduplicates.
+ * committed, or that its job was deleted. The row outlives the job, so the key still deduplicates.
  */
 export function defineProcessedKeysTable<Name extends string>(
   table: typeof pgTable,
@@ -53,6 +56,11 @@ export function defineProcessedKeysTable<Name extends string>(
     result: json("result"),
     // Null if the key never expires.
     expiresAt: timestamptz("expires_at"),
+    // How the job had ended, if `deleteJob` deleted it.
+    deletedOutcome: text("deleted_outcome").$type<JobOutcome>(),
+    // `deleted_outcome` applies only while this equals `job_id`. Release 0.4.0 leaves both columns
+    // unchanged when it reuses an expired row for another job.
+    deletedJobId: bigint("deleted_job_id", { mode: "number" }),
   };
   return table(tableName, columns, (key) => [
     // Not a unique constraint: when one is added, `drizzle-kit push` asks whether to truncate the

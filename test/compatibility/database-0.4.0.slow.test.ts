@@ -1,5 +1,6 @@
 // Covers the rows that 0.4.0 added. The tests of 0.2.0 and 0.3.0 also run on a database of 0.4.0,
 // and cover the others, including the step keys of unfinished functions.
+import { createDrain } from "drizzle-queue/drain";
 import { afterAll, expect, test } from "vitest";
 import { createBillingApp, createDatabase040, LARGE, startBilling } from "./database-0.4.0.js";
 import { upgradeTables } from "./released-tables.js";
@@ -20,7 +21,7 @@ test.for([
 ] as const)("keeps the key of a %s job that 0.4.0 deleted", async ([status, key, outcome]) => {
   expect(await admin.getJob(db, ids[status])).toBeUndefined();
   const job = await app.enqueueNow(db, "invoice", key);
-  expect(job).toMatchObject({ id: ids[status], created: false });
+  expect(job).toMatchObject({ id: ids[status], created: false, status });
   expect(await app.waitForJob(db, job).catch((error: unknown) => error)).toMatchObject(outcome);
 });
 
@@ -43,4 +44,12 @@ test("finishes the rescheduled, debounced, replaced and 1 MiB jobs that 0.4.0 le
   expect((await admin.getJob(db, ids.large))?.result).toBe(LARGE);
   const followUp = await spy.next("job.done", ({ jobName }) => jobName === "discard");
   expect((await admin.getJob(db, followUp.jobId))?.result).toBe(true);
+});
+
+test("the keys of the failed and cancelled jobs that 0.4.0 deleted end with their retention", async () => {
+  await db.execute("update queue_processed_keys set processed_at = now() - interval '31 days'");
+  const options = { queue: app, db, maxDuration: { minutes: 1 } };
+  await createDrain({ ...options, only: ["refund"], handlers: { refund: () => undefined } }).now();
+  const jobs = await Promise.all([1, -1, 2].map((key) => app.enqueueNow(db, "invoice", key)));
+  expect(jobs.map(({ created }) => created)).toEqual([false, true, true]);
 });

@@ -413,6 +413,33 @@ describe("a role with the grants documented for 0.4.0", () => {
     expect(await appAdmin.deleteJob(db, id)).toBe("deleted");
   });
 
+  test.for([
+    ["no further column", [], "done"],
+    ["one of the two new columns", ["select (deleted_outcome) on queue_processed_keys"], "done"],
+    ["results", ["select (result) on queue_processed_keys"], "cancelled"],
+    [
+      "the new columns",
+      ["select (deleted_outcome, deleted_job_id) on queue_processed_keys"],
+      "cancelled",
+    ],
+  ] as const)("can enqueue a deleted job's key, if it may read %s", async ([, grants, status]) => {
+    const { db } = await createRole([...WEB_GRANTS, ...grants]);
+    const item = { name: "charge", payload: { key: "a" } } as const;
+    const { id } = await shop.enqueueNow(owner, item.name, item.payload);
+    await admin.cancel(owner, id);
+    await admin.deleteJob(owner, id);
+    expect(await shop.enqueueNow(db, item.name, item.payload)).toMatchObject({ id, status });
+    expect(await db.transaction((tx) => shop.enqueueMany(tx, [item]))).toMatchObject([
+      { id, status },
+    ]);
+    const deleter = await createRole([
+      ...deletes,
+      "select, insert, update on queue_processed_keys",
+    ]);
+    expect(await admin.deleteJob(deleter.db, id, { freeKey: true })).toBe("deleted");
+    expect(await shop.enqueueNow(db, item.name, item.payload)).toMatchObject({ created: true });
+  });
+
   test("can erase a tenant", async () => {
     const { db } = await createRole([
       ...deletes,

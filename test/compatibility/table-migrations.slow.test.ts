@@ -57,8 +57,11 @@ async function readDefinitions({ pool }: TestDatabase): Promise<readonly string[
   return rows.map(({ definition }) => definition);
 }
 
-test("the tables of 0.3.0 and 0.4.0 need no migration", async () => {
-  expect(await generateUpgrade("0.3.0")).toEqual([]);
+test("the migration from 0.3.0 and 0.4.0 only adds nullable columns", async () => {
+  const statements = await generateUpgrade("0.4.0");
+  expect(statements).not.toEqual([]);
+  for (const statement of statements)
+    expect(statement).toMatch(/^ALTER TABLE "\w+" ADD COLUMN "\w+" [a-z ]+;$/);
 });
 
 test.for(VERSIONS)(

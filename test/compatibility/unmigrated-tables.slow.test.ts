@@ -15,8 +15,8 @@ const admin = createAdmin({ queue });
 const payload = { key: "a" };
 const REMEDY = "run drizzle-kit generate and migrate";
 
-// The tables of 0.3.0 and 0.4.0 need no migration.
-describe.for(["0.1.0", "0.2.0"] as const)("unmigrated tables of %s", (version) => {
+// 0.3.0 has the tables of 0.4.0.
+describe.for(["0.1.0", "0.2.0", "0.4.0"] as const)("unmigrated tables of %s", (version) => {
   let database: ReleasedTables;
   beforeAll(async () => {
     database = await createReleasedTables(version);
@@ -36,12 +36,31 @@ describe.for(["0.1.0", "0.2.0"] as const)("unmigrated tables of %s", (version) =
     ["a drain", () => createDrain({ ...options(), maxDurationMs: 20_000 }).now()],
     ["drainJobs", () => drainJobs(options())],
     ["a scheduler", () => createScheduler({ queue, db: database.db, schedules }).start()],
-    ["an enqueue with a limit key", () => queue.enqueueNow(database.db, "sync", payload)],
-    ["an operator's call", () => admin.getJob(database.db, 1)],
+    ["an operator's call", () => admin.deleteJob(database.db, 1)],
   ])("%s throws an error that names the migration commands", async ([, call]) => {
     await expect(call()).rejects.toMatchObject({
       code: "TABLES_MISSING",
       message: expect.stringContaining(REMEDY),
+    });
+  });
+
+  test("an enqueue with a limit key needs the columns of 0.3.0", async () => {
+    expect(
+      await queue.enqueueNow(database.db, "sync", payload).catch((e: unknown) => e),
+    ).toMatchObject(
+      version === "0.4.0"
+        ? { created: true }
+        : { code: "TABLES_MISSING", message: expect.stringContaining(REMEDY) },
+    );
+  });
+
+  test("an enqueue finds a processed key", async () => {
+    const { id } = await queue.enqueueNow(database.db, "charge", payload);
+    await database.pool.query(`with job as (delete from queue_jobs where id = ${id} returning *)
+      insert into queue_processed_keys (job_id, name, idempotency_key) select id, name, idempotency_key from job`);
+    expect(await queue.enqueueNow(database.db, "charge", payload)).toMatchObject({
+      id,
+      status: "done",
     });
   });
 

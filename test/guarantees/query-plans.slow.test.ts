@@ -23,6 +23,8 @@ const MAX_ROWS_BY_STATEMENT: Readonly<Record<string, number>> = {
   "find what is due next": 10 * 200 + 1,
   // Reads the job row and the first and last output row of 2,000 jobs, and deletes 10,000 rows.
   "prune output": 3 * 2_000 + 2 * 10_000,
+  // Two pages of keys, and the lowest and highest id.
+  "expire deleted keys": 2 * 5_000 + 2,
 };
 
 /** Inserting a million rows is slow on a server shared with other tests. */

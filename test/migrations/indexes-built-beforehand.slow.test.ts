@@ -5,6 +5,7 @@ import { createDatabase, createEmptyDatabase, type TestDatabase } from "../suppo
 const migrations = readdirSync("drizzle")
   .filter((file) => file.endsWith(".sql"))
   .map((file) => readFileSync(`drizzle/${file}`, "utf8"));
+const latest = migrations.findLastIndex((text) => text.includes("CREATE INDEX"));
 
 async function listIndexes({ pool }: TestDatabase): Promise<unknown> {
   const { rows } = await pool.query(
@@ -13,12 +14,13 @@ async function listIndexes({ pool }: TestDatabase): Promise<unknown> {
   return rows;
 }
 
-test("the latest migration's indexes can be built separately with CREATE INDEX CONCURRENTLY", async () => {
-  const statements = (migrations.at(-1) ?? "").split("--> statement-breakpoint");
+test("the newest indexes can be built separately with CREATE INDEX CONCURRENTLY", async () => {
+  const statements = (migrations[latest] ?? "").split("--> statement-breakpoint");
   const indexes = statements.filter((statement) => statement.includes("CREATE INDEX"));
   const others = statements.filter((statement) => !indexes.includes(statement));
   const [fresh, upgraded] = [await createDatabase(), await createEmptyDatabase()];
-  for (const text of [...migrations.slice(0, -1), ...others]) await upgraded.pool.query(text);
+  for (const text of [...migrations.slice(0, latest), ...others, ...migrations.slice(latest + 1)])
+    await upgraded.pool.query(text);
   expect(await listIndexes(upgraded)).not.toEqual(await listIndexes(fresh));
   for (const index of indexes)
     await upgraded.pool.query(

@@ -7,6 +7,7 @@ import { findOrphanedLeases } from "../../src/engine/claim/orphaned-leases.js";
 import { type ClaimRequest, withExtension } from "../../src/engine/claim/request.js";
 import { findCancelRequests } from "../../src/engine/lease/cancel-requests.js";
 import { renewLeases } from "../../src/engine/lease/renewal.js";
+import { createDeletedKeysPass } from "../../src/engine/prune/deleted-keys.js";
 import { expiredJobs, expiredProcessedKeys } from "../../src/engine/prune/sql.js";
 import type { Settlement } from "../../src/engine/settle/sql.js";
 import { buildSettleFragment, createOutcomeWriter } from "../../src/engine/settle/sql.js";
@@ -295,6 +296,16 @@ export const WORKER_STATEMENTS: readonly (readonly [
     ] as const,
     [`prune ${what}`, (executor: Executor) => rows.remove(executor, OLD_IDS)] as const,
   ]),
+  [
+    "expire deleted keys",
+    (executor) =>
+      createDeletedKeysPass(
+        executor,
+        tables,
+        { done: null, failed: 1, cancelled: 1 },
+        () => false,
+      )(),
+  ],
   [
     "unblock heads",
     (executor) =>

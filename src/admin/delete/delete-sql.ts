@@ -1,15 +1,21 @@
 /**
  * The statement that deletes finished jobs on request.
  *
- * Invariant: an idempotency key is never free in between, because one statement deletes the job and
+ * Invariant: a key that is kept is never free in between, because one statement deletes the job and
  * records its key (ADR 0006).
  */
 import { IS_CALLER_TRANSACTION_SQL } from "../../admin-shared/transaction-id-sql.js";
 import { OVERWRITE_EXPIRED_KEY_SQL } from "../../engine/attempt/commit-sql.js";
+import {
+  CAN_MARK_SUPERSEDED_SQL,
+  LOCK_SUPERSEDED_CTES,
+  MARK_SUPERSEDED_CTE,
+} from "../../features/debounce/superseded-sql.js";
 import { needsFollowUpSql } from "../../features/follow-ups/cancelled-sql.js";
 import { CHILDREN_TO_PRUNE } from "../../features/steps/children-sql.js";
+import { deletedOutcomeSql, keyOutcomeSql, tombstoneSql } from "../../row/deleted-key.js";
 import { msIntervalSql } from "../../row/insert.js";
-import { IS_TOMBSTONE_SQL, processedKeyMatchesSql, tombstoneSql } from "../../row/outcome-sql.js";
+import { processedKeyMatchesSql } from "../../row/outcome-sql.js";
 import { isFailedAndBlocksKey, isFailedOrCancelled, isUnfinished } from "../../row/states.js";
 import { childIdsSql } from "../../row/steps.js";
 import { defineJobOperation, type JobOperation } from "../sql/change-jobs.js";
@@ -53,9 +59,11 @@ const IS_RESULT_OF_TARGET_SQL = `(target.version is null or (owned.name = target
 
 /**
  * 1. Read the jobs, and find those that must be kept.
- * 2. Lock the others. `target` also includes the ids that have no row.
+ * 2. Lock the others. `target` also includes the ids that have no row. Mark the older debounced
+ *    jobs that they supersede.
  * 3. Delete their rows, steps, output and journal entries.
- * 4. Replace stored results with tombstones, and record the keys of failed and cancelled jobs.
+ * 4. Mark their processed keys as deleted, and record the keys of failed and cancelled jobs. With
+ *    `$free_key`, the keys expire instead, which needs no privilege to delete them.
  */
 const deleteJobsSql = (hasOutput: boolean): string => `
   with item as materialized (
@@ -64,9 +72,11 @@ const deleteJobsSql = (hasOutput: boolean): string => `
     ) as keep_reason
     from (${requestedJobsSql(`${KEEP_REASON_SQL} as keep_reason`)}) as job where ${IS_CALLER_TRANSACTION_SQL}
   ),
+  ${LOCK_SUPERSEDED_CTES},
   target as materialized (
-    select * from item where case when keep_reason is null then version is null or ${LOCK_UNCHANGED_JOB_SQL} end
+    select * from item where case when keep_reason is null and ${CAN_MARK_SUPERSEDED_SQL} then version is null or ${LOCK_UNCHANGED_JOB_SQL} end
   ),
+  ${MARK_SUPERSEDED_CTE},
   deleted_jobs as (
     delete from {jobs} where id = any(array(select id from target))
     returning id, name, idempotency_key, input_hash, outcome, finished_at, finished_at + ${msIntervalSql("keep_key_ms")} as expires_at
@@ -77,14 +87,17 @@ const deleteJobsSql = (hasOutput: boolean): string => `
     delete from {journal} where id = any(array(select id from target where version is null)) returning id
   ),
   deleted_results as (
-    update {processedKeys} set result = ${tombstoneSql("'done'")}
-    where ${belongsToTargetSql("processedKeys", IS_RESULT_OF_TARGET_SQL)} and not ${IS_TOMBSTONE_SQL}
+    update {processedKeys}
+    set deleted_outcome = ${keyOutcomeSql()}, deleted_job_id = job_id, result = ${tombstoneSql(keyOutcomeSql())},
+      expires_at = least(expires_at, case when $free_key::boolean then statement_timestamp() end)
+    where ${belongsToTargetSql("processedKeys", IS_RESULT_OF_TARGET_SQL)}
+      and (${deletedOutcomeSql()} is null or ($free_key::boolean and coalesce(expires_at > statement_timestamp(), true)))
     returning job_id
   ),
   kept_keys as (
-    insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
-    select name, idempotency_key, id, input_hash, ${tombstoneSql("outcome")}, finished_at, expires_at from deleted_jobs
-    where idempotency_key is not null and ${isFailedOrCancelled()} and coalesce(expires_at > statement_timestamp(), true)
+    insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, deleted_outcome, deleted_job_id, result, processed_at, expires_at)
+    select name, idempotency_key, id, input_hash, outcome, id, ${tombstoneSql("outcome")}, finished_at, expires_at from deleted_jobs
+    where not $free_key::boolean and idempotency_key is not null and ${isFailedOrCancelled()} and coalesce(expires_at > statement_timestamp(), true)
     ${OVERWRITE_EXPIRED_KEY_SQL}
   )
   select id::text as id, coalesce(keep_reason, case
@@ -99,5 +112,10 @@ const deleteJobsSql = (hasOutput: boolean): string => `
 const WITH_OUTPUT = defineJobOperation<DeleteAnswer>("delete_jobs_and_output", deleteJobsSql(true));
 const WITHOUT_OUTPUT = defineJobOperation<DeleteAnswer>("delete_jobs", deleteJobsSql(false));
 
-export const deleteOperation = (hasOutput: boolean): JobOperation<DeleteAnswer> =>
-  hasOutput ? WITH_OUTPUT : WITHOUT_OUTPUT;
+export const deleteOperation =
+  (hasOutput: boolean, freeKey: boolean): JobOperation<DeleteAnswer> =>
+  (executor, tables, request) =>
+    (hasOutput ? WITH_OUTPUT : WITHOUT_OUTPUT)(executor, tables, {
+      ...request,
+      values: { free_key: freeKey },
+    });

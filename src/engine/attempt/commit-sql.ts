@@ -6,6 +6,7 @@ import type { Executor } from "../../db/executor.js";
 import { ASSERT_PASS_SQL, assertFailSql, assertionReason, assertSql } from "../../db/sql-assert.js";
 import { statementByShape } from "../../db/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { keyOutcomeSql } from "../../row/deleted-key.js";
 import { type Attempt, FENCE, fenceValues } from "../../row/fence.js";
 import { RELEASED_KEY_RETENTION, RELEASED_KEY_SQL } from "../../row/outcome-sql.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
@@ -15,12 +16,16 @@ import type { StoredProgress } from "../../row/types.js";
 /** The job columns that {@link insertProcessedKeysSql} needs in addition to `id` and `result`. */
 export const IDEMPOTENCY_COLUMNS = "name, idempotency_key, input_hash, keep_key_ms";
 
-/** The conflict clause of an insert into the processed keys table, aliased `processed`. */
+/**
+ * The conflict clause of an insert into the processed keys table, aliased `processed`. It overwrites
+ * a key that has expired, or whose work was never done.
+ */
 export const OVERWRITE_EXPIRED_KEY_SQL = `
   on conflict (name, idempotency_key) do update
   set job_id = excluded.job_id, input_hash = excluded.input_hash, result = excluded.result,
-    processed_at = excluded.processed_at, expires_at = excluded.expires_at
-  where processed.expires_at <= statement_timestamp()`;
+    processed_at = excluded.processed_at, expires_at = excluded.expires_at,
+    deleted_outcome = excluded.deleted_outcome, deleted_job_id = excluded.deleted_job_id
+  where processed.expires_at <= statement_timestamp() or ${keyOutcomeSql("processed.")} <> 'done'`;
 
 /**
  * Builds the insert that records the idempotency keys of completed jobs.

@@ -1,5 +1,6 @@
 /** The result of a claim: its types, the SQL that serializes it, and its parser. */
 import type { TaggedRow } from "../../db/compose.js";
+import { keyOutcomeSql } from "../../row/deleted-key.js";
 import type { Attempt } from "../../row/fence.js";
 import { type ClaimRequest, listQueueAndJobNames, type SortPosition } from "./request.js";
 
@@ -176,6 +177,7 @@ const IS_KEY_PROCESSED_SQL = `(
   select true from {processedKeys} as processed
   where processed.name = job.name and processed.idempotency_key = job.idempotency_key
     and (processed.expires_at is null or processed.expires_at > statement_timestamp())
+    and ${keyOutcomeSql("processed.")} = 'done'
   limit 1
 )`;
 

@@ -8,6 +8,7 @@ import { JOB_OUTCOMES } from "../../row/types.js";
 import type { BackgroundTask } from "../background-tasks.js";
 import type { WorkerContext, WorkerFeature } from "../context.js";
 import type { FeatureSql } from "../settle/sql.js";
+import { createDeletedKeysPass } from "./deleted-keys.js";
 import { createPrunePass, type PrunePass, type Pruner, RESCAN_INTERVAL_MS } from "./prune-pass.js";
 import {
   type ExpiredRowQueries,
@@ -97,6 +98,7 @@ export function createMaintenanceTask(
   const expiredKeys = expiredProcessedKeys(tables);
   const prunePasses = [
     ...pruner.jobs(keepJobsMs),
+    createDeletedKeysPass(connection, tables, keepJobsMs, isStopping),
     // Runs regardless of the retention setting, since the app may have set expiry times itself.
     pruner.rows(expiredKeys, (count) => ({ type: "processed_keys.pruned", count })),
     ...features.flatMap((feature) => feature.createPrunePasses?.(pruner) ?? []),

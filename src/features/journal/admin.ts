@@ -1,12 +1,13 @@
 /** `admin.listJournal`: lists finished jobs from the journal and the jobs table. */
 import {
   type AdminQueueConfig,
+  type ByIdempotencyKey,
   checkId,
   type OfTenant,
+  parseIdempotencyKeySelector,
   serializeTagFilter,
   type TenantKeyConfig,
   toExecutor,
-  toStoredKey,
 } from "../../admin-shared/arguments.js";
 import { formatUtc } from "../../admin-shared/format.js";
 import { readTenants } from "../../admin-shared/job-tenants.js";
@@ -121,8 +122,7 @@ function checkFilter(filter: TaggedFilter, queue: TenantKeyConfig): JournalQuery
   checkInteger(`${METHOD_NAME}: limit`, limit, 1, 1_000);
   return {
     id: id ?? null,
-    names: name === undefined ? null : allJobNames(queue.jobs, name),
-    key: resolveIdempotencyKey(filter, queue),
+    ...resolveNamesAndKey(filter, queue),
     tags: "tags" in filter ? serializeTagFilter(METHOD_NAME, queue, filter) : null,
     beforeMs: parseBeforeDate(before),
     after: parseCursor(after),
@@ -130,14 +130,21 @@ function checkFilter(filter: TaggedFilter, queue: TenantKeyConfig): JournalQuery
   };
 }
 
-function resolveIdempotencyKey(filter: TaggedFilter, queue: TenantKeyConfig): string | null {
+function resolveNamesAndKey(
+  filter: TaggedFilter,
+  queue: TenantKeyConfig,
+): Pick<JournalQuery, "names" | "key"> {
   const { id, name, idempotencyKey, tenant } = filter;
-  if (idempotencyKey === undefined && (tenant === undefined || id !== undefined)) return null;
-  const key = parseRequiredKey(`${METHOD_NAME}: idempotencyKey`, idempotencyKey, MAX_INT32);
-  if (name !== undefined) return toStoredKey(METHOD_NAME, queue, filter, key);
-  throw usageError(
-    `${METHOD_NAME}: an idempotency key is scoped to a job name. Pass the name too.`,
-  );
+  if (idempotencyKey === undefined && (tenant === undefined || id !== undefined))
+    return { names: name === undefined ? null : allJobNames(queue.jobs, name), key: null };
+  if (name === undefined && idempotencyKey !== undefined)
+    throw usageError(
+      `${METHOD_NAME}: an idempotency key is scoped to a job name. Pass the name too.`,
+    );
+  parseRequiredKey(`${METHOD_NAME}: idempotencyKey`, idempotencyKey, MAX_INT32);
+  const selector = { name, idempotencyKey, tenant } as ByIdempotencyKey<KeyInput>;
+  const { scope, key } = parseIdempotencyKeySelector(METHOD_NAME, selector, queue, MAX_INT32);
+  return { names: scope, key };
 }
 
 function parseBeforeDate(before: unknown): number | null {

@@ -1,4 +1,5 @@
 import type { JobsToPrune } from "../../engine/prune/sql.js";
+import { deletedOutcomeSql } from "../../row/deleted-key.js";
 import {
   deletedJobOutcomeSql,
   type ErrorChain,
@@ -97,6 +98,7 @@ const DELETED_CHILD_LOOKUP = {
   processedKeyCondition: `name = (select wait.children ->> 'name') and ${processedKeyMatchesSql("listed.key")}`,
   journalCondition:
     "name = (select wait.children ->> 'name') and idempotency_key is not distinct from listed.key",
+  deletedOutcome: deletedOutcomeSql(),
 };
 
 /**

@@ -1,6 +1,7 @@
 import { cancelledJob, createQueue, defineJob, FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
+import type { Retention } from "drizzle-queue/worker";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
 import { openFixture } from "../../support/fixture.js";
@@ -31,13 +32,17 @@ function finish({ payload: text }: { payload: string }): void {
   if (text.endsWith("failed")) throw new FailJob(text);
 }
 
-const drain = (only: (keyof typeof queue.jobs)[], done: "keep" | "journal" | 0 = "keep") =>
+const drain = (
+  only: (keyof typeof queue.jobs)[],
+  done: "keep" | "journal" | 0 = "keep",
+  retention: Retention = {},
+) =>
   createDrain({
     queue,
     db,
     only,
     maxDuration: { minutes: 1 },
-    retention: { done },
+    retention: { ...retention, done },
     instrumentation: fixture.spy.listener,
     handlers: {
       async work({ payload: text, step, output, log }) {
@@ -86,7 +91,11 @@ test("deletes done, failed and cancelled jobs with their data, and keeps their k
   expect(await tablesContaining(fixture, "secret")).toEqual([]);
   expect(await dump(fixture)).toEqual(expect.arrayContaining(bystander));
   const duplicates = await enqueue();
-  expect(duplicates).toMatchObject(ids.map((id) => ({ id, created: false, status: "done" })));
+  expect(duplicates).toMatchObject(
+    OUTCOMES.map((status, n) => ({ id: ids[n], created: false, status })),
+  );
+  for (const status of OUTCOMES)
+    expect(await queue.enqueueNow(db, "work", `secret ${status}`)).toMatchObject({ status });
   await expect(queue.enqueueNow(db, "work", "failed")).rejects.toMatchObject({
     code: "IDEMPOTENCY_CONFLICT",
   });
@@ -97,6 +106,83 @@ test("deletes done, failed and cancelled jobs with their data, and keeps their k
     { value: { status: "failed", error: null } },
     { value: { status: "cancelled" } },
   ]);
+});
+
+const created = (jobs: readonly { created: boolean }[]) => jobs.map((job) => job.created);
+
+test.each([
+  [{}, 29, [false, false, false]],
+  [{}, 31, [false, true, true]],
+  [{ failed: { days: 1 } }, 2, [false, true, false]],
+  [{ failed: "keep" }, 31, [false, false, true]],
+] as const)(
+  "a key ends when retention would have removed its job: %j after %i days",
+  async (retention, days, expected) => {
+    const { ids, enqueue } = await finishJobs("work");
+    await fixture.rows(`update queue_jobs set finished_at = now() - interval '${days} days'`);
+    for (const id of ids) await admin.deleteJob(db, id);
+    await drain(["work"], "keep", retention);
+    expect(created(await enqueue())).toEqual(expected);
+  },
+);
+
+test("the columns alone record the deletion", async () => {
+  const { ids, enqueue } = await finishJobs("work");
+  for (const id of ids) await admin.deleteJob(db, id);
+  await fixture.rows("update queue_processed_keys set result = null");
+  const duplicates = await enqueue();
+  expect(duplicates.map(({ status }) => status)).toEqual(OUTCOMES);
+  expect(
+    await Promise.allSettled(duplicates.map((job) => queue.waitForJob(db, job))),
+  ).toMatchObject([
+    { reason: { code: "JOB_DELETED" } },
+    { value: { status: "failed" } },
+    { value: { status: "cancelled" } },
+  ]);
+});
+
+test.each([
+  ["work", "exists"],
+  ["work", "was deleted"],
+  ["hourly", "exists"],
+  ["hourly", "was deleted"],
+] as const)("freeKey frees the key of a %s job that %s", async (name, state) => {
+  const { ids, enqueue } = await finishJobs(name);
+  if (state === "was deleted") for (const id of ids) await admin.deleteJob(db, id);
+  for (const idempotencyKey of OUTCOMES)
+    for (const answer of ["deleted", "missing"])
+      expect(
+        await admin.deleteJob(db, { name, idempotencyKey, tenant: null }, { freeKey: true }),
+      ).toBe(answer);
+  expect(await tablesContaining(fixture, "secret")).toEqual([]);
+  expect(created(await enqueue())).toEqual([true, true, true]);
+  await drain([name]);
+  expect(await fixture.rows("select from queue_jobs where started_at is not null")).toHaveLength(3);
+  expect((await enqueue()).map(({ status }) => status)).toEqual(["done", "failed", "done"]);
+});
+
+test("freeKey frees nothing if the job is kept, and must be a boolean", async () => {
+  const { id } = await queue.enqueueNow(db, "work", "a");
+  expect(await admin.deleteJob(db, id, { freeKey: true })).toBe("unfinished");
+  for (const options of [{ freeKey: "no" }, { freekey: true }])
+    await expect(admin.deleteJob(db, id, options as never)).rejects.toMatchObject({
+      code: "INVALID_OPTION",
+    });
+});
+
+test("a job that got past the key of a deleted cancelled job runs", async () => {
+  const first = await queue.enqueueNow(db, "work", "a");
+  await admin.cancel(db, first.id);
+  await admin.deleteJob(db, first.id);
+  // A transaction with an older snapshot sees neither the first job nor its key.
+  const [job] = await fixture.rows(
+    `insert into queue_jobs (queue, name, payload, idempotency_key) values ('default', 'work', '"a"', 'a') returning id::int`,
+  );
+  await drain(["work"], 0);
+  expect(await queue.waitForJob(db, await queue.enqueueNow(db, "work", "a"))).toMatchObject({
+    id: job?.["id"],
+    result: "a",
+  });
 });
 
 test("a step that reuses a deleted job's key gets no result", async () => {

@@ -1,0 +1,64 @@
+/**
+ * Makes the key of a deleted failed or cancelled job expire when retention would have removed the
+ * job. `deleteJob` cannot do that, since only workers know the retention.
+ *
+ * No index finds these keys. Each pass checks the newest page of the table, and one more at a
+ * cursor. The cursor starts at a random position, because a drain runs only one pass.
+ */
+import type { Executor } from "../../db/executor.js";
+import { statement } from "../../db/statement.js";
+import type { TableNames } from "../../db/table-names.js";
+import { deletedOutcomeSql } from "../../row/deleted-key.js";
+import { msIntervalSql } from "../../row/insert.js";
+import type { PrunePass } from "./prune-pass.js";
+import type { CheckedRetention } from "./retention.js";
+
+const PAGE_SIZE = 5_000;
+
+/** Null unless the job was deleted and its outcome has a retention period. */
+const RETENTION_END_SQL = `processed_at + ${msIntervalSql(`case ${deletedOutcomeSql()} when 'failed' then $failed_ms::float8 when 'cancelled' then $cancelled_ms::float8 end`)}`;
+
+const OUTLASTS_RETENTION_SQL = `${RETENTION_END_SQL} < coalesce(expires_at, 'infinity')`;
+
+const pageSql = (rows: string): string =>
+  `select id, ${OUTLASTS_RETENTION_SQL} as outlasts from {processedKeys} ${rows} limit ${PAGE_SIZE}`;
+
+const START_SQL = `coalesce($after::bigint, (select (min(id) + (max(id) - min(id)) * $fraction::float8)::bigint from {processedKeys}))`;
+
+const SET_EXPIRY = statement(
+  "expire_deleted_keys",
+  `
+  with page as materialized (${pageSql(`where id > ${START_SQL} order by id`)}),
+  expiring as (
+    -- Also fills the columns of the rows that release 0.4.0 wrote.
+    update {processedKeys}
+    set expires_at = ${RETENTION_END_SQL}, deleted_outcome = ${deletedOutcomeSql()}, deleted_job_id = job_id
+    where id = any(array(
+      select locked.id from (table page union all (${pageSql("order by id desc")})) as found
+      cross join lateral (
+        select id from {processedKeys} where id = found.id and ${OUTLASTS_RETENTION_SQL} for no key update skip locked
+      ) as locked
+      where outlasts
+    ))
+    returning id
+  )
+  select case when count(*) = ${PAGE_SIZE} then max(id) else 0 end::text as next, exists (table expiring) as has_found from page`,
+);
+
+export function createDeletedKeysPass(
+  executor: Executor,
+  tables: TableNames,
+  { failed, cancelled }: CheckedRetention["keepJobsMs"],
+  isStopped: () => boolean,
+): PrunePass {
+  let after: number | null = null;
+  return async () => {
+    for (let hasMore = failed !== null || cancelled !== null; hasMore && !isStopped(); ) {
+      const values = { after, fraction: Math.random(), failed_ms: failed, cancelled_ms: cancelled };
+      const [row] = await executor.run(SET_EXPIRY(tables, values));
+      after = Number(row?.["next"] ?? 0);
+      // A bulk delete leaves many such keys next to each other.
+      hasMore = row?.["has_found"] === true;
+    }
+  };
+}
